@@ -35,11 +35,11 @@ use super::admin::verify::VerifyArgs;
 use super::data::wait::WaitArgs;
 use super::{CommandError, Exit, manual};
 
-/// Sterna: a multi-region, geo-replicated key-value store.
+/// Sterna: a multi-region, geo-replicated key-value store for HTTP and Redis clients, with a console.
 ///
 /// Every region accepts writes. A write commits in its own region, is replicated to the others, and is merged there.
-/// Start a development cluster with `sterna dev`, and use it with the other commands or with curl.
-/// `sterna init` prepares a cluster on several hosts.
+/// Start a development cluster with `sterna dev`. Use it with any Redis client, with curl or with the commands below, and
+/// open its console in a browser. `sterna init` prepares a cluster on several hosts.
 #[derive(Parser, Debug)]
 #[command(max_term_width = 100)]
 pub(super) enum Command {
@@ -86,12 +86,30 @@ pub(super) enum Command {
     },
 }
 
+/// The headings of `sterna --help`, each with the names of its commands.
+const GROUPS: [(&str, &str); 6] = [
+    ("Start a cluster", "dev init serve doctor cert"),
+    (
+        "Read and write",
+        "get put delete ls counter set map conflicts wait watch",
+    ),
+    ("Copy data", "import export backup restore"),
+    (
+        "Operate",
+        "status regions verify scrub token topology upgrade",
+    ),
+    ("Experiment", "link bench lab"),
+    ("Other", "completions"),
+];
+
 type RunningCommand<'a> = Pin<Box<dyn Future<Output = Result<Exit, CommandError>> + 'a>>;
 
 impl Command {
     /// The definition of the whole command line.
     pub(super) fn definition(version: &'static str) -> clap::Command {
-        Self::command().version(version)
+        let definition = Self::command().version(version);
+        let template = help_template(&definition);
+        definition.help_template(template)
     }
 
     /// Carries out the command.
@@ -136,6 +154,46 @@ impl Command {
             Self::Manual { dir } => {
                 Box::pin(async move { manual::write_pages(Self::definition(version), dir) })
             }
+        }
+    }
+}
+
+/// clap cannot group subcommands, so the template lists them. Manual pages and completions do not use the template.
+fn help_template(definition: &clap::Command) -> String {
+    let styles = definition.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let line = |name: &str, summary: &str| format!("  {literal}{name:<11}{literal:#}  {summary}\n");
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        text += &format!("\n{header}{heading}:{header:#}\n");
+        text.extend(names.split(' ').filter_map(|name| {
+            let summary = definition.find_subcommand(name)?.get_about()?;
+            Some(line(name, &summary.to_string()))
+        }));
+    }
+    // clap defines `help` only when it parses the arguments.
+    text += &line("help", "Print this message, or the help of a command");
+    format!("{text}\n{header}Options:{header:#}\n{{options}}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_visible_command_is_in_exactly_one_group() {
+        let definition = Command::definition("test");
+        let visible = definition.get_subcommands().filter(|it| !it.is_hide_set());
+        let mut visible: Vec<_> = visible.map(clap::Command::get_name).collect();
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|it| it.1.split(' ')).collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible);
+        let help = definition.clone().render_help().to_string();
+        let (commands, _) = help.split_once("\nOptions:\n").unwrap();
+        for name in visible {
+            let line = format!("\n  {name}  ");
+            assert_eq!(commands.matches(&line).count(), 1, "{name}: {help}");
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::cli::{CommandError, Exit};
 /// and you finish the upgrade, the cluster uses only what the previous release knows. So each node can go back to it.
 ///
 /// The cluster version is a number that says which formats and features the nodes may use. Each release supports all cluster
-/// versions up to its own. JSON calls it `cluster_version`.
+/// versions up to its own. JSON calls it `level`.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
   sterna upgrade status
