@@ -23,6 +23,7 @@ use super::transfer::format::{Fields, Format};
 use crate::cli::listing::{Listing, ListingArgs};
 use crate::cli::migrate::{self, EndpointArgs, Target};
 use crate::cli::options::{KeyspaceName, NodeArgs, duration};
+use crate::cli::table::plural;
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 
@@ -146,9 +147,10 @@ impl ExportArgs {
         if self.json {
             writeln!(out, "{}", json!({"keys": keys, "seconds": seconds}))?;
         } else {
+            let keys = plural(keys, "key");
             writeln!(
                 out,
-                "{keys} keys of the keyspace `{name}` exported, {seconds:.1} s"
+                "{keys} of the keyspace `{name}` exported, {seconds:.1} s"
             )?;
         }
         Ok(Exit::Success)
@@ -206,7 +208,7 @@ impl ExportArgs {
                     .map_err(CommandError::file("write", &self.file))?,
                 None => out.write_all(&text)?,
             }
-            bar.set_message(format!("{} rows", progress.rows));
+            bar.set_message(plural(progress.rows, "row"));
             let is_last = progress.cursor.is_none();
             let is_due = is_last || saved.is_none_or(|at| at.elapsed() > CHECKPOINT_EVERY);
             if let Some(file) = file.as_ref().filter(|_| has_checkpoint && is_due) {
@@ -337,7 +339,7 @@ impl Progress {
             self.rows += 1;
             let others = item.sibling_count.unwrap_or(1).saturating_sub(1);
             if others > 0 {
-                let reason = format!("{others} older siblings: see `sterna get`");
+                let reason = format!("{}: see `sterna get`", plural(others, "older sibling"));
                 self.skip(item, others, &reason);
             }
         }
@@ -422,10 +424,10 @@ impl Progress {
         for reason in &self.skipped_rows {
             writeln!(out, "  left out: {reason}")?;
         }
-        let size = scaled(self.bytes as f64);
+        let (rows, size) = (plural(rows, "row"), scaled(self.bytes as f64));
         writeln!(
             out,
-            "{rows} rows written, {size}B, {skipped} left out, {seconds:.1} s"
+            "{rows} written, {size}B, {skipped} left out, {seconds:.1} s"
         )?;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Tables for a terminal: no frames, columns two spaces apart, numbers to the right.
+//! Formats output for a terminal: numbers, and tables without frames.
 
 use std::io::Write;
 
@@ -31,6 +31,12 @@ pub(crate) fn write(
         writeln!(out, "{}", line.trim_end())?;
     }
     Ok(())
+}
+
+/// A count with its noun: `1 backup`, `2 backups`.
+pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let ending = if count.to_string() == "1" { "" } else { "s" };
+    format!("{count} {noun}{ending}")
 }
 
 /// `-` for `None`.

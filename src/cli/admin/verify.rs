@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use sterna_client::Client;
 
 use crate::cli::options::{NodeArgs, duration, warn_if_old};
+use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 
 /// Between two comparisons. Nodes answer when they have new digests, which takes up to 0.2 s.
@@ -359,13 +360,14 @@ impl Comparison {
         } else {
             "NOT equal"
         };
-        let (partitions, replicas) = (self.partitions, self.replicas);
-        writeln!(out, "{word}: {partitions} partitions, {replicas} replicas")?;
+        let partitions = plural(self.partitions, "partition");
+        let replicas = plural(self.replicas, "replica");
+        writeln!(out, "{word}: {partitions}, {replicas}")?;
         if !self.not_compared.is_empty() {
-            let count = self.not_compared.len();
+            let count = plural(self.not_compared.len(), "partition");
             writeln!(
                 out,
-                "  not compared, because clients write to them: {count} partitions"
+                "  not compared, because clients write to them: {count}"
             )?;
         }
         let unreachable = (self.unreachable.iter()).map(|(node, error)| format!("{node}: {error}"));
@@ -479,7 +481,7 @@ mod tests {
         comparison.print(&mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(
-            text.contains("clients write to them: 1 partitions"),
+            text.contains("clients write to them: 1 partition"),
             "{text}"
         );
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
 use crate::cli::options::{NodeArgs, duration};
+use crate::cli::table::plural;
 use crate::cli::table::scaled;
 use crate::cli::topology::change::current;
 use crate::cli::transfer::feed::{Feed, START, cut_off};
@@ -174,15 +175,13 @@ impl CreateArgs {
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
         let finished = draft.finish(&manifest, topology.as_deref(), &dir.join(&name));
         finished.map_err(CommandError::file("write", &folder))?;
-        let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
-        let lines = manifest.lines();
-        let (size, seconds) = (
-            scaled(manifest.bytes() as f64),
-            start.elapsed().as_secs_f64(),
-        );
+        let keyspaces = plural(manifest.keyspaces.len(), "keyspace");
+        let (kind, lines) = (manifest.kind(), plural(manifest.lines(), "line"));
+        let size = scaled(manifest.bytes() as f64);
+        let seconds = start.elapsed().as_secs_f64();
         writeln!(
             out,
-            "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
+            "{name}: {kind}, {keyspaces}, {lines}, {size}B, {seconds:.1} s"
         )?;
         for keyspace in &manifest.missing {
             writeln!(out, "  not saved: keyspace {keyspace}")?;

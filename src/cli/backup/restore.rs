@@ -25,9 +25,10 @@ use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
 use crate::cli::options::{NodeArgs, duration};
+use crate::cli::table::plural;
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
-use crate::cli::transfer::wholeness::Wholeness;
+use crate::cli::transfer::wholeness::{Wholeness, describe_missing};
 use crate::cli::{CommandError, Exit};
 
 /// Requests that are sent at the same time.
@@ -157,15 +158,13 @@ impl RestoreArgs {
         for (job, survey) in jobs.iter().zip(&surveys) {
             let mut wholeness = Wholeness::new(job.target.keyspace.evicts);
             let (count, refused) = self.write(job, (survey, &mut wholeness), &bar).await?;
-            writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
+            let count = plural(count, "line");
+            writeln!(out, "{}: {count}", job.target.keyspace.name)?;
             let evicted = wholeness
                 .delete_incomplete(job.target.feed(START)?, &job.sender)
                 .await?;
             if evicted > 0 {
-                writeln!(
-                    out,
-                    "  {evicted} collections are missing: the cache had no room for them, or they have expired"
-                )?;
+                writeln!(out, "  {}", describe_missing(evicted))?;
             }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
         }
@@ -174,10 +173,10 @@ impl RestoreArgs {
             writeln!(out, "  not restored: {reason}")?;
         }
         let is_everywhere = self.await_regions(&jobs, out).await?;
-        let (count, seconds) = (errors.len(), start.elapsed().as_secs_f64());
+        let (count, seconds) = (plural(errors.len(), "error"), start.elapsed().as_secs_f64());
         writeln!(
             out,
-            "restored {}, which ended at {}: {seconds:.1} s, {count} errors",
+            "restored {}, which ended at {}: {seconds:.1} s, {count}",
             backup.name, backup.ended
         )?;
         Ok(Exit::success_if(errors.is_empty() && is_everywhere))

@@ -39,7 +39,7 @@ async fn backed_up() -> Setup {
     setup.fake.put("eu", "default", b"a", Some(b"1"));
     let second = setup.run("backup @backups").await;
     assert!(
-        second.contains(": changes, 2 keyspaces, 1 lines"),
+        second.contains(": changes, 2 keyspaces, 1 line"),
         "{second}"
     );
     setup
@@ -100,7 +100,7 @@ async fn the_last_backup_before_a_time_is_restored() {
     let output = setup.run(&format!("{restore} {name}")).await;
     assert!(output.contains(&format!("restored {name}")), "{output}");
     let output = setup.run(&format!("{restore} 9999-01-01")).await;
-    assert!(output.contains("old: 1 lines"), "{output}");
+    assert!(output.contains("old: 1 line"), "{output}");
     assert!(
         setup
             .run(&format!("{restore} soon"))
@@ -403,7 +403,7 @@ async fn a_bare_line_of_an_earlier_release_is_skipped() {
     );
     let output = setup.run("restore @backups -k default --replace").await;
     assert!(
-        output.contains("default: 1 lines") && output.ends_with(" 0 errors\n"),
+        output.contains("default: 1 line") && output.ends_with(" 0 errors\n"),
         "{output}"
     );
 }

@@ -11,6 +11,7 @@ use super::catalog::{
     LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, ancestors, chain, check_lines, folders, load, sum,
     sums_text,
 };
+use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 
 /// `sterna backup verify`.
@@ -32,9 +33,9 @@ pub(super) fn verify(
     bar.finish_and_clear();
     match (names.len(), wrong) {
         (0, _) => writeln!(out, "there are no backups")?,
-        (count, 0) => writeln!(out, "{count} backups can be restored")?,
+        (count, 0) => writeln!(out, "{} can be restored", plural(count, "backup"))?,
         (_, count) => {
-            writeln!(out, "{count} problems")?;
+            writeln!(out, "{}", plural(count, "problem"))?;
             writeln!(
                 notes,
                 "note: the backups after a damaged one need it, up to the next full one. Bring it back from a copy, or make a new \

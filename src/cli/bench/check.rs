@@ -14,6 +14,7 @@ use sterna_core::Consistency;
 use sterna_wire::Blob;
 use tokio::time::Instant;
 
+use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 
 use super::load::workload::op_of;
@@ -91,11 +92,9 @@ pub(super) async fn run(
             "LOST in {region}: {key}: write {acknowledged} was acknowledged, found {found}"
         )?;
     }
-    writeln!(
-        out,
-        "{keys} keys with up to {writes} acknowledged writes, in {regions} regions: {} lost",
-        lost.len()
-    )?;
+    let (keys, regions) = (plural(keys, "key"), plural(regions, "region"));
+    let (writes, lost) = (plural(writes, "acknowledged write"), lost.len());
+    writeln!(out, "{keys} with up to {writes}, in {regions}: {lost} lost")?;
     Ok(exit)
 }
 

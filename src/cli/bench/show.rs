@@ -8,28 +8,29 @@ use super::load::{LagLine, Plan, Quantiles, Report, Until};
 
 use crate::cli::CommandError;
 use crate::cli::table;
+use crate::cli::table::plural;
 
 pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<(), CommandError> {
     let regions: Vec<String> = (plan.regions.iter())
-        .map(|region| format!("{} ({} nodes)", region.region, region.nodes.len()))
+        .map(|region| format!("{} ({})", region.region, plural(region.nodes.len(), "node")))
         .collect();
     let pace = match plan.rate {
         Some(rate) => format!(
             "{rate} requests/s in each region, at most {} at the same time",
             plan.concurrency
         ),
-        None => format!("{} workers in each region", plan.concurrency),
+        None => format!("{} in each region", plural(plan.concurrency, "worker")),
     };
     let until = match plan.until {
         Until::Elapsed(duration) => format!("for {duration:?}"),
-        Until::Count(count) => format!("{count} operations in each region"),
+        Until::Count(count) => format!("{} in each region", plural(count, "operation")),
     };
     let mix = plan.workload.mix;
-    let (keys, bytes) = (plan.workload.keys, plan.workload.value_bytes);
+    let (keys, bytes) = (plural(plan.workload.keys, "key"), plan.workload.value_bytes);
     writeln!(out, "{}", regions.join(", "))?;
     writeln!(
         out,
-        "{mix}, {keys} keys, {bytes} bytes, {pace}, {until} after {:?}\n",
+        "{mix}, {keys}, {bytes} bytes, {pace}, {until} after {:?}\n",
         plan.warmup
     )?;
     Ok(())

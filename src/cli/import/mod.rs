@@ -33,9 +33,10 @@ use super::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use super::transfer::sender::{RecordError, Row, Sender};
-use super::transfer::wholeness::Wholeness;
+use super::transfer::wholeness::{Wholeness, describe_missing};
 use crate::cli::migrate::{self, EndpointArgs, MoveArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
+use crate::cli::table::plural;
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 use json::IF_PLAIN;
@@ -201,7 +202,12 @@ impl ImportArgs {
         if let Err(error) = result {
             let how = tracker.files.map_or("", |_| ": continue with --resume");
             let done = tracker.progress.records;
-            let message = format!("{error}\n{done} records are done{how}");
+            let records = if done == 1 {
+                "record is"
+            } else {
+                "records are"
+            };
+            let message = format!("{error}\n{done} {records} done{how}");
             return Err(CommandError::Stopped(message));
         }
         if evicts.is_some() {
@@ -211,10 +217,7 @@ impl ImportArgs {
                 .await
             {
                 Ok(0) => {}
-                Ok(count) => writeln!(
-                    notes,
-                    "note: {count} collections are missing: the cache had no room for them, or they have expired"
-                )?,
+                Ok(count) => writeln!(notes, "note: {}", describe_missing(count))?,
                 // A token that may only write can import, too.
                 Err(error) => writeln!(
                     notes,
@@ -237,11 +240,15 @@ impl ImportArgs {
                 "note: `{name}` in the file does not make values expire: {how}"
             )?;
         }
-        if source.notes.base64 > 0 {
+        if let count @ 1.. = source.notes.base64 {
+            let values = if count == 1 {
+                "value was"
+            } else {
+                "values were"
+            };
             writeln!(
                 notes,
-                "note: {} values were read as base64, as Consul writes them. {IF_PLAIN}",
-                source.notes.base64
+                "note: {count} {values} read as base64, as Consul writes them. {IF_PLAIN}"
             )?;
         }
         for note in source.notes.texts {
@@ -431,15 +438,14 @@ impl ImportArgs {
             writeln!(out, "{line}")?;
         } else {
             let rate = scaled(rate);
+            let (written, failed) = (plural(written, "record"), plural(errors, "error"));
             writeln!(
                 out,
-                "{written} records written, {errors} errors, {seconds:.1} s, {rate}records/s"
+                "{written} written, {failed}, {seconds:.1} s, {rate}records/s"
             )?;
             if replaced > 0 {
-                writeln!(
-                    out,
-                    "{replaced} records not written, as a later one has the same key"
-                )?;
+                let count = plural(replaced, "record");
+                writeln!(out, "{count} not written, as a later one has the same key")?;
             }
             if let Some(files) = tracker.files.as_ref().filter(|_| errors > 0) {
                 writeln!(out, "errors are listed in {}", files.errors_path.display())?;

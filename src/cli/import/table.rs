@@ -10,6 +10,7 @@ use super::escapes::{Escapes, NULL, looks_escaped};
 use super::hints::{missing_column, name_columns, not_utf8};
 use super::quote_check::{Dialect, QuoteCheck};
 use super::source::{Content, Layout, Notes, Text};
+use crate::cli::table::plural;
 use crate::cli::transfer::format::Format;
 
 /// Characters of a column that are shown in a message.
@@ -235,7 +236,8 @@ impl Table {
             } else {
                 ""
             };
-            return Err(format!("{found} columns where {place} {wanted}{hint}"));
+            let found = plural(found, "column");
+            return Err(format!("{found} where {place} {wanted}{hint}"));
         }
         let key = self.cell(self.key)?.unwrap_or_default().into();
         if let Some(value) = self.value {

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::cli::signals::stop_signal;
+use crate::cli::table::plural;
 use crate::cli::transfer::checkpoint::is_regular_file;
 use crate::cli::{CommandError, Exit};
 
@@ -101,33 +102,27 @@ impl Import<'_> {
             None => self.file(path, &mut report, lines).await?,
         }
         report.seconds = start.elapsed().as_secs_f64();
-        let Report {
-            keys,
-            written,
-            expired,
-            errors,
-            followed,
-            seconds,
-        } = report;
+        let (keys, written) = (plural(report.keys, "key"), plural(report.written, "key"));
+        let (problems, seconds) = (plural(report.errors, "problem"), report.seconds);
         let name = &self.target.keyspace.name;
         if self.is_json {
             writeln!(out, "{}", json!(report))?;
         } else if self.args.check {
             writeln!(
                 out,
-                "{keys} keys checked for the keyspace `{name}`, {errors} problems; nothing was written"
+                "{keys} checked for the keyspace `{name}`, {problems}; nothing was written"
             )?;
         } else {
             let more = match url_of(path) {
-                Some(_) => format!("{followed} later writes"),
-                None => format!("{expired} had expired"),
+                Some(_) => plural(report.followed, "later write"),
+                None => format!("{} had expired", report.expired),
             };
             writeln!(
                 out,
-                "{written} keys written to the keyspace `{name}`, {more}, {errors} problems, {seconds:.1} s"
+                "{written} written to the keyspace `{name}`, {more}, {problems}, {seconds:.1} s"
             )?;
         }
-        Ok(Exit::success_if(errors == 0))
+        Ok(Exit::success_if(report.errors == 0))
     }
 
     async fn file(
@@ -245,8 +240,9 @@ impl Import<'_> {
         (report.keys, report.errors) = (survey.keys, survey.losses);
         if survey.losses > 0 && !self.args.check && !self.args.partial {
             return Err(CommandError::Negative(format!(
-                "{} problems, so nothing was written. Solve them in the source, or accept them with --partial",
-                survey.losses
+                "{}, so nothing was written. Solve {} in the source, or accept {1} with --partial",
+                plural(survey.losses, "problem"),
+                if survey.losses == 1 { "it" } else { "them" }
             )));
         }
         Ok(survey)

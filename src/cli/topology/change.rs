@@ -19,6 +19,7 @@ use super::lost::LostArgs;
 use super::plan::Plan;
 use super::read_topology;
 use crate::cli::options::NodeArgs;
+use crate::cli::table::plural;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
@@ -324,7 +325,7 @@ async fn wait(
 fn progress(now: &Current) -> String {
     let regions = now.unsettled.iter();
     let mut parts: Vec<String> = regions
-        .map(|(region, count)| format!("{count} partitions in {region}"))
+        .map(|(region, count)| format!("{} in {region}", plural(count, "partition")))
         .collect();
     if parts.is_empty() {
         return format!("change {}: in progress", now.epoch);

@@ -16,6 +16,7 @@ use sterna_core::{Duration, NodeId};
 use sterna_placement::{LinkShape, Placement, Region, Topology, old_names};
 
 use crate::cli::table::or_dash;
+use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 use change::ChangeCommand;
 use spread::{spreads, usual_leader};
@@ -86,10 +87,10 @@ fn check(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
         "{}: ok, cluster {}: {}, {}, {}, {}",
         file.display(),
         topology.cluster,
-        count(topology.regions.len(), "region"),
-        count(topology.nodes().count(), "node"),
-        count(topology.keyspaces.len(), "keyspace"),
-        count(usize::from(topology.partitions), "partition"),
+        plural(topology.regions.len(), "region"),
+        plural(topology.nodes().count(), "node"),
+        plural(topology.keyspaces.len(), "keyspace"),
+        plural(topology.partitions, "partition"),
     )?;
     for line in topology.describe_losses() {
         writeln!(out, "{line}")?;
@@ -104,7 +105,7 @@ fn show(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
         out,
         "cluster {}, {} in every HTTP keyspace without its own number",
         topology.cluster,
-        count(usize::from(topology.partitions), "partition")
+        plural(topology.partitions, "partition")
     )?;
     writeln!(out, "\nNodes\n{}", nodes(&topology, &placement))?;
     writeln!(out, "\nKeyspaces\n{}", keyspaces(&topology))?;
@@ -120,11 +121,6 @@ fn show(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
         writeln!(out, "\nLinks\n{}", links(&topology))?;
     }
     Ok(())
-}
-
-fn count(n: usize, thing: &str) -> String {
-    let plural = if n == 1 { "" } else { "s" };
-    format!("{n} {thing}{plural}")
 }
 
 fn table<const N: usize>(header: [&str; N]) -> Table {

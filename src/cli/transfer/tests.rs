@@ -153,10 +153,7 @@ async fn of_many_records_with_one_key_the_last_is_sent() {
     let rows: String = (0..3_000).map(|n| format!("one,{n}\n")).collect();
     setup.write("a.csv", format!("id,v\n{rows}"));
     let output = setup.run("import @a.csv --key id --value v").await;
-    assert!(
-        output.starts_with("1 records written, 0 errors"),
-        "{output}"
-    );
+    assert!(output.starts_with("1 record written, 0 errors"), "{output}");
     assert!(
         output.contains("2999 records not written, as a later one has the same key"),
         "{output}"
@@ -269,7 +266,7 @@ async fn bytes_come_back_through_ndjson_and_are_left_out_of_tables() {
         "{output}"
     );
     assert!(
-        output.contains("1 rows written, 30 B, 2 left out"),
+        output.contains("1 row written, 30 B, 2 left out"),
         "{output}"
     );
     assert_eq!(
@@ -440,13 +437,13 @@ async fn plain_text_that_was_read_as_base64_is_noted_with_a_way_out() {
     let import = "import @a.json --key key --value value";
     let note = setup.notes(import).await;
     assert!(
-        note.starts_with("note: 1 values were read as base64"),
+        note.starts_with("note: 1 value was read as base64"),
         "{note}"
     );
     assert!(note.contains("put each record in a line"), "{note}");
     setup.write("a.json", record);
     let note = setup.notes(import).await;
-    assert!(!note.contains("were read as base64"), "{note}");
+    assert!(!note.contains("read as base64"), "{note}");
     assert_eq!(setup.fake.values("default")[&b"a"[..]], "true");
 }
 
@@ -532,7 +529,7 @@ async fn without_a_key_other_files_are_refused() {
         "{\"key\":\"a\",\"value\":\"b\"}\n{\"key\":\"a\",\"counter\":\"x\"}",
     );
     let output = setup.run("import @b.ndjson").await;
-    assert!(output.contains("1 records written, 1 errors"), "{output}");
+    assert!(output.contains("1 record written, 1 error"), "{output}");
 }
 
 #[tokio::test]

@@ -145,6 +145,14 @@ impl Wholeness {
     }
 }
 
+/// Words the result of [`Wholeness::delete_incomplete`] for the user.
+pub(crate) fn describe_missing(count: usize) -> String {
+    if count == 1 {
+        return "1 collection is missing: the cache had no room for it, or it has expired".into();
+    }
+    format!("{count} collections are missing: the cache had no room for them, or they have expired")
+}
+
 fn key_of(line: &ChangeRecord) -> u64 {
     xxh3_64_with_seed(&line.key, line.database.into())
 }
