@@ -1,6 +1,6 @@
 //! The list of commands, and the groups in which `sterna --help` shows them.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::pin::Pin;
 
@@ -112,11 +112,12 @@ impl Command {
         definition.help_template(template)
     }
 
-    /// Carries out the command.
+    /// Runs the command. `out` gets its results, and `notes` the warnings of the commands that copy data.
     pub(super) fn run<'a>(
         &'a self,
         version: &'static str,
         out: &'a mut dyn Write,
+        notes: &'a mut dyn Write,
     ) -> RunningCommand<'a> {
         match self {
             Self::Dev(args) => Box::pin(args.run(out)),
@@ -137,11 +138,11 @@ impl Command {
             Self::Link(args) => Box::pin(args.run(out)),
             Self::Verify(args) => Box::pin(args.run(out)),
             Self::Scrub(args) => Box::pin(args.run(out)),
-            Self::Import(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
-            Self::Export(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
-            Self::Watch(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
-            Self::Backup(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
-            Self::Restore(args) => Box::pin(async move { args.run(out, &mut io::stderr()).await }),
+            Self::Import(args) => Box::pin(args.run(out, notes)),
+            Self::Export(args) => Box::pin(args.run(out, notes)),
+            Self::Watch(args) => Box::pin(args.run(out, notes)),
+            Self::Backup(args) => Box::pin(args.run(out, notes)),
+            Self::Restore(args) => Box::pin(args.run(out, notes)),
             Self::Bench(args) => Box::pin(args.run(out)),
             Self::Lab(args) => Box::pin(args.run(out)),
             Self::Token(args) => Box::pin(args.run(out)),

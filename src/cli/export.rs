@@ -156,7 +156,6 @@ impl ExportArgs {
         Ok(Exit::Success)
     }
 
-    /// `notes` gets what was left out.
     pub(crate) async fn run(
         &self,
         out: &mut dyn Write,

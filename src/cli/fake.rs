@@ -114,7 +114,12 @@ impl Fake {
         lock(&self.state)
     }
 
-    /// Lets a node refuse new connections.
+    /// The option that sends a command to the first node.
+    pub(crate) fn endpoint_option(&self) -> String {
+        format!("--endpoint=http://{}", self.state().nodes[0].address)
+    }
+
+    /// Makes a node refuse new connections.
     pub(crate) fn stop(&self, node: &str) {
         for (name, server) in &self.servers {
             if name == node {
@@ -196,16 +201,35 @@ pub(crate) async fn run(fake: &Fake, words: &str) -> Result<String, CommandError
 
 /// As [`run`], with the exit code.
 pub(crate) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, String), CommandError> {
-    let address = fake.state().nodes[0].address.clone();
-    let endpoint = format!("--endpoint=http://{address}");
-    let mut line: Vec<&str> = ["sterna"].into_iter().chain(words.split(' ')).collect();
+    let endpoint = fake.endpoint_option();
+    let mut line: Vec<&str> = words.split(' ').collect();
     let options_end = line.iter().position(|word| *word == "--");
     line.insert(options_end.unwrap_or(line.len()), &endpoint);
-    let parsed = Command::try_parse_from(line);
-    let command = parsed.map_err(|error| CommandError::usage(error.to_string()))?;
-    let mut out = Vec::new();
-    let exit = command.run("test", &mut out).await?;
-    Ok((exit, String::from_utf8(out).unwrap()))
+    let output = capture(line).await;
+    Ok((output.result?, output.out))
+}
+
+pub(crate) struct Output {
+    pub(crate) result: Result<Exit, CommandError>,
+    pub(crate) out: String,
+    /// The notes, followed by the error if the command failed.
+    pub(crate) messages: String,
+}
+
+/// Runs `sterna` with exactly these arguments.
+pub(crate) async fn capture(words: impl IntoIterator<Item = &str>) -> Output {
+    let (mut out, mut notes) = (Vec::new(), Vec::new());
+    let result = match Command::try_parse_from(["sterna"].into_iter().chain(words)) {
+        Ok(command) => command.run("test", &mut out, &mut notes).await,
+        Err(error) => Err(CommandError::usage(error.to_string())),
+    };
+    let [out, mut messages] = [out, notes].map(|text| String::from_utf8(text).unwrap());
+    messages.extend(result.as_ref().err().map(ToString::to_string));
+    Output {
+        result,
+        out,
+        messages,
+    }
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {

@@ -73,7 +73,7 @@ fn run(version: &'static str) -> Result<ExitCode, CommandError> {
         runtime.worker_threads(processors.div_ceil(2));
     }
     let runtime = (runtime.enable_all().build()).map_err(CommandError::Runtime)?;
-    let exit = runtime.block_on(command.run(version, &mut out));
+    let exit = runtime.block_on(command.run(version, &mut out, &mut io::stderr()));
     // Does not wait for a store that is still being opened. That may be interrupted at any time.
     runtime.shutdown_background();
     let exit = exit?;

@@ -76,7 +76,6 @@ pub(crate) struct WatchArgs {
 }
 
 impl WatchArgs {
-    /// `notes` gets what is no data.
     pub(crate) async fn run(
         &self,
         out: &mut dyn Write,

@@ -103,7 +103,6 @@ fn before(time: Wall, age: Duration) -> String {
 }
 
 impl BackupArgs {
-    /// `notes` gets what is no result.
     pub(crate) async fn run(
         &self,
         out: &mut dyn Write,

@@ -99,7 +99,6 @@ struct Job<'a> {
 }
 
 impl RestoreArgs {
-    /// `notes` gets what is no result.
     pub(crate) async fn run(
         &self,
         out: &mut dyn Write,

@@ -7,17 +7,16 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
-use clap::Parser as _;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use sterna_client::Client;
 
+use super::ago;
 use super::catalog::{MANIFEST, SUMS, sum, sums_text};
 use super::selection::Selection;
-use super::{BackupArgs, RestoreArgs, ago};
 use crate::cli::Exit;
-use crate::cli::fake::run_to_exit;
+use crate::cli::fake::{capture, run_to_exit};
 use crate::cli::transfer::tests::{LINES, Setup};
 
 /// The folders of all backups.
@@ -440,13 +439,13 @@ async fn a_newest_backup_without_a_manifest_is_not_passed_over() {
         let alert = async || {
             let words = format!("backup list {} --max-age 3h", dir.display());
             // The command takes no endpoint.
-            run_at(&words).await.0
+            capture(words.split(' ')).await.result.ok()
         };
         let newest = folders(&setup).pop().unwrap();
         fs::create_dir(dir.join("2999-01-01T00-00-00.000Z.unfinished")).unwrap();
         assert_eq!(alert().await, Some(Exit::Success));
         damage(newest.join(MANIFEST));
-        assert_eq!(alert().await, Some(Exit::success_if(false)));
+        assert_eq!(alert().await, Some(Exit::Negative));
         let restore = format!("restore {} -k carts --key cart", dir.display());
         let error = run_to_exit(&setup.fake, &restore).await.unwrap_err();
         assert!(error.to_string().contains("with --at"), "{error}");
@@ -468,25 +467,6 @@ async fn only_a_restore_of_whole_keyspaces_is_repeated_with_replace() {
             .run(&format!("restore @backups -k default {options}"))
             .await;
         assert!(output.ends_with(end), "{output}");
-    }
-}
-
-/// Runs a command as it is. Returns its exit, and its notes and error.
-async fn run_at(words: &str) -> (Option<Exit>, String) {
-    #[derive(clap::Parser)]
-    enum ChangeRecord {
-        Backup(BackupArgs),
-        Restore(RestoreArgs),
-    }
-    let (mut out, mut notes) = (Vec::new(), Vec::new());
-    let result = match ChangeRecord::parse_from(["sterna"].into_iter().chain(words.split(' '))) {
-        ChangeRecord::Backup(backup) => backup.run(&mut out, &mut notes).await,
-        ChangeRecord::Restore(restore) => restore.run(&mut out, &mut notes).await,
-    };
-    let notes = String::from_utf8(notes).unwrap();
-    match result {
-        Ok(exit) => (Some(exit), notes),
-        Err(error) => (None, format!("{notes}{error}")),
     }
 }
 
@@ -514,7 +494,7 @@ async fn failing(command: &str, failing: Method, code: &'static str) -> String {
     let words = format!("{command} {dir}/backups --patience 1ms --endpoint http://{address}");
     tokio::select! {
         ended = axum::serve(listener, Router::new().fallback(serve)).into_future() => panic!("{ended:?}"),
-        (_, messages) = run_at(&words) => messages,
+        output = capture(words.split(' ')) => output.messages,
     }
 }
 

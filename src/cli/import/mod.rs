@@ -21,7 +21,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sterna_wire::change_record::ChangeRecord;
-use sterna_wire::json::{Limits, PutItem};
+use sterna_wire::json::{Limits, PutItem, Status};
 use sterna_wire::{Blob, millis};
 use tokio::time::Instant;
 
@@ -140,15 +140,15 @@ struct Files {
 }
 
 /// Counts finished records, and keeps the checkpoint and the list of errors.
-struct Tracker {
+struct Tracker<'a> {
     job: Job,
     progress: Progress,
     files: Option<Files>,
     bar: ProgressBar,
+    notes: &'a mut dyn Write,
 }
 
 impl ImportArgs {
-    /// `notes` gets what the user should know about the file.
     pub(crate) async fn run(
         &self,
         out: &mut dyn Write,
@@ -175,7 +175,6 @@ impl ImportArgs {
         let status = client.status().await?;
         let name = self.target.keyspace.name();
         let keyspace = find_keyspace(&status, name)?;
-        let has_siblings = keyspace.merge == "siblings";
         let evicts = keyspace.evicts.filter(|_| self.layout.has_lines());
         let mut wholeness = Wholeness::new(evicts);
         let (_, client) = nearest((&client, &status), name)?;
@@ -192,13 +191,13 @@ impl ImportArgs {
             concurrency: self.concurrency,
             patience: self.patience,
         };
-        let mut tracker = self.tracker(bar)?;
+        let mut tracker = self.tracker(bar, notes)?;
         let (start, written_before) = (Instant::now(), tracker.progress.written);
-        let about = (has_siblings, status.limits);
         let result = self
-            .copy(&sender, about, &mut source, (&mut tracker, &mut wholeness))
+            .copy(&sender, &status, &mut source, &mut tracker, &mut wholeness)
             .await;
         tracker.bar.finish_and_clear();
+        let notes = &mut tracker.notes;
         if let Err(error) = result {
             let how = tracker.files.map_or("", |_| ": continue with --resume");
             let done = tracker.progress.records;
@@ -277,7 +276,11 @@ impl ImportArgs {
     }
 
     /// Loads the progress of an import to resume, and creates the files beside the input.
-    fn tracker(&self, bar: ProgressBar) -> Result<Tracker, CommandError> {
+    fn tracker<'a>(
+        &self,
+        bar: ProgressBar,
+        notes: &'a mut dyn Write,
+    ) -> Result<Tracker<'a>, CommandError> {
         let job = Job {
             keyspace: self.target.keyspace.name().to_owned(),
             layout: self.layout.clone(),
@@ -312,6 +315,7 @@ impl ImportArgs {
             progress,
             files,
             bar,
+            notes,
         })
     }
 
@@ -319,10 +323,12 @@ impl ImportArgs {
     async fn copy(
         &self,
         sender: &Sender,
-        (has_siblings, limits): (bool, Limits),
+        status: &Status,
         source: &mut Source,
-        (tracker, wholeness): (&mut Tracker, &mut Wholeness),
+        tracker: &mut Tracker<'_>,
+        wholeness: &mut Wholeness,
     ) -> Result<(), CommandError> {
+        let has_siblings = find_keyspace(status, self.target.keyspace.name())?.merge == "siblings";
         for _ in 0..tracker.progress.records {
             let done = source
                 .next()
@@ -341,7 +347,7 @@ impl ImportArgs {
         }
         let mut interrupt = Box::pin(interrupted(tracker.files.is_some()));
         loop {
-            let round = self.read_round(sender, source, limits);
+            let round = self.read_round(sender, source, status.limits);
             let (mut rows, mut errors) = round.map_err(CommandError::file("read", &self.file))?;
             let records = rows.len() + errors.len();
             if records == 0 {
@@ -420,7 +426,7 @@ impl ImportArgs {
     fn report(
         &self,
         out: &mut dyn Write,
-        tracker: &Tracker,
+        tracker: &Tracker<'_>,
         written_before: u64,
         elapsed: Duration,
     ) -> Result<Exit, CommandError> {
@@ -455,7 +461,7 @@ impl ImportArgs {
     }
 }
 
-impl Tracker {
+impl Tracker<'_> {
     /// Records a finished round.
     fn add(
         &mut self,
@@ -469,7 +475,7 @@ impl Tracker {
         for (line, error) in &errors {
             self.progress.errors += 1;
             if self.progress.errors <= printed_max {
-                let print = || writeln!(io::stderr(), "line {line}: {error}");
+                let print = || writeln!(self.notes, "line {line}: {error}");
                 self.bar.suspend(print)?;
             }
             text += &format!("{{\"line\":{line},\"error\":{}}}\n", json!(error));

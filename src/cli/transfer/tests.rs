@@ -4,17 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
-use clap::Parser as _;
 use serde_json::Value;
 
-use crate::cli::backup::BackupArgs;
-use crate::cli::export::ExportArgs;
-use crate::cli::fake::{Fake, run};
-use crate::cli::import::ImportArgs;
-use crate::cli::watch::WatchArgs;
-
-#[path = "../../../tests/harness/programs.rs"]
-mod programs;
+use crate::cli::fake::{Fake, capture, run};
 
 /// A cluster and a directory.
 pub(crate) struct Setup {
@@ -43,17 +35,6 @@ impl Setup {
         let output = run(&self.fake, &words.replace('@', &directory)).await;
         output.unwrap_or_else(|error| error.to_string())
     }
-}
-
-#[derive(clap::Parser)]
-enum ChangeRecord {
-    Import(ImportArgs),
-    Export(ExportArgs),
-    Watch(WatchArgs),
-    Backup(BackupArgs),
-}
-
-impl Setup {
     /// As [`Self::run`], but returns what the error stream gets.
     pub(crate) async fn notes(&self, words: &str) -> String {
         self.streams(words).await.1
@@ -61,21 +42,10 @@ impl Setup {
 
     /// What a command prints, and what the error stream gets.
     async fn streams(&self, words: &str) -> (String, String) {
-        // The address is known from the requests.
-        self.run("status").await;
-        let endpoint = format!("--endpoint=http://{}", self.fake.headers("host")[0]);
+        let endpoint = self.fake.endpoint_option();
         let words = words.replace('@', &format!("{}/", self.dir.path().display()));
-        let words = ["sterna"].into_iter().chain(words.split(' '));
-        let (mut out, mut notes) = (Vec::new(), Vec::new());
-        let result = match ChangeRecord::parse_from(words.chain([&*endpoint])) {
-            ChangeRecord::Import(import) => import.run(&mut out, &mut notes).await,
-            ChangeRecord::Export(export) => export.run(&mut out, &mut notes).await,
-            ChangeRecord::Watch(watch) => watch.run(&mut out, &mut notes).await,
-            ChangeRecord::Backup(backup) => backup.run(&mut out, &mut notes).await,
-        };
-        let error = result.err().map(|error| error.to_string());
-        let [out, notes] = [out, notes].map(|text| String::from_utf8(text).unwrap());
-        (out, notes + &error.unwrap_or_default())
+        let output = capture(words.split(' ').chain([&*endpoint])).await;
+        (output.out, output.messages)
     }
 
     /// Imports a file, and does what the messages say until there are none.
@@ -88,6 +58,9 @@ impl Setup {
                 .map(|(name, value)| format!(" {name}={value}"));
             let words = format!("import {file}{}", words.collect::<String>());
             let mut messages = self.notes(&words).await;
+            // The file of errors has these lines, too.
+            let notes = messages.split_inclusive('\n');
+            messages = notes.filter(|it| !it.starts_with("line ")).collect();
             let errors = fs::read_to_string(format!("{file}.errors.ndjson"));
             for line in errors.unwrap_or_default().lines() {
                 let error: Value = serde_json::from_str(line).unwrap();
@@ -301,11 +274,9 @@ async fn an_export_resumes_at_its_cursor_and_drops_what_came_after() {
     );
 }
 
+/// Runs the hinted commands, so it fails on a system without `sh`, `iconv` or `gzip`.
 #[tokio::test]
 async fn whoever_follows_the_hints_gets_the_values() {
-    if ["sh", "iconv", "gzip"].into_iter().any(programs::lacks) {
-        return;
-    }
     let utf16 = |text: &str| -> Vec<u8> {
         let units = format!("\u{feff}{text}");
         units.encode_utf16().flat_map(u16::to_le_bytes).collect()
