@@ -15,7 +15,7 @@ use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_
 use crate::placement::Topology;
 
 use super::CommandError;
-use super::topology::load_topology;
+use super::topology::file::load_topology;
 
 /// The file beside the certificates that remembers `--client-host`, one host a line.
 pub(super) const CLIENT_HOSTS: &str = "client-hosts";

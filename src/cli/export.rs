@@ -140,8 +140,8 @@ impl ExportArgs {
             ));
         }
         let start = Instant::now();
-        let options = (&self.redis_endpoint, self.patience);
-        let target = Target::find(&self.node.client()?, &self.keyspace, options).await?;
+        let (client, endpoint) = (self.node.client()?, &self.redis_endpoint);
+        let target = Target::find(&client, &self.keyspace, endpoint, self.patience).await?;
         let keys = migrate::export(&target, &self.file).await?;
         let (name, seconds) = (&target.keyspace.name, start.elapsed().as_secs_f64());
         if self.json {
@@ -176,19 +176,13 @@ impl ExportArgs {
         let begin = progress.cursor.as_deref().unwrap_or(START);
         let mut listing = self.listing.listing(&client);
         let client = client.with_consistency(Some(self.listing.consistency));
-        let feed = || {
-            Feed::new(
-                (&client, &status),
-                self.keyspace.name(),
-                begin,
-                self.patience,
-            )
+        let keyspace = self.keyspace.name();
+        let mut feed = if self.all {
+            let feed = Feed::new(&client, &status, keyspace, begin, self.patience)?;
+            Some(feed.within_region().with_numbers(&status))
+        } else {
+            None
         };
-        let mut feed = self
-            .all
-            .then(feed)
-            .transpose()?
-            .map(|feed| feed.within_region().with_numbers(&status));
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
         let mut text = self.next(&mut listing, &mut feed, &mut progress).await?;
@@ -247,7 +241,6 @@ impl ExportArgs {
             writeln!(notes, "values with a time to live: {count} {what}")?;
         }
         if !self.all {
-            let keyspace = self.keyspace.name();
             writeln!(
                 notes,
                 "note: only plain values are exported, not the counters, sets and maps of `{keyspace}`: --all exports everything"

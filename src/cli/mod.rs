@@ -61,8 +61,9 @@ fn run(version: &'static str) -> Result<ExitCode, CommandError> {
         Ok(command) => command,
         Err(error) if error.use_stderr() => error.exit(),
         Err(help) => {
-            let written = help.print().and_then(|()| out.flush());
-            return written.map_or_else(|error| Err(error.into()), |()| Ok(ExitCode::SUCCESS));
+            help.print()?;
+            out.flush()?;
+            return Ok(ExitCode::SUCCESS);
         }
     };
     start_logging(&command);

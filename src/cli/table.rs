@@ -58,6 +58,11 @@ pub(super) fn value(blob: &Blob) -> String {
     format!("{head}\u{2026}")
 }
 
+/// Microseconds as milliseconds with two decimals.
+pub(super) fn millis(micros: u64) -> String {
+    format!("{:.2}", micros as f64 / 1e3)
+}
+
 /// A number with a decimal prefix: `12.3 M`.
 pub(super) fn scaled(value: f64) -> String {
     let steps = [(1e9, " G"), (1e6, " M"), (1e3, " k")];

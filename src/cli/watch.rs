@@ -86,8 +86,7 @@ impl WatchArgs {
         let saved = (self.position_file.as_deref()).map_or(Ok(None), read_position)?;
         let position = saved.as_ref().unwrap_or(&self.after);
         let keyspace = self.named_keyspace.as_ref().unwrap_or(&self.keyspace);
-        let mut feed =
-            Feed::new((&client, &status), keyspace, position, SILENCE_MAX)?.with_rewind();
+        let mut feed = Feed::new(&client, &status, keyspace, position, SILENCE_MAX)?.with_rewind();
         if self.expiry_of_keys {
             feed = feed.with_expiry_of_keys(&status);
         }

@@ -12,7 +12,7 @@ use sterna_client::Client;
 use sterna_client::internal::JsonReply;
 
 use super::upgrade::reminder;
-use super::verify::ANSWER_WITHIN;
+use super::verify::{ANSWER_WITHIN, replicas_wanted};
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
@@ -135,11 +135,7 @@ fn replicas(keyspace: &KeyspaceEntry, status: &Status) -> String {
     if !keyspace.strong {
         return format!("{} a region", keyspace.replication);
     }
-    let each = keyspace.regions.iter().map(|region| {
-        let nodes = status.nodes.iter().filter(|node| node.region == *region);
-        nodes.count().min(keyspace.replication)
-    });
-    format!("{} in all", each.sum::<usize>())
+    format!("{} in all", replicas_wanted(keyspace, &status.nodes))
 }
 
 impl RegionsArgs {

@@ -12,7 +12,7 @@ use sterna_client::internal::JsonReply;
 
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
-use crate::cli::topology::change::{current, user};
+use crate::cli::topology::current::{current, user};
 use crate::cli::{CommandError, Exit};
 
 /// Finish an upgrade of all nodes to a new release.

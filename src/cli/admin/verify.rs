@@ -306,7 +306,7 @@ impl Partition {
 }
 
 /// The number of replicas that each partition of a keyspace should have in all regions together.
-fn replicas_wanted(keyspace: &KeyspaceEntry, nodes: &[NodeEntry]) -> usize {
+pub(super) fn replicas_wanted(keyspace: &KeyspaceEntry, nodes: &[NodeEntry]) -> usize {
     let nodes_in = |region: &String| nodes.iter().filter(|node| node.region == *region).count();
     let regions = keyspace.regions.iter();
     regions

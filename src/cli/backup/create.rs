@@ -11,14 +11,14 @@ use clap::Args;
 use indicatif::ProgressBar;
 use sterna_client::{Client, Error, Outcome};
 use sterna_core::{Consistency, Feature};
-use sterna_wire::json::{KeyspaceEntry, Status};
+use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::plural;
 use crate::cli::table::scaled;
-use crate::cli::topology::change::current;
+use crate::cli::topology::current::current;
 use crate::cli::transfer::feed::{Feed, START, cut_off};
 use crate::cli::{CommandError, Exit};
 
@@ -126,10 +126,7 @@ impl CreateArgs {
             previous = None;
         }
         let (mut draft, mut manifest) = loop {
-            match self
-                .copy((&client, &status), &folder, previous, notes)
-                .await
-            {
+            match self.copy(&client, &status, &folder, previous, notes).await {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
                 {
@@ -158,10 +155,8 @@ impl CreateArgs {
                 .keyspaces
                 .iter()
                 .filter(|(name, _)| !manifest.missing.contains(name));
-            let (lines, before) = (
-                manifest.lines(),
-                compared.map(|(_, part)| part.lines).sum::<u64>(),
-            );
+            let lines = manifest.lines();
+            let before: u64 = compared.map(|(_, part)| part.lines).sum();
             if lines < before / 2 {
                 fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
                 return Err(CommandError::Negative(format!(
@@ -199,7 +194,8 @@ impl CreateArgs {
     /// Writes all data to a new folder, or the changes since the previous backup.
     async fn copy(
         &self,
-        (client, status): (&Client, &Status),
+        client: &Client,
+        status: &Status,
         folder: &Path,
         previous: Option<&Manifest>,
         notes: &mut dyn Write,
@@ -216,31 +212,25 @@ impl CreateArgs {
             bar: ProgressBar::new_spinner(),
         };
         let mut copies = Vec::new();
-        for KeyspaceEntry {
-            name,
-            merge,
-            strong,
-            partitions,
-            ..
-        } in &status.keyspaces
-        {
+        for keyspace in &status.keyspaces {
+            let name = &keyspace.name;
             let before = previous.and_then(|manifest| manifest.keyspaces.get(name));
             // It may have been dropped and created again.
             let before = before.filter(|before| {
-                before.merge == *merge
-                    && before.strong == *strong
-                    && before.partitions == *partitions
+                before.merge == keyspace.merge
+                    && before.strong == keyspace.strong
+                    && before.partitions == keyspace.partitions
             });
             let after = before.map(|before| before.position.clone());
             let position = after.as_deref().unwrap_or(START);
-            let feed = Feed::new((client, status), name, position, self.patience)?;
+            let feed = Feed::new(client, status, name, position, self.patience)?;
             copies.push(KeyspaceCopy {
                 name: name.clone(),
                 feed: feed.with_expiry_of_keys(status).with_numbers(status),
                 entry: Keyspace {
-                    merge: merge.clone(),
-                    strong: *strong,
-                    partitions: *partitions,
+                    merge: keyspace.merge.clone(),
+                    strong: keyspace.strong,
+                    partitions: keyspace.partitions,
                     after,
                     ..Keyspace::default()
                 },

@@ -2,7 +2,7 @@
 
 mod catalog;
 mod create;
-mod restore;
+pub(crate) mod restore;
 mod selection;
 mod survey;
 mod target;
@@ -27,8 +27,6 @@ use crate::cli::{CommandError, Exit};
 use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
 use create::CreateArgs;
 use verify::{damage, verify};
-
-pub(crate) use restore::RestoreArgs;
 
 /// A longer time without backups is more than a monthly schedule has, and may be the jump of a clock.
 const PAUSE_MAX: Duration = Duration::from_hours(24 * 32);
@@ -109,19 +107,11 @@ impl BackupArgs {
         notes: &mut dyn Write,
     ) -> Result<Exit, CommandError> {
         match (&self.action, &self.dir) {
-            (Some(action), _) => action.run(out, notes),
+            (Some(BackupAction::List { dir, max_age }), _) => list(dir, *max_age, out, notes),
+            (Some(BackupAction::Verify { dir }), _) => verify(dir, out, notes),
+            (Some(BackupAction::Prune { dir, keep }), _) => prune(dir, *keep, out, notes),
             (None, Some(dir)) => self.create.run(dir, out, notes).await,
             (None, None) => Err(CommandError::usage("write `sterna backup DIR`")),
-        }
-    }
-}
-
-impl BackupAction {
-    fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit, CommandError> {
-        match self {
-            Self::List { dir, max_age } => list(dir, *max_age, out, notes),
-            Self::Verify { dir } => verify(dir, out, notes),
-            Self::Prune { dir, keep } => prune(dir, *keep, out, notes),
         }
     }
 }

@@ -24,7 +24,7 @@ use super::catalog::{
 use super::selection::{Selection, SelectionArgs};
 use super::survey::Survey;
 use super::target::Target;
-use crate::cli::options::{NodeArgs, duration};
+use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::table::plural;
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
@@ -39,8 +39,6 @@ const BATCH: u16 = 50;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Refused lines that are named in the report.
 const SHOWN_MAX: usize = 20;
-/// Has the keys of --key and --prefix, unless --keyspace names another.
-const DEFAULT_KEYSPACE: &str = "default";
 
 /// Write the data of a backup to a cluster.
 ///
@@ -127,7 +125,7 @@ impl RestoreArgs {
                 source.name
             )?;
         }
-        let jobs = self.jobs((&client, &status), (&backups, &sources), &keys)?;
+        let jobs = self.jobs(&client, &status, &backups, &sources, &keys)?;
         for job in &jobs {
             job.target.check_token().await?;
         }
@@ -156,7 +154,7 @@ impl RestoreArgs {
         }
         for (job, survey) in jobs.iter().zip(&surveys) {
             let mut wholeness = Wholeness::new(job.target.keyspace.evicts);
-            let (count, refused) = self.write(job, (survey, &mut wholeness), &bar).await?;
+            let (count, refused) = self.write(job, survey, &mut wholeness, &bar).await?;
             let count = plural(count, "line");
             writeln!(out, "{}: {count}", job.target.keyspace.name)?;
             let evicted = wholeness
@@ -266,8 +264,10 @@ impl RestoreArgs {
     /// `sources` has each keyspace with its last backup. It is an error if the cluster does not have them.
     fn jobs<'a>(
         &self,
-        (client, status): (&'a Client, &'a Status),
-        (backups, sources): (&'a [Manifest], &[(&str, &'a Manifest)]),
+        client: &'a Client,
+        status: &'a Status,
+        backups: &'a [Manifest],
+        sources: &[(&str, &'a Manifest)],
         keys: &'a Selection,
     ) -> Result<Vec<Job<'a>>, CommandError> {
         let (mut jobs, mut missing) = (Vec::new(), String::new());
@@ -280,11 +280,7 @@ impl RestoreArgs {
                 )));
             }
             let name = self.target.as_deref().unwrap_or(source);
-            let Some(found) = status
-                .keyspaces
-                .iter()
-                .find(|keyspace| keyspace.name == name)
-            else {
+            let Some(found) = status.keyspaces.iter().find(|it| it.name == name) else {
                 missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
                 if let Some(count) = chain.last().and_then(|(_, part)| part.partitions) {
                     missing += &format!("partitions = {count}\n");
@@ -301,7 +297,7 @@ impl RestoreArgs {
                     found.merge
                 )));
             }
-            let target = Target::new((client, status), found, self.patience)?;
+            let target = Target::new(client, status, found, self.patience)?;
             let sender = Sender {
                 client: target.client.clone().with_timeout(Some(TIMEOUT)),
                 path: keyspace_path("changes", name),
@@ -395,10 +391,8 @@ impl RestoreArgs {
                             job.target.keyspace.name
                         )));
                     }
-                    let (key, change) = (
-                        Blob(line.key.clone()),
-                        Change::Delete(deletion(content, &job.target.keyspace.merge)),
-                    );
+                    let key = Blob(line.key.clone());
+                    let change = Change::Delete(deletion(content, &job.target.keyspace.merge));
                     let item = json!(ChangeRecord { change, ..line }).to_string();
                     if rows.last().is_none_or(|last: &Row| last.item != item) {
                         bytes += item.len();
@@ -421,7 +415,8 @@ impl RestoreArgs {
     async fn write(
         &self,
         job: &Job<'_>,
-        (survey, wholeness): (&Survey, &mut Wholeness),
+        survey: &Survey,
+        wholeness: &mut Wholeness,
         bar: &ProgressBar,
     ) -> Result<(u64, Vec<RecordError>), CommandError> {
         let parts = job.chain.iter();

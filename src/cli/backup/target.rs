@@ -17,7 +17,9 @@ use crate::cli::transfer::feed::{Feed, NOW, cut_off, nearest, nodes, request_tim
 /// See the module.
 pub(super) struct Target<'a> {
     pub(super) keyspace: &'a KeyspaceEntry,
-    cluster: (&'a Client, &'a Status),
+    /// The node that the user named, and its view of the cluster.
+    endpoint: &'a Client,
+    status: &'a Status,
     /// The nearest region that has the keyspace. It gets the writes.
     region: String,
     /// The node that gets them.
@@ -27,14 +29,16 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn new(
-        cluster: (&'a Client, &'a Status),
+        endpoint: &'a Client,
+        status: &'a Status,
         keyspace: &'a KeyspaceEntry,
         patience: Duration,
     ) -> Result<Self, CommandError> {
-        let (region, client) = nearest(cluster, &keyspace.name)?;
+        let (region, client) = nearest(endpoint, status, &keyspace.name)?;
         Ok(Self {
             keyspace,
-            cluster,
+            endpoint,
+            status,
             region,
             client,
             patience,
@@ -43,7 +47,8 @@ impl<'a> Target<'a> {
 
     /// A feed with all that the region has acknowledged.
     pub(super) fn feed(&self, position: &str) -> Result<Feed, CommandError> {
-        let feed = Feed::new(self.cluster, &self.keyspace.name, position, self.patience)?;
+        let name = &self.keyspace.name;
+        let feed = Feed::new(self.endpoint, self.status, name, position, self.patience)?;
         let mut feed = feed.within_region();
         feed.catch_up(Consistency::Regional);
         Ok(feed)
@@ -51,10 +56,7 @@ impl<'a> Target<'a> {
 
     /// Refuses if the token may not read and write all keys. Other failures are left to the requests that are repeated.
     pub(super) async fn check_token(&self) -> Result<(), CommandError> {
-        let client = self
-            .client
-            .clone()
-            .with_timeout(Some(request_timeout(self.patience)));
+        let client = with_patience(&self.client, self.patience);
         let name = &self.keyspace.name;
         let path = keyspace_path("changes", name);
         let write = client.post_items(&path, &[]).await.err();
@@ -72,14 +74,11 @@ impl<'a> Target<'a> {
 
     /// Refuses if the region may accept only deletes.
     pub(super) async fn check_disks(&self) -> Result<(), CommandError> {
-        let mut nodes = nodes(self.cluster, &self.keyspace.name)?;
+        let mut nodes = nodes(self.endpoint, self.status, &self.keyspace.name)?;
         nodes.retain(|(region, _)| *region == self.region);
-        let statuses = nodes.into_iter().map(async |(_, client)| {
-            client
-                .with_timeout(Some(request_timeout(self.patience)))
-                .status()
-                .await
-        });
+        let statuses = nodes
+            .into_iter()
+            .map(async |(_, client)| with_patience(&client, self.patience).status().await);
         let is_of_disk =
             |why: &String| why.contains("`disk_low_bytes`") || why.contains("`disk_full_bytes`");
         let statuses = join_all(statuses).await.into_iter().flatten();
@@ -125,10 +124,7 @@ impl<'a> Target<'a> {
         let Some(session) = self.feed(NOW)?.next().await?.session else {
             return Ok(Vec::new());
         };
-        let client = self
-            .client
-            .clone()
-            .with_timeout(Some(request_timeout(patience)));
+        let client = with_patience(&self.client, patience);
         let client = &client.with_header(header::SESSION, Some(session))?;
         let waits = self.other_regions().map(|region| async move {
             let path = format!("/v1/wait?region={}", segment(region.as_bytes()));
@@ -147,4 +143,8 @@ impl<'a> Target<'a> {
         let regions = self.keyspace.regions.iter().map(String::as_str);
         regions.filter(|region| *region != self.region)
     }
+}
+
+fn with_patience(client: &Client, patience: Duration) -> Client {
+    client.clone().with_timeout(Some(request_timeout(patience)))
 }

@@ -19,7 +19,7 @@ use crate::cli::{CommandError, Exit};
 use crate::node::Clock;
 
 use load::workload::{Distribution, Mix, Spec};
-use load::{AckLogPlan, BenchError, LagPlan, Plan, Protocol, RegionNodes, Until};
+use load::{AckLogPlan, LagPlan, Plan, Protocol, RegionNodes, Until};
 
 /// The time that a node has for a request without --timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -113,24 +113,6 @@ pub(crate) struct BenchArgs {
     patience: Option<String>,
     #[arg(long, hide = true)]
     spread: Option<String>,
-}
-
-impl From<BenchError> for CommandError {
-    fn from(error: BenchError) -> Self {
-        match error {
-            BenchError::Plan(message) => Self::Usage(message),
-            BenchError::AckLog {
-                action,
-                path,
-                source,
-            } => Self::File {
-                action,
-                path,
-                source,
-            },
-            BenchError::Worker(_) => Self::Stopped(error.to_string()),
-        }
-    }
 }
 
 impl BenchArgs {

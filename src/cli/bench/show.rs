@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::load::{LagLine, Plan, Quantiles, Report, Until};
 
 use crate::cli::CommandError;
-use crate::cli::table;
 use crate::cli::table::plural;
+use crate::cli::table::{self, millis};
 
 pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<(), CommandError> {
     let regions: Vec<String> = (plan.regions.iter())
@@ -155,8 +155,4 @@ fn lags(lags: &[LagLine], out: &mut dyn Write) -> Result<(), CommandError> {
         table::write(out, &headers, rows)?;
     }
     Ok(())
-}
-
-fn millis(micros: u64) -> String {
-    format!("{:.2}", micros as f64 / 1e3)
 }

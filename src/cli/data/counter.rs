@@ -8,6 +8,7 @@ use sterna_wire::header;
 use sterna_wire::json::Counter;
 
 use sterna_client::internal::JsonReply;
+use sterna_client::{Client, Error};
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs};
 use crate::cli::{CommandError, Exit};
@@ -50,7 +51,13 @@ enum Action {
 pub(crate) struct IdempotencyArgs {
     /// A name for this addition, 1 to 255 visible ASCII characters. Retries with the same name count once in a region
     #[arg(long, value_name = "ID")]
-    pub(crate) idempotency_key: Option<String>,
+    idempotency_key: Option<String>,
+}
+
+impl IdempotencyArgs {
+    pub(super) fn apply(&self, client: Client) -> Result<Client, Error> {
+        client.with_header(header::IDEMPOTENCY_KEY, self.idempotency_key.as_ref())
+    }
 }
 
 impl CounterArgs {
@@ -62,11 +69,7 @@ impl CounterArgs {
                 idempotency,
                 delta,
             } => {
-                let id = idempotency.idempotency_key.as_ref();
-                let client = key
-                    .request
-                    .client()?
-                    .with_header(header::IDEMPOTENCY_KEY, id)?;
+                let client = idempotency.apply(key.request.client()?)?;
                 let body = json!({ "add": delta });
                 let reply = client.post_json(&key.path("counter")?, &body).await?;
                 print(out, key, &reply)

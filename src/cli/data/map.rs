@@ -4,8 +4,8 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use sterna_wire::Blob;
 use sterna_wire::json::Field;
-use sterna_wire::{Blob, header};
 
 use sterna_client::internal::{JsonReply, segment};
 
@@ -101,11 +101,7 @@ impl MapArgs {
                 field,
                 delta,
             } => {
-                let id = idempotency.idempotency_key.as_ref();
-                let client = key
-                    .request
-                    .client()?
-                    .with_header(header::IDEMPOTENCY_KEY, id)?;
+                let client = idempotency.apply(key.request.client()?)?;
                 let body = json!({ "add": [(Blob(key.request.name(field)?), delta)] });
                 key.change(out, "map", &client, &body).await
             }

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::Value;
 use sterna_wire::header;
 
-use sterna_client::internal::{JsonReply, segment};
+use sterna_client::internal::segment;
 
 use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};
@@ -36,8 +36,7 @@ impl WaitArgs {
         let session = Some(&self.session);
         let client = self.node.client()?.with_header(header::SESSION, session)?;
         let path = format!("/v1/wait?region={}", segment(self.region.as_bytes()));
-        let reply: Result<JsonReply<Value>, _> = client.get_json(&path).await;
-        match reply {
+        match client.get_json::<Value>(&path).await {
             Ok(_) => {
                 writeln!(out, "reached")?;
                 Ok(Exit::Success)

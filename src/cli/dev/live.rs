@@ -24,7 +24,8 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 /// table replaces the last one, unless `is_plain` is set.
 pub(super) async fn watch(
     out: &mut dyn Write,
-    (cluster, nodes): (&mut DevCluster, &mut Vec<RunningNode>),
+    cluster: &mut DevCluster,
+    nodes: &mut Vec<RunningNode>,
     mut orders: mpsc::Receiver<NodeOrder>,
     is_plain: bool,
 ) -> Result<(), CommandError> {
@@ -42,7 +43,7 @@ pub(super) async fn watch(
         drop(newest);
         cluster.follow(&topology, &revision, nodes).await?;
         if let Ok(Some(order)) = order {
-            cluster.obey(order, (&topology, &revision), nodes).await;
+            cluster.obey(order, &topology, &revision, nodes).await;
         }
         let handles: Vec<Handle> = nodes.iter().map(RunningNode::handle).collect();
         if drawn_at.elapsed() < interval {

@@ -26,7 +26,7 @@ use super::serve::file_limit::FileLimit;
 use super::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
 use super::serve::web_pages::WebPages;
 use super::signals::stop_signal;
-use super::topology::read_topology;
+use super::topology::file::read_topology;
 
 use live::watch;
 use nodes::DevCluster;
@@ -133,7 +133,7 @@ impl DevArgs {
         let greeting = greeting(&topology, &data);
         let view = async |out: &mut dyn Write, nodes: &mut Vec<RunningNode>| {
             tokio::select! {
-                ended = watch(out, (&mut cluster, nodes), orders, self.plain) => ended,
+                ended = watch(out, &mut cluster, nodes, orders, self.plain) => ended,
                 () = load::run(&playground) => Ok(()),
             }
         };

@@ -60,7 +60,8 @@ impl DevCluster {
     pub(super) async fn obey(
         &mut self,
         order: NodeOrder,
-        (topology, revision): (&Arc<Topology>, &Revision),
+        topology: &Arc<Topology>,
+        revision: &Revision,
         nodes: &mut Vec<RunningNode>,
     ) {
         let named = order.nodes.iter().filter_map(|node| topology.node(*node));

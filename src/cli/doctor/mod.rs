@@ -20,7 +20,7 @@ use crate::placement::{Region, Topology};
 use super::CommandError;
 use super::options::duration;
 use super::serve::nodes::read_revision;
-use super::topology::read_topology;
+use super::topology::file::read_topology;
 
 use finding::{Finding, Severity};
 use network::{Survey, open_port};
@@ -193,18 +193,9 @@ impl Report<'_> {
     }
 
     fn finish(self) -> Result<Exit, CommandError> {
-        let count = |wanted| {
-            self.severities
-                .iter()
-                .filter(|found| **found == wanted)
-                .count()
-        };
+        let count = |wanted| self.severities.iter().filter(|it| **it == wanted).count();
         let (faults, warnings) = (count(Severity::Fault), count(Severity::Warning));
         writeln!(self.out, "faults: {faults}, warnings: {warnings}")?;
-        Ok(if faults == 0 {
-            Exit::Success
-        } else {
-            Exit::Negative
-        })
+        Ok(Exit::success_if(faults == 0))
     }
 }

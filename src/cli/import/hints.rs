@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::source::Layout;
+use super::layout::Layout;
 use crate::cli::transfer::format::{Fields, Format};
 
 /// Characters of a file that are shown in a message.

@@ -8,8 +8,8 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::hints::{path_inside, path_to, refuse_table, shell_word};
+use super::layout::{Content, Layout, Notes, Text};
 use super::quote_check::RECORD_BYTES_MAX;
-use super::source::{Content, Layout, Notes, Text};
 use crate::cli::transfer::format::{Fields, blob, from_base64};
 
 /// How a list of records begins in the output of etcdctl and of `aws dynamodb scan`.

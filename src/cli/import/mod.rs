@@ -6,6 +6,7 @@
 mod escapes;
 mod hints;
 mod json;
+mod layout;
 mod quote_check;
 mod source;
 mod table;
@@ -40,7 +41,8 @@ use crate::cli::table::plural;
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 use json::IF_PLAIN;
-use source::{Layout, Record, Source};
+use layout::Layout;
+use source::{Record, Source};
 
 /// Most records in one request of the HTTP API.
 const BATCH_MAX: i64 = 1000;
@@ -177,7 +179,7 @@ impl ImportArgs {
         let keyspace = find_keyspace(&status, name)?;
         let evicts = keyspace.evicts.filter(|_| self.layout.has_lines());
         let mut wholeness = Wholeness::new(evicts);
-        let (_, client) = nearest((&client, &status), name)?;
+        let (_, client) = nearest(&client, &status, name)?;
         let sender = Sender {
             // Large values may take longer than the node's default. To write them again would make the cluster slower still.
             client: client.or_timeout(request_timeout(self.patience)),
@@ -210,7 +212,7 @@ impl ImportArgs {
             return Err(CommandError::Stopped(message));
         }
         if evicts.is_some() {
-            let feed = Feed::new((&sender.client, &status), name, START, self.patience)?;
+            let feed = Feed::new(&sender.client, &status, name, START, self.patience)?;
             match wholeness
                 .delete_incomplete(feed.within_region(), &sender)
                 .await
@@ -266,10 +268,10 @@ impl ImportArgs {
                 "data of Redis has its own keys and times of expiry, so leave out --key and --ttl. Instead of --resume, repeat the import",
             ));
         }
-        let options = (&self.redis_endpoint, self.patience);
+        let (client, endpoint) = (self.target.client()?, &self.redis_endpoint);
         let import = migrate::Import {
             args: &self.from_redis,
-            target: Target::find(&self.target.client()?, &self.target.keyspace, options).await?,
+            target: Target::find(&client, &self.target.keyspace, endpoint, self.patience).await?,
             is_json: self.json,
         };
         import.run(&self.file, out, notes).await

@@ -1,21 +1,17 @@
 //! Reads a file record by record. A wrong record does not stop the import. A file that has another format altogether is
 //! refused when it is opened, with a hint.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Cursor, ErrorKind, Read};
 use std::path::Path;
 
-use bytes::Bytes;
-use clap::Args;
 use indicatif::ProgressBar;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use sterna_wire::change_record::ChangeRecordJson;
 
-use super::escapes::Escapes;
 use super::hints::{format_option, not_utf8, pairs, refuse_binary, shell_word};
 use super::json::{Form, JsonReader, is_cut};
+use super::layout::{Content, Layout, Notes, Text, delimiter};
 use super::table::Table;
 use crate::cli::CommandError;
 use crate::cli::transfer::checkpoint::is_regular_file;
@@ -27,81 +23,12 @@ const HEAD_BYTES: u64 = 64 << 10;
 const OBJECT_BYTES_MAX: usize = 64 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// The format and the columns of a file.
-#[derive(Args, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Layout {
-    /// The column with the key. In JSON it may be a nested field such as `_id.$oid`. Only what `sterna export --all` wrote
-    /// needs none
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        value_name = "COLUMN"
-    )]
-    pub(super) key: String,
-    /// The column with the value [default: the whole record as JSON]
-    #[arg(long, requires = "key", value_name = "COLUMN")]
-    pub(super) value: Option<String>,
-    /// The format of the file [default: by its name]
-    #[arg(long, value_enum)]
-    pub(super) format: Option<Format>,
-    /// The character between the columns of a CSV file, or `tab` [default: ,]
-    #[arg(long, value_parser = delimiter, value_name = "CHAR")]
-    pub(super) delimiter: Option<u8>,
-    /// The names of the columns of a CSV or TSV file, if its first line is a record
-    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
-    #[serde(default)]
-    pub(super) columns: Vec<String>,
-    /// What a backslash means in a CSV or TSV file [default: none]
-    #[arg(long, value_enum)]
-    pub(super) escapes: Option<Escapes>,
-}
-
-impl Layout {
-    /// Whether the file has lines of `sterna export --all`. Then the value of a record is its line.
-    pub(super) fn has_lines(&self) -> bool {
-        self.key.is_empty()
-    }
-}
-
 /// One record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
     /// The number of its first line.
     pub(super) line: u64,
     pub(super) content: Content,
-}
-
-/// Key and value, or the reason why a record cannot be imported.
-pub(super) type Content = Result<(Bytes, Bytes), String>;
-
-/// What the user should know about a file that was imported.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Notes {
-    pub(super) texts: BTreeSet<String>,
-    /// A column that looks like a time to live.
-    pub(super) expiry: Option<String>,
-    /// Values that were read as base64, but may be plain text.
-    pub(super) base64: u64,
-}
-
-impl Notes {
-    pub(super) fn add(&mut self, text: &str) {
-        if !self.texts.contains(text) {
-            self.texts.insert(text.to_owned());
-        }
-    }
-
-    /// Looks for a time to live among the names of columns.
-    pub(super) fn see_names<'a>(&mut self, mut names: impl Iterator<Item = &'a String>) {
-        if self.expiry.is_none() {
-            let is_expiry = |name: &&String| {
-                let name = name.to_ascii_lowercase();
-                name.starts_with("ttl") || name.ends_with("ttl") || name.starts_with("expir")
-            };
-            self.expiry = names.find(is_expiry).cloned();
-        }
-    }
 }
 
 /// An open file.
@@ -113,8 +40,6 @@ pub(super) struct Source {
     empty_hint: Option<String>,
     pub(super) notes: Notes,
 }
-
-pub(super) type Text = Box<dyn Read>;
 
 enum Records {
     Json(JsonReader),
@@ -210,7 +135,7 @@ impl Source {
                 Records::Json(JsonReader::new(file, line, form, not_utf8))
             }
             Format::Csv | Format::Tsv => {
-                let opened = Table::open(path, (file, &begin, line), format, &layout);
+                let opened = Table::open(path, file, &begin, line, format, &layout);
                 let table = opened.map_err(wrong)?;
                 notes.see_names(table.names());
                 Records::Table(Box::new(table))
@@ -265,18 +190,10 @@ fn separator_line(text: &[u8]) -> Option<(u8, &[u8])> {
     Some((delimiter(line.strip_prefix("sep=")?).ok()?, rest))
 }
 
-fn delimiter(text: &str) -> Result<u8, String> {
-    match text.as_bytes() {
-        b"tab" | b"\\t" => Ok(b'\t'),
-        [byte] if !byte.is_ascii_alphanumeric() && !matches!(byte, b'"' | b'\n' | b'\r') => {
-            Ok(*byte)
-        }
-        _ => Err("write one character such as ';', or `tab`".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use std::io::Write as _;
 
     use clap::Parser as _;

@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::escapes::{Escapes, NULL, looks_escaped};
 use super::hints::{missing_column, name_columns, not_utf8};
+use super::layout::{Content, Layout, Notes, Text};
 use super::quote_check::{Dialect, QuoteCheck};
-use super::source::{Content, Layout, Notes, Text};
 use crate::cli::table::plural;
 use crate::cli::transfer::format::Format;
 
@@ -47,7 +47,9 @@ impl Table {
     /// Reads the header and finds the columns. `begin` is the beginning of the file, and `line` the number of its first line.
     pub(super) fn open(
         path: &Path,
-        (file, begin, line): (Text, &str, u64),
+        file: Text,
+        begin: &str,
+        line: u64,
         format: Format,
         layout: &Layout,
     ) -> Result<Self, String> {

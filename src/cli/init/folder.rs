@@ -41,11 +41,7 @@ pub(super) fn quoted(path: &Path) -> String {
     }
 }
 
-impl<'a> Folder<'a> {
-    pub(super) fn at(dir: &'a Path) -> Self {
-        Self { dir }
-    }
-
+impl Folder<'_> {
     pub(super) fn topology(&self) -> PathBuf {
         self.dir.join("topology.toml")
     }

@@ -21,7 +21,7 @@ use crate::placement::Topology;
 
 use super::CommandError;
 use super::cert::{NodeCertOptions, now, read_ca};
-use super::topology::read_topology;
+use super::topology::file::read_topology;
 
 use folder::Folder;
 use hosts::RegionHosts;
@@ -65,7 +65,7 @@ pub(crate) struct InitArgs {
 
 impl InitArgs {
     pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        let folder = Folder::at(&self.dir);
+        let folder = Folder { dir: &self.dir };
         let (text, before) = if self.add {
             let (text, topology) = self.existing(&folder)?;
             (text, Some(topology))

@@ -153,7 +153,7 @@ impl Addressing {
                     .find(|name| !names.contains(name) && !was_used(name))
                     .unwrap_or_default();
                 names.insert(name.clone());
-                let ports = free_ports(&host.name, (offset, port_count), &taken)?;
+                let ports = free_ports(&host.name, offset, port_count, &taken)?;
                 taken.extend(ports.iter().map(|port| (host.name.clone(), *port)));
                 let host_zone = (zones.entry(&host.name))
                     .or_insert_with(|| host.zone.as_ref().unwrap_or(&name).clone());
@@ -184,7 +184,8 @@ impl Addressing {
 /// The first `count` of [`PORTS`], with the lowest offset from `offset` on at which all are free.
 fn free_ports(
     host: &str,
-    (offset, count): (u16, usize),
+    offset: u16,
+    count: usize,
     taken: &BTreeSet<(String, u16)>,
 ) -> Result<Vec<u16>, CommandError> {
     let highest = PORTS.iter().map(|(_, port)| *port).max().unwrap_or(0);

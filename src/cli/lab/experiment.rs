@@ -13,7 +13,7 @@ use crate::cli::CommandError;
 use crate::cli::bench::load::workload::{Distribution, Mix, Spec};
 use crate::cli::bench::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::cli::options::DEFAULT_KEYSPACE;
-use crate::cli::topology::read_topology;
+use crate::cli::topology::file::read_topology;
 
 /// The experiments of `benches/experiments`, by name.
 pub(super) const BUILT_IN: [(&str, &str); 10] = [

@@ -10,6 +10,7 @@ mod trends;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::future::pending;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -18,21 +19,19 @@ use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use sterna_client::Client;
-use sterna_client::internal::{JsonReply, segment};
+use sterna_client::internal::segment;
 use sterna_core::Duration;
 use sterna_wire::Utc;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::cli::bench::load::{self, Report};
 use crate::cli::options::DEFAULT_KEYSPACE;
 use crate::cli::signals::stop_signal;
-use crate::cli::table::write;
+use crate::cli::table::{millis, or_dash, write};
 use crate::cli::{CommandError, Exit};
 use crate::node::Clock;
 
-pub(crate) use experiment::Rate;
-use experiment::{Action, BUILT_IN, Experiment, nodes_named};
+use experiment::{Action, BUILT_IN, Experiment, Rate, nodes_named};
 use processes::Processes;
 use result::{EventPoint, FORMAT, Machine, Results};
 use sampler::Sampler;
@@ -194,10 +193,7 @@ async fn run(
         one_way.insert((link.b, link.a), half);
     }
     let plans = experiment.plans(&topology, &one_way)?;
-    let is_over = CancellationToken::new();
-    let runs = plans
-        .iter()
-        .map(|plan| load::run(plan, is_over.cancelled()));
+    let runs = plans.iter().map(|plan| load::run(plan, pending()));
     let load = try_join_all(runs);
     let began = Instant::now() + Duration::from_secs(experiment.warmup_s);
     let began_at = Utc(Clock::wall()).to_string();
@@ -320,7 +316,7 @@ async fn carry_out(
             let Some((a, b, change)) = action.link_change() else {
                 return Err(CommandError::usage(format!("{action}: name two regions")));
             };
-            let (a, b) = (segment(a.as_bytes()), b);
+            let a = segment(a.as_bytes());
             let b = if b == "*" {
                 b.to_owned()
             } else {
@@ -329,11 +325,8 @@ async fn carry_out(
             let path = format!("/v1/dev/links/{a}/{b}");
             // Each node emulates its side of the link. A node may be down.
             for node in processes.topology.nodes() {
-                let changed = client
-                    .at(&node.http)
-                    .post_json::<Value>(&path, &change)
-                    .await;
-                let _: Option<JsonReply<Value>> = changed.ok();
+                let client = client.at(&node.http);
+                _ = client.post_json::<Value>(&path, &change).await;
             }
         }
     }
@@ -393,18 +386,14 @@ fn warnings(results: &Results) -> Vec<String> {
     warnings
 }
 
-fn ms(micros: u64) -> String {
-    format!("{:.2}", micros as f64 / 1e3)
-}
-
 fn summary(results: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
     let rows = results.operations.iter().map(|line| {
         vec![
             line.region.clone(),
             line.kind.clone(),
             format!("{:.0}", line.ops_per_second),
-            ms(line.latency_micros.p50),
-            ms(line.latency_micros.p99),
+            millis(line.latency_micros.p50),
+            millis(line.latency_micros.p99),
             (line.failed + line.unknown).to_string(),
         ]
     });
@@ -415,7 +404,7 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
         writeln!(out, "\non average, {line}")?;
     }
     if !results.trends.is_empty() {
-        let number = |value: Option<f64>| value.map_or("-".to_owned(), |it| format!("{it:.1}"));
+        let number = |value: Option<f64>| or_dash(value.map(|it| format!("{it:.1}")));
         let rows = results.trends.iter().map(|trend| {
             let level = if trend.is_level { "yes" } else { "NO" };
             let (early, late) = (number(trend.early), number(trend.late));
@@ -443,11 +432,7 @@ fn compare(a: &Results, b: &Results, out: &mut dyn Write) -> Result<(), CommandE
     )?;
     let mut rows = Vec::new();
     let mut add = |what: String, a: f64, b: f64| {
-        let ratio = if a > 0.0 {
-            format!("{:.2}", b / a)
-        } else {
-            "-".to_owned()
-        };
+        let ratio = or_dash((a > 0.0).then(|| format!("{:.2}", b / a)));
         rows.push(vec![what, format!("{a:.2}"), format!("{b:.2}"), ratio]);
     };
     for one in &a.operations {

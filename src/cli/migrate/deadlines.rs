@@ -46,12 +46,7 @@ impl Deadlines {
     }
 
     /// Notes the deadline of a key in the source. Returns the one that it gets in Sterna.
-    pub(super) fn set(
-        &mut self,
-        (database, key): (u64, &Bytes),
-        in_source: u64,
-        now_ms: u64,
-    ) -> u64 {
+    pub(super) fn set(&mut self, database: u64, key: &Bytes, in_source: u64, now_ms: u64) -> u64 {
         let in_sterna = postponed(in_source, now_ms).unwrap_or(in_source);
         let deadline = Deadline {
             in_source,
@@ -73,7 +68,7 @@ impl Deadlines {
             .retain(|(own, _), _| database.is_some_and(|it| it != *own));
     }
 
-    pub(super) fn copy(&mut self, from: &Place, (database, key): (u64, &Bytes)) {
+    pub(super) fn copy(&mut self, from: &Place, database: u64, key: &Bytes) {
         if let Some(deadline) = self.keys.get(from).copied() {
             let key = Bytes::copy_from_slice(key);
             self.keys.insert((database, key), deadline);
@@ -121,17 +116,18 @@ fn command((database, key): &Place, deadline: u64) -> Change {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::migrate::parse;
 
     #[test]
     fn a_deadline_never_comes_near_and_is_put_right_at_the_end() {
         let mut deadlines = Deadlines::new(0);
-        let mut in_sterna = deadlines.set((3, &"near".into()), 1_000_000, 0);
+        let mut in_sterna = deadlines.set(3, &"near".into(), 1_000_000, 0);
         assert_eq!(in_sterna, 1_000_000);
-        deadlines.set((3, &"far".into()), 9_000_000, 0);
+        deadlines.set(3, &"far".into(), 9_000_000, 0);
         for now in (0..5_000_000).step_by(7_000) {
             for (_, [_, key, at, _]) in deadlines.review(now).unwrap().unwrap_or_default() {
                 assert_eq!(key, "near");
-                in_sterna = super::super::parse(&at).unwrap();
+                in_sterna = parse(&at).unwrap();
             }
             assert!(in_sterna > now + MARGIN_MS - LATE_MS);
         }

@@ -153,7 +153,7 @@ impl Exporter<'_> {
         let (mut count, mut size) = (0, PAGE_ELEMENTS);
         loop {
             let range = |size: usize| vec![text(count), text(count + size as u64 - 1)];
-            let page = self.page(("LRANGE", key), &mut size, range).await?;
+            let page = self.page("LRANGE", key, &mut size, range).await?;
             match self.put_elements(key, Kind::List, &page)? {
                 0 => return Ok(count),
                 more => count += more,
@@ -170,7 +170,7 @@ impl Exporter<'_> {
         let (mut count, mut size, mut cursor) = (0, PAGE_ELEMENTS, text(0));
         loop {
             let options = |size| vec![cursor.clone(), "COUNT".into(), text(size)];
-            let page = self.page((name, key), &mut size, options).await?;
+            let page = self.page(name, key, &mut size, options).await?;
             let (next, elements) = page_of(&page).ok_or_else(|| unreadable(key, &page))?;
             count += self.put_elements(key, kind, &Reply::Array(elements.to_vec()))?;
             if next == "0" {
@@ -184,7 +184,7 @@ impl Exporter<'_> {
         let (mut writer, mut size, mut from) = (StreamWriter::default(), PAGE_ELEMENTS, text("-"));
         loop {
             let range = |size| vec![from.clone(), "+".into(), "COUNT".into(), text(size)];
-            let page = self.page(("XRANGE", key), &mut size, range).await?;
+            let page = self.page("XRANGE", key, &mut size, range).await?;
             let entries = array(key, &page)?;
             let Some(last) = entries.last().and_then(id_of) else {
                 break;
@@ -221,7 +221,8 @@ impl Exporter<'_> {
     /// Asks for `size` elements, or for fewer until they fit into a reply.
     async fn page(
         &mut self,
-        (name, key): (&'static str, &Bytes),
+        name: &'static str,
+        key: &Bytes,
         size: &mut usize,
         arguments: impl Fn(usize) -> Vec<Bytes>,
     ) -> Result<Reply, CommandError> {

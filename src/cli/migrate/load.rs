@@ -140,7 +140,7 @@ impl Dealer {
         {
             for (database, command) in commands {
                 let [_, key, ..] = &command;
-                self.queues.push((database, key), &command);
+                self.queues.push(database, key, &command);
             }
             self.queues.send_all();
         }
@@ -173,16 +173,16 @@ impl Dealer {
         else {
             return;
         };
-        let place = (key.database, &key.name);
+        let mut push = |command: &[Bytes]| self.queues.push(key.database, &key.name, command);
         if let Element::Text(value) = element {
             let mut command = vec!["SET".into(), key.name.clone(), value];
             if let Some(deadline) = self.loaded.deadline_of(key) {
                 command.extend(["PXAT".into(), deadline]);
             }
-            return self.queues.push(place, &command);
+            return push(&command);
         }
         let rebuild = rebuild.get_or_insert_with(|| {
-            self.queues.push(place, &["DEL".into(), key.name.clone()]);
+            push(&["DEL".into(), key.name.clone()]);
             Rebuild::new(key.name.clone())
         });
         if let Some(counter) = counter_of(&element) {
@@ -190,7 +190,7 @@ impl Dealer {
         }
         rebuild.add(element, &mut |command| {
             *has_pieces = true;
-            self.queues.push(place, &command);
+            push(&command);
         });
     }
 
@@ -204,16 +204,15 @@ impl Dealer {
         else {
             return;
         };
-        let place = (key.database, &key.name);
-        rebuild.flush(&mut |command| self.queues.push(place, &command));
+        let mut push = |command: &[Bytes]| self.queues.push(key.database, &key.name, command);
+        rebuild.flush(&mut |command| push(&command));
         if self.evicts && has_pieces {
             let script = ["EVAL", DELETE_INCOMPLETE, "1"].map(Bytes::from);
             let arguments = [key.name.clone(), counter.into(), text(count)];
-            self.queues.push(place, &[script, arguments].concat());
+            push(&[script, arguments].concat());
         }
         if let Some(deadline) = self.loaded.deadline_of(&key) {
-            let command = ["PEXPIREAT".into(), key.name.clone(), deadline];
-            self.queues.push(place, &command);
+            push(&["PEXPIREAT".into(), key.name.clone(), deadline]);
         }
     }
 }
@@ -233,9 +232,11 @@ fn counter_of(element: &Element) -> Option<&'static str> {
 impl Loaded {
     /// When a key expires in Sterna.
     fn deadline_of(&mut self, key: &Key) -> Option<Bytes> {
-        let (place, at) = ((key.database, &key.name), key.expires?);
-        let deadlines = self.deadlines.as_mut();
-        Some(text(deadlines.map_or(at, |it| it.set(place, at, now_ms()))))
+        let mut at = key.expires?;
+        if let Some(deadlines) = &mut self.deadlines {
+            at = deadlines.set(key.database, &key.name, at, now_ms());
+        }
+        Some(text(at))
     }
 }
 
@@ -251,7 +252,7 @@ struct Queue {
 }
 
 impl Queues {
-    fn push(&mut self, (database, key): (u64, &Bytes), command: &[Bytes]) {
+    fn push(&mut self, database: u64, key: &Bytes, command: &[Bytes]) {
         let [hash, ..] = xxh3_64(key).to_le_bytes();
         let Some(queue) = self.0.get_mut(usize::from(hash) % CONNECTIONS) else {
             return;

@@ -92,7 +92,8 @@ impl Target {
     pub(crate) async fn find(
         client: &Client,
         named: &KeyspaceName,
-        (endpoint, patience): (&EndpointArgs, Duration),
+        endpoint: &EndpointArgs,
+        patience: Duration,
     ) -> Result<Self, CommandError> {
         let status = client.status().await?;
         if let Some(cluster_version) = status

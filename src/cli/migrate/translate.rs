@@ -117,16 +117,16 @@ impl Translator<'_> {
                 }
             }
             (b"RENAME" | b"RENAMENX", [from, to]) if from != to => {
-                deadlines.copy(&place(from), (database, to));
+                deadlines.copy(&place(from), database, to);
                 deadlines.forget(&place(from));
             }
             (b"MOVE", [key, to]) => {
-                deadlines.copy(&place(key), (parse(to).unwrap_or(database), key));
+                deadlines.copy(&place(key), parse(to).unwrap_or(database), key);
                 deadlines.forget(&place(key));
             }
             (b"COPY", [from, to, options @ ..]) => {
                 let other = options.iter().rev().find_map(|it| parse(it));
-                deadlines.copy(&place(from), (other.unwrap_or(database), to));
+                deadlines.copy(&place(from), other.unwrap_or(database), to);
             }
             (b"FLUSHDB", _) => deadlines.clear(Some(database)),
             (b"FLUSHALL", _) => deadlines.clear(None),
@@ -171,7 +171,7 @@ impl Translator<'_> {
     }
 
     fn deadline(&mut self, key: &Bytes, at: u64) -> Bytes {
-        text(self.deadlines.set((self.database, key), at, self.now_ms))
+        text(self.deadlines.set(self.database, key, at, self.now_ms))
     }
 }
 

@@ -11,15 +11,11 @@ use crate::placement::LinkShape;
 /// The links of a topology.
 #[derive(Debug)]
 pub(super) struct EmulatedLinks {
-    node: Handle,
-    wan: Wan,
+    pub(super) node: Handle,
+    pub(super) wan: Wan,
 }
 
 impl EmulatedLinks {
-    pub(super) fn new(node: Handle, wan: Wan) -> Self {
-        Self { node, wan }
-    }
-
     fn find(&self, (a, b): (RegionId, RegionId)) -> Option<LinkView> {
         let mut links = self.wan.links().into_iter();
         links.find(|link| link.between == (a, b) || link.between == (b, a))
@@ -34,7 +30,7 @@ impl EmulatedLinks {
             rtt_ms: link.shape.rtt.as_secs_f64() * 1e3,
             jitter_ms: link.shape.jitter.as_secs_f64() * 1e3,
             loss: link.shape.loss,
-            bandwidth_mbit: link.shape.bandwidth_bits.map(to_mbit),
+            bandwidth_mbit: link.shape.bandwidth_bits.map(|bits| bits as f64 / 1e6),
             cut: link.is_cut,
         })
     }
@@ -68,10 +64,6 @@ impl LinkControl for EmulatedLinks {
         tracing::info!(a, b, ?shape, cut = ?change.cut, "link changed");
         self.state(between).ok_or(NoLink)
     }
-}
-
-fn to_mbit(bits: u64) -> f64 {
-    bits as f64 / 1e6
 }
 
 #[expect(

@@ -27,11 +27,11 @@ use super::CommandError;
 use super::cert::{host_of, is_loopback};
 use super::options::duration;
 use super::signals::stop_signal;
-use super::topology::read_topology;
+use super::topology::file::read_topology;
 
 use file_limit::FileLimit;
 use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
-use renewal::follow_certificates;
+use renewal::{Certificates, follow_certificates};
 use web_pages::WebPages;
 
 /// Run one node of a cluster.
@@ -217,12 +217,14 @@ impl ServeArgs {
         };
         let handle = running.handle();
         handle.set_warning("UDP buffers", small_buffers());
-        running.tasks().spawn(follow_certificates(
-            handle.clone(),
-            (self.certs.clone(), self.node.clone()),
-            (fingerprint, tls.clone()),
-            running.tasks().stopping(),
-        ));
+        let certificates = Certificates {
+            dir: self.certs.clone(),
+            node: self.node.clone(),
+            fingerprint,
+            tls: tls.clone(),
+        };
+        let renewal = follow_certificates(handle.clone(), certificates, running.tasks().stopping());
+        running.tasks().spawn(renewal);
         let stop = async {
             tokio::select! {
                 () = stop => {}

@@ -130,14 +130,10 @@ pub(crate) async fn start(
         source: Box::new(error),
     })?;
     let links = options.wan.map(|wan| {
-        let (handle, wan) = (running.handle(), wan.clone());
-        running.tasks().spawn(follow(
-            handle.clone(),
-            wan.clone(),
-            running.tasks().stopping(),
-        ));
-        let links = EmulatedLinks::new(handle, wan);
-        Arc::new(links) as Arc<dyn LinkControl>
+        let (node, wan) = (running.handle(), wan.clone());
+        let following = follow(node.clone(), wan.clone(), running.tasks().stopping());
+        running.tasks().spawn(following);
+        Arc::new(EmulatedLinks { node, wan }) as Arc<dyn LinkControl>
     });
     let mut options = Options {
         links,

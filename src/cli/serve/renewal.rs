@@ -18,22 +18,29 @@ const WARN_DAYS: u64 = 30;
 /// The same for `http.pem`. Public CAs issue certificates for a shorter time, and they are renewed later.
 const HTTP_WARN_DAYS: u64 = 7;
 
-/// Uses renewed certificates without a restart. The node keeps those that it has until all new files are there and fit.
-pub(crate) async fn follow_certificates(
+/// The certificates that a node uses, and where their renewals appear.
+pub(super) struct Certificates {
+    pub(super) dir: PathBuf,
+    pub(super) node: String,
+    pub(super) fingerprint: u64,
+    pub(super) tls: Option<Arc<HttpTls>>,
+}
+
+/// Reloads renewed certificates without a restart. The node keeps its present ones until all new files are there and valid.
+pub(super) async fn follow_certificates(
     node: Handle,
-    (certs, name): (PathBuf, String),
-    (mut used, tls): (u64, Option<Arc<HttpTls>>),
+    mut certs: Certificates,
     stop: CancellationToken,
 ) {
     loop {
-        let (directory, node_name) = (certs.clone(), name.clone());
+        let (directory, node_name) = (certs.dir.clone(), certs.node.clone());
         let loaded = Tasks::blocking(move || Identity::load(&directory, &node_name)).await;
         let now = node.now().0 / 1_000_000;
         let mut http_expires = None;
         let problem = match loaded {
             Some(Ok(identity)) => {
-                http_expires = identity.http_expires().filter(|_| tls.is_some());
-                renew(&node, tls.as_deref(), &mut used, identity, now)
+                http_expires = identity.http_expires().filter(|_| certs.tls.is_some());
+                renew(&node, &mut certs, identity, now)
             }
             Some(Err(error)) => Some(error.to_string()),
             None => None,
@@ -50,18 +57,12 @@ pub(crate) async fn follow_certificates(
 }
 
 /// Uses certificates if they are new and fit. Returns what is wrong with them.
-fn renew(
-    node: &Handle,
-    tls: Option<&HttpTls>,
-    used: &mut u64,
-    identity: Identity,
-    now: u64,
-) -> Option<String> {
+fn renew(node: &Handle, certs: &mut Certificates, identity: Identity, now: u64) -> Option<String> {
     if let Err(error) = identity.check(now) {
         return Some(error.to_string());
     }
-    let found = identity.fingerprint();
-    if found == *used {
+    let (found, tls) = (identity.fingerprint(), certs.tls.as_deref());
+    if found == certs.fingerprint {
         return None;
     }
     let next = match tls.map(|_| HttpTls::new(&identity)).transpose() {
@@ -74,7 +75,7 @@ fn renew(
     if let (Some(tls), Some(next)) = (tls, next) {
         tls.replace(next);
     }
-    *used = found;
+    certs.fingerprint = found;
     tracing::info!("using the new certificates");
     None
 }

@@ -7,17 +7,17 @@ use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use sterna_core::{Duration, Wall};
-use sterna_placement::{ChangeEntry, Topology};
+use sterna_placement::Topology;
 use sterna_wire::Utc;
-use sterna_wire::json::TopologyState;
 use tokio::time::Instant;
 
 use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
 
-use super::lost::LostArgs;
+use super::current::{Current, current, user};
+use super::file::read_topology;
+use super::lost::lost;
 use super::plan::Plan;
-use super::read_topology;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::plural;
 use crate::cli::table::write;
@@ -51,10 +51,10 @@ pub(crate) enum ChangeCommand {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ShowArgs {
     #[command(flatten)]
-    pub(crate) node: NodeArgs,
+    node: NodeArgs,
     /// Print JSON
     #[arg(long)]
-    pub(crate) json: bool,
+    json: bool,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -84,20 +84,21 @@ pub(crate) struct ApplyArgs {
     yes: bool,
 }
 
-pub(crate) type Current = TopologyState<Vec<ChangeEntry>>;
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LostArgs {
+    /// The region that is lost
+    region: String,
+    #[command(flatten)]
+    show: ShowArgs,
+}
 
 impl ChangeCommand {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         match self {
             Self::Plan(args) => {
                 let client = args.show.node.client()?;
-                let plan = Plan::new(
-                    &client,
-                    &current(&client).await?,
-                    &args.file,
-                    &read_topology(&args.file)?,
-                )
-                .await?;
+                let (now, text) = (current(&client).await?, read_topology(&args.file)?);
+                let plan = Plan::new(&client, &now, &args.file, &text).await?;
                 if args.show.json {
                     writeln!(out, "{}", json!(plan))?;
                 } else {
@@ -149,19 +150,11 @@ impl ChangeCommand {
                 write(out, &[">change", "at", "by", "what"], rows)?;
                 Ok(Exit::Success)
             }
-            Self::Lost(args) => args.run(out).await,
+            Self::Lost(LostArgs { region, show }) => {
+                lost(&show.node.client()?, region, show.json, out).await
+            }
         }
     }
-}
-
-pub(crate) async fn current(client: &Client) -> Result<Current, Error> {
-    let reply: JsonReply<Current> = client.get_json("/v1/topology").await?;
-    Ok(reply.body)
-}
-
-/// Who makes a change, if access is not controlled.
-pub(crate) fn user() -> String {
-    std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned())
 }
 
 /// Changes the topology, unless somebody has changed it since `now`.
@@ -208,15 +201,11 @@ async fn apply(
         if args.force && now.unfinished > 0 {
             // What is leaving is lost. If it still works, the cluster refuses this, and waits for it.
             let body = json!({ "epoch": now.epoch, "by": user(), "force": true });
-            let ended: Result<JsonReply<Value>, Error> =
-                client.post_json("/v1/topology", &body).await;
-            ended.map(drop).or_else(|error| {
-                if error.is_code("topology_changed") {
-                    Ok(())
-                } else {
-                    Err(error)
-                }
-            })?;
+            if let Err(error) = client.post_json::<Value>("/v1/topology", &body).await
+                && !error.is_code("topology_changed")
+            {
+                return Err(error.into());
+            }
         }
         let before = now.last_complete.as_ref().unwrap_or(&now.text);
         return wait(client, &Awaited::new(now.epoch, before, &now.text)?, out).await;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use clap::Args;
 use futures_util::future::join_all;
 use serde_json::json;
 use sterna_core::RegionId;
@@ -11,32 +10,19 @@ use sterna_placement::Topology;
 use sterna_wire::json::{RegionPartition, RegionState};
 
 use sterna_client::internal::{JsonReply, segment};
-use sterna_client::{Error, Outcome};
+use sterna_client::{Client, Error, Outcome};
 
-use super::change::{ShowArgs, current};
+use super::current::current;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct LostArgs {
-    /// The region that is lost
-    region: String,
-    #[command(flatten)]
-    show: ShowArgs,
-}
-
-impl LostArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        lost(self, out).await
-    }
-}
-
 /// Shows what the other regions have of a region that is lost.
-async fn lost(
-    LostArgs { region, show }: &LostArgs,
+pub(super) async fn lost(
+    client: &Client,
+    region: &str,
+    is_json: bool,
     out: &mut dyn Write,
 ) -> Result<Exit, CommandError> {
-    let client = &show.node.client()?;
     let status = client.status().await?;
     let path = format!("/v1/regions/{}", segment(region.as_bytes()));
     let others = status.nodes.iter().filter(|node| node.region != *region);
@@ -82,7 +68,7 @@ async fn lost(
         )));
     }
     let partitions: Vec<RegionPartition> = latest.into_values().collect();
-    if show.json {
+    if is_json {
         writeln!(out, "{}", json!({ "partitions": partitions }))?;
         return Ok(Exit::Success);
     }

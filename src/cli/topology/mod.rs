@@ -1,11 +1,13 @@
 //! `sterna topology`: checks and draws topology files, and changes the topology of a running cluster.
 
-pub(crate) mod change;
-pub(crate) mod lost;
-pub(crate) mod plan;
-pub(crate) mod spread;
+mod change;
+pub(crate) mod current;
+pub(crate) mod file;
+mod lost;
+mod plan;
+mod spread;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -13,12 +15,13 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 use indicatif::HumanBytes;
 use sterna_core::{Duration, NodeId};
-use sterna_placement::{LinkShape, Placement, Region, Topology, old_names};
+use sterna_placement::{LinkShape, Placement, Region, Topology};
 
 use crate::cli::table::or_dash;
 use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 use change::ChangeCommand;
+use file::load_topology;
 use spread::{spreads, usual_leader};
 
 /// Check a topology file, or change the topology of a running cluster.
@@ -53,31 +56,6 @@ impl TopologyArgs {
         }
         Ok(Exit::Success)
     }
-}
-
-/// Reads and checks a topology file.
-pub(crate) fn load_topology(file: &Path) -> Result<Topology, CommandError> {
-    Ok(Topology::parse(
-        &file.display().to_string(),
-        &read_topology(file)?,
-    )?)
-}
-
-/// Reads the text of a topology file.
-pub(crate) fn read_topology(file: &Path) -> Result<String, CommandError> {
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| {
-            if error.kind() == io::ErrorKind::InvalidData {
-                io::Error::other("it is not UTF-8, perhaps UTF-16: save it as UTF-8")
-            } else {
-                error
-            }
-        })
-        .map_err(CommandError::file("read", file))?;
-    for warning in old_names(&file.display().to_string(), &text) {
-        tracing::warn!("{warning}");
-    }
-    Ok(text)
 }
 
 fn check(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
@@ -216,10 +194,8 @@ fn keyspaces(topology: &Topology) -> Table {
             keyspace.partition_count(topology.partitions).to_string(),
             keyspace.replication.to_string(),
             keyspace.consistency.to_string(),
-            keyspace.ttl.map_or_else(|| "-".to_owned(), duration),
-            keyspace
-                .conflicts_kept
-                .map_or_else(|| "-".to_owned(), duration),
+            or_dash(keyspace.ttl.map(duration)),
+            or_dash(keyspace.conflicts_kept.map(duration)),
             or_dash(keyspace.capacity.map(|it| HumanBytes(it.bytes_max))),
             or_dash(keyspace.capacity.map(|it| it.eviction)),
             homes.join(" "),

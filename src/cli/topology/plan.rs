@@ -7,12 +7,12 @@ use std::path::Path;
 use futures_util::future::join_all;
 use indicatif::{HumanBytes, HumanDuration};
 use serde::Serialize;
-use sterna_core::{Capacity, Duration, NodeId};
+use sterna_core::{Duration, NodeId};
 use sterna_placement::{ChangeEntry, Placement, Topology, keep_addresses};
 
 use sterna_client::{Client, Error};
 
-use super::change::{Current, user};
+use super::current::{Current, user};
 use super::spread::spreads;
 use crate::cli::CommandError;
 
@@ -73,7 +73,7 @@ impl Plan {
         let most = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
         let changes = before.describe_change(&next);
         let mut warnings = before.consequences(&next);
-        warnings.extend(partition_notes(&before, (&next, &placement)));
+        warnings.extend(partition_notes(&before, &next, &placement));
         warnings.extend(kept.into_iter().map(|node| {
             format!(
                 "{node} works, and keeps its present addresses. To move it, start it with a file that has the new ones"
@@ -102,7 +102,7 @@ impl Plan {
         let refused = "nothing was changed: to remove what others have added, add --yes. To keep it, add it to your file: \
                        `sterna topology history` shows it";
         if !io::stdin().is_terminal() {
-            return Err(CommandError::usage(refused.to_owned()));
+            return Err(CommandError::usage(refused));
         }
         write!(out, "Go on? [y/N] ")?;
         out.flush()?;
@@ -150,7 +150,7 @@ impl Plan {
 }
 
 /// Describes the new keyspaces with `partitions`, and the shares of nodes in such keyspaces where these change.
-fn partition_notes(before: &Topology, (next, placement): (&Topology, &Placement)) -> Vec<String> {
+fn partition_notes(before: &Topology, next: &Topology, placement: &Placement) -> Vec<String> {
     let (old_placement, mut notes) = (Placement::new(before), Vec::new());
     for keyspace in &next.keyspaces {
         let (name, Some(count)) = (&keyspace.name, keyspace.own_partitions) else {
@@ -158,15 +158,10 @@ fn partition_notes(before: &Topology, (next, placement): (&Topology, &Placement)
         };
         let old = before.keyspace(keyspace.id);
         if old.is_none() {
-            let limit = keyspace.capacity.map(
-                |Capacity {
-                     bytes_max,
-                     eviction,
-                 }| {
-                    format!(". It holds {}, with {eviction}", HumanBytes(bytes_max))
-                },
-            );
-            let limit = limit.unwrap_or_default();
+            let limit = keyspace.capacity.map_or_else(String::new, |capacity| {
+                let bytes = HumanBytes(capacity.bytes_max);
+                format!(". It holds {bytes}, with {}", capacity.eviction)
+            });
             notes.push(format!(
                 "keyspace {name} has partitions = {count}, which can never change{limit}"
             ));
@@ -251,7 +246,7 @@ mod tests {
         let before = Topology::parse("f", &text).unwrap();
         let plan = |old: &str, new: &str| {
             let next = Topology::parse("f", &text.replace(old, new)).unwrap();
-            let notes = partition_notes(&before, (&next, &Placement::new(&next)));
+            let notes = partition_notes(&before, &next, &Placement::new(&next));
             [before.describe_change(&next), notes].concat().join("\n")
         };
         for (old, new, wanted) in [

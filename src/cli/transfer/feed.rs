@@ -75,7 +75,8 @@ enum Barrier {
 impl Feed {
     /// A feed that goes on at `position`.
     pub(crate) fn new(
-        (client, status): (&Client, &Status),
+        client: &Client,
+        status: &Status,
         keyspace: &str,
         position: &str,
         patience: Duration,
@@ -83,8 +84,8 @@ impl Feed {
         check_feed_version(status)?;
         let client = client.clone().or_timeout(request_timeout(patience));
         Ok(Self {
-            node: nearest((&client, status), keyspace)?,
-            others: nodes((&client, status), keyspace)?
+            node: nearest(&client, status, keyspace)?,
+            others: nodes(&client, status, keyspace)?
                 .into_iter()
                 .skip(1)
                 .collect(),
@@ -247,28 +248,26 @@ pub(crate) fn find_keyspace<'a>(
     let mut keyspaces = status.keyspaces.iter();
     let found = keyspaces.find(|keyspace| keyspace.name == name);
     found.ok_or_else(|| {
-        let names = status
-            .keyspaces
-            .iter()
-            .map(|keyspace| keyspace.name.as_str());
-        let names: Vec<&str> = names.collect();
-        let names = names.join(", ");
+        let names = status.keyspaces.iter().map(|it| it.name.as_str());
+        let names = Vec::from_iter(names).join(", ");
         CommandError::usage(format!("there is no keyspace `{name}`: use one of {names}"))
     })
 }
 
 /// The first of [`nodes`].
 pub(crate) fn nearest(
-    (client, status): (&Client, &Status),
+    client: &Client,
+    status: &Status,
     keyspace: &str,
 ) -> Result<(String, Client), CommandError> {
-    let nearest = nodes((client, status), keyspace)?.pop_front();
+    let nearest = nodes(client, status, keyspace)?.pop_front();
     Ok(nearest.unwrap_or_else(|| (status.region.clone(), client.clone())))
 }
 
 /// The regions and clients of all nodes that have a keyspace: first the endpoint, then others of its region.
 pub(crate) fn nodes(
-    (client, status): (&Client, &Status),
+    client: &Client,
+    status: &Status,
     keyspace: &str,
 ) -> Result<VecDeque<(String, Client)>, CommandError> {
     let regions = &find_keyspace(status, keyspace)?.regions;

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use sterna_core::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::BenchError;
+use crate::cli::CommandError;
 
 #[derive(Debug)]
 pub(super) struct AckLog(Mutex<File>);
@@ -34,10 +34,10 @@ impl Acked {
 }
 
 impl AckLog {
-    pub(super) fn open(path: &Path) -> Result<Self, BenchError> {
+    pub(super) fn open(path: &Path) -> Result<Self, CommandError> {
         let file = OpenOptions::new().create(true).append(true).open(path);
         file.map(|file| Self(Mutex::new(file)))
-            .map_err(|source| error("open", path, source))
+            .map_err(CommandError::file("open", path))
     }
 
     pub(super) fn add(
@@ -55,8 +55,8 @@ impl AckLog {
 }
 
 /// Reads the last acknowledged write of every key. Ignores an incomplete last line.
-pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, Acked>, BenchError> {
-    let file = File::open(path).map_err(|source| error("open", path, source))?;
+pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, Acked>, CommandError> {
+    let file = File::open(path).map_err(CommandError::file("open", path))?;
     let mut reader = BufReader::new(file);
     let mut last: BTreeMap<String, Acked> = BTreeMap::new();
     let mut line = String::new();
@@ -64,7 +64,7 @@ pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, Acked>, Bench
         line.clear();
         let count = reader
             .read_line(&mut line)
-            .map_err(|source| error("read", path, source))?;
+            .map_err(CommandError::file("read", path))?;
         if count == 0 {
             return Ok(last);
         }
@@ -73,7 +73,7 @@ pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, Acked>, Bench
         };
         let Some((key, acked)) = parse(whole) else {
             let source = std::io::Error::other(format!("`{whole}` is not a line of an ack log"));
-            return Err(error("read", path, source));
+            return Err(CommandError::file("read", path)(source));
         };
         match last.get_mut(key) {
             Some(held) if held.n >= acked.n => {}
@@ -89,14 +89,6 @@ fn parse(line: &str) -> Option<(&str, Acked)> {
     let n = fields.next()?.parse().ok()?;
     let hash = u64::from_str_radix(fields.next()?, 16).ok()?;
     Some((key, Acked { n, hash }))
-}
-
-fn error(action: &'static str, path: &Path, source: std::io::Error) -> BenchError {
-    BenchError::AckLog {
-        action,
-        path: path.to_owned(),
-        source,
-    }
 }
 
 #[cfg(test)]

@@ -118,24 +118,3 @@ pub(crate) struct AckLogPlan {
     /// A part of all keys, so that no two runs write the same keys.
     pub(crate) run: u64,
 }
-
-/// Why a run has no result.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BenchError {
-    /// The plan makes no sense. The message says what to change.
-    #[error("{0}")]
-    Plan(String),
-    /// The ack log cannot be written or read.
-    #[error("{action} {path}: {source}")]
-    AckLog {
-        /// What failed.
-        action: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The error of the system.
-        source: std::io::Error,
-    },
-    /// A worker panicked.
-    #[error("a worker of the bench broke: {0}")]
-    Worker(#[from] tokio::task::JoinError),
-}

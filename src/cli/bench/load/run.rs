@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use super::workload::{Mix, OP_ID_BYTES, Stream};
@@ -19,7 +19,8 @@ use super::lag;
 use super::leaders::Leaders;
 use super::report::{LagLine, Line, Point, Report};
 use super::worker::{RegionRun, Worker};
-use super::{BenchError, Plan, Protocol, Until};
+use super::{Plan, Protocol, Until};
+use crate::cli::CommandError;
 
 /// The time that workers have to connect before the first request is due.
 const LEAD: Duration = Duration::from_millis(50);
@@ -30,7 +31,7 @@ const FAR: Duration = Duration::from_secs(30 * 24 * 3600);
 pub(crate) async fn run(
     plan: &Plan,
     interrupt: impl Future<Output = ()>,
-) -> Result<Report, BenchError> {
+) -> Result<Report, CommandError> {
     check(plan)?;
     let start = Instant::now() + LEAD;
     let measure_from = start + plan.warmup;
@@ -98,7 +99,7 @@ pub(crate) async fn run(
     let elapsed = Instant::now().saturating_duration_since(measure_from);
     stop.store(true, Ordering::Relaxed);
     while let Some(ended) = timer.join_next().await {
-        ended?;
+        ended.map_err(worker_failed)?;
     }
     let mut lines: Vec<Line> = (regions.iter())
         .flat_map(|region| lines(region, elapsed))
@@ -113,7 +114,7 @@ pub(crate) async fn run(
     // This also drops the samplers, so the watchers end.
     drop(regions);
     while let Some(ended) = watchers.join_next().await {
-        ended?;
+        ended.map_err(worker_failed)?;
     }
     Ok(Report {
         seconds: elapsed.as_secs_f64(),
@@ -130,8 +131,13 @@ pub(crate) async fn run(
     })
 }
 
-fn check(plan: &Plan) -> Result<(), BenchError> {
-    let refuse = |words: &str| Err(BenchError::Plan(words.to_owned()));
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn worker_failed(error: JoinError) -> CommandError {
+    CommandError::Stopped(format!("a worker of the bench broke: {error}"))
+}
+
+fn check(plan: &Plan) -> Result<(), CommandError> {
+    let refuse = |message: &str| Err(CommandError::usage(message));
     if plan.regions.is_empty() || plan.regions.iter().any(|region| region.nodes.is_empty()) {
         return refuse("there is no node to talk to: see `sterna status`");
     }
@@ -181,13 +187,13 @@ async fn wait(
     workers: &mut JoinSet<()>,
     interrupt: impl Future<Output = ()>,
     stop: &AtomicBool,
-) -> Result<(), BenchError> {
+) -> Result<(), CommandError> {
     let mut interrupt = std::pin::pin!(interrupt);
     let mut is_interrupted = false;
     loop {
         tokio::select! {
             ended = workers.join_next() => match ended {
-                Some(ended) => ended?,
+                Some(ended) => ended.map_err(worker_failed)?,
                 None => return Ok(()),
             },
             () = &mut interrupt, if !is_interrupted => {

@@ -1,0 +1,16 @@
+//! The topology of a running cluster.
+
+use sterna_client::{Client, Error};
+use sterna_placement::ChangeEntry;
+use sterna_wire::json::TopologyState;
+
+pub(crate) type Current = TopologyState<Vec<ChangeEntry>>;
+
+pub(crate) async fn current(client: &Client) -> Result<Current, Error> {
+    Ok(client.get_json("/v1/topology").await?.body)
+}
+
+/// Who makes a change, if access is not controlled.
+pub(crate) fn user() -> String {
+    std::env::var("USER").unwrap_or_else(|_| "somebody".to_owned())
+}
