@@ -12,7 +12,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
         args = ["--always", "--exclude=*", "--abbrev=40"],
         fallback = ""
     );
-    // `build.rs` sets the second if the source is no checkout.
+    // `build.rs` sets `STERNA_PACKAGED_COMMIT` if the source is not a Git checkout.
     let commit = option_env!("STERNA_COMMIT").or(option_env!("STERNA_PACKAGED_COMMIT"));
     match commit.unwrap_or(of_checkout) {
         "" => env!("CARGO_PKG_VERSION").to_owned(),

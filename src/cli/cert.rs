@@ -1,4 +1,4 @@
-//! `sterna cert`: makes the certificates with which nodes accept each other.
+//! `sterna cert`: creates the certificates with which nodes and administrators authenticate.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -200,7 +200,7 @@ impl NodeCertOptions {
     }
 }
 
-/// The name of each node of a topology, and what its certificate says.
+/// The name of each node of a topology, and the subject of its certificate.
 pub(super) fn node_subjects<'a>(
     topology: &'a Topology,
     client_hosts: &[String],
@@ -265,7 +265,7 @@ fn rotate(
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     let text =
         fs::read_to_string(&certificate).map_err(CommandError::file("read", &certificate))?;
-    // The newest comes first.
+    // The newest CA comes first in the file.
     let newest = text.split_inclusive("-----END CERTIFICATE-----").next();
     let text = match cluster {
         Some(cluster) => {
@@ -371,7 +371,7 @@ fn write_secret(path: &Path, text: &str) -> Result<(), CommandError> {
     write_file(path, text, 0o600)
 }
 
-/// Writes a file that has this mode from its first byte on.
+/// Writes a file that has the permissions `mode` from its creation on.
 pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), CommandError> {
     let write = || -> io::Result<()> {
         if path.exists() {

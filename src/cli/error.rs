@@ -8,7 +8,7 @@ use crate::net::{CertError, IdentityError};
 use crate::node::StartError;
 use crate::placement::TopologyError;
 
-/// How a command ended that could do its work.
+/// The result of a command that ran to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Exit {
     /// Exit code 0.
@@ -42,7 +42,6 @@ impl From<Exit> for ExitCode {
 /// Why a command failed. `main` prints the message on the error stream.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
-    /// A request to a node failed.
     #[error(transparent)]
     Client(#[from] sterna_client::Error),
     /// A negative result: something does not exist, or a condition does not hold.
@@ -54,50 +53,37 @@ pub(crate) enum CommandError {
     /// The command stopped before the end. The message says how to continue.
     #[error("{0}")]
     Stopped(String),
-    /// A file cannot be read or written.
     #[error("{action} {path}: {source}")]
     File {
         /// What failed: `open`, `read`, `write`, and so on.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The error of the system.
         source: io::Error,
     },
     /// Standard output or the error stream is closed or full.
     #[error("write output: {0}")]
     Output(#[from] io::Error),
-    /// The topology file is wrong.
     #[error(transparent)]
     Topology(#[from] TopologyError),
     /// The async runtime or its signal handlers do not start.
     #[error("start the runtime: {0}")]
     Runtime(io::Error),
-    /// The node was removed from the cluster. To start it again is of no use.
+    /// The node was removed from the cluster, so a restart would not help.
     #[error("{0}")]
     Removed(String),
-    /// A certificate cannot be made.
     #[error("make certificates: {0}")]
     MakeCertificate(#[from] CertError),
-    /// A node's certificate cannot be used.
     #[error("certificate: {0}")]
     Certificate(#[from] IdentityError),
-    /// A node cannot listen on one of its addresses.
     #[error("listen on {address} for node {node}: {source}; {}", listen_advice(.source))]
     Listen {
-        /// The node.
         node: String,
-        /// The address.
         address: String,
-        /// The error of the system.
         source: io::Error,
     },
-    /// A node does not start.
     #[error("start node {node}: {source}")]
     Start {
-        /// The node.
         node: String,
-        /// The reason.
         source: Box<StartError>,
     },
     /// Two metrics have the same name.
@@ -128,7 +114,6 @@ impl CommandError {
         }
     }
 
-    /// Wrong arguments, or a wrong input file.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::Usage(message.into())
     }

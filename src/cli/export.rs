@@ -27,11 +27,10 @@ use crate::cli::table::plural;
 use crate::cli::table::scaled;
 use crate::cli::{CommandError, Exit};
 
-/// Values that are read at once.
+/// Values per request.
 const PAGE_ROWS: usize = 500;
-/// Time between two checkpoints.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
-/// Rows that were left out and are named in the report.
+/// How many skipped rows the report names.
 const SHOWN_MAX: usize = 20;
 
 /// Write the values of a keyspace to a file, or all its data.
@@ -114,7 +113,6 @@ struct Job {
     all: bool,
 }
 
-/// The progress of an export.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Progress {
     #[serde(skip)]
@@ -171,7 +169,7 @@ impl ExportArgs {
         let path = with_suffix(&self.file, ".sterna-export");
         let mut progress = self.progress(Format::of(format, &self.file)?, &path)?;
         let client = self.node.client()?;
-        // Fails at once if no node responds, while pages are tried again.
+        // Unlike the pages, this request is not retried: the export fails at once if no node responds.
         let status = client.status().await?;
         let begin = progress.cursor.as_deref().unwrap_or(START);
         let mut listing = self.listing.listing(&client);
@@ -287,7 +285,7 @@ impl ExportArgs {
         Ok(text)
     }
 
-    /// Reads the next page of values. Tries again while that may help.
+    /// Reads the next page of values, with retries.
     async fn page(&self, listing: &mut Listing, progress: &Progress) -> Result<Page<Item>, Error> {
         let path = keyspace_path("kv", self.keyspace.name()) + "?values=true";
         let mut backoff = Backoff::new(self.patience);
@@ -376,7 +374,7 @@ impl Progress {
         Ok((names, cells))
     }
 
-    /// As [`Self::row`], for a value that is a JSON object: one column for each field.
+    /// The column names and cells of a value that is a JSON object: one column for each field.
     fn record(&self, value: &str) -> Result<(Vec<String>, Vec<String>), String> {
         // JSON strings have no raw line ends, so these are only white space.
         let value = value.replace(['\n', '\r'], " ");

@@ -46,7 +46,7 @@ pub(crate) struct State {
     pub(crate) lost_positions: Range<usize>,
     /// Keyspaces besides `default`, with their merge policies.
     pub(crate) keyspaces: Vec<(&'static str, &'static str)>,
-    /// How long the writes of a region take to the others.
+    /// The replication delay between regions.
     pub(crate) delay: Duration,
     /// Error codes with which the next writes, batch items and waits fail.
     pub(crate) faults: VecDeque<&'static str>,
@@ -59,7 +59,7 @@ pub(crate) struct State {
     pub(crate) collections: Vec<Value>,
     /// The paths and queries of all listings.
     pub(crate) listings: Vec<String>,
-    /// The level of the cluster, and that which all nodes know. `None` in the first release.
+    /// The cluster version, and the highest that the nodes support. `None` in the first release.
     pub(crate) cluster_versions: Option<(u16, u16)>,
     /// The headers of all requests.
     headers: Vec<HeaderMap>,
@@ -151,14 +151,14 @@ impl Fake {
         values
     }
 
-    /// Changes a keyspace as lines of JSON say.
+    /// Applies change records, one JSON object in each line.
     pub(crate) fn change(&self, keyspace: &str, lines: &str) {
         let lines = lines.lines().map(serde_json::from_str);
         let lines = lines.map(|line| (keyspace.to_owned(), line.unwrap()));
         self.state().changes.extend(lines);
     }
 
-    /// What a keyspace has after all its changes: the last line of each part of a key.
+    /// The state of a keyspace: the last change record of each element of each key.
     pub(crate) fn lines(&self, keyspace: &str) -> Vec<ChangeRecord> {
         let mut found: Vec<ChangeRecord> = Vec::new();
         for (_, line) in self.state().changes.iter().filter(|(k, _)| k == keyspace) {

@@ -34,7 +34,7 @@ impl ListingArgs {
     }
 }
 
-/// See the module.
+/// A paged listing. It falls back to `eventual` at nodes of an earlier release.
 pub(super) struct Listing {
     client: Client,
 }

@@ -1,4 +1,15 @@
-//! The command line: all commands of `sterna`.
+//! The command line: all commands of `sterna`. `command.rs` lists them, and `options.rs` has the options that they share.
+//!
+//! | folder | contents |
+//! |---|---|
+//! | `serve`, `dev` | run one node, or a whole cluster, in this process |
+//! | `init`, `doctor` | prepare the files of a cluster, and check its machines |
+//! | `data` | read and write keys: `get`, `put`, `ls`, `counter` and others |
+//! | `admin`, `topology` | inspect and change a running cluster |
+//! | `import`, `backup` | load files; back up and restore |
+//! | `migrate` | `import` and `export` for RDB files and running Redis servers |
+//! | `transfer` | what `import`, `export`, `watch` and `backup` share |
+//! | `bench`, `lab` | generate load, and run experiments |
 
 mod admin;
 mod backup;
@@ -75,7 +86,7 @@ fn run(version: &'static str) -> Result<ExitCode, CommandError> {
     }
     let runtime = (runtime.enable_all().build()).map_err(CommandError::Runtime)?;
     let exit = runtime.block_on(command.run(version, &mut out, &mut io::stderr()));
-    // Does not wait for a store that is still being opened. That may be interrupted at any time.
+    // Do not wait for a store that is still being opened: opening is safe to interrupt.
     runtime.shutdown_background();
     let exit = exit?;
     out.flush()?;

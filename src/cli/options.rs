@@ -15,7 +15,7 @@ use sterna_client::{Client, Credentials, Error, Metadata};
 
 use crate::cli::{CommandError, Exit};
 
-/// Members or fields that are read at once.
+/// Members or fields per request.
 const PAGE_ITEMS: usize = 1000;
 
 /// The node that receives the requests.
@@ -274,7 +274,7 @@ impl TtlArgs {
     }
 }
 
-/// Warns about an option of an earlier release.
+/// Warns about an obsolete option.
 pub(super) fn warn_if_old(option: &str, is_given: bool) {
     if is_given {
         tracing::warn!("{option} no longer has an effect: leave it out");

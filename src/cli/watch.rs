@@ -18,9 +18,9 @@ use super::transfer::feed::{Feed, NOW, START};
 use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};
 
-/// How long a node waits for changes before it answers without any. It is less than the client adds to the timeout.
+/// The long-poll time. It is shorter than the grace period that the client adds to the timeout.
 const WAIT: &str = "&wait=4s";
-/// Time without an answer after which the user is told, again and again.
+/// While no node answers, a note is printed at this interval.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Print what changes in a keyspace, as it changes.
@@ -93,7 +93,7 @@ impl WatchArgs {
         let prefix = format!("&prefix={}", segment(self.prefix.as_bytes()));
         let mut is_idle = false;
         loop {
-            // A node that has lost its region also has nothing new. Only a read that needs a quorum fails there.
+            // A node that is cut off from its region looks idle, too. A quorum read tells the two apart.
             feed.catch_up(if mem::take(&mut is_idle) {
                 Consistency::Regional
             } else {
@@ -130,7 +130,7 @@ impl WatchArgs {
     }
 }
 
-/// If standard output is a file, its lines must be on disk before the position after them.
+/// If standard output is a file, syncs it: its lines must be durable before the position is.
 fn sync_output() -> io::Result<()> {
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     if output.metadata()?.is_file() {

@@ -49,7 +49,7 @@ pub(crate) enum UpgradeAction {
     Finish,
 }
 
-/// The cluster versions of a cluster, as one node sees them.
+/// The cluster version, and the highest version that each node supports, as one node sees them.
 struct Versions {
     cluster: u16,
     known: u16,
@@ -60,7 +60,7 @@ struct Versions {
 struct NodeVersion {
     node: String,
     region: String,
-    /// `None` if it is not connected.
+    /// `None` if the node is not connected.
     #[serde(rename = "level")]
     cluster_version: Option<u16>,
 }
@@ -94,7 +94,7 @@ impl Versions {
     }
 }
 
-/// Reminds of an upgrade that can be finished.
+/// A reminder, if an upgrade has not been finished.
 pub(crate) fn reminder(status: &Status) -> Option<String> {
     let (cluster_version, known) = (status.level?, status.level_known?);
     (cluster_version < known).then(|| {

@@ -17,7 +17,7 @@ use crate::cli::options::{NodeArgs, duration, warn_if_old};
 use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 
-/// Between two comparisons. Nodes answer when they have new digests, which takes up to 0.2 s.
+/// The pause between comparisons. Nodes answer when they have new digests, which takes up to 0.2 s.
 const COMPARE_EVERY: Duration = Duration::from_millis(20);
 /// How many digests of each replica are remembered.
 const ROOTS_KEPT: usize = 20;
@@ -58,19 +58,19 @@ pub(crate) struct VerifyArgs {
 /// A partition: keyspace and number.
 type Name = (String, u16);
 
-/// What all nodes have shown since the command began.
+/// The digests that the nodes have reported since the command began.
 #[derive(Default)]
 struct History(BTreeMap<Name, Partition>);
 
 struct Partition {
     /// By node.
     replicas: BTreeMap<String, Replica>,
-    /// All replicas have shown the same digest.
+    /// All replicas have reported the same digest, though perhaps at different times.
     is_equal: bool,
     /// The replicas differed although nobody had written for a while.
     is_different: bool,
     began_at: Instant,
-    /// When a replica last showed another digest than before.
+    /// When the digest of any replica last changed.
     changed_at: Option<Instant>,
 }
 
@@ -78,7 +78,7 @@ struct Partition {
 struct Replica {
     /// The last digests.
     roots: VecDeque<String>,
-    /// Since when others have shown new digests, but not this replica.
+    /// Since when this replica's digest has stayed the same while others changed.
     stuck_since: Option<Instant>,
 }
 
@@ -172,7 +172,7 @@ impl History {
         });
         let mut comparison = Comparison::default();
         let mut found: BTreeMap<Name, BTreeMap<String, String>> = BTreeMap::new();
-        // Also those that no node has any more.
+        // Include partitions that no node holds any more.
         for keyspace in &status.keyspaces {
             let names = (0..keyspace.partition_count).map(|it| (keyspace.name.clone(), it));
             found.extend(names.map(|name| (name, BTreeMap::new())));
@@ -229,7 +229,7 @@ impl Partition {
         }
     }
 
-    /// Records what the replicas show now, by node.
+    /// Records the current digest of each node.
     fn update(&mut self, now: Instant, roots: BTreeMap<String, String>) {
         self.replicas.retain(|node, _| roots.contains_key(node));
         let is_new = |replica: Option<&Replica>, root| {
@@ -240,7 +240,7 @@ impl Partition {
         if has_changed {
             self.changed_at = Some(now);
         }
-        // Those that were equal say nothing about one that answers only now.
+        // An earlier match says nothing about a replica that answers for the first time.
         self.is_equal &= roots.keys().all(|node| self.replicas.contains_key(node));
         for (node, root) in roots {
             let replica = self.replicas.entry(node).or_default();
@@ -264,7 +264,7 @@ impl Partition {
         }
     }
 
-    /// Adds what is wrong with the partition.
+    /// Adds the partition's problems to `comparison`.
     fn judge(&mut self, now: Instant, (keyspace, number): &Name, comparison: &mut Comparison) {
         if self.is_equal {
             return;

@@ -23,20 +23,20 @@ use crate::node::Clock;
 
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const TOPOLOGY: &str = "topology.toml";
-/// The ending of files with lines.
+/// The suffix of files with change records.
 pub(super) const LINES: &str = ".ndjson.zst";
-/// For `sha256sum -c`. It has all other files.
+/// The checksums of all other files, for `sha256sum -c`.
 pub(super) const SUMS: &str = "SHA256SUMS";
 pub(super) const UNFINISHED: &str = ".unfinished";
-/// Of the manifest and all files. Since 2, a line may say that a key expires later than its earlier lines say.
+/// The format version of a backup. Since version 2, a record may extend the expiry that earlier records gave a key.
 pub(super) const FORMAT: u16 = 2;
 /// By how much the clocks of two machines may differ.
 const CLOCK_OFFSET_MAX: Duration = Duration::from_mins(5);
 
-/// What a backup has.
+/// Describes a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Manifest {
-    /// Of its folder.
+    /// The name of the backup's folder.
     #[serde(skip)]
     pub(super) name: String,
     pub(super) format: u16,
@@ -61,7 +61,7 @@ pub(super) struct Keyspace {
     pub(super) merge: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) strong: bool,
-    /// Only if it had its own number.
+    /// `None` if the keyspace had the cluster's default number of partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) partitions: Option<u16>,
     /// The position in the previous backup. `None` if this one has all data of the keyspace.
@@ -70,7 +70,7 @@ pub(super) struct Keyspace {
     pub(super) position: String,
     pub(super) lines: u64,
     pub(super) bytes: u64,
-    /// In the order of their lines.
+    /// The data files, in the order in which they are replayed.
     pub(super) files: Vec<String>,
 }
 
@@ -91,7 +91,7 @@ impl Manifest {
         self.keyspaces.values().map(|keyspace| keyspace.bytes).sum()
     }
 
-    /// Whether its date has not come yet.
+    /// Whether the backup's end is in the future by more than clock skew explains.
     pub(super) fn is_in_future(&self) -> bool {
         let offset = u64::try_from(CLOCK_OFFSET_MAX.as_micros()).unwrap_or_default();
         self.ended > Utc(Wall(Clock::wall().0 + offset)).to_string()
@@ -125,7 +125,7 @@ pub(super) fn create_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Lets no other command change the directory.
+/// Locks the directory against other commands that change it.
 pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
     let open = || {
         if !dir.exists() {
@@ -168,7 +168,7 @@ pub(super) fn is_name(name: &str) -> bool {
     name.len() == 24 && name.ends_with('Z') && name.get(10..11) == Some("T") && !name.contains(':')
 }
 
-/// Finds the backups, the oldest first. Those with a damaged manifest are left out. `notes` gets what is strange.
+/// Loads the manifests, the oldest first, and skips damaged ones. `notes` gets warnings.
 pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, CommandError> {
     let mut by_name = BTreeMap::new();
     for name in folders(dir, "")? {
@@ -202,7 +202,7 @@ pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, C
     }
 }
 
-/// Says so if a backup that [`load`] has left out is newer than all of `backups`. Unfinished ones do not count.
+/// Describes the problem if [`load`] has skipped a finished backup that is newer than all of `backups`.
 pub(super) fn unreadable_newest(
     dir: &Path,
     backups: &[Manifest],
@@ -231,7 +231,7 @@ pub(super) fn ends(backups: &[Manifest]) -> Vec<&str> {
     ends.collect()
 }
 
-/// Deletes a backup. What is left after a crash has the name of an unfinished one.
+/// Deletes a backup. It is renamed first, so that a crash leaves only an unfinished backup.
 pub(super) fn delete(dir: &Path, name: &str) -> Result<(), CommandError> {
     let folder = dir.join(name);
     let unfinished = dir.join(format!("{name}{UNFINISHED}"));
@@ -256,7 +256,7 @@ pub(super) fn ancestors<'a>(backups: &'a [Manifest], last: &'a Manifest) -> Vec<
     found
 }
 
-/// The folders whose lines make up a keyspace as it was in a backup, the oldest first.
+/// The backups to replay, the oldest first, to get a keyspace as it was in `last`.
 pub(super) fn chain<'a>(
     backups: &'a [Manifest],
     last: &'a Manifest,
@@ -305,8 +305,7 @@ pub(super) fn sums_text(sums: &BTreeMap<String, String>) -> String {
     lines.collect()
 }
 
-/// The lines of a keyspace in a backup. `None` stands for one that says nothing: an earlier release wrote a bare
-/// `{"key":"k"}` for some keys that had expired.
+/// The change records of a keyspace in a backup. `None` is a bare `{"key":"k"}`, which an earlier release wrote for some expired keys.
 pub(super) fn lines<'a>(
     folder: PathBuf,
     keyspace: &'a Keyspace,

@@ -1,4 +1,4 @@
-//! Makes a backup: reads all keyspaces, and writes their lines to files.
+//! Creates a backup: reads the change feeds of all keyspaces, and writes their records to files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ use super::verify::damage;
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;
-/// A file is synced in parts of this size. Syncs of a node on the same disk would wait for a whole one.
+/// A file is synced whenever it has grown by this much. One large sync would stall a node on the same disk.
 const SYNC_BYTES: u64 = 1 << 20;
 /// The fastest level, because a backup often shares its machine with a node.
 const ZSTD_LEVEL: i32 = 1;
@@ -63,7 +63,7 @@ struct Draft {
     bytes_per_second: Option<f64>,
     /// Whether a keyspace that cannot be read is left out.
     may_lack: bool,
-    /// The sums of finished files.
+    /// The checksums of finished files.
     sums: BTreeMap<String, String>,
     start: Instant,
     read_bytes: f64,
@@ -77,7 +77,7 @@ struct KeyspaceCopy {
     entry: Keyspace,
     /// The last file.
     file: Option<Encoder<'static, File>>,
-    /// Why it is left out.
+    /// Why the keyspace is left out.
     failure: Option<Error>,
 }
 
@@ -90,7 +90,7 @@ impl CreateArgs {
     ) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
         let status = client.status().await?;
-        // Now, because only the feeds go on at other nodes.
+        // Read the topology first: only the feeds can fail over to other nodes.
         let topology = match current(&client).await {
             Ok(topology) => Some(topology.text),
             Err(error) if error.is_code("forbidden") => {
@@ -165,7 +165,7 @@ impl CreateArgs {
                 )));
             }
         }
-        // Also those whose manifests are damaged, so that they do not count as the newest.
+        // Include backups with damaged manifests, so that they do not count as the newest.
         let names = folders(dir, "")?.into_iter();
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
         let finished = draft.finish(&manifest, topology.as_deref(), &dir.join(&name));
@@ -184,7 +184,7 @@ impl CreateArgs {
         Ok(Exit::success_if(manifest.missing.is_empty()))
     }
 
-    /// The backup whose changes the next one continues, if it is whole.
+    /// The base for an incremental backup; `None` if a full one is due. The caller checks it for damage.
     fn previous<'a>(&self, backups: &'a [Manifest]) -> Option<&'a Manifest> {
         let full = backups.iter().rfind(|one| one.previous.is_none())?;
         let is_recent = full.began > ago(FULL_EVERY) && !full.is_in_future();
@@ -215,7 +215,7 @@ impl CreateArgs {
         for keyspace in &status.keyspaces {
             let name = &keyspace.name;
             let before = previous.and_then(|manifest| manifest.keyspaces.get(name));
-            // It may have been dropped and created again.
+            // The keyspace may have been dropped and created again.
             let before = before.filter(|before| {
                 before.merge == keyspace.merge
                     && before.strong == keyspace.strong
@@ -239,7 +239,7 @@ impl CreateArgs {
             });
         }
         draft.read(&mut copies).await?;
-        // What is left is little, so that the keyspaces are as they were at about the same time.
+        // The second pass is short, so it captures all keyspaces at about the same time.
         for copy in &mut copies {
             copy.feed.catch_up(self.consistency);
         }
@@ -287,7 +287,7 @@ impl CreateArgs {
 }
 
 impl Draft {
-    /// Reads the keyspaces in turn until none has more. So no position becomes so old that the cluster forgets its changes.
+    /// Reads the keyspaces in turn until all are current, so that no position becomes too old for the change log.
     async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<(), CommandError> {
         let mut is_current = false;
         while !is_current {

@@ -1,4 +1,4 @@
-//! `sterna backup` and `sterna restore`.
+//! `sterna backup` and `sterna restore`: full and incremental backups from the change feed. `catalog.rs` describes their files.
 
 mod catalog;
 mod create;
@@ -28,7 +28,7 @@ use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
 use create::CreateArgs;
 use verify::{damage, verify};
 
-/// A longer time without backups is more than a monthly schedule has, and may be the jump of a clock.
+/// A longer gap between backups than a monthly schedule has may be a clock jump.
 const PAUSE_MAX: Duration = Duration::from_hours(24 * 32);
 
 /// Back up all keyspaces to a directory.
@@ -90,7 +90,7 @@ pub(crate) enum BackupAction {
     },
 }
 
-/// The time that was so long ago, as manifests have it.
+/// The time `age` ago, in the format of manifests.
 fn ago(age: Duration) -> String {
     before(Clock::wall(), age)
 }
@@ -167,12 +167,12 @@ fn prune(
     let Some(newest) = backups.last() else {
         return Ok(Exit::Success);
     };
-    // What a restore of the newest one reads.
+    // The backups that a restore of the newest one needs.
     let lacking = newest.missing.iter();
     let earlier =
         lacking.filter_map(|name| backups.iter().rfind(|one| one.keyspaces.contains_key(name)));
     let needed: Vec<_> = earlier.chain([newest]).collect();
-    // One with a date in the future is as old as the next one.
+    // A backup with a date in the future counts as being as old as the next one.
     let (oldest, mut is_recent) = (oldest_kept(&backups, keep, notes)?, true);
     let all = backups.iter().zip(ends(&backups)).rev();
     let recent = all.filter_map(|(one, end)| {

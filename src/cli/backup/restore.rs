@@ -33,11 +33,11 @@ use crate::cli::{CommandError, Exit};
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;
-/// Lines in one request.
+/// Records per request.
 const BATCH: u16 = 50;
-/// Of each request. If the cluster is busy, to write again would make it slower.
+/// The request timeout. It is long, because retries would slow a busy cluster further.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Refused lines that are named in the report.
+/// How many errors the report names.
 const SHOWN_MAX: usize = 20;
 
 /// Write the data of a backup to a cluster.
@@ -91,7 +91,7 @@ pub(crate) struct RestoreArgs {
 struct Job<'a> {
     target: Target<'a>,
     keys: &'a Selection,
-    /// Where its lines are, the oldest first.
+    /// The backup folders with the keyspace's records, the oldest first.
     chain: Vec<(&'a str, &'a Keyspace)>,
     sender: Sender,
 }
@@ -261,7 +261,7 @@ impl RestoreArgs {
         )?)
     }
 
-    /// `sources` has each keyspace with its last backup. It is an error if the cluster does not have them.
+    /// Plans a job for each keyspace in `sources`, which pairs it with its last backup. Fails if the cluster lacks a keyspace.
     fn jobs<'a>(
         &self,
         client: &'a Client,
@@ -369,7 +369,7 @@ impl RestoreArgs {
         Ok(survey)
     }
 
-    /// Deletes what a keyspace has, if that is wanted. Otherwise it is an error if it has anything.
+    /// Deletes the selected keys. Fails instead if a whole keyspace has data and --replace is not given.
     async fn make_empty(&self, job: &Job<'_>) -> Result<(), CommandError> {
         // Deletes wait for a full round, so that a few keys are not missing during the whole scan.
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -411,7 +411,7 @@ impl RestoreArgs {
         job.delete(rows).await
     }
 
-    /// Writes all lines of a keyspace. Returns how many there are, and which were refused.
+    /// Writes the selected records of a keyspace. Returns their number, and the refused ones.
     async fn write(
         &self,
         job: &Job<'_>,
@@ -512,7 +512,7 @@ impl Job<'_> {
     }
 }
 
-/// What deletes a part, or the whole set, map or key that it belongs to.
+/// The deletion of the whole value, counter, set, map or Redis key that `content` belongs to.
 fn deletion(content: &Content, merge: &str) -> Deletion {
     match content {
         _ if merge == "redis" => Deletion::Key,

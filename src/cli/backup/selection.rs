@@ -28,7 +28,6 @@ pub(super) struct SelectionArgs {
     hex: bool,
 }
 
-/// See the module.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Selection {
     All,

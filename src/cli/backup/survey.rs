@@ -1,22 +1,20 @@
-//! What a restore must know about all lines of a keyspace before it writes the first.
+//! What a restore must know about all records of a keyspace before it writes the first.
 
 use sterna_wire::change_record::{ChangeRecord, Renewals};
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) has_lines: bool,
-    /// Of the longest key.
+    /// The length of the longest key.
     pub(super) key_bytes: usize,
-    /// Of the longest field or member.
+    /// The length of the longest field name or member.
     pub(super) name_bytes: usize,
-    /// Of the longest value.
+    /// The length of the longest value.
     pub(super) value_bytes: usize,
     pub(super) renewals: Renewals,
 }
 
 impl Survey {
-    /// Takes the next line.
     pub(super) fn add(&mut self, line: &ChangeRecord) {
         self.has_lines = true;
         self.key_bytes = self.key_bytes.max(line.key.len());

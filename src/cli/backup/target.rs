@@ -14,7 +14,6 @@ use crate::cli::CommandError;
 use crate::cli::transfer::backoff::Backoff;
 use crate::cli::transfer::feed::{Feed, NOW, cut_off, nearest, nodes, request_timeout};
 
-/// See the module.
 pub(super) struct Target<'a> {
     pub(super) keyspace: &'a KeyspaceEntry,
     /// The node that the user named, and its view of the cluster.
@@ -22,7 +21,7 @@ pub(super) struct Target<'a> {
     status: &'a Status,
     /// The nearest region that has the keyspace. It gets the writes.
     region: String,
-    /// The node that gets them.
+    /// The node that gets the writes.
     pub(super) client: Client,
     patience: Duration,
 }
@@ -54,7 +53,7 @@ impl<'a> Target<'a> {
         Ok(feed)
     }
 
-    /// Refuses if the token may not read and write all keys. Other failures are left to the requests that are repeated.
+    /// Fails if the token may not read and write all keys. Other errors are left to later requests, which are retried.
     pub(super) async fn check_token(&self) -> Result<(), CommandError> {
         let client = with_patience(&self.client, self.patience);
         let name = &self.keyspace.name;
@@ -72,7 +71,7 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// Refuses if the region may accept only deletes.
+    /// Fails if the region is so low on disk space that it may accept only deletes.
     pub(super) async fn check_disks(&self) -> Result<(), CommandError> {
         let mut nodes = nodes(self.endpoint, self.status, &self.keyspace.name)?;
         nodes.retain(|(region, _)| *region == self.region);
@@ -98,7 +97,7 @@ impl<'a> Target<'a> {
         )))
     }
 
-    /// Waits until the region has what all others have acknowledged. A restore can delete only that.
+    /// Waits until the region has all writes that other regions have acknowledged. A restore can only delete what has arrived.
     pub(super) async fn catch_up(&self) -> Result<(), CommandError> {
         let mut feed = self.feed(NOW)?;
         feed.catch_up(Consistency::AllRegions);
@@ -116,7 +115,7 @@ impl<'a> Target<'a> {
         )))
     }
 
-    /// The other regions that do not confirm in time that they have what this one has, with the reasons.
+    /// The other regions that do not confirm the restored data in time, each with its error.
     pub(super) async fn lacking_regions(
         &self,
         patience: Duration,

@@ -46,7 +46,7 @@ pub(super) fn verify(
     Ok(Exit::success_if(wrong == 0 && !names.is_empty()))
 }
 
-/// Why a backup cannot be restored, if a file of it or of those that it needs is damaged or missing. It reads them all.
+/// Reads all files of a backup and its ancestors. Describes the problem if one is damaged or missing.
 pub(super) fn damage(dir: &Path, backups: &[Manifest], last: &Manifest) -> Option<String> {
     let mut keyspaces = last.keyspaces.keys();
     let broken = keyspaces.find_map(|keyspace| chain(backups, last, keyspace).err());
@@ -80,7 +80,7 @@ fn problems(dir: &Path, name: &str, backups: &[Manifest], bar: &ProgressBar) -> 
     keyspaces.flatten().collect()
 }
 
-/// Compares the files of a backup with their sums.
+/// Compares the files of a backup with their checksums.
 fn changed_files(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -89,7 +89,7 @@ fn changed_files(folder: &Path) -> Vec<String> {
         [MANIFEST, TOPOLOGY].contains(&file.as_str())
             || file.ends_with(LINES) && !file.starts_with("._")
     };
-    // What cannot be read has no right sum.
+    // An unreadable file gets an empty checksum, which never matches.
     let sums = files.filter(is_ours).map(|file| {
         let sum = sum(&folder.join(&file)).unwrap_or_default();
         (file, sum)

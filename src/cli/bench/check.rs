@@ -114,7 +114,7 @@ async fn find_losses(
             .map(|(key, _)| Blob(Bytes::copy_from_slice(key.as_bytes())))
             .collect();
         let read = read(client, region, keyspace, &keys).await;
-        // A response has room for so many bytes. What does not fit is in the next batch.
+        // The size of a response is limited. Keys that did not fit are read in the next batch.
         let fits = |result: &&ItemResult| {
             let error = result.error.as_ref();
             error.is_none_or(|error| error.code != "overloaded")

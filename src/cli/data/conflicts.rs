@@ -15,7 +15,7 @@ use crate::cli::options::{NodeArgs, parse_name};
 use crate::cli::table;
 use crate::cli::{CommandError, Exit};
 
-/// Conflicts that are read at once.
+/// Conflicts per request.
 const PAGE_CONFLICTS: usize = 1000;
 
 /// List writes that lost to concurrent ones, or repeat the last of them.

@@ -13,7 +13,7 @@ use crate::cli::listing::ListingArgs;
 use crate::cli::options::{NodeArgs, parse_name};
 use crate::cli::{CommandError, Exit};
 
-/// Keys that are read at once.
+/// Keys per request.
 const PAGE_KEYS: usize = 1000;
 
 /// List the keys of a keyspace, in the order of their hashes.

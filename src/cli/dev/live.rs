@@ -1,4 +1,4 @@
-//! The table that `sterna dev` prints again and again: one line for each region.
+//! The live table of `sterna dev`, with one row for each region.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
@@ -119,7 +119,7 @@ fn strong_state(keyspace: &Keyspace, topology: &Topology, handles: &[Handle]) ->
     format!("led from {}", Vec::from_iter(regions).join(" and "))
 }
 
-/// The sum of the region's nodes; of latencies and lags the greatest.
+/// Sums the counters of a region's nodes, and takes the maximum of their latencies and lags.
 fn row(region: &Region, handles: &[Handle], interval: Duration) -> Vec<String> {
     let (mut ready, mut writes, mut reads, mut backlog, mut repaired) = (0, 0, 0, 0, 0);
     let (mut p50, mut p99, mut lag) = (Duration::ZERO, Duration::ZERO, None);

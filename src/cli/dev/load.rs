@@ -12,7 +12,7 @@ use crate::placement::{MergePolicy, NodeDescriptor, Region, Topology};
 
 /// Time between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(50);
-/// After this time, the clients choose their nodes again, of the newest topology.
+/// After this time, the clients choose their nodes again from the newest topology.
 const ROUND: Duration = Duration::from_secs(5);
 /// The number of keys in each keyspace.
 const KEYS: u32 = 100;
@@ -37,7 +37,7 @@ pub(super) async fn run(playground: &Playground) {
     }
 }
 
-/// One client for each protocol that the region serves. It ends when it fails.
+/// Runs one client for each protocol that the region serves. A client ends at its first error.
 async fn clients_of(region: &Region, topology: &Topology, playground: &Playground) {
     let keyspace = |merge| {
         let mut keyspaces = topology.keyspaces.iter();

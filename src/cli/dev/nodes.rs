@@ -38,7 +38,7 @@ pub(super) struct DevCluster {
     pub(super) file: Arc<Topology>,
     pub(super) port_offset: u16,
     pub(super) mode: StartMode,
-    /// The directory with those of the nodes, which have locks of their own.
+    /// The parent of the nodes' data directories, which have their own locks.
     pub(super) data: DataDir,
     pub(super) playground: Arc<Playground>,
     /// The nodes that the playground has stopped, with their names.
@@ -91,8 +91,7 @@ impl DevCluster {
             .set_nodes(nodes.iter().map(RunningNode::handle));
     }
 
-    /// Starts the nodes that the topology has and `nodes` lacks, unless the playground has stopped them. Stops those that it no longer
-    /// has.
+    /// Makes `nodes` match the topology: stops removed nodes, and starts missing ones unless the playground has stopped them.
     pub(super) async fn follow(
         &mut self,
         topology: &Arc<Topology>,

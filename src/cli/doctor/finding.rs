@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-/// How bad a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Severity {
     Ok,
@@ -12,7 +11,7 @@ pub(super) enum Severity {
     Fault,
 }
 
-/// What was found, and unless it is fine, what to do.
+/// The result of a check, with advice if it is a problem.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Finding {
     pub(super) severity: Severity,

@@ -25,7 +25,7 @@ const SYNCS_WITHIN: Duration = Duration::from_secs(2);
 /// Solid-state disks, also those of clouds, need less for a sync.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
 
-/// Returns the node's identity too, if other nodes can accept it.
+/// Checks the node's certificates. Also returns its identity, if other nodes would accept it.
 pub(super) fn certificates(
     certs: &Path,
     expected: &PeerName,

@@ -62,7 +62,7 @@ pub(crate) struct DoctorArgs {
     wait: Option<Duration>,
 }
 
-/// Prints findings as they come, and remembers how bad they were.
+/// Prints findings as they come, and collects their severities.
 struct Report<'a> {
     out: &'a mut dyn Write,
     severities: Vec<Severity>,

@@ -20,11 +20,11 @@ use super::peers::{Arrived, Evidence};
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) socket: UdpSocket,
-    /// The node's own address, if another process has it. Otherwise the socket has it, and the doctor stands in for the node.
+    /// The node's peer address, if another process has bound it. Otherwise `socket` is bound to it, and the doctor stands in for the node.
     pub(super) taken: Option<SocketAddr>,
 }
 
-/// Takes the node's port for other nodes if it is free, and then also checks those for clients.
+/// Binds the node's peer port. If that was free, also checks its client ports.
 pub(super) fn open_port(node: &NodeDescriptor) -> (Vec<Finding>, Option<Port>) {
     let fault = |address: &str, source| {
         let (node, address) = (node.name.clone(), address.to_owned());
@@ -65,7 +65,7 @@ pub(super) fn open_port(node: &NodeDescriptor) -> (Vec<Finding>, Option<Port>) {
     }
 }
 
-/// The examination of the other nodes.
+/// Probes the other nodes.
 #[derive(Debug)]
 pub(super) struct Survey<'a> {
     pub(super) prober: &'a Prober,
@@ -86,7 +86,7 @@ impl Survey<'_> {
             let is_needless = |inbound: &Inbound| {
                 probes.iter().all(|(node, probe)| match &probe.reply {
                     Reply::Status(status, _) => status.is_node || inbound.visitors.contains(node),
-                    // Its doctor should learn that, too.
+                    // Wait until the peer's doctor has connected, so that it sees the refusal, too.
                     Reply::Refuses(_) | Reply::Refused(_) => {
                         arrived(inbound, *node, probe) == Arrived::Connection
                     }
@@ -107,7 +107,7 @@ impl Survey<'_> {
         Ok(self.judge(&probes, &inbound.borrow()))
     }
 
-    /// Asks the node at this address what it has received meanwhile.
+    /// Probes the peers while the local node runs at `address`, and asks that node what it has received from them.
     pub(super) async fn beside_node(&self, address: SocketAddr) -> Vec<Finding> {
         let began_at = Instant::now();
         let probes = self.probe_all(began_at + self.wait).await;

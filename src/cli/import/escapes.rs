@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// Stand for an escaped delimiter and an escaped quote until the columns are split. They never occur in UTF-8.
+/// Placeholders for an escaped delimiter and an escaped quote until the columns are split. They never occur in UTF-8.
 pub(super) const DELIMITER: u8 = 0xfe;
 pub(super) const QUOTE: u8 = 0xff;
 pub(super) const NULL: &[u8] = b"\\N";

@@ -7,15 +7,15 @@ use crate::cli::transfer::format::{Fields, Format};
 
 /// Characters of a file that are shown in a message.
 const SHOWN_MAX: usize = 100;
-/// Lines in which the names of the columns are looked for.
+/// How many lines are searched for the header.
 const HEADER_LINE_MAX: usize = 20;
-/// How deep a field is looked for that was not found where it was expected.
+/// How many levels of nesting are searched for a missing field.
 const DEPTH_MAX: usize = 4;
 /// Begins a new line after each second column, without splitting at commas or quotes inside them.
 const SPLIT_PAIRS: &str =
     r#"awk '{gsub(/"([^"\\]|\\.)*","([^"\\]|\\.)*",?/,"&\n");gsub(/,\n/,"\n")}1'"#;
 
-/// How to convert a file, or what comes through a pipe, and which options the result needs.
+/// Advice on how to convert a file or pipe with `command`, and which options to import the result with.
 fn convert(path: &Path, command: &str, ending: &str, options: &str) -> String {
     let options = match options {
         "" => String::new(),
@@ -240,7 +240,7 @@ fn tab_option(begin: &str) -> &'static str {
     }
 }
 
-/// The options with which the first line has the column.
+/// The options for the delimiter with which the first line contains `column`.
 fn delimited(begin: &str, column: &str) -> Option<&'static str> {
     let line = first_line(begin);
     let options = [

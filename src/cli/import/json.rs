@@ -19,7 +19,7 @@ const LISTS: [&[u8]; 4] = [
     br#"{"Items":"#,
     br#","Items":"#,
 ];
-/// All fields of such an output. An object with any other is a record.
+/// The top-level fields in the output of etcdctl and DynamoDB. An object with any other field is a record.
 const ANSWER_FIELDS: [&str; 12] = [
     "header",
     "kvs",
@@ -49,14 +49,14 @@ pub(super) struct JsonReader {
     not_utf8: String,
     /// The present record.
     text: Vec<u8>,
-    /// The beginning of the answer whose list is being read.
+    /// The beginning of the envelope whose list is being read.
     answer: Vec<u8>,
 }
 
 /// How the objects are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
-    /// One in each line. After a broken one, the next line is read.
+    /// One object per line. After a malformed one, reading continues with the next line.
     Lines,
     /// In arrays, or one after the other.
     Objects {
@@ -125,8 +125,7 @@ pub(super) fn is_cut(begin: &[u8]) -> bool {
         && first.is_some_and(|first| first.is_err_and(|error| error.is_eof()))
 }
 
-/// Whether an object is an answer of etcd or DynamoDB, with or without its list of records. It is an error if something
-/// else stands beside the list.
+/// Whether an object is the envelope in which etcd or DynamoDB returns records. Fails if it has an unknown field beside their list.
 fn is_answer(text: &str, key: &str) -> Result<bool, String> {
     let Ok(fields) = Fields::read(text) else {
         return Ok(false);
@@ -204,7 +203,7 @@ impl JsonReader {
                 Ok(false) => record(text, self.form, layout, notes),
                 Err(reason) => Err(reason),
             };
-            // Other bytes than UTF-8 matter only where they are needed.
+            // Invalid UTF-8 matters only in the key and the value.
             let is_whole =
                 |bytes: &Bytes| !str::from_utf8(bytes).is_ok_and(|text| text.contains('\u{fffd}'));
             let content = match content {
@@ -275,7 +274,7 @@ impl JsonReader {
                     has_answers,
                 };
                 if arrays == 0 && !self.answer.is_empty() {
-                    // Read on in the answer, as if its list were empty.
+                    // Continue with the envelope, as if its list were empty.
                     self.text.append(&mut self.answer);
                     self.text.extend(b"[]");
                     (begin, depth) = (self.line, 1);
@@ -327,7 +326,7 @@ impl JsonReader {
         Ok((arrays > 0).then_some(self.line))
     }
 
-    /// Leaves out the white space around a byte of punctuation, and shortens any other.
+    /// Drops white space around punctuation, and collapses other white space to one space.
     fn compact(&mut self, next: u8) {
         let last = self.text.last().copied().unwrap_or(b'{');
         if next.is_ascii_whitespace() {

@@ -44,9 +44,9 @@ use json::IF_PLAIN;
 use layout::Layout;
 use source::{Record, Source};
 
-/// Most records in one request of the HTTP API.
+/// The HTTP API's limit on records per request.
 const BATCH_MAX: i64 = 1000;
-/// Errors that are printed if all are listed in a file.
+/// How many errors are printed when a file lists them all.
 const PRINTED_MAX: u64 = 20;
 
 /// Write the records of a file, or the data of Redis, to a keyspace.
@@ -335,7 +335,7 @@ impl ImportArgs {
             let done = source
                 .next()
                 .map_err(CommandError::file("read", &self.file))?;
-            // After errors, nobody knows which of these lines were written.
+            // After errors, it is unknown which of the skipped records were written.
             if let Some(Record {
                 line,
                 content: Ok((key, item)),

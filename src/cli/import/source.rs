@@ -23,7 +23,6 @@ const HEAD_BYTES: u64 = 64 << 10;
 const OBJECT_BYTES_MAX: usize = 64 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// One record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
     /// The number of its first line.
@@ -31,7 +30,6 @@ pub(super) struct Record {
     pub(super) content: Content,
 }
 
-/// An open file.
 pub(super) struct Source {
     layout: Layout,
     records: Records,
@@ -166,7 +164,7 @@ impl Source {
     }
 }
 
-/// Whether the first record is a [`ChangeRecordJson`], without any other fields. A file without records may have lines.
+/// Whether the text is empty, or begins with a [`ChangeRecordJson`] that has no other fields.
 fn begins_with_line(text: &str) -> bool {
     let mut records = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let Some(first) = records.next() else {

@@ -32,14 +32,14 @@ pub(super) struct Table {
     backslashes: Option<Backslashes>,
 }
 
-/// What has been found that could be an escape, with the numbers of the lines.
+/// Evidence on whether the file uses backslash escapes.
 #[derive(Default)]
 struct Backslashes {
-    /// A column with NULL, in any column.
+    /// The first line with `\N` in any column.
     null: Option<u64>,
-    /// A column that is imported.
+    /// The first imported cell that looks escaped, with its line.
     escape: Option<(u64, String)>,
-    /// Some backslash is certainly none.
+    /// Whether some backslash cannot be an escape.
     has_plain: bool,
 }
 
@@ -97,7 +97,7 @@ impl Table {
                     "has two columns named `{name}`, columns {first} and {second}: rename one"
                 )),
                 (Some((column, _)), None) => Ok(column - 1),
-                // In other encodings, only names with such characters differ.
+                // A wrong encoding can only hide a name that is not ASCII.
                 (None, _) if is_utf8 || name.is_ascii() => {
                     Err(format!("has no column `{name}`: {}", hint(name)))
                 }
@@ -133,7 +133,6 @@ impl Table {
         })
     }
 
-    /// The names of the columns.
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.names.iter()
     }
@@ -169,7 +168,7 @@ impl Table {
         }
     }
 
-    /// Columns that were perhaps written in another way than they are read.
+    /// Looks for signs that the file uses quotes or escapes which the options do not expect.
     fn look_for_quotes_and_escapes(&mut self, line: u64, notes: &mut Notes) -> io::Result<()> {
         let bytes = self.record.as_slice();
         if !bytes.contains(&b'\\') && (self.dialect.quote.is_some() || !bytes.contains(&b'"')) {

@@ -16,7 +16,6 @@ use super::output::Output;
 /// The name of the first administrator.
 const ADMIN: &str = "admin";
 
-/// The directory of a cluster.
 pub(super) struct Folder<'a> {
     pub(super) dir: &'a Path,
 }
@@ -24,9 +23,9 @@ pub(super) struct Folder<'a> {
 /// The names of the nodes whose hosts need files.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// They get their first folder.
+    /// Nodes that get their first folder.
     pub(super) new: Vec<String>,
-    /// They get another certificate.
+    /// Nodes whose certificate is replaced.
     pub(super) certified: Vec<String>,
 }
 
@@ -62,8 +61,7 @@ impl Folder<'_> {
         self.certs().join(format!("{name}.pem")).exists()
     }
 
-    /// The files that make the directory complete for a topology, and what that changes. Certificates that still
-    /// fit are kept.
+    /// Builds the files of the directory for a topology, and lists the nodes that they change. Valid certificates are kept.
     pub(super) fn files(
         &self,
         text: &str,
@@ -145,7 +143,7 @@ impl Folder<'_> {
     }
 }
 
-/// Whether other nodes and clients accept a certificate for all that it is needed for.
+/// Whether a certificate is valid now, for the node's name and all its hosts.
 fn fits(pem: &Pem, ca: &Pem, subject: &Subject) -> bool {
     let identity = Identity::from_pem(&ca.certificate, &pem.certificate, &pem.key);
     let (Ok(identity), Subject::Node(name, hosts)) = (identity, subject) else {

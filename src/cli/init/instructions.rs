@@ -89,7 +89,7 @@ pub(super) fn for_more_nodes(
     )
 }
 
-/// How to start some nodes of a topology.
+/// Prints how to start these nodes.
 fn start(
     folder: &Folder<'_>,
     topology: &Topology,
@@ -115,7 +115,7 @@ fn start(
             )?;
         }
     }
-    // The unit runs one node on a host.
+    // The systemd unit runs one node per host.
     let (with_unit, by_hand): (Vec<&NodeDescriptor>, Vec<_>) = nodes
         .iter()
         .copied()

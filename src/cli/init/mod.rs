@@ -1,4 +1,4 @@
-//! `sterna init`: from regions and their hosts to the files of every node. It contacts no host.
+//! `sterna init`: generates the files of every node from a list of regions and hosts. It contacts no host.
 
 mod folder;
 mod hosts;

@@ -50,7 +50,7 @@ pub(super) struct NewNode {
     name: String,
     zone: String,
     host: String,
-    /// Those of [`PORTS`], perhaps without the last.
+    /// In the order of [`PORTS`]. The port for Redis Cluster may be missing.
     ports: Vec<u16>,
     listen: Option<IpAddr>,
 }
@@ -68,7 +68,7 @@ struct RegionSpans {
     node: Vec<BTreeMap<String, Spanned<Value>>>,
 }
 
-/// A file without regions.
+/// The beginning of a new topology file, before the regions.
 pub(super) fn head(cluster: &str, partitions: u16) -> String {
     format!(
         "# After an edit, `sterna topology apply` changes the running cluster, and `sterna init --add` updates the folders in nodes/.\n\
@@ -93,7 +93,7 @@ pub(super) fn with_nodes(
             )
         })?;
     }
-    // The line would be that of a file that is not written.
+    // Omit the line number: it refers to a file that is never written.
     let topology = Topology::parse("", &text).map_err(|error| {
         CommandError::usage(format!("the topology would be wrong: {}", error.message))
     })?;
@@ -106,7 +106,7 @@ pub(super) fn port_of(address: &str) -> u16 {
     port.parse().unwrap_or_default()
 }
 
-/// A host as it is written before a colon.
+/// Puts an IPv6 address in brackets, so that a port can follow.
 pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') {
         format!("[{host}]")
@@ -126,7 +126,7 @@ impl Addressing {
         let old: Vec<&NodeDescriptor> = before.into_iter().flat_map(Topology::nodes).collect();
         let old_offset = (old.first()).map(|node| port_of(&node.http).saturating_sub(PORTS[0].1));
         let offset = self.port_offset.or(old_offset).unwrap_or(0);
-        // A cluster without that port may have a version that does not allow it.
+        // A cluster without ports for Redis Cluster may have a cluster version that does not allow them.
         let lacks_cluster_port =
             before.is_some() && old.iter().all(|node| node.redis_cluster.is_none());
         let port_count = PORTS.len() - usize::from(lacks_cluster_port);
@@ -160,7 +160,7 @@ impl Addressing {
                 let default_listen = if is_loopback(&host.name) {
                     None
                 } else if families.len() > 1 {
-                    // Only such a socket reaches both IPv4 and IPv6.
+                    // Only a socket on `[::]` reaches both IPv4 and IPv6.
                     Some(Ipv6Addr::UNSPECIFIED.into())
                 } else {
                     // On the host itself, its name often stands for a loopback address.

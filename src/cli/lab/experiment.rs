@@ -96,18 +96,18 @@ impl std::str::FromStr for Rate {
     }
 }
 
-/// A file.
+/// The contents of an experiment's file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Experiment {
-    /// What it shows, in one line.
+    /// What the experiment shows, in one line.
     pub(super) title: String,
     /// A name from [`TOPOLOGIES`], or a file.
     topology: String,
     #[serde(default = "five")]
     pub(super) warmup_s: u64,
     pub(super) duration_s: u64,
-    /// Whether to judge if disk, memory and latency stay level.
+    /// Whether to check that disk use, memory and latency stay flat.
     #[serde(default)]
     pub(super) trends: bool,
     load: Vec<Load>,
@@ -118,7 +118,7 @@ pub(super) struct Experiment {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Load {
-    /// All, if none is named.
+    /// Empty means all regions.
     #[serde(default)]
     regions: Vec<String>,
     /// Only for HTTP clients.
@@ -158,7 +158,7 @@ pub(super) enum Action {
     Link(BTreeMap<String, Value>),
     /// Kill the process of a node, or those of a region.
     Kill(String),
-    /// Start them again.
+    /// Restart a killed node, or the killed nodes of a region.
     Start(String),
 }
 
@@ -266,7 +266,7 @@ pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>
 }
 
 impl Load {
-    /// Checks its keyspace, and returns whether it has a replication lag to measure.
+    /// Checks the load's keyspace, and returns whether it has a replication lag to measure.
     fn check_keyspace(&self, topology: &Topology) -> Result<bool, CommandError> {
         let Some(name) = &self.keyspace else {
             return Ok(true);
@@ -281,7 +281,7 @@ impl Load {
                 "the topology has no keyspace `{name}`: correct the load"
             ))
         })?;
-        // Values of Redis clients have no timestamp by which a watcher could know them.
+        // Values of Redis clients have no timestamp by which a watcher could recognize them.
         Ok(!keyspace.is_strong && keyspace.merge != MergePolicy::Redis)
     }
 }
@@ -318,7 +318,6 @@ impl Experiment {
         }
     }
 
-    /// The text of its topology file.
     pub(super) fn topology_text(&self) -> Result<String, CommandError> {
         let built_in = TOPOLOGIES.iter().find(|(name, _)| *name == self.topology);
         match built_in {
@@ -327,7 +326,7 @@ impl Experiment {
         }
     }
 
-    /// The load, for a cluster that runs.
+    /// One plan for each load of the experiment.
     pub(super) fn plans(
         &self,
         topology: &Topology,

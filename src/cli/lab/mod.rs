@@ -1,4 +1,4 @@
-//! `sterna lab`: runs experiments on a cluster of its own, and draws the results.
+//! `sterna lab`: starts a local cluster, runs an experiment on it, and plots the results.
 
 mod experiment;
 mod page;
@@ -351,7 +351,7 @@ async fn conflicts(topology: &sterna_placement::Topology, client: &Client) -> u6
     sum
 }
 
-/// What limits the value of the results.
+/// Reasons to distrust the results.
 fn warnings(results: &Results) -> Vec<String> {
     const BUSY: f64 = 0.85;
     let Machine {

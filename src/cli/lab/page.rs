@@ -15,7 +15,7 @@ const PLOT_STYLE: &str = include_str!("../../console/assets/vendor/uplot.css");
 
 /// Writes `report.html` to a directory.
 pub(super) fn write(dir: &Path, results: &[Results]) -> Result<PathBuf, CommandError> {
-    // Otherwise a text in the data could end the element.
+    // Escape `</`, so that no string in the data can close the script element.
     let data = serde_json::to_string(results)
         .unwrap_or_default()
         .replace("</", "<\\/");

@@ -110,7 +110,6 @@ impl Processes {
         Ok(processes)
     }
 
-    /// Starts the process of a node.
     pub(super) fn start_node(&mut self, name: &str) -> Result<(), CommandError> {
         let log = self.dir.join(format!("{name}.log"));
         let opened = File::options().create(true).append(true).open(&log);
@@ -133,16 +132,15 @@ impl Processes {
         Ok(())
     }
 
-    /// Kills the process of a node.
     pub(super) fn kill(&mut self, name: &str) {
         if let Some(mut child) = self.running.remove(name) {
-            // It fails if the process has ended by itself.
+            // Killing fails if the process has already exited.
             _ = child.kill();
             _ = child.wait();
         }
     }
 
-    /// Has the data directory of each node.
+    /// The parent of the nodes' data directories.
     pub(super) fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
@@ -156,7 +154,7 @@ impl Drop for Processes {
         for child in self.running.values_mut() {
             _ = child.wait();
         }
-        // What remains are logs and results.
+        // Keep only logs and results.
         for rest in [self.data(), self.dir.join("certs")] {
             _ = fs::remove_dir_all(rest);
         }

@@ -11,7 +11,6 @@ pub(super) const FORMAT: u32 = 1;
 /// `result.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Results {
-    /// See [`FORMAT`].
     pub(super) format: u32,
     pub(super) name: String,
     pub(super) title: String,
@@ -23,12 +22,12 @@ pub(super) struct Results {
     /// What a reader must know before trusting the numbers.
     pub(super) warnings: Vec<String>,
     pub(super) regions: Vec<String>,
-    /// Without the warm-up.
+    /// The duration of the run, without the warm-up.
     pub(super) seconds: f64,
     pub(super) events: Vec<EventPoint>,
     /// Totals for each region and kind of operation.
     pub(super) operations: Vec<Line>,
-    /// The same for each second.
+    /// Throughput and latency for each second, region and kind of operation.
     pub(super) series: Vec<Point>,
     /// Replication lag for each pair of regions.
     pub(super) lags: Vec<LagLine>,
@@ -48,13 +47,13 @@ pub(super) struct Results {
     pub(super) stages: Vec<StagePoint>,
 }
 
-/// Whether a quantity stays level.
+/// Whether a quantity stays flat during a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Trend {
     pub(super) what: String,
     /// The median of the second sixth of the run. `None` if there is no sample.
     pub(super) early: Option<f64>,
-    /// That of the last sixth.
+    /// The median of the last sixth of the run.
     pub(super) late: Option<f64>,
     pub(super) is_level: bool,
 }
@@ -113,8 +112,8 @@ pub(super) struct NodePoint {
 pub(super) struct RoundTrip {
     pub(super) a: String,
     pub(super) b: String,
-    /// As the topology says.
+    /// The time that the topology configures.
     pub(super) wanted_ms: f64,
-    /// As QUIC has measured it at the end of the warm-up.
+    /// The time that QUIC had measured at the end of the warm-up.
     pub(super) measured_ms: f64,
 }

@@ -71,11 +71,11 @@ fn machine_time() -> (f64, f64) {
 pub(super) struct Sampler {
     topology: Topology,
     client: Client,
-    /// Has the data directory of each node.
+    /// The parent of the nodes' data directories.
     data: PathBuf,
     usage: BTreeMap<String, Usage>,
     sent: BTreeMap<(String, String), u64>,
-    /// The last answer of each process.
+    /// The last totals of each process, by process id.
     stage_totals: BTreeMap<u32, StageTotals>,
     began: (f64, f64),
     generator: Usage,
@@ -115,7 +115,7 @@ impl Sampler {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Takes a sample. The first one only sets the beginning.
+    /// Takes a sample. The first one only sets the baseline.
     pub(super) async fn sample(&mut self, second: u64, processes: &BTreeMap<String, u32>) {
         let is_first = self.usage.is_empty();
         for (node, id) in processes {
@@ -158,7 +158,7 @@ impl Sampler {
         }
     }
 
-    /// The first answer of a process only sets its beginning.
+    /// Records the write stages since the last sample. The first status of a process only sets its baseline.
     fn sample_stages(
         &mut self,
         second: u64,

@@ -25,7 +25,7 @@ pub(super) fn largest(points: &[StagePoint]) -> Option<String> {
     })
 }
 
-/// As `3.00 ms (syncing 2.00, waiting 1.00)`.
+/// Formats mean times like `3.00 ms (syncing 2.00, waiting 1.00)`.
 fn describe(mut means: Vec<(Stage, Duration)>) -> Option<String> {
     let ms = |time: Duration| format!("{:.2}", time.as_secs_f64() * 1e3);
     let times = means.iter().map(|(_, mean)| *mean);

@@ -10,16 +10,15 @@ use sterna_wire::rdb::{self, Element, Event, Key, Omitted, ReadError, quoted};
 
 use super::{DATABASES, Target};
 
-/// A key cannot grow beyond so many bytes in the memory of the leader (`docs/redis.md`).
+/// The limit on a key's size in the leader's memory (`docs/redis.md`).
 const KEY_MEMORY_MAX: usize = 512 << 20;
-/// The most fields of an entry: a command has a limited number of arguments.
+/// The limit on names plus values in a stream entry, which follows from the limit on a command's arguments.
 const ENTRY_FIELDS_MAX: usize = 262_144 - 3;
 /// The longest name of a group or consumer.
 const GROUP_NAME_BYTES_MAX: usize = 4_000;
-/// What a write takes besides its key and element, at most.
+/// An upper bound on the size of a write beyond its key and element.
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
-/// What a snapshot has.
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) keys: u64,
@@ -76,7 +75,7 @@ pub(super) fn check(
 struct KeyCheck {
     key: Key,
     memory: usize,
-    /// Why it cannot be imported.
+    /// Why the key cannot be imported.
     refusal: Option<String>,
     has_field_expiry: bool,
 }
@@ -110,7 +109,7 @@ impl KeyCheck {
 
     fn refusal_of(&mut self, element: &Element, target: &Target) -> Option<String> {
         let bytes = element.bytes();
-        // Its longest value, and what it takes in memory besides its bytes.
+        // The element's longest value, and its memory overhead.
         let (longest, overhead) = match element {
             Element::Text(_) | Element::Item(_) => (bytes, 112),
             Element::Member(_) => (bytes, 48),

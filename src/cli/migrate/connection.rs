@@ -23,10 +23,10 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 256 << 10;
 
-/// After an error it is of no further use.
+/// A RESP connection. It must be dropped after an error.
 pub(super) struct Connection {
     stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
-    /// What has arrived, and was not taken yet.
+    /// Bytes that have arrived but are not parsed yet.
     pub(super) received: Bytes,
 }
 

@@ -1,8 +1,8 @@
-//! Keeps keys from expiring in Sterna while the source may still give them more time.
+//! Keeps keys from expiring in Sterna while the source may still extend their time to live.
 //!
-//! The source says when a key has expired, as it does to any replica. Its other writes arrive late, too, so Sterna must not decide
-//! that by itself. A deadline that comes near is therefore postponed, again and again, and put right when the move ends. If the move
-//! is killed, keys expire at most [`MARGIN_MS`] plus [`POSTPONED_MS`] late.
+//! The source replicates each expiry as a delete. Its writes arrive late, so Sterna must not expire keys by itself. A deadline that
+//! comes near is therefore postponed repeatedly, and restored when the migration ends. If the migration is killed, keys expire at
+//! most [`MARGIN_MS`] plus [`POSTPONED_MS`] late.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::cli::CommandError;
 
 use super::text;
 
-/// No deadline in Sterna comes nearer than this, less [`LATE_MS`].
+/// A review postpones the deadlines that are nearer than this. None comes nearer than this minus [`LATE_MS`].
 const MARGIN_MS: u64 = 180_000;
 const POSTPONED_MS: u64 = 420_000;
-/// The time between two looks at all deadlines, and the longest that is safe.
+/// The usual interval between reviews of all deadlines, and the longest safe one.
 const REVIEW_EVERY_MS: u64 = 10_000;
 const LATE_MS: u64 = 90_000;
 
@@ -25,7 +25,7 @@ pub(super) type Place = (u64, Bytes);
 /// A command that changes a deadline, and its database.
 pub(super) type Change = (u64, [Bytes; 4]);
 
-/// The last deadline that each key has got. It may have lost it since, so commands change only a deadline that exists.
+/// The last deadline of each key. The key may have lost it since, so the commands only change an existing deadline (`XX`).
 pub(super) struct Deadlines {
     keys: BTreeMap<Place, Deadline>,
     reviewed_ms: u64,
@@ -52,7 +52,7 @@ impl Deadlines {
             in_source,
             in_sterna,
         };
-        // The key is a part of a large buffer.
+        // Copy the key, so that it does not keep a large buffer alive.
         let key = Bytes::copy_from_slice(key);
         self.keys.insert((database, key), deadline);
         in_sterna
@@ -75,7 +75,7 @@ impl Deadlines {
         }
     }
 
-    /// The commands that postpone the deadlines which have come near. `None` if it is too early to look.
+    /// The commands that postpone near deadlines. `None` if no review is due.
     pub(super) fn review(&mut self, now_ms: u64) -> Result<Option<Vec<Change>>, CommandError> {
         let since = now_ms.saturating_sub(self.reviewed_ms);
         if since < REVIEW_EVERY_MS {

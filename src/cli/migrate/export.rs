@@ -1,4 +1,4 @@
-//! `sterna export` to an RDB file. A reply to `DUMP` has a value as the file needs it; a key that is too large for that is read in pages.
+//! `sterna export` to an RDB file. `DUMP` returns values in the file's encoding; a key that is too large for it is read in pages.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Seek as _, Write as _};
@@ -58,7 +58,7 @@ struct Exporter<'a> {
     lane: Lane<'a>,
     file: File,
     path: &'a Path,
-    /// What the file gets next.
+    /// Bytes that are not yet written to the file.
     out: Vec<u8>,
     database: u64,
     keys: u64,
@@ -93,7 +93,7 @@ impl Exporter<'_> {
         self.seal().map_err(CommandError::file("write", self.path))
     }
 
-    /// Writes the first of these keys. Returns how many.
+    /// Writes a prefix of `keys`, and returns its length.
     async fn put_keys(&mut self, keys: &[&Bytes]) -> Result<usize, CommandError> {
         let mut batch = Batch::default();
         for key in keys.iter().take(PAGE_KEYS) {
@@ -106,7 +106,7 @@ impl Exporter<'_> {
             let Reply::Integer(expires) = *expires else {
                 return Err(unreadable(key, expires));
             };
-            // It was deleted after the scan.
+            // The key was deleted after the scan.
             if expires == -2 || *dump == Reply::Null {
                 continue;
             }
@@ -251,7 +251,7 @@ impl Exporter<'_> {
         count.ok_or_else(|| unreadable(key, page))
     }
 
-    /// Returns the length of the file.
+    /// Writes the buffered bytes, and returns the length of the file.
     fn flush(&mut self) -> Result<u64, CommandError> {
         let written = self.file.write_all(&std::mem::take(&mut self.out));
         let length = written.and_then(|()| self.file.stream_position());

@@ -26,9 +26,9 @@ use super::target::{Batch, Lane, Target};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
 
-/// How often the source is told, and asked, how far its writes have got.
+/// How often to acknowledge the applied offset, and to ask the source for its own.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
-/// Sterna is current if it has a write of the source within the first time, and behind if it lacks one after the second.
+/// Sterna counts as current when its lag falls below `CURRENT_LAG`, and as behind when it exceeds `BEHIND_LAG`.
 const CURRENT_LAG: Duration = Duration::from_secs(1);
 const BEHIND_LAG: Duration = Duration::from_secs(3);
 /// A larger transaction is applied in parts, because it might exceed the limit of a write.
@@ -42,7 +42,7 @@ pub(super) struct Link {
     has_received: Notify,
     /// Sterna has the writes before this offset.
     applied: Cell<u64>,
-    /// Why nothing more will come.
+    /// Why the replication stream has ended.
     failure: OnceCell<io::Error>,
 }
 
@@ -56,7 +56,7 @@ impl Link {
         })
     }
 
-    /// Keeps what the source sends, and acknowledges what Sterna has.
+    /// Spools what the source sends, and acknowledges what Sterna has applied.
     pub(super) async fn run(&self, connection: Connection) -> Infallible {
         let Err(error) = self.receive(connection).await;
         self.failure.get_or_init(|| error);
@@ -87,7 +87,7 @@ impl Link {
     }
 }
 
-/// See the module.
+/// Applies the source's replication stream to Sterna.
 pub(super) struct Follower<'a> {
     pub(super) link: &'a Link,
     pub(super) source: &'a Source,
@@ -101,8 +101,7 @@ pub(super) struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    /// Follows until Sterna has all that the source had at the `stop`, or until something fails. Then it gives all keys their true
-    /// deadlines.
+    /// Follows until Sterna has all that the source had when `stop` resolved, or until an error. Then restores the true deadlines.
     pub(super) async fn run(
         &mut self,
         stop: Pin<&mut impl Future<Output = ()>>,
@@ -236,7 +235,7 @@ async fn write_all(
 /// A command of a transaction, and its database.
 type Queued = (u64, Vec<Bytes>);
 
-/// Reads the commands of the source, and keeps what they say about the following ones.
+/// Parses the replication stream, and tracks its state: the selected database, an open transaction, and deadlines.
 pub(super) struct WriteStream {
     unread: Bytes,
     /// The offset of `unread`.
@@ -374,7 +373,7 @@ impl Lag {
             return Ok(());
         }
         let now = *self.asked.insert(Instant::now());
-        // The source may have closed it while it was idle.
+        // The source may have closed an idle connection; then reconnect.
         if let Some(connection) = &mut self.connection
             && let Ok(offset) = source::offset(connection).await
         {

@@ -63,12 +63,12 @@ pub(crate) fn is_redis(path: &Path) -> bool {
 }
 
 pub(crate) fn url_of(path: &Path) -> Option<&str> {
-    // Also with a wrong scheme: the error for a file would show the password.
+    // Accept any scheme: if the URL were taken for a file name, the error would show the password.
     path.to_str()
         .filter(|text| text.contains("://") && !path.exists())
 }
 
-/// See the module.
+/// An import of an RDB file, or from a running server.
 pub(crate) struct Import<'a> {
     pub(crate) args: &'a MoveArgs,
     pub(crate) target: Target,
@@ -81,7 +81,7 @@ struct Report {
     keys: u64,
     written: u64,
     expired: u64,
-    /// Keys and other things that were named, because they cannot be imported as they are.
+    /// How many keys and other things were reported because they cannot be imported as they are.
     errors: u64,
     /// Writes that have followed the snapshot.
     followed: u64,
@@ -212,7 +212,7 @@ impl Import<'_> {
         }
     }
 
-    /// Fails if the import must not go on.
+    /// Checks the snapshot, and prints its problems. Fails if the import must not continue.
     async fn check(
         &self,
         snapshot: &Snapshot,
@@ -271,7 +271,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// Reads it from its start, with a progress bar.
+    /// Opens the snapshot at its start, with a progress bar.
     fn open(
         &self,
         activity: &'static str,

@@ -1,4 +1,4 @@
-//! Writes the keys of a snapshot. A thread reads it, and deals its keys out to several connections.
+//! Writes the keys of a snapshot. A thread reads it, and distributes its keys over several connections.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -31,16 +31,15 @@ const BATCH_TIME: Duration = Duration::from_secs(1);
 const DELETE_INCOMPLETE: &str = "local count = redis.call(ARGV[1], KEYS[1]) \
     if count > 0 and count < tonumber(ARGV[2]) then redis.call('DEL', KEYS[1]) end";
 
-/// What was written.
 pub(super) struct Loaded {
     pub(super) keys: u64,
-    /// Keys that were not written, because their time has passed.
+    /// Keys that were skipped because they had expired.
     pub(super) expired: u64,
-    /// In a live move.
+    /// `Some` in a live migration.
     pub(super) deadlines: Option<Deadlines>,
 }
 
-/// Writes all keys but those with the numbers in `unfit`. Each replaces a key with its name.
+/// Writes all keys except those whose indexes are in `unfit`. Existing keys with the same names are replaced.
 pub(super) async fn load(
     mut snapshot: impl Read + Send + 'static,
     target: &Target,
@@ -110,7 +109,7 @@ struct Dealer {
     /// Whether the target may evict a key before it has its deadline.
     evicts: bool,
     unfit: BTreeSet<u64>,
-    /// That of the next key.
+    /// The index of the next key in the snapshot.
     number: u64,
     /// `None` while a key is skipped.
     current: Option<Current>,
@@ -123,7 +122,7 @@ struct Current {
     rebuild: Option<Rebuild>,
     /// The command that counts its elements, and how many it has.
     elements: (&'static str, u64),
-    /// Whether it takes more than one command.
+    /// Whether writing the key takes more than one command.
     has_pieces: bool,
 }
 
@@ -150,7 +149,7 @@ impl Dealer {
     fn begin(&mut self, key: Key) {
         let fits = !self.unfit.contains(&self.number);
         self.number += 1;
-        // A running source may have given it more time since.
+        // A running source may have extended the key's time to live since the snapshot.
         let has_expired =
             self.loaded.deadlines.is_none() && key.expires.is_some_and(|at| at <= now_ms());
         self.loaded.expired += u64::from(fits && has_expired);
@@ -240,7 +239,7 @@ impl Loaded {
     }
 }
 
-/// One for each connection. All commands of a key take the same one, and so keep their order.
+/// One queue per connection. All commands for a key use the same queue, which keeps their order.
 struct Queues(Vec<Queue>);
 
 struct Queue {
@@ -283,7 +282,7 @@ impl Queue {
     fn send(&mut self) {
         self.has_key_start = false;
         if !self.batch.is_empty() {
-            // If nobody takes it, its connection reports why.
+            // If the receiver is gone, its connection reports the error.
             drop(self.sender.blocking_send(std::mem::take(&mut self.batch)));
         }
     }

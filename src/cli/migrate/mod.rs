@@ -1,4 +1,4 @@
-//! Moves data from Redis into a keyspace for Redis clients, and back (`docs/from-redis.md`).
+//! Migrates data from Redis into a keyspace for Redis clients, and back (`docs/from-redis.md`).
 //!
 //! It asks a node over HTTP for the addresses of the Redis endpoints, and then uses these like any Redis client.
 
@@ -21,7 +21,7 @@ pub(super) use export::export;
 pub(super) use import::{Import, MoveArgs, is_redis, url_of};
 pub(super) use target::{EndpointArgs, Target};
 
-/// Sterna has so many databases.
+/// The number of Redis databases in a keyspace.
 const DATABASES: u64 = 16;
 
 fn now_ms() -> u64 {

@@ -16,7 +16,7 @@ use crate::cli::CommandError;
 
 use super::connection::{Connection, error_of};
 
-/// See the module.
+/// The server to migrate from.
 pub(super) struct Source {
     /// `host:port`. Messages show only this, and never the password.
     pub(super) address: String,
@@ -76,7 +76,7 @@ impl Source {
     ) -> io::Result<(Connection, u64)> {
         let mut connection = self.connect().await?;
         accepted(&connection.call(&["INFO", "replication"]).await?)?;
-        // A server may not know these. Without the second, Valkey 9 cannot send fields that expire.
+        // A server may reject both commands. Without the version, Valkey 9 cannot send fields that expire.
         let abilities = ["REPLCONF", "capa", "eof", "capa", "psync2"];
         connection.call(&abilities).await?;
         connection.call(&["REPLCONF", "version", "9.0.0"]).await?;
@@ -86,8 +86,7 @@ impl Source {
         let offset = offset.and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
         let offset = offset.ok_or_else(|| refused(&line))?;
         let line = connection.line().await?;
-        // Without a disk, the server does not know the length. The snapshot ends with a mark, and nothing follows before the
-        // first acknowledgement.
+        // In diskless replication the length is unknown: the snapshot ends with a mark, and nothing follows before the first ACK.
         let mark = line.strip_prefix("$EOF:").map(str::as_bytes);
         let length = line.strip_prefix('$').and_then(|it| it.parse().ok());
         let left = length.or(mark.map(|_| usize::MAX));
@@ -118,7 +117,7 @@ pub(super) async fn offset(connection: &mut Connection) -> io::Result<Option<u64
     Ok(lines.find_map(|line| line.strip_prefix("master_repl_offset:")?.parse().ok()))
 }
 
-/// Says where a file is that has no name.
+/// Adds the location of the unnamed temporary file to an error.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn temporary_file(error: io::Error) -> io::Error {
     let folder = std::env::temp_dir();

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-/// The most bytes that are taken at once.
+/// The limit of one [`Spool::take`].
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The file shrinks whenever the queue is empty.
@@ -31,7 +31,7 @@ impl Spool {
         Ok(())
     }
 
-    /// The first bytes; none if it is empty.
+    /// Removes and returns the oldest bytes; none if the queue is empty.
     pub(super) fn take(&mut self) -> io::Result<Vec<u8>> {
         let count = (self.end - self.start).min(CHUNK_BYTES);
         let mut bytes = vec![0; usize::try_from(count).unwrap_or_default()];

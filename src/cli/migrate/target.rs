@@ -22,13 +22,13 @@ use crate::cli::transfer::feed::find_keyspace;
 use super::connection::{Connection, encode, error_of};
 use super::{DATABASES, text};
 
-/// A node passes on so many commands, or so many bytes, at once.
+/// A node forwards at most this many commands, or bytes, at once.
 const BATCH_COMMANDS_FULL: usize = 1_000;
 pub(super) const BATCH_BYTES_FULL: usize = 1 << 20;
-/// Further replies to a batch that can be repeated are not read.
+/// For a batch that is safe to retry, replies beyond this size are not read.
 const REPLIES_BYTES_FULL: usize = 32 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How errors begin that a change of the leader causes.
+/// The prefixes of errors that a leader change causes.
 const TRANSIENT: [&str; 5] = [
     "LOADING",
     "TRYAGAIN",
@@ -50,7 +50,7 @@ pub(crate) struct EndpointArgs {
 pub(crate) struct Target {
     pub(crate) keyspace: KeyspaceEntry,
     pub(super) limits: Limits,
-    /// What the token's keys begin with.
+    /// The key prefix to which the token is restricted.
     pub(super) prefix: String,
     addresses: Vec<String>,
     /// Whether the user has chosen the address.
@@ -61,7 +61,7 @@ pub(crate) struct Target {
     patience: Duration,
 }
 
-/// Of `GET /v1/access`.
+/// The response to `GET /v1/access`.
 #[derive(Deserialize)]
 struct Rights {
     controlled: bool,
@@ -69,7 +69,7 @@ struct Rights {
     prefix: Option<String>,
 }
 
-/// Of `GET /v1/cluster`.
+/// The response to `GET /v1/cluster`.
 #[derive(Deserialize)]
 struct Overview {
     regions: Vec<Region>,
@@ -150,7 +150,7 @@ impl Target {
         self.keyspace.partitions.is_some_and(|count| count > 1)
     }
 
-    /// Connects to the first node that answers, beginning with the one that has this number.
+    /// Connects to the first node that answers, starting at index `first`.
     async fn connect(&self, first: usize) -> io::Result<Connection> {
         let mut failure = String::new();
         let addresses = self.addresses.iter().cycle().skip(first);
@@ -183,7 +183,7 @@ impl Target {
         Ok(())
     }
 
-    /// Fails at once if no node answers.
+    /// Opens a connection. Fails without retries if no node answers.
     pub(super) async fn lane(&self) -> Result<Lane<'_>, CommandError> {
         let connection = self.connect(0).await.map_err(|error| {
             CommandError::Stopped(format!("{error}\n--redis-endpoint names another address"))
@@ -223,7 +223,7 @@ pub(super) struct Batch {
     /// The name and the first argument of each command. `None` for the `SELECT`s between them.
     labels: Vec<Option<(Bytes, Bytes)>>,
     database: Option<u64>,
-    /// It must not be sent again, because it would append or count twice.
+    /// The batch must not be retried, because it would append or count twice.
     pub(super) is_once_only: bool,
 }
 
@@ -276,7 +276,7 @@ impl Lane<'_> {
         refusal.map_or(Ok(()), |text| Err(CommandError::Stopped(text)))
     }
 
-    /// The reply to one command that can be repeated. It may be an error.
+    /// Sends one idempotent command. The reply may be an error.
     pub(super) async fn ask(
         &mut self,
         database: u64,
@@ -293,7 +293,7 @@ impl Lane<'_> {
         database: u64,
         cursor: &mut Bytes,
     ) -> Result<Vec<Reply>, CommandError> {
-        // So many of the longest keys fit into a reply.
+        // This many keys fit into a reply, even at the maximum key length.
         let command = ["SCAN".into(), cursor.clone(), "COUNT".into(), text(1_500)];
         let reply = self.ask(database, &command).await?;
         let (next, keys) = page_of(&reply).ok_or_else(|| unexpected("SCAN", &reply))?;
@@ -316,7 +316,7 @@ impl Lane<'_> {
         Ok(false)
     }
 
-    /// The replies to a batch; only the first ones if they are very large, and it can be repeated.
+    /// Sends a batch, with retries. If the batch is idempotent and its replies are very large, returns only the first ones.
     pub(super) async fn call(&mut self, batch: &Batch) -> Result<Vec<Reply>, CommandError> {
         let until = Instant::now() + self.target.patience;
         loop {
@@ -348,7 +348,7 @@ impl Lane<'_> {
         *is_sent = true;
         connection.send(&batch.bytes).await?;
         let (mut replies, mut bytes) = (Vec::with_capacity(batch.labels.len()), 0);
-        // All replies are read: otherwise the rest of the batch could be done after its repetition.
+        // Read all replies even after a failure. Otherwise the rest of the batch could run after its retry.
         let mut failure = None;
         for label in &batch.labels {
             if failure.is_none() && bytes > REPLIES_BYTES_FULL && !batch.is_once_only {

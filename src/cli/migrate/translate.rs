@@ -23,7 +23,7 @@ pub(super) struct Translator<'a> {
 }
 
 impl Translator<'_> {
-    /// `name` is in capitals.
+    /// Translates the command `name`, which must be in upper case.
     pub(super) fn translate(&mut self, name: &[u8], arguments: &[Bytes]) -> Translation {
         let database = self.database;
         let lost = |what: String| Translation {
@@ -155,7 +155,7 @@ impl Translator<'_> {
         ])
     }
 
-    /// The deadline in options such as those of `SET`. Redis 6 sends times from now on.
+    /// The deadline in options such as those of `SET`. Redis 6 sends relative times.
     fn expiry(&self, options: &[Bytes]) -> Option<u64> {
         options.windows(2).find_map(|pair| {
             let (unit_ms, since) = match pair.first()?.to_ascii_uppercase().as_slice() {

@@ -8,7 +8,6 @@ use crate::net::wan::{LinkView, Wan};
 use crate::node::Handle;
 use crate::placement::LinkShape;
 
-/// The links of a topology.
 #[derive(Debug)]
 pub(super) struct EmulatedLinks {
     pub(super) node: Handle,

@@ -1,4 +1,4 @@
-//! `sterna serve`: one node as a process of its own.
+//! `sterna serve`: runs one node. `sterna dev` starts its nodes with the same code.
 
 mod emulated_links;
 pub(crate) mod file_limit;
@@ -99,7 +99,7 @@ pub(crate) struct ServeArgs {
 }
 
 impl ServeArgs {
-    /// Whether clients need TLS and a token: where others than this machine can reach the node.
+    /// Whether clients need TLS and a token. By default they do if other machines can reach the node.
     fn is_secure(&self, node: &placement::NodeDescriptor) -> bool {
         let addresses = [
             Some(node.http_listen()),
@@ -261,7 +261,7 @@ fn open_revision(
     let first = Revision::first(&file.display().to_string(), &read_topology(file)?)?;
     let topology = Arc::new(first.topology()?);
     let revision = match read_revision(data)? {
-        // The others know this node, and perhaps more, by the addresses of the first file.
+        // Peers know this node, and perhaps others, by the addresses in the original file.
         Some(stored) if stored.has_same_topology(&topology) => stored,
         // The node stores the topology when it has learned the cluster version.
         None if has_no_version(data) => return Ok((topology, first)),

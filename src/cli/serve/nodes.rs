@@ -37,18 +37,17 @@ pub(crate) struct NodeOptions<'a> {
     pub(crate) file: &'a Arc<Topology>,
     /// See `dev --port-offset`.
     pub(crate) port_offset: u16,
-    /// The directory of its data.
     pub(crate) data: DataDir,
     pub(crate) cache: CacheSize,
     pub(crate) mode: StartMode,
     pub(crate) identity: Identity,
-    /// The servers, but for the links.
+    /// The options of the servers. [`start`] fills in `links`.
     pub(crate) server: Options,
     /// Emulated links between regions; `None` uses the real network.
     pub(crate) wan: Option<&'a Wan>,
 }
 
-/// Locks a data directory. This comes before anything in it is read.
+/// Locks a data directory. Call this before reading anything in it.
 pub(crate) fn lock(data: &Path) -> Result<DataDir, CommandError> {
     DataDir::lock(data)
         .map_err(|error| CommandError::usage(format!("open {}: {error}", data.display())))
@@ -59,7 +58,7 @@ pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>, CommandErro
     stored_revision(data).map_err(CommandError::file("read the topology in", data))
 }
 
-/// Says so if the cluster runs without some options of its file.
+/// Tells the user if options of the topology file wait for a higher cluster version.
 pub(crate) fn explain_deferred(
     out: &mut dyn Write,
     file: &str,
@@ -163,7 +162,7 @@ pub(crate) fn resolve(address: &str) -> io::Result<SocketAddr> {
     first.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
 }
 
-/// The regions of all addresses of all nodes; blocks.
+/// Maps each peer address to its region. Blocks on name resolution.
 fn regions_by_address(topology: &Topology) -> BTreeMap<SocketAddr, RegionId> {
     let regions = topology.regions.iter();
     let nodes = regions.flat_map(|region| region.nodes.iter().map(|node| (region.id, node)));
@@ -181,7 +180,7 @@ pub(crate) fn emulate_links(topology: &Topology, seed: u64) -> Wan {
     wan
 }
 
-/// Emulates the links of new regions; blocks. Others keep the changes of `sterna link`.
+/// Adds the links that `wan` lacks; existing ones keep the changes of `sterna link`. Blocks on name resolution.
 fn add_links(wan: &Wan, topology: &Topology) {
     wan.set_addresses(regions_by_address(topology));
     let known = wan.links();
@@ -223,7 +222,7 @@ pub(crate) async fn run(
     let printed = async {
         writeln!(out, "{greeting}")?;
         out.flush()?;
-        // A process with several nodes has the whole cluster, so its strong keyspaces need no other.
+        // A process with several nodes is the whole cluster, so it can also wait for its strong keyspaces.
         let is_ready = |node: &RunningNode| {
             let handle = node.handle();
             handle.is_ready() && (nodes.len() == 1 || handle.view().strong_unavailable == 0)

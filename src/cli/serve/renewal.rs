@@ -1,4 +1,4 @@
-//! Uses renewed certificates of a running node, and warns if they do not fit or expire.
+//! Reloads the certificates of a running node, and warns if they are invalid or about to expire.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use crate::node::{Handle, Tasks};
 /// How often to look for renewed certificates.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const DAY_SECONDS: u64 = 86_400;
-/// A node's certificate that expires within so many days causes a warning.
+/// A node warns this many days before its certificate expires.
 const WARN_DAYS: u64 = 30;
-/// The same for `http.pem`. Public CAs issue certificates for a shorter time, and they are renewed later.
+/// The warning period for `http.pem`. Certificates of public CAs are shorter-lived, and are renewed closer to their expiry.
 const HTTP_WARN_DAYS: u64 = 7;
 
 /// The certificates that a node uses, and where their renewals appear.
@@ -56,7 +56,7 @@ pub(super) async fn follow_certificates(
     }
 }
 
-/// Uses certificates if they are new and fit. Returns what is wrong with them.
+/// Switches to `identity` if it is new and valid. Returns the problem if it is invalid.
 fn renew(node: &Handle, certs: &mut Certificates, identity: Identity, now: u64) -> Option<String> {
     if let Err(error) = identity.check(now) {
         return Some(error.to_string());
@@ -80,7 +80,7 @@ fn renew(node: &Handle, certs: &mut Certificates, identity: Identity, now: u64) 
     None
 }
 
-/// What an operator should know. `left` is how many seconds the certificate in use is still valid.
+/// The warning for the operator, if any. The certificate in use is valid for `left` more seconds.
 fn warning(problem: Option<String>, left: u64) -> Option<String> {
     match problem {
         Some(problem) => Some(format!(

@@ -23,9 +23,8 @@ use crate::cli::table::plural;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
-/// Between two looks at the progress.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long to try again if the topology has another number, but is the same.
+/// How long to retry if the epoch has advanced but the topology is unchanged.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand, Clone, Debug)]
@@ -199,7 +198,7 @@ async fn apply(
             plan.print(out)?;
         }
         if args.force && now.unfinished > 0 {
-            // What is leaving is lost. If it still works, the cluster refuses this, and waits for it.
+            // Declare the leaving nodes lost. If they are still up, the cluster refuses, and waits for them.
             let body = json!({ "epoch": now.epoch, "by": user(), "force": true });
             if let Err(error) = client.post_json::<Value>("/v1/topology", &body).await
                 && !error.is_code("topology_changed")
@@ -261,7 +260,7 @@ impl Awaited {
     }
 }
 
-/// A node that stays: this one, or one that answers.
+/// A client of a node that stays in the cluster: the endpoint if it stays, otherwise the first that answers.
 async fn staying(client: &Client) -> Result<Client, CommandError> {
     let next = Topology::parse("the cluster's topology", &current(client).await?.text)?;
     let status = client.status().await?;

@@ -16,7 +16,7 @@ use super::current::current;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
-/// Shows what the other regions have of a region that is lost.
+/// Shows up to which time the other regions have the writes of a lost region.
 pub(super) async fn lost(
     client: &Client,
     region: &str,
@@ -35,7 +35,7 @@ pub(super) async fn lost(
     for state in join_all(requests).await {
         let state = match state {
             Err(error) if error.outcome() == Outcome::Refused => return Err(error.into()),
-            // Another node of its region leads the partitions of one that is down.
+            // If a node is down, other nodes of its region lead its partitions.
             Err(_) => continue,
             Ok(state) => state,
         };

@@ -148,7 +148,7 @@ fn nodes(topology: &Topology, placement: &Placement) -> Table {
     table
 }
 
-/// The address at which others reach a node, and the one where it listens if it is another.
+/// A node's advertised address, and its listen address if that differs.
 fn address(address: &str, listen: &str) -> String {
     if address == listen {
         address.to_owned()

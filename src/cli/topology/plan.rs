@@ -22,9 +22,9 @@ pub(super) struct Plan {
     changes: Vec<String>,
     warnings: Vec<String>,
     copies: Vec<Copy>,
-    /// Changes of others that would be undone.
+    /// Changes by other users that this plan would undo.
     undoes: Vec<String>,
-    /// At least this long, because of `copy_bytes_per_second`.
+    /// The shortest time that `copy_bytes_per_second` allows for the copies.
     seconds: u64,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Plan {
 struct Copy {
     node: String,
     replicas: usize,
-    /// All replicas that it will have.
+    /// How many replicas the node will hold in all.
     of: usize,
     /// An estimate from the average size of the replicas.
     bytes: u64,
@@ -199,7 +199,7 @@ const OPPOSITES: [(&str, &str); 3] = [
     ("create keyspace ", "drop keyspace "),
 ];
 
-/// The change that undoes another one. `None` if there is none in these words.
+/// The description of the inverse change. `None` if `change` has no known inverse.
 fn opposite(change: &str) -> Option<String> {
     let pairs = OPPOSITES.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]);
     let mut opposites =
@@ -218,7 +218,7 @@ fn opposite(change: &str) -> Option<String> {
     Some(format!("{what}: {}", swapped?.join(", ")))
 }
 
-/// Those changes that undo what somebody else did last.
+/// Describes the changes that undo another user's latest change to the same thing.
 fn undone(changes: &[String], history: &[ChangeEntry], caller: &str) -> Vec<String> {
     let undone = changes.iter().filter_map(|change| {
         let opposite = opposite(change)?;

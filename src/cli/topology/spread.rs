@@ -5,7 +5,7 @@ use std::fmt;
 use sterna_core::{NodeId, PartitionId, RegionId};
 use sterna_placement::{Keyspace, Placement, Region, Topology};
 
-/// What the nodes of one region have of a keyspace.
+/// How many replicas and leaders of a keyspace the nodes of one region have.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Spread {
     pub(super) region: String,
@@ -13,7 +13,7 @@ pub(super) struct Spread {
     pub(super) leaders: Extremes,
 }
 
-/// The lowest and the highest number that a node has.
+/// The minimum and maximum over the nodes.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Extremes(usize, usize);
 
@@ -26,7 +26,7 @@ impl fmt::Display for Extremes {
     }
 }
 
-/// One for each region of a keyspace.
+/// The spread of a keyspace in each of its regions.
 pub(super) fn spreads(
     topology: &Topology,
     placement: &Placement,
@@ -56,7 +56,7 @@ pub(super) fn spreads(
         .collect()
 }
 
-/// The node that leads a partition for a region while all nodes work.
+/// The node that leads a partition for a region while all nodes are up.
 pub(super) fn usual_leader(
     topology: &Topology,
     placement: &Placement,

@@ -14,7 +14,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
-/// Repeats a request until it succeeds, is refused, or takes too long.
+/// Exponential backoff with jitter, for retries until a deadline.
 pub(crate) struct Backoff {
     until: Instant,
     pause: Duration,
@@ -28,7 +28,7 @@ impl Backoff {
         }
     }
 
-    /// Waits before the next attempt. Returns the error if there should be none.
+    /// Waits before the next attempt. Returns the error instead if it is permanent, or if the deadline has passed.
     pub(crate) async fn pause(&mut self, error: Error) -> Result<(), Error> {
         if error.outcome() == Outcome::Refused || Instant::now() > self.until {
             return Err(error);

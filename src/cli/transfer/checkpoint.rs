@@ -48,7 +48,6 @@ pub(crate) fn open_at(path: &Path, bytes: u64) -> Result<File, CommandError> {
     open().map_err(CommandError::file("open", path))
 }
 
-/// Writes a checkpoint.
 pub(crate) fn save<J: Serialize, P: Serialize>(
     path: &Path,
     job: &J,
@@ -57,7 +56,7 @@ pub(crate) fn save<J: Serialize, P: Serialize>(
     replace(path, json!((job, progress)).to_string().as_bytes())
 }
 
-/// Replaces a file as a whole, and syncs it.
+/// Replaces a file atomically, and syncs its contents.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
     let draft = with_suffix(path, ".new");
     let write = || {

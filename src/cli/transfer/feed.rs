@@ -17,16 +17,16 @@ use crate::cli::CommandError;
 
 /// The position before all data.
 pub(crate) const START: &str = "start";
-/// The position after all that has happened.
+/// The position after the latest change.
 pub(crate) const NOW: &str = "now";
-/// Bounds for the timeout of a request. A node that hangs must not use up all patience.
+/// Bounds for the timeout of a request, so that a hung node leaves time for retries at others.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
-/// Lines of a page while all data is read, so that other clients of the node need not wait. More if the reader falls behind them.
+/// Records per page during the initial scan: few, so that other clients need not wait. Pages grow if the reader falls behind.
 const LINES_MIN: usize = 100;
-/// Lines of a page that has only changes. It must have room for all that clients write meanwhile.
+/// Records per page after the scan. A page must hold all that clients write between two requests.
 const LINES_MAX: usize = 10_000;
 
-/// A page of lines. They stay as the node has written them, because a later release may know more fields than this one.
+/// A page of change records. They stay raw JSON, because a later release may send fields that this one does not know.
 #[derive(Deserialize)]
 pub(crate) struct Page {
     pub(crate) items: Vec<Box<RawValue>>,
@@ -52,7 +52,7 @@ pub(crate) struct Feed {
     /// The node that is asked next, with its region.
     node: (String, Client),
     others: VecDeque<(String, Client)>,
-    /// With the beginning of the query.
+    /// The request path, including the fixed part of the query.
     path: String,
     /// More parameters of the query. Each begins with `&`.
     pub(crate) parameters: String,
@@ -73,7 +73,7 @@ enum Barrier {
 }
 
 impl Feed {
-    /// A feed that goes on at `position`.
+    /// Creates a feed that resumes at `position`.
     pub(crate) fn new(
         client: &Client,
         status: &Status,
@@ -103,7 +103,7 @@ impl Feed {
         })
     }
 
-    /// Asks for one line, not for all of a large Redis key, when its time to live changes.
+    /// Asks for a single record, instead of the whole key, when the time to live of a large Redis key changes.
     pub(crate) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
             self.path += "expiry=key&";
@@ -111,7 +111,7 @@ impl Feed {
         self
     }
 
-    /// Asks for the numbers of entries. Without them, the copy of a trimmed stream shows its groups a wrong lag.
+    /// Asks for the sequence numbers of stream entries. Without them, consumer groups report a wrong lag on the copy of a trimmed stream.
     pub(crate) fn with_numbers(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::ConsumerGroups.cluster_version()) {
             self.path += "entries=numbered&";
@@ -119,13 +119,13 @@ impl Feed {
         self
     }
 
-    /// Asks only nodes of the nearest region. Others may lack what that has acknowledged.
+    /// Restricts failover to the nearest region. Other regions may lack writes that it has acknowledged.
     pub(crate) fn within_region(mut self) -> Self {
         self.others.retain(|(region, _)| *region == self.node.0);
         self
     }
 
-    /// Also goes on in a region that lacks changes which this reader has.
+    /// Allows the feed to resume in a region that lacks changes which this reader has seen.
     pub(crate) fn with_rewind(mut self) -> Self {
         self.may_rewind = true;
         self
@@ -145,7 +145,7 @@ impl Feed {
 
     pub(crate) async fn next(&mut self) -> Result<Page, Error> {
         let mut backoff = Backoff::new(self.patience);
-        // What a node has said tells more than that another one is down.
+        // Report an error that a node has sent in preference to a later connection error.
         let mut answered = None;
         let page = loop {
             let error = match self.ask().await {
@@ -203,13 +203,12 @@ impl Feed {
     }
 }
 
-/// The timeout of a request that is repeated for this long.
+/// The timeout of each attempt of a request that is retried for `patience`.
 pub(crate) fn request_timeout(patience: Duration) -> Duration {
     patience.clamp(TIMEOUTS.0, TIMEOUTS.1)
 }
 
-/// Refuses to read or write the change feed of a cluster whose cluster version has none. The node would answer `unavailable`, and the
-/// request would be repeated in vain.
+/// Fails if the cluster version has no change feed. The node would answer `unavailable`, and the request would be retried in vain.
 pub(crate) fn check_feed_version(status: &Status) -> Result<(), CommandError> {
     // A node that is not ready may be about to learn a higher cluster version.
     match status.level.filter(|_| status.ready) {
@@ -254,7 +253,7 @@ pub(crate) fn find_keyspace<'a>(
     })
 }
 
-/// The first of [`nodes`].
+/// The region and client of the nearest node that has a keyspace.
 pub(crate) fn nearest(
     client: &Client,
     status: &Status,

@@ -25,7 +25,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// How the names of such files end.
+    /// The file name extension.
     pub(crate) fn ending(self) -> &'static str {
         match self {
             Self::Ndjson => "ndjson",

@@ -1,5 +1,6 @@
-//! Commands that copy whole keyspaces to files and back, and print their changes. Their memory does not grow with the data, except for the times of
-//! expiry in a live move from Redis, and the parts of collections that are written to a cache.
+//! What `import`, `export`, `watch`, `backup` and `restore` share: the change feed, batched writes, retries, checkpoints and formats.
+//!
+//! Their memory does not grow with the data, except for expiry times in a live migration, and the elements written to a cache.
 
 pub(crate) mod backoff;
 pub(crate) mod checkpoint;

@@ -1,4 +1,4 @@
-//! Writes records in requests that hold many of them.
+//! Writes records in concurrent batches, with retries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,7 +101,7 @@ impl Sender {
                 Err(error) => failure = Some(error),
                 Ok(results) => {
                     let mut results = results.into_iter();
-                    // Later records of such a key are written again, so that the last one wins.
+                    // After a failure, the later records of the same key are sent again, too, so that the last one wins.
                     let mut failed_keys = BTreeSet::new();
                     rows.retain(|Row { line, key, .. }| {
                         let Some(result) = results.next() else {

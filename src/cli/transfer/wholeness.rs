@@ -1,4 +1,6 @@
-//! A cache may evict a collection between two of its lines. The later ones then make a key with only some of its parts.
+//! Finds and deletes incomplete collections after a bulk write to a cache.
+//!
+//! A cache may evict a collection between two of its records. The later records then create a key with only some of its elements.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -15,19 +17,19 @@ use super::feed::Feed;
 use super::sender::{RecordError, Row, Sender};
 use crate::cli::CommandError;
 
-/// The deletion of a part with a longer name has only an alias.
+/// Elements with longer names are not tracked, because their deletions carry only an alias.
 const NAME_BYTES_MAX: usize = 8 << 10;
-/// Stands for the parts that were refused.
+/// A placeholder for refused elements. The feed never returns it, so its key counts as incomplete.
 const REFUSED_PART: u64 = 0;
 
 /// The collections that were written to a cache, if it may evict them.
 pub(crate) struct Wholeness {
     evicts: Option<Evicts>,
-    /// The parts of each collection. Keys and parts are hashes.
+    /// The elements of each collection. Both keys and elements are stored as hashes.
     parts: HashMap<u64, HashSet<u64>>,
     /// The key of each line number among the last rows.
     last_rows: HashMap<u64, u64>,
-    /// Keys of which a line was refused. They lack parts for another reason, or belong to somebody else.
+    /// Keys with a refused record, which are never deleted: they lack elements for another reason, or belong to another writer.
     spared: HashSet<u64>,
 }
 
@@ -71,12 +73,12 @@ impl Wholeness {
         }
     }
 
-    /// Leaves the keys of these refused rows as they are.
+    /// Exempts the keys of these refused rows from deletion.
     pub(crate) fn spare(&mut self, errors: &[RecordError]) {
         self.spared.extend(self.keys_of(errors));
     }
 
-    /// Has the keys of these refused rows deleted in the end. Only for a restore, because no key there is somebody else's.
+    /// Marks the keys of these refused rows for deletion. Only a restore may do that, because it owns all keys that it writes.
     pub(crate) fn mark_incomplete(&mut self, errors: &[RecordError]) {
         for key in self.keys_of(errors) {
             self.parts.entry(key).or_default().insert(REFUSED_PART);
@@ -96,8 +98,7 @@ impl Wholeness {
         }
     }
 
-    /// Reads all that the cache has from a feed at its start, and deletes the keys that lack parts. Returns how many collections are
-    /// missing then.
+    /// Scans the cache with a feed at `START`, and deletes the keys that lack elements. Returns how many collections are then missing.
     pub(crate) async fn delete_incomplete(
         mut self,
         mut feed: Feed,

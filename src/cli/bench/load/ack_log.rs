@@ -20,7 +20,7 @@ pub(super) struct AckLog(Mutex<File>);
 /// The last acknowledged write of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Acked {
-    /// Its number among the writes of its key. It is part of the value, too.
+    /// The write's sequence number for its key. The value contains it, too.
     pub(crate) n: u64,
     /// The hash of the value.
     pub(crate) hash: u64,

@@ -1,6 +1,6 @@
 //! The times at which the requests of an open loop are due.
 //!
-//! A thread of its own keeps them, because the timers of the runtime are only precise to a millisecond.
+//! A dedicated thread releases the requests, because the runtime's timers are only precise to a millisecond.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! A Redis client whose data soon is garbage: sessions expire, hashes are deleted, and jobs are taken from a queue.
+//! A Redis workload of short-lived data: sessions expire, hashes are deleted, and jobs are popped from a queue.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::connection::Outcome;
 use super::worker::RegionRun;
 
 const SESSION_SECONDS: u64 = 10;
-/// A hash is deleted, and a job is taken, after so many further operations of its worker.
+/// A hash is deleted, and a job is popped, after this many further operations of its worker.
 const KEPT: u64 = 10;
 /// The longest wait for replies. A node without a leader answers after 30 seconds.
 const TIMEOUT: Duration = Duration::from_secs(35);

@@ -25,7 +25,6 @@ use tokio_util::either::Either;
 
 use super::Access;
 
-/// The longest time to connect.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// How much longer than the node's timeout the client waits for a response.
 const GRACE: Duration = Duration::from_secs(1);
@@ -33,7 +32,6 @@ const GRACE: Duration = Duration::from_secs(1);
 const BODY_BYTES_MAX: usize = 256 << 10;
 /// The first pause after a failure. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(320);
 
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
@@ -271,10 +269,9 @@ impl Open {
     }
 }
 
-/// A response.
 struct Answer {
     status: StatusCode,
-    /// The node closes the connection after it.
+    /// The node closes the connection after this response.
     is_last: bool,
     timestamp: Option<Timestamp>,
     /// At most [`BODY_BYTES_MAX`].
@@ -291,7 +288,7 @@ async fn read(response: Response<Incoming>) -> Option<Answer> {
     let mut body = Vec::new();
     while let Some(frame) = frames.frame().await {
         let frame = frame.ok()?;
-        // The value of a key has a timestamp, and nobody looks at it.
+        // Discard the values of keys, which are the successful responses with a timestamp.
         if let Some(data) = frame
             .data_ref()
             .filter(|_| timestamp.is_none() || !status.is_success())

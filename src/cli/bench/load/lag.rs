@@ -24,7 +24,7 @@ use super::{LagPlan, Plan};
 const KEYS: u64 = 1024;
 /// Watchers for each pair of regions. Each watches one sample at a time.
 const WATCHERS: usize = 8;
-/// Samples of a pair that are kept one by one.
+/// How many individual samples are kept for each pair of regions.
 const SAMPLES_MAX: usize = 100_000;
 /// Samples that wait for a watcher. Further ones are skipped.
 const QUEUE_MAX: usize = 16;

@@ -1,4 +1,4 @@
-//! The leaders of a region's partitions. A client that knows them saves its requests the way through another node.
+//! The leaders of a region's partitions. A client that sends requests directly to them saves a hop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,6 @@ use sterna_wire::json;
 use super::connection::Connection;
 use super::{Access, RegionNodes};
 
-/// Between two looks at the leaders.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The time that a node has to answer.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,7 +49,7 @@ impl Leaders {
         known.get(usize::from(index)).copied().flatten()
     }
 
-    /// Keeps itself up to date.
+    /// Polls the leaders until `stop` is set.
     pub(super) async fn follow(&self, stop: &AtomicBool, access: &Access) {
         let mut connection = Connection::new(self.nodes.clone(), 0, None, TIMEOUT, access);
         while !stop.load(Ordering::Relaxed) {

@@ -31,24 +31,19 @@ pub(crate) use ack_log::{Acked, read_ack_log};
 pub(crate) use report::{LagLine, Line, Point, Quantiles, Report};
 pub(crate) use run::run;
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// How the clients connect.
     pub(crate) access: Access,
-    /// What the clients speak.
     pub(crate) protocol: Protocol,
     /// The regions that get load.
     pub(crate) regions: Vec<RegionNodes>,
-    /// The keyspace.
     pub(crate) keyspace: String,
-    /// The beginning of all keys.
     pub(crate) key_prefix: String,
     /// The consistency level; `None` is the default of the keyspace.
     pub(crate) consistency: Option<Consistency>,
     /// The time that a node has for a request.
     pub(crate) timeout: Duration,
-    /// Operations, keys and values.
     pub(crate) workload: Spec,
     /// Workers in each region.
     pub(crate) concurrency: u16,
@@ -60,7 +55,6 @@ pub(crate) struct Plan {
     pub(crate) growth: f64,
     /// Whether to report each second, and each sample of the replication lag.
     pub(crate) has_series: bool,
-    /// When to stop.
     pub(crate) until: Until,
     /// How long to run before measuring.
     pub(crate) warmup: Duration,
@@ -72,19 +66,17 @@ pub(crate) struct Plan {
     pub(crate) ack_log: Option<AckLogPlan>,
 }
 
-/// What the clients of a [`Plan`] speak.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Protocol {
-    /// They do what the workload says.
+    /// Clients run the plan's workload.
     Http,
-    /// They write sessions, hashes and jobs that soon are garbage. Of the workload, only the size of values counts.
+    /// Clients write short-lived sessions, hashes and jobs. Of the plan's workload, only the value size applies.
     Redis,
 }
 
 /// The nodes of a region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RegionNodes {
-    /// The name of the region.
     pub(crate) region: String,
     /// `host:port` of each node's endpoint.
     pub(crate) nodes: Vec<String>,
@@ -93,28 +85,25 @@ pub(crate) struct RegionNodes {
 /// When a run stops. The warm-up does not count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Until {
-    /// After this time.
     Elapsed(Duration),
     /// After this many operations in each region.
     Count(u64),
 }
 
-/// How to measure replication lag.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct LagPlan {
     /// At most this many writes per second are watched in each region.
     pub(crate) samples_per_second: u32,
-    /// The regions in which they are watched.
+    /// The regions in which the writes are watched.
     pub(crate) watchers: Vec<RegionNodes>,
     /// Known one-way delays between two regions.
     pub(crate) one_way: BTreeMap<(String, String), Duration>,
 }
 
-/// Where to log acknowledged writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AckLogPlan {
     /// The file, to which the run appends.
     pub(crate) path: PathBuf,
-    /// A part of all keys, so that no two runs write the same keys.
+    /// An id that is part of every key, so that no two runs write the same keys.
     pub(crate) run: u64,
 }

@@ -10,7 +10,6 @@ use super::workload::Kind;
 use super::lag::PairStats;
 use super::stats::{Durations, OpStats};
 
-/// The results of a run.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     /// From the end of the warm-up to the last response.
@@ -21,7 +20,7 @@ pub(crate) struct Report {
     pub(crate) lags: Vec<LagLine>,
     /// Acknowledged writes that could not be logged. The ack log is useless if there are any.
     pub(crate) unlogged: u64,
-    /// One for each second, region and kind of operation, if the plan wants that.
+    /// One for each second, region and kind of operation. Empty unless the plan has `has_series`.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub(crate) series: Vec<Point>,
 }
@@ -29,38 +28,33 @@ pub(crate) struct Report {
 /// One second of one kind of operation in one region.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Point {
-    /// The region.
     pub(crate) region: String,
     /// `read`, `write` or `update`.
     pub(crate) kind: String,
-    /// Seconds since the end of the warm-up. It is when the requests were due.
+    /// When the requests were due, in seconds since the end of the warm-up.
     pub(crate) second: u64,
-    /// Operations that succeeded.
     pub(crate) ok: u64,
     /// Operations that failed, or have an unknown outcome.
     pub(crate) errors: u64,
     /// The median latency in microseconds.
     pub(crate) p50: u64,
-    /// The 99th percentile.
+    /// The 99th percentile of latency, in microseconds.
     pub(crate) p99: u64,
 }
 
 /// One kind of operation in one region.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Line {
-    /// The region.
     pub(crate) region: String,
     /// `read`, `write` or `update`.
     pub(crate) kind: String,
     /// Operations that were sent.
     pub(crate) ops: u64,
-    /// Operations that succeeded.
     pub(crate) ok: u64,
     /// Successful reads that found no value.
     pub(crate) absent: u64,
     /// Operations with an unknown outcome.
     pub(crate) unknown: u64,
-    /// Operations that failed.
     pub(crate) failed: u64,
     /// Requests of an open loop, of all kinds, that no worker was free to send.
     pub(crate) unsent: u64,
@@ -70,7 +64,7 @@ pub(crate) struct Line {
     pub(crate) latency_micros: Quantiles,
     /// Errors by code.
     pub(crate) errors: BTreeMap<String, u64>,
-    /// The latencies of 0 %, 1 %, and so on to 100 % of the operations, in microseconds, if the plan wants that.
+    /// The latency percentiles 0 to 100, in microseconds. Empty unless the plan has `has_series`.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub(crate) distribution: Vec<u64>,
 }
@@ -78,15 +72,10 @@ pub(crate) struct Line {
 /// Quantiles of durations, in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Quantiles {
-    /// The median.
     pub(crate) p50: u64,
-    /// 90 %.
     pub(crate) p90: u64,
-    /// 99 %.
     pub(crate) p99: u64,
-    /// 99.9 %.
     pub(crate) p999: u64,
-    /// The longest.
     pub(crate) max: u64,
 }
 
@@ -113,8 +102,7 @@ pub(crate) struct LagLine {
     pub(crate) sent_beyond_micros: Option<Quantiles>,
     /// `since_acked_micros` minus the one-way delay, at least 0.
     pub(crate) acked_beyond_micros: Option<Quantiles>,
-    /// Each sample, if the plan wants that: seconds since the end of the warm-up, and microseconds since the
-    /// acknowledgement.
+    /// With `has_series`, each sample: seconds since the end of the warm-up, and microseconds since the acknowledgement.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub(crate) each: Vec<(f64, u64)>,
 }

@@ -49,7 +49,7 @@ pub(crate) async fn run(
         Some(log) => Some((Arc::new(AckLog::open(&log.path)?), log.run)),
         None => None,
     };
-    // Dropping it ends its tasks.
+    // Dropping the set aborts its tasks.
     let mut followers = JoinSet::new();
     let mut leaders = BTreeMap::new();
     for region in plan.regions.iter().filter(|_| plan.uses_leaders) {

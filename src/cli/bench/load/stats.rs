@@ -20,7 +20,7 @@ impl Durations {
         Self(Histogram::new_with_bounds(1, MICROS_MAX, 3).ok())
     }
 
-    /// With a tenth of the precision and the memory.
+    /// A histogram with a tenth of the precision and the memory.
     fn coarse() -> Self {
         Self(Histogram::new_with_bounds(1, MICROS_MAX, 2).ok())
     }
@@ -56,7 +56,7 @@ pub(super) struct OpStats {
     pub(super) failed: u64,
     /// Errors by code.
     pub(super) errors: BTreeMap<String, u64>,
-    /// Of successful operations.
+    /// The latency of successful operations.
     pub(super) latency: Durations,
 }
 
@@ -72,7 +72,7 @@ impl OpStats {
         }
     }
 
-    /// For one second.
+    /// Statistics with a smaller histogram, for one second of a time series.
     pub(super) fn coarse() -> Self {
         Self {
             latency: Durations::coarse(),

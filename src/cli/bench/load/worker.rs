@@ -37,10 +37,10 @@ pub(super) struct RegionRun {
     pub(super) stop: Arc<AtomicBool>,
     pub(super) value_bytes: usize,
     pub(super) stats: Mutex<BTreeMap<Kind, OpStats>>,
-    /// The same for each second, if the plan wants that.
+    /// The statistics of each second, if the plan has `has_series`.
     pub(super) seconds: Option<Mutex<BTreeMap<(u64, Kind), OpStats>>>,
     pub(super) sampler: Option<Sampler>,
-    /// The log, and the name of the run.
+    /// The log, and the id of the run.
     pub(super) ack_log: Option<(Arc<AckLog>, u64)>,
     /// Acknowledged writes that could not be logged.
     pub(super) unlogged: AtomicU64,

@@ -11,14 +11,11 @@ pub(crate) const OP_ID_BYTES: usize = 16;
 /// The exponent of the zipf distribution, as in YCSB.
 const ZIPF_EXPONENT: f64 = 0.99;
 
-/// The kind of load.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Spec {
-    /// Reads, writes, or both.
     pub(crate) mix: Mix,
     /// The number of keys.
     pub(crate) keys: u64,
-    /// How they are chosen.
     pub(crate) distribution: Distribution,
     /// Bytes of a value, at least [`OP_ID_BYTES`].
     pub(crate) value_bytes: usize,
@@ -27,9 +24,7 @@ pub(crate) struct Spec {
 /// Reads, writes, or both.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Mix {
-    /// Only writes.
     Write,
-    /// Only reads.
     Read,
     /// This fraction of writes, 0 to 1; the rest are reads.
     Mixed(f64),
@@ -94,21 +89,16 @@ impl FromStr for Distribution {
     }
 }
 
-/// The kind of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
-    /// Read a key.
     Read,
-    /// Write a key.
     Write,
     /// Read a key, then write it.
     Update,
 }
 
-/// An operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
-    /// Read or write.
     pub(crate) kind: Kind,
     /// The key, from 0 to the number of keys minus one.
     pub(crate) key: u64,
@@ -117,9 +107,8 @@ pub(crate) struct Step {
 /// Identifies a write. It is part of the value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct OpId {
-    /// The stream of operations.
     pub(crate) stream: u64,
-    /// The number of the write in it.
+    /// The sequence number of the write in its stream.
     pub(crate) n: u64,
 }
 
@@ -146,7 +135,6 @@ impl Stream {
         }
     }
 
-    /// The next operation.
     pub(crate) fn step(&mut self) -> Step {
         let kind = match self.mix {
             Mix::Write => Kind::Write,
