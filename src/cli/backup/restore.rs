@@ -26,9 +26,9 @@ use super::survey::Survey;
 use super::target::Target;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::table::plural;
+use crate::cli::transfer::eviction_check::{Wholeness, describe_missing};
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
-use crate::cli::transfer::wholeness::{Wholeness, describe_missing};
 use crate::cli::{CommandError, Exit};
 
 /// Requests that are sent at the same time.

@@ -30,11 +30,11 @@ use sterna_client::internal::keyspace_path;
 
 use super::transfer::backoff::interrupted;
 use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
+use super::transfer::eviction_check::{Wholeness, describe_missing};
 use super::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use super::transfer::sender::{RecordError, Row, Sender};
-use super::transfer::wholeness::{Wholeness, describe_missing};
 use crate::cli::migrate::{self, EndpointArgs, MoveArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
 use crate::cli::table::plural;

@@ -4,9 +4,9 @@
 
 pub(crate) mod backoff;
 pub(crate) mod checkpoint;
+pub(crate) mod eviction_check;
 pub(crate) mod feed;
 pub(crate) mod format;
 pub(crate) mod sender;
 #[cfg(test)]
 pub(crate) mod tests;
-pub(crate) mod wholeness;
