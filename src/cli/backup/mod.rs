@@ -4,7 +4,7 @@ mod catalog;
 mod create;
 pub(crate) mod restore;
 mod selection;
-mod survey;
+mod summary;
 mod target;
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@ use super::catalog::{
     Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load, unreadable_newest,
 };
 use super::selection::{Selection, SelectionArgs};
-use super::survey::Survey;
+use super::summary::Survey;
 use super::target::Target;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::table::plural;
