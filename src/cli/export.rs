@@ -31,7 +31,7 @@ use crate::cli::{CommandError, Exit};
 const PAGE_ROWS: usize = 500;
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
 /// How many skipped rows the report names.
-const SHOWN_MAX: usize = 20;
+const PRINTED_MAX: usize = 20;
 
 /// Write the values of a keyspace to a file, or all its data.
 ///
@@ -343,7 +343,7 @@ impl Progress {
 
     fn skip(&mut self, item: &Item, count: u64, reason: &str) {
         self.skipped += count;
-        if self.skipped_rows.len() < SHOWN_MAX {
+        if self.skipped_rows.len() < PRINTED_MAX {
             let key = json!(item.key);
             self.skipped_rows.push(format!("key {key}: {reason}"));
         }

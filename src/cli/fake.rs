@@ -172,7 +172,7 @@ impl Fake {
                     (Deletion::Key, _)
                     | (Deletion::Set, Deletion::Member(_))
                     | (Deletion::Map, Deletion::Field(_) | Deletion::FieldCounter(_)) => true,
-                    (replaced, part) => *replaced == part,
+                    (replaced, element) => *replaced == element,
                 };
                 old.key != line.key || !is_replaced
             });
@@ -451,7 +451,9 @@ async fn serve(
     let body = body.collect().await.unwrap().to_bytes();
     let segments = head.uri.path().split('/').skip(1);
     let path: Vec<Vec<u8>> = segments.map(|s| percent_decode_str(s).collect()).collect();
-    let text = path.iter().map(|part| str::from_utf8(part).unwrap_or("?"));
+    let text = path
+        .iter()
+        .map(|segment| str::from_utf8(segment).unwrap_or("?"));
     let text: Vec<&str> = text.collect();
     let query = head.uri.query().unwrap_or_default().split('&');
     let query: BTreeMap<&str, &str> = query.filter_map(|pair| pair.split_once('=')).collect();

@@ -275,7 +275,7 @@ impl TtlArgs {
 }
 
 /// Warns about an obsolete option.
-pub(super) fn warn_if_old(option: &str, is_given: bool) {
+pub(super) fn warn_if_obsolete(option: &str, is_given: bool) {
     if is_given {
         tracing::warn!("{option} no longer has an effect: leave it out");
     }

@@ -12,7 +12,7 @@ use sterna_client::Client;
 use sterna_client::internal::JsonReply;
 
 use super::upgrade::reminder;
-use super::verify::{ANSWER_WITHIN, replicas_wanted};
+use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
@@ -175,7 +175,7 @@ async fn gather(client: &Client, status: &Status) -> (Vec<Replication>, Vec<(Str
     let requests = status.nodes.iter().map(|node| async move {
         let client = client.at(&node.http);
         let reply = client.get_json::<Regions>("/v1/regions");
-        (node, tokio::time::timeout(ANSWER_WITHIN, reply).await)
+        (node, tokio::time::timeout(RESPONSE_TIMEOUT, reply).await)
     });
     let mut pairs: BTreeMap<(String, String), Replication> = BTreeMap::new();
     let mut unreachable = Vec::new();

@@ -108,10 +108,10 @@ pub(crate) fn reminder(status: &Status) -> Option<String> {
 impl UpgradeArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let client = self.node.client()?;
-        let cluster_versions = Versions::read(&client).await?;
+        let versions = Versions::read(&client).await?;
         match self.action {
-            UpgradeAction::Status { json } => cluster_versions.print(json, out),
-            UpgradeAction::Finish => cluster_versions.finish(&client, out).await,
+            UpgradeAction::Status { json } => versions.print(json, out),
+            UpgradeAction::Finish => versions.finish(&client, out).await,
         }
     }
 }
@@ -120,9 +120,9 @@ impl Versions {
     fn print(self, is_json: bool, out: &mut dyn Write) -> Result<Exit, CommandError> {
         let is_finished = self.cluster >= self.known;
         if is_json {
-            let cluster_versions =
+            let versions =
                 json!({"level": self.cluster, "finished": is_finished, "nodes": self.nodes});
-            writeln!(out, "{cluster_versions}")?;
+            writeln!(out, "{versions}")?;
             return Ok(Exit::success_if(is_finished));
         }
         let can_finish = (self.nodes.iter()).all(|node| node.cluster_version >= Some(self.known));

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use sterna_client::Client;
 
-use crate::cli::options::{NodeArgs, duration, warn_if_old};
+use crate::cli::options::{NodeArgs, duration, warn_if_obsolete};
 use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 
@@ -22,9 +22,9 @@ const COMPARE_EVERY: Duration = Duration::from_millis(20);
 /// How many digests of each replica are remembered.
 const ROOTS_KEPT: usize = 20;
 /// After this time without a write, all replicas should be equal.
-const REST: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// A node that takes longer to answer counts as unreachable.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Problems that are printed without --json.
 const PRINTED_MAX: usize = 20;
 
@@ -56,11 +56,11 @@ pub(crate) struct VerifyArgs {
 }
 
 /// A partition: keyspace and number.
-type Name = (String, u16);
+type PartitionName = (String, u16);
 
 /// The digests that the nodes have reported since the command began.
 #[derive(Default)]
-struct History(BTreeMap<Name, Partition>);
+struct History(BTreeMap<PartitionName, Partition>);
 
 struct Partition {
     /// By node.
@@ -122,7 +122,7 @@ struct Difference {
 
 impl VerifyArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        warn_if_old("--all", self.all);
+        warn_if_obsolete("--all", self.all);
         let client = self.node.client()?;
         let mut status = client.status().await?;
         let until = Instant::now() + self.wait;
@@ -167,11 +167,11 @@ impl History {
         let requests = status.nodes.iter().map(|node| async move {
             let client = client.at(&node.http);
             let reply = client.get_json::<Digests>("/v1/digests");
-            let in_time = tokio::time::timeout(ANSWER_WITHIN, reply).await;
+            let in_time = tokio::time::timeout(RESPONSE_TIMEOUT, reply).await;
             (node.node.clone(), in_time)
         });
         let mut comparison = Comparison::default();
-        let mut found: BTreeMap<Name, BTreeMap<String, String>> = BTreeMap::new();
+        let mut found: BTreeMap<PartitionName, BTreeMap<String, String>> = BTreeMap::new();
         // Include partitions that no node holds any more.
         for keyspace in &status.keyspaces {
             let names = (0..keyspace.partition_count).map(|it| (keyspace.name.clone(), it));
@@ -189,7 +189,7 @@ impl History {
                     comparison.unreachable.insert(node, error.to_string());
                 }
                 Err(_elapsed) => {
-                    let why = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
+                    let why = format!("no answer within {} s", RESPONSE_TIMEOUT.as_secs());
                     comparison.unreachable.insert(node, why);
                 }
             }
@@ -259,17 +259,22 @@ impl Partition {
         let mut replicas = self.replicas.values();
         if let Some(first) = replicas.next() {
             let others: Vec<&Replica> = replicas.collect();
-            let has_shown = |root| others.iter().all(|other| other.roots.contains(root));
-            self.is_equal |= first.roots.iter().any(has_shown);
+            let is_shared = |root| others.iter().all(|other| other.roots.contains(root));
+            self.is_equal |= first.roots.iter().any(is_shared);
         }
     }
 
     /// Adds the partition's problems to `comparison`.
-    fn judge(&mut self, now: Instant, (keyspace, number): &Name, comparison: &mut Comparison) {
+    fn judge(
+        &mut self,
+        now: Instant,
+        (keyspace, number): &PartitionName,
+        comparison: &mut Comparison,
+    ) {
         if self.is_equal {
             return;
         }
-        let is_long_ago = |at: Instant| now.duration_since(at) >= REST;
+        let is_long_ago = |at: Instant| now.duration_since(at) >= QUIET_PERIOD;
         self.is_different |= is_long_ago(self.changed_at.unwrap_or(self.began_at));
         let is_different = self.is_different || self.changed_at.is_none();
         let last = |replica: &Replica| replica.roots.back().cloned();

@@ -24,7 +24,7 @@ use crate::node::Clock;
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const TOPOLOGY: &str = "topology.toml";
 /// The suffix of files with change records.
-pub(super) const LINES: &str = ".ndjson.zst";
+pub(super) const RECORDS_SUFFIX: &str = ".ndjson.zst";
 /// The checksums of all other files, for `sha256sum -c`.
 pub(super) const SUMS: &str = "SHA256SUMS";
 pub(super) const UNFINISHED: &str = ".unfinished";
@@ -264,15 +264,16 @@ pub(super) fn chain<'a>(
 ) -> Result<Vec<(&'a str, &'a Keyspace)>, String> {
     let (mut chain, mut needed, mut position) = (Vec::new(), Some(&last.name), None::<&str>);
     for backup in ancestors(backups, last) {
-        let part = backup.keyspaces.get(keyspace);
-        let Some(part) = part.filter(|part| position.is_none_or(|at| part.position == at)) else {
+        let entry = backup.keyspaces.get(keyspace);
+        let Some(entry) = entry.filter(|entry| position.is_none_or(|at| entry.position == at))
+        else {
             return Err(format!(
                 "keyspace {keyspace} does not continue backup {}",
                 backup.name
             ));
         };
-        chain.push((backup.name.as_str(), part));
-        (needed, position) = (backup.previous.as_ref(), part.after.as_deref());
+        chain.push((backup.name.as_str(), entry));
+        (needed, position) = (backup.previous.as_ref(), entry.after.as_deref());
         if position.is_none() {
             chain.reverse();
             return Ok(chain);
@@ -306,7 +307,7 @@ pub(super) fn sums_text(sums: &BTreeMap<String, String>) -> String {
 }
 
 /// The change records of a keyspace in a backup. `None` is a bare `{"key":"k"}`, which an earlier release wrote for some expired keys.
-pub(super) fn lines<'a>(
+pub(super) fn records<'a>(
     folder: PathBuf,
     keyspace: &'a Keyspace,
     bar: &'a ProgressBar,
@@ -324,23 +325,23 @@ pub(super) fn lines<'a>(
     });
     texts.map(
         |text| match serde_json::from_str::<ChangeRecordJson>(&text?)?.try_into() {
-            Ok(line) => Ok(Some(line)),
+            Ok(record) => Ok(Some(record)),
             Err(ChangeRecordError::Unclear) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         },
     )
 }
 
-/// Reads all lines of a keyspace in a backup, and checks that none is missing.
-pub(super) fn check_lines(
+/// Reads all records of a keyspace in a backup, and checks that none is missing.
+pub(super) fn check_records(
     folder: PathBuf,
     keyspace: &Keyspace,
     bar: &ProgressBar,
     mut visit: impl FnMut(ChangeRecord),
 ) -> io::Result<()> {
     let mut count = 0;
-    for line in lines(folder, keyspace, bar) {
-        line?.into_iter().for_each(&mut visit);
+    for record in records(folder, keyspace, bar) {
+        record?.into_iter().for_each(&mut visit);
         count += 1;
     }
     if count == keyspace.lines {

@@ -24,7 +24,7 @@ use crate::cli::{CommandError, Exit};
 
 use super::ago;
 use super::catalog::{
-    FORMAT, Keyspace, LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, UNFINISHED, create_file,
+    FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, UNFINISHED, create_file,
     create_folder, folders, load, lock, sum, sums_text,
 };
 use super::verify::damage;
@@ -58,11 +58,11 @@ pub(super) struct CreateArgs {
 }
 
 /// A backup that is being written.
-struct Draft {
+struct BackupWriter {
     folder: PathBuf,
     bytes_per_second: Option<f64>,
     /// Whether a keyspace that cannot be read is left out.
-    may_lack: bool,
+    skips_unreadable: bool,
     /// The checksums of finished files.
     sums: BTreeMap<String, String>,
     start: Instant,
@@ -125,7 +125,7 @@ impl CreateArgs {
             writeln!(notes, "note: this is a full backup, because {problem}")?;
             previous = None;
         }
-        let (mut draft, mut manifest) = loop {
+        let (mut writer, mut manifest) = loop {
             match self.copy(&client, &status, &folder, previous, notes).await {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
@@ -156,7 +156,7 @@ impl CreateArgs {
                 .iter()
                 .filter(|(name, _)| !manifest.missing.contains(name));
             let lines = manifest.lines();
-            let before: u64 = compared.map(|(_, part)| part.lines).sum();
+            let before: u64 = compared.map(|(_, entry)| entry.lines).sum();
             if lines < before / 2 {
                 fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
                 return Err(CommandError::Negative(format!(
@@ -168,7 +168,7 @@ impl CreateArgs {
         // Include backups with damaged manifests, so that they do not count as the newest.
         let names = folders(dir, "")?.into_iter();
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
-        let finished = draft.finish(&manifest, topology.as_deref(), &dir.join(&name));
+        let finished = writer.finish(&manifest, topology.as_deref(), &dir.join(&name));
         finished.map_err(CommandError::file("write", &folder))?;
         let keyspaces = plural(manifest.keyspaces.len(), "keyspace");
         let (kind, lines) = (manifest.kind(), plural(manifest.lines(), "line"));
@@ -199,13 +199,13 @@ impl CreateArgs {
         folder: &Path,
         previous: Option<&Manifest>,
         notes: &mut dyn Write,
-    ) -> Result<(Draft, Manifest), CommandError> {
+    ) -> Result<(BackupWriter, Manifest), CommandError> {
         create_folder(folder).map_err(CommandError::file("create", folder))?;
         let began = ago(Duration::ZERO);
-        let mut draft = Draft {
+        let mut writer = BackupWriter {
             folder: folder.to_owned(),
             bytes_per_second: self.bytes_per_second,
-            may_lack: self.consistency != Consistency::AllRegions,
+            skips_unreadable: self.consistency != Consistency::AllRegions,
             sums: BTreeMap::new(),
             start: Instant::now(),
             read_bytes: 0.0,
@@ -238,12 +238,12 @@ impl CreateArgs {
                 failure: None,
             });
         }
-        draft.read(&mut copies).await?;
+        writer.read(&mut copies).await?;
         // The second pass is short, so it captures all keyspaces at about the same time.
         for copy in &mut copies {
             copy.feed.catch_up(self.consistency);
         }
-        draft.read(&mut copies).await?;
+        writer.read(&mut copies).await?;
         let (mut keyspaces, mut failures) = (BTreeMap::new(), BTreeMap::new());
         for mut copy in copies {
             if let Some(error) = copy.failure {
@@ -255,7 +255,7 @@ impl CreateArgs {
                 failures.insert(copy.name, error);
                 continue;
             }
-            let closed = draft.close(&mut copy);
+            let closed = writer.close(&mut copy);
             closed.map_err(CommandError::file("write", folder))?;
             copy.entry.position = copy.feed.position;
             keyspaces.insert(copy.name, copy.entry);
@@ -282,11 +282,11 @@ impl CreateArgs {
             keyspaces,
             missing: failures.into_keys().collect(),
         };
-        Ok((draft, manifest))
+        Ok((writer, manifest))
     }
 }
 
-impl Draft {
+impl BackupWriter {
     /// Reads the keyspaces in turn until all are current, so that no position becomes too old for the change log.
     async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<(), CommandError> {
         let mut is_current = false;
@@ -295,7 +295,7 @@ impl Draft {
             for copy in copies.iter_mut().filter(|copy| copy.failure.is_none()) {
                 let page = match copy.feed.next().await {
                     Ok(page) => page,
-                    Err(error) if self.may_lack && error.outcome() != Outcome::Refused => {
+                    Err(error) if self.skips_unreadable && error.outcome() != Outcome::Refused => {
                         self.discard(copy)
                             .map_err(CommandError::file("delete", &self.folder))?;
                         if error.is_code("not_yet") && copy.feed.position != START {
@@ -333,7 +333,7 @@ impl Draft {
             Some(file) => file,
             None => {
                 let number = copy.entry.files.len() + 1;
-                let name = format!("{}.{number:04}{LINES}", copy.name);
+                let name = format!("{}.{number:04}{RECORDS_SUFFIX}", copy.name);
                 let mut file = Encoder::new(create_file(&self.folder.join(&name))?, ZSTD_LEVEL)?;
                 file.include_checksum(true)?;
                 copy.entry.files.push(name);

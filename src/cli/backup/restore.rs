@@ -19,14 +19,14 @@ use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 
 use super::catalog::{
-    Keyspace, Manifest, chain, check_lines, ends, is_name, lines, load, unreadable_newest,
+    Keyspace, Manifest, chain, check_records, ends, is_name, load, records, unreadable_newest,
 };
 use super::selection::{Selection, SelectionArgs};
-use super::summary::Survey;
+use super::summary::Summary;
 use super::target::Target;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::table::plural;
-use crate::cli::transfer::eviction_check::{Wholeness, describe_missing};
+use crate::cli::transfer::eviction_check::{EvictionCheck, describe_missing};
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::{CommandError, Exit};
@@ -38,7 +38,7 @@ const BATCH: u16 = 50;
 /// The request timeout. It is long, because retries would slow a busy cluster further.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How many errors the report names.
-const SHOWN_MAX: usize = 20;
+const PRINTED_MAX: usize = 20;
 
 /// Write the data of a backup to a cluster.
 ///
@@ -132,15 +132,15 @@ impl RestoreArgs {
         let bytes = jobs
             .iter()
             .flat_map(|job| &job.chain)
-            .map(|(_, part)| part.bytes);
+            .map(|(_, entry)| entry.bytes);
         // Everything is read twice.
         let bar = ProgressBar::new(2 * bytes.sum::<u64>());
         if let Ok(style) = ProgressStyle::with_template("{bar:30} {percent} %") {
             bar.set_style(style);
         }
-        let surveys = jobs.iter().map(|job| self.check(job, status.limits, &bar));
-        let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
-        if keys != Selection::All && surveys.iter().all(|survey| !survey.has_lines) {
+        let summaries = jobs.iter().map(|job| self.check(job, status.limits, &bar));
+        let summaries = summaries.collect::<Result<Vec<_>, _>>()?;
+        if keys != Selection::All && summaries.iter().all(|summary| !summary.has_records) {
             self.report_no_match(backup, notes)?;
         }
         for Job { target, .. } in &jobs {
@@ -152,12 +152,12 @@ impl RestoreArgs {
         for job in &jobs {
             self.make_empty(job).await?;
         }
-        for (job, survey) in jobs.iter().zip(&surveys) {
-            let mut wholeness = Wholeness::new(job.target.keyspace.evicts);
-            let (count, refused) = self.write(job, survey, &mut wholeness, &bar).await?;
+        for (job, summary) in jobs.iter().zip(&summaries) {
+            let mut eviction_check = EvictionCheck::new(job.target.keyspace.evicts);
+            let (count, refused) = self.write(job, summary, &mut eviction_check, &bar).await?;
             let count = plural(count, "line");
             writeln!(out, "{}: {count}", job.target.keyspace.name)?;
-            let evicted = wholeness
+            let evicted = eviction_check
                 .delete_incomplete(job.target.feed(START)?, &job.sender)
                 .await?;
             if evicted > 0 {
@@ -166,7 +166,7 @@ impl RestoreArgs {
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
         }
         bar.finish_and_clear();
-        for reason in errors.iter().take(SHOWN_MAX) {
+        for reason in errors.iter().take(PRINTED_MAX) {
             writeln!(out, "  not restored: {reason}")?;
         }
         let is_everywhere = self.await_regions(&jobs, out).await?;
@@ -273,7 +273,7 @@ impl RestoreArgs {
         let (mut jobs, mut missing) = (Vec::new(), String::new());
         for &(source, backup) in sources {
             let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
-            let merge = chain.last().map_or("", |(_, part)| &part.merge);
+            let merge = chain.last().map_or("", |(_, entry)| &entry.merge);
             if self.keys.database.is_some() && merge != "redis" {
                 return Err(CommandError::usage(format!(
                     "--database is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis"
@@ -282,10 +282,10 @@ impl RestoreArgs {
             let name = self.target.as_deref().unwrap_or(source);
             let Some(found) = status.keyspaces.iter().find(|it| it.name == name) else {
                 missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
-                if let Some(count) = chain.last().and_then(|(_, part)| part.partitions) {
+                if let Some(count) = chain.last().and_then(|(_, entry)| entry.partitions) {
                     missing += &format!("partitions = {count}\n");
                 }
-                if chain.last().is_some_and(|(_, part)| part.strong) {
+                if chain.last().is_some_and(|(_, entry)| entry.strong) {
                     missing += &format!("strong = true\nregions = {:?}\n", status.region_names());
                 }
                 continue;
@@ -327,46 +327,52 @@ impl RestoreArgs {
         job: &Job<'_>,
         limits: Limits,
         bar: &ProgressBar,
-    ) -> Result<Survey, CommandError> {
-        let mut survey = Survey::default();
-        for (folder, part) in &job.chain {
+    ) -> Result<Summary, CommandError> {
+        let mut summary = Summary::default();
+        for (folder, entry) in &job.chain {
             let folder = self.dir.join(folder);
-            let checked = check_lines(folder.clone(), part, bar, |line| {
-                if job.keys.contains(&line) {
-                    survey.add(&line);
+            let checked = check_records(folder.clone(), entry, bar, |record| {
+                if job.keys.contains(&record) {
+                    summary.add(&record);
                 }
             });
             checked.map_err(CommandError::file("read", &folder))?;
         }
         // Redis clients may have fields and members as long as values.
         let is_like_value =
-            job.target.keyspace.merge == "redis" && survey.name_bytes > limits.key_bytes_max;
+            job.target.keyspace.merge == "redis" && summary.name_bytes > limits.key_bytes_max;
         let (key_bytes, value_bytes) = if is_like_value {
-            (survey.key_bytes, survey.value_bytes.max(survey.name_bytes))
+            (
+                summary.key_bytes,
+                summary.value_bytes.max(summary.name_bytes),
+            )
         } else {
-            (survey.key_bytes.max(survey.name_bytes), survey.value_bytes)
+            (
+                summary.key_bytes.max(summary.name_bytes),
+                summary.value_bytes,
+            )
         };
-        let most = sterna_core::Limits::STRONG_WRITE_BYTES_MAX;
-        if job.target.keyspace.strong && value_bytes > most {
+        let limit = sterna_core::Limits::STRONG_WRITE_BYTES_MAX;
+        if job.target.keyspace.strong && value_bytes > limit {
             return Err(CommandError::usage(format!(
                 "nothing was changed: the backup has a value of {value_bytes} bytes, and the strong keyspace `{}` takes at most \
-                 {most}: restore to an ordinary keyspace, or make a backup without such values",
+                 {limit}: restore to an ordinary keyspace, or make a backup without such values",
                 job.target.keyspace.name
             )));
         }
-        for (name, found, most) in [
+        for (name, found, limit) in [
             ("key_bytes_max", key_bytes, limits.key_bytes_max),
             ("value_bytes_max", value_bytes, limits.value_bytes_max),
         ] {
-            if found > most {
+            if found > limit {
                 return Err(CommandError::usage(format!(
-                    "`{}` has {found} bytes where the cluster takes {most}: set `{name} = {found}` in `[limits]` of its topology \
+                    "`{}` has {found} bytes where the cluster takes {limit}: set `{name} = {found}` in `[limits]` of its topology \
                      file, apply it, and restart the nodes",
                     job.target.keyspace.name
                 )));
             }
         }
-        Ok(survey)
+        Ok(summary)
     }
 
     /// Deletes the selected keys. Fails instead if a whole keyspace has data and --replace is not given.
@@ -379,9 +385,10 @@ impl RestoreArgs {
             loop {
                 let page = feed.next().await?;
                 for text in &page.items {
-                    let line: ChangeRecord =
+                    let record: ChangeRecord =
                         serde_json::from_str(text.get()).map_err(io::Error::from)?;
-                    let Some(content) = line.content().filter(|_| job.keys.contains(&line)) else {
+                    let Some(content) = record.content().filter(|_| job.keys.contains(&record))
+                    else {
                         continue;
                     };
                     if !self.replace && *job.keys == Selection::All {
@@ -391,9 +398,9 @@ impl RestoreArgs {
                             job.target.keyspace.name
                         )));
                     }
-                    let key = Blob(line.key.clone());
+                    let key = Blob(record.key.clone());
                     let change = Change::Delete(deletion(content, &job.target.keyspace.merge));
-                    let item = json!(ChangeRecord { change, ..line }).to_string();
+                    let item = json!(ChangeRecord { change, ..record }).to_string();
                     if rows.last().is_none_or(|last: &Row| last.item != item) {
                         bytes += item.len();
                         rows.push(Row { line: 0, key, item });
@@ -415,40 +422,41 @@ impl RestoreArgs {
     async fn write(
         &self,
         job: &Job<'_>,
-        survey: &Survey,
-        wholeness: &mut Wholeness,
+        summary: &Summary,
+        eviction_check: &mut EvictionCheck,
         bar: &ProgressBar,
     ) -> Result<(u64, Vec<RecordError>), CommandError> {
-        let parts = job.chain.iter();
-        let mut all = parts.flat_map(|(folder, part)| lines(self.dir.join(folder), part, bar));
+        let entries = job.chain.iter();
+        let mut all =
+            entries.flat_map(|(folder, entry)| records(self.dir.join(folder), entry, bar));
         let (mut count, mut refused) = (0, Vec::new());
         loop {
             let (mut rows, mut bytes) = (Vec::new(), 0);
             while !job.sender.is_full(rows.len(), bytes)
-                && let Some(line) = all.next()
+                && let Some(record) = all.next()
             {
-                let line = line.map_err(CommandError::file("read", &self.dir))?;
-                let Some(line) = line.filter(|line| job.keys.contains(line)) else {
+                let record = record.map_err(CommandError::file("read", &self.dir))?;
+                let Some(record) = record.filter(|record| job.keys.contains(record)) else {
                     continue;
                 };
                 count += 1;
-                let Some(line) = survey.renewals.renewed(count, line) else {
+                let Some(record) = summary.renewals.renewed(count, record) else {
                     continue;
                 };
-                let item = serde_json::to_string(&line).map_err(io::Error::from)?;
+                let item = serde_json::to_string(&record).map_err(io::Error::from)?;
                 bytes += item.len();
                 rows.push(Row {
                     line: count,
-                    key: Blob(line.key),
+                    key: Blob(record.key),
                     item,
                 });
             }
             if rows.is_empty() {
                 return Ok((count, refused));
             }
-            wholeness.add(&rows);
+            eviction_check.add(&rows);
             let errors = job.send(rows).await?;
-            wholeness.mark_incomplete(&errors);
+            eviction_check.mark_incomplete(&errors);
             refused.extend(errors);
         }
     }
@@ -459,12 +467,8 @@ impl RestoreArgs {
         jobs: &[Job<'_>],
         out: &mut dyn Write,
     ) -> Result<bool, CommandError> {
-        let is_patient = self.consistency == Consistency::AllRegions;
-        let patience = if is_patient {
-            self.patience
-        } else {
-            Duration::ZERO
-        };
+        let waits = self.consistency == Consistency::AllRegions;
+        let patience = if waits { self.patience } else { Duration::ZERO };
         let lacking =
             try_join_all(jobs.iter().map(|job| job.target.lacking_regions(patience))).await?;
         for (job, regions) in jobs.iter().zip(&lacking) {
@@ -533,8 +537,8 @@ fn time(text: &str) -> Result<String, String> {
     }
     const FORM: &str = "0000-00-00T00:00:00.000";
     let time = text.trim_end_matches('Z').replace(' ', "T");
-    let is_so = |(c, form): (char, char)| c == form || form == '0' && c.is_ascii_digit();
-    if (10..=FORM.len()).contains(&time.len()) && time.chars().zip(FORM.chars()).all(is_so) {
+    let matches = |(c, form): (char, char)| c == form || form == '0' && c.is_ascii_digit();
+    if (10..=FORM.len()).contains(&time.len()) && time.chars().zip(FORM.chars()).all(matches) {
         Ok(time)
     } else {
         Err("write a time in UTC as 2026-11-23T09:30, or the name of a backup".to_owned())

@@ -53,12 +53,14 @@ impl SelectionArgs {
 }
 
 impl Selection {
-    pub(super) fn contains(&self, line: &ChangeRecord) -> bool {
+    pub(super) fn contains(&self, record: &ChangeRecord) -> bool {
         match self {
             Self::All => true,
-            Self::Keys(database, keys) => line.database == *database && keys.contains(&line.key),
+            Self::Keys(database, keys) => {
+                record.database == *database && keys.contains(&record.key)
+            }
             Self::Prefix(database, prefix) => {
-                line.database == *database && line.key.starts_with(prefix)
+                record.database == *database && record.key.starts_with(prefix)
             }
         }
     }

@@ -3,8 +3,8 @@
 use sterna_wire::change_record::{ChangeRecord, Renewals};
 
 #[derive(Debug, Default)]
-pub(super) struct Survey {
-    pub(super) has_lines: bool,
+pub(super) struct Summary {
+    pub(super) has_records: bool,
     /// The length of the longest key.
     pub(super) key_bytes: usize,
     /// The length of the longest field name or member.
@@ -14,14 +14,14 @@ pub(super) struct Survey {
     pub(super) renewals: Renewals,
 }
 
-impl Survey {
-    pub(super) fn add(&mut self, line: &ChangeRecord) {
-        self.has_lines = true;
-        self.key_bytes = self.key_bytes.max(line.key.len());
-        if let Some(content) = line.content() {
+impl Summary {
+    pub(super) fn add(&mut self, record: &ChangeRecord) {
+        self.has_records = true;
+        self.key_bytes = self.key_bytes.max(record.key.len());
+        if let Some(content) = record.content() {
             self.name_bytes = self.name_bytes.max(content.name_bytes());
             self.value_bytes = self.value_bytes.max(content.value_bytes());
         }
-        self.renewals.add(line);
+        self.renewals.add(record);
     }
 }

@@ -8,8 +8,8 @@ use std::path::Path;
 use indicatif::ProgressBar;
 
 use super::catalog::{
-    LINES, MANIFEST, Manifest, SUMS, TOPOLOGY, ancestors, chain, check_lines, folders, load, sum,
-    sums_text,
+    MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ancestors, chain, check_records, folders,
+    load, sum, sums_text,
 };
 use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
@@ -73,7 +73,7 @@ fn problems(dir: &Path, name: &str, backups: &[Manifest], bar: &ProgressBar) -> 
         return vec![format!("this release cannot read {MANIFEST}")];
     };
     let keyspaces = manifest.keyspaces.iter().flat_map(|(keyspace, entry)| {
-        let lines = check_lines(folder.clone(), entry, bar, drop);
+        let lines = check_records(folder.clone(), entry, bar, drop);
         let lines = lines.map_err(|error| format!("keyspace {keyspace}: {error}"));
         [chain(backups, manifest, keyspace).err(), lines.err()]
     });
@@ -87,7 +87,7 @@ fn changed_files(folder: &Path) -> Vec<String> {
     // Other programs leave files such as `.DS_Store` and `._default.0001.ndjson.zst`.
     let is_ours = |file: &String| {
         [MANIFEST, TOPOLOGY].contains(&file.as_str())
-            || file.ends_with(LINES) && !file.starts_with("._")
+            || file.ends_with(RECORDS_SUFFIX) && !file.starts_with("._")
     };
     // An unreadable file gets an empty checksum, which never matches.
     let sums = files.filter(is_ours).map(|file| {

@@ -18,7 +18,7 @@ use crate::cli::table::plural;
 use crate::cli::{CommandError, Exit};
 
 use super::load::workload::op_of;
-use super::load::{Acked, RegionNodes, read_ack_log};
+use super::load::{AckedWrite, RegionNodes, read_ack_log};
 
 /// Keys that are read at once.
 const BATCH: usize = 500;
@@ -103,14 +103,14 @@ async fn find_losses(
     client: &Client,
     region: &RegionNodes,
     keyspace: &str,
-    acked: &BTreeMap<String, Acked>,
+    acked: &BTreeMap<String, AckedWrite>,
 ) -> Vec<Loss> {
-    let all: Vec<(&String, Acked)> = acked.iter().map(|(key, acked)| (key, *acked)).collect();
+    let all: Vec<(&String, AckedWrite)> = acked.iter().map(|(key, acked)| (key, *acked)).collect();
     let mut losses = Vec::new();
     let mut left = all.as_slice();
     while !left.is_empty() {
-        let (part, _) = left.split_at(left.len().min(BATCH));
-        let keys: Vec<Blob> = (part.iter())
+        let (batch, _) = left.split_at(left.len().min(BATCH));
+        let keys: Vec<Blob> = (batch.iter())
             .map(|(key, _)| Blob(Bytes::copy_from_slice(key.as_bytes())))
             .collect();
         let read = read(client, region, keyspace, &keys).await;
@@ -119,11 +119,15 @@ async fn find_losses(
             let error = result.error.as_ref();
             error.is_none_or(|error| error.code != "overloaded")
         };
-        let read_count = read.as_ref().map_or(part.len(), |results| {
-            results.iter().take_while(fits).count().clamp(1, part.len())
+        let read_count = read.as_ref().map_or(batch.len(), |results| {
+            results
+                .iter()
+                .take_while(fits)
+                .count()
+                .clamp(1, batch.len())
         });
         left = left.split_at(read_count).1;
-        for (n, (key, acked)) in part.iter().take(read_count).enumerate() {
+        for (n, (key, acked)) in batch.iter().take(read_count).enumerate() {
             let loss = match &read {
                 Ok(results) => results.get(n).and_then(|result| loss(result, *acked)),
                 Err(error) => Some(format!("an error: {error}")),
@@ -157,7 +161,7 @@ async fn read(
 }
 
 /// What a key has instead of the acknowledged write or a newer one; `None` if it has one of them.
-fn loss(result: &ItemResult, acked: Acked) -> Option<String> {
+fn loss(result: &ItemResult, acked: AckedWrite) -> Option<String> {
     if let Some(error) = &result.error {
         return Some(format!("an error: {} [{}]", error.message, error.code));
     }
@@ -170,6 +174,6 @@ fn loss(result: &ItemResult, acked: Acked) -> Option<String> {
     if op.n < acked.n {
         return Some(format!("write {}", op.n));
     }
-    let is_corrupt = op.n == acked.n && Acked::hash_of(value) != acked.hash;
+    let is_corrupt = op.n == acked.n && AckedWrite::hash_of(value) != acked.hash;
     is_corrupt.then(|| "that write with another value".to_owned())
 }

@@ -13,7 +13,7 @@ use clap::Args;
 use sterna_client::Client;
 use sterna_wire::json::Status;
 
-use crate::cli::options::{KeyspaceArgs, duration, warn_if_old};
+use crate::cli::options::{KeyspaceArgs, duration, warn_if_obsolete};
 use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit};
 use crate::node::Clock;
@@ -117,8 +117,8 @@ pub(crate) struct BenchArgs {
 
 impl BenchArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
-        warn_if_old("--patience", self.patience.is_some());
-        warn_if_old("--spread", self.spread.is_some());
+        warn_if_obsolete("--patience", self.patience.is_some());
+        warn_if_obsolete("--spread", self.spread.is_some());
         let client = self.target.client()?;
         let status = client.status().await?;
         if let Some(path) = &self.check_ack_log {

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use super::load::{LagLine, Plan, Quantiles, Report, Until};
+use super::load::{LagSummary, Plan, Quantiles, Report, Until};
 
 use crate::cli::CommandError;
 use crate::cli::table::plural;
@@ -114,7 +114,7 @@ pub(super) fn tables(report: &Report, out: &mut dyn Write) -> Result<(), Command
     Ok(())
 }
 
-fn lags(lags: &[LagLine], out: &mut dyn Write) -> Result<(), CommandError> {
+fn lags(lags: &[LagSummary], out: &mut dyn Write) -> Result<(), CommandError> {
     let headers = [
         "from",
         "to",
@@ -126,7 +126,7 @@ fn lags(lags: &[LagLine], out: &mut dyn Write) -> Result<(), CommandError> {
         ">p99 ms",
         ">max ms",
     ];
-    type Column = fn(&LagLine) -> Option<Quantiles>;
+    type Column = fn(&LagSummary) -> Option<Quantiles>;
     let tables: [(&str, Column); 4] = [
         ("lag from sending until visible", |lag| {
             Some(lag.since_sent_micros)

@@ -43,7 +43,9 @@ pub(super) async fn watch(
         drop(newest);
         cluster.follow(&topology, &revision, nodes).await?;
         if let Ok(Some(order)) = order {
-            cluster.obey(order, &topology, &revision, nodes).await;
+            cluster
+                .start_or_stop(order, &topology, &revision, nodes)
+                .await;
         }
         let handles: Vec<Handle> = nodes.iter().map(RunningNode::handle).collect();
         if drawn_at.elapsed() < interval {

@@ -47,7 +47,7 @@ pub(super) struct DevCluster {
 
 impl DevCluster {
     /// Renames the data directory of a removed node. If it is added again, it must start with an empty one.
-    fn set_aside(&self, node: &str) -> io::Result<()> {
+    fn archive_data(&self, node: &str) -> io::Result<()> {
         let data = self.data.path();
         let removed = data.join(format!("{node}.removed"));
         if removed.exists() {
@@ -57,7 +57,7 @@ impl DevCluster {
     }
 
     /// Starts or stops nodes for the playground. A node that cannot start stays stopped.
-    pub(super) async fn obey(
+    pub(super) async fn start_or_stop(
         &mut self,
         order: NodeOrder,
         topology: &Arc<Topology>,
@@ -69,7 +69,7 @@ impl DevCluster {
         if order.should_run {
             for node in named.clone() {
                 if self.stopped.remove(&node.id).is_some() {
-                    released(node.peer_listen()).await;
+                    await_free_port(node.peer_listen()).await;
                 }
             }
             result = self.follow(topology, revision, nodes).await;
@@ -115,12 +115,12 @@ impl DevCluster {
             let before = node.handle().topology();
             node.stop().await;
             if let Some(node) = before.node_named(&name) {
-                released(node.peer_listen()).await;
+                await_free_port(node.peer_listen()).await;
             }
             names.push(name);
         }
         for name in names {
-            self.set_aside(&name)
+            self.archive_data(&name)
                 .map_err(CommandError::file("rename the data of", Path::new(&name)))?;
         }
         let mut starting = Vec::new();
@@ -173,7 +173,7 @@ impl DevCluster {
 }
 
 /// Waits until the port of a stopped node is free. QUIC keeps it for a moment, to tell the peers.
-async fn released(address: &str) {
+async fn await_free_port(address: &str) {
     let began = Instant::now();
     while UdpSocket::bind(address).await.is_err() && began.elapsed() < RELEASED_WITHIN {
         tokio::time::sleep(Duration::from_millis(50)).await;

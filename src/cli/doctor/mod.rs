@@ -23,7 +23,7 @@ use super::serve::nodes::read_revision;
 use super::topology::file::read_topology;
 
 use finding::{Finding, Severity};
-use network::{Survey, open_port};
+use network::{PeerCheck, open_port};
 
 /// Enough to start the doctors of all nodes by hand.
 const WAIT_BEFORE_START: Duration = Duration::from_secs(60);
@@ -81,7 +81,7 @@ impl DoctorArgs {
         };
         let id = NodeId::of(&name);
         topology.take_addresses(id, &file);
-        let Some((region, own)) = topology.region_of(id).zip(topology.node(id)) else {
+        let Some((region, local)) = topology.region_of(id).zip(topology.node(id)) else {
             return Err(CommandError::usage(format!(
                 "the topology has no node `{name}`: check --node, and {}",
                 path.display()
@@ -97,11 +97,11 @@ impl DoctorArgs {
             severities: Vec::new(),
         };
         let certs = self.certs.clone().unwrap_or_else(|| self.dir.join("certs"));
-        let (findings, identity) = machine::certificates(&certs, &expected, own);
+        let (findings, identity) = machine::certificates(&certs, &expected, local);
         report.add(findings)?;
         report.add(vec![machine::open_files(), machine::socket_buffers()])?;
         report.add(machine::disk(&self.data, topology.limits.disk_low_bytes))?;
-        let (findings, port) = open_port(own);
+        let (findings, port) = open_port(local);
         report.add(findings)?;
         let Some((identity, port)) = identity.zip(port) else {
             writeln!(
@@ -120,25 +120,25 @@ impl DoctorArgs {
         } else {
             WAIT_BEFORE_START
         };
-        let survey = Survey {
+        let check = PeerCheck {
             prober: &prober,
-            own,
+            local,
             peers: &peers,
             is_standing_in: port.taken.is_none(),
             wait: self.wait.unwrap_or(usual_wait),
             max_offset: topology.limits.max_offset,
         };
         let findings = if let Some(address) = port.taken {
-            survey.beside_node(address).await
+            check.beside_node(address).await
         } else {
             writeln!(
                 report.out,
                 "waiting up to {:?} for the other nodes: run `sterna doctor` now on those that have not started. This node \
                  cannot start meanwhile",
-                survey.wait
+                check.wait
             )?;
             report.out.flush()?;
-            survey.in_place_of_node().await?
+            check.in_place_of_node().await?
         };
         prober.shutdown().await;
         report.add(findings)?;
@@ -164,7 +164,7 @@ impl DoctorArgs {
 }
 
 /// All nodes, with the addresses that a node tries: that of the topology, and that of the file if it differs.
-fn nodes(topology: &Topology, file: &Topology, own: &Region) -> BTreeMap<NodeId, PeerInfo> {
+fn nodes(topology: &Topology, file: &Topology, local: &Region) -> BTreeMap<NodeId, PeerInfo> {
     let mut nodes = BTreeMap::new();
     for region in &topology.regions {
         for node in &region.nodes {
@@ -175,7 +175,7 @@ fn nodes(topology: &Topology, file: &Topology, own: &Region) -> BTreeMap<NodeId,
                 name: node.name.clone(),
                 region: region.name.clone(),
                 addresses,
-                is_remote: region.id != own.id,
+                is_remote: region.id != local.id,
             };
             nodes.insert(node.id, info);
         }

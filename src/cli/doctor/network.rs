@@ -14,7 +14,7 @@ use crate::net::{Inbound, PeerInfo, Probe, Prober, Reply, bind};
 use crate::placement::NodeDescriptor;
 
 use super::finding::{Finding, Severity};
-use super::peers::{Arrived, Evidence};
+use super::peers::{Diagnosis, InboundTraffic};
 
 /// The socket from which the doctor sends.
 #[derive(Debug)]
@@ -67,16 +67,16 @@ pub(super) fn open_port(node: &NodeDescriptor) -> (Vec<Finding>, Option<Port>) {
 
 /// Probes the other nodes.
 #[derive(Debug)]
-pub(super) struct Survey<'a> {
+pub(super) struct PeerCheck<'a> {
     pub(super) prober: &'a Prober,
-    pub(super) own: &'a NodeDescriptor,
+    pub(super) local: &'a NodeDescriptor,
     pub(super) peers: &'a BTreeMap<NodeId, PeerInfo>,
     pub(super) is_standing_in: bool,
     pub(super) wait: Duration,
     pub(super) max_offset: Duration,
 }
 
-impl Survey<'_> {
+impl PeerCheck<'_> {
     /// Answers the other doctors in place of the node, until they have finished or the time is over.
     pub(super) async fn in_place_of_node(&self) -> io::Result<Vec<Finding>> {
         let deadline = Instant::now() + self.wait;
@@ -88,7 +88,7 @@ impl Survey<'_> {
                     Reply::Status(status, _) => status.is_node || inbound.visitors.contains(node),
                     // Wait until the peer's doctor has connected, so that it sees the refusal, too.
                     Reply::Refuses(_) | Reply::Refused(_) => {
-                        arrived(inbound, *node, probe) == Arrived::Connection
+                        traffic(inbound, *node, probe) == InboundTraffic::Connection
                     }
                     Reply::EarlierRelease
                     | Reply::NotListed
@@ -112,7 +112,7 @@ impl Survey<'_> {
         let began_at = Instant::now();
         let probes = self.probe_all(began_at + self.wait).await;
         let mut inbound = Inbound::default();
-        let own = match self.prober.ask_own(self.own.id, address).await {
+        let local = match self.prober.ask_own(self.local.id, address).await {
             Reply::Status(status, _) if status.is_node => {
                 let recent = status.attempts.iter().filter(|(_, age)| *age < began_at.elapsed());
                 inbound.heard = recent.map(|(address, _)| *address).collect();
@@ -134,7 +134,7 @@ impl Survey<'_> {
                 )
             }
         };
-        [vec![own], self.judge(&probes, &inbound)].concat()
+        [vec![local], self.judge(&probes, &inbound)].concat()
     }
 
     async fn probe_all(&self, deadline: Instant) -> BTreeMap<NodeId, Probe> {
@@ -157,32 +157,32 @@ impl Survey<'_> {
             found.map(|&((_, peer), _)| peer.name.as_str())
         };
         let findings = all.iter().flat_map(|&((node, peer), probe)| {
-            let evidence = Evidence {
-                own: &self.own.name,
+            let diagnosis = Diagnosis {
+                local: &self.local.name,
                 peer,
                 probe,
-                arrived: arrived(inbound, *node, probe),
+                traffic: traffic(inbound, *node, probe),
                 is_standing_in: self.is_standing_in,
                 witness: witness(&peer.name),
                 max_offset: self.max_offset,
             };
-            evidence.findings()
+            diagnosis.findings()
         });
         findings.collect()
     }
 }
 
-fn arrived(inbound: &Inbound, node: NodeId, probe: &Probe) -> Arrived {
+fn traffic(inbound: &Inbound, node: NodeId, probe: &Probe) -> InboundTraffic {
     let mut addresses = probe.addresses.iter();
     let has_connected = addresses
         .clone()
         .any(|from| inbound.connected.contains(from));
     if has_connected || inbound.visitors.contains(&node) {
-        Arrived::Connection
+        InboundTraffic::Connection
     } else if addresses.any(|from| inbound.heard.contains(from)) {
-        Arrived::Packets
+        InboundTraffic::Packets
     } else {
-        Arrived::Nothing
+        InboundTraffic::Nothing
     }
 }
 

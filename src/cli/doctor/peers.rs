@@ -13,7 +13,7 @@ const LOSS_HIGH_PERCENT: usize = 10;
 
 /// What this node has received from a peer at its own port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Arrived {
+pub(super) enum InboundTraffic {
     Nothing,
     /// Packets, but no sign that the peer gets the replies.
     Packets,
@@ -22,11 +22,11 @@ pub(super) enum Arrived {
 
 /// All that is known of another node.
 #[derive(Debug)]
-pub(super) struct Evidence<'a> {
-    pub(super) own: &'a str,
+pub(super) struct Diagnosis<'a> {
+    pub(super) local: &'a str,
     pub(super) peer: &'a PeerInfo,
     pub(super) probe: &'a Probe,
-    pub(super) arrived: Arrived,
+    pub(super) traffic: InboundTraffic,
     /// The doctor has the node's port, so it sees other doctors connect.
     pub(super) is_standing_in: bool,
     /// A third node that is connected to the peer.
@@ -34,9 +34,9 @@ pub(super) struct Evidence<'a> {
     pub(super) max_offset: Duration,
 }
 
-impl Evidence<'_> {
+impl Diagnosis<'_> {
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let (own, name) = (self.own, &self.peer.name);
+        let (local, name) = (self.local, &self.peer.name);
         let (severity, text) = match &self.probe.reply {
             Reply::Status(status, offset) => {
                 let who = if status.is_node {
@@ -47,9 +47,12 @@ impl Evidence<'_> {
                 let summary = format!("{who}, clock {:+.0} ms", offset.estimate_s * 1e3);
                 let mut findings = self.reached(&summary);
                 findings.extend(self.clock(*offset));
-                if self.is_standing_in && !status.is_node && self.arrived != Arrived::Connection {
+                if self.is_standing_in
+                    && !status.is_node
+                    && self.traffic != InboundTraffic::Connection
+                {
                     let text = format!(
-                        "it has not connected to {own}: see what its doctor says. One direction is enough"
+                        "it has not connected to {local}: see what its doctor says. One direction is enough"
                     );
                     findings.push(Severity::Warning.of(name, text));
                 }
@@ -61,7 +64,7 @@ impl Evidence<'_> {
             Reply::NotListed => {
                 let mut findings = self.reached("answers");
                 let text = format!(
-                    "its topology does not have {own}: add new nodes to a running cluster with `sterna topology apply`. Before \
+                    "its topology does not have {local}: add new nodes to a running cluster with `sterna topology apply`. Before \
                      the first start, give all nodes the same file"
                 );
                 findings.push(Severity::Warning.of(name, text));
@@ -69,9 +72,9 @@ impl Evidence<'_> {
             }
             Reply::Refuses(why) => (
                 Severity::Fault,
-                format!("it refuses {own}, of which it says: {why}"),
+                format!("it refuses {local}, of which it says: {why}"),
             ),
-            Reply::Refused(why) => (Severity::Fault, format!("{own} refuses it: {why}")),
+            Reply::Refused(why) => (Severity::Fault, format!("{local} refuses it: {why}")),
             Reply::NoAddress(why) => (
                 Severity::Fault,
                 format!("{why}; check its `peer` address in the topology, and the name service"),
@@ -86,7 +89,7 @@ impl Evidence<'_> {
     }
 
     fn reached(&self, summary: &str) -> Vec<Finding> {
-        let (own, name, address) = (self.own, &self.peer.name, self.address());
+        let (local, name, address) = (self.local, &self.peer.name, self.address());
         let mut summary = summary.to_owned();
         let mut warnings = Vec::new();
         if let Some(PathQuality {
@@ -111,12 +114,12 @@ impl Evidence<'_> {
             }
         } else {
             warnings.push(format!(
-                "the path cannot be measured: let UDP pass from all ports of {own} to {address}"
+                "the path cannot be measured: let UDP pass from all ports of {local} to {address}"
             ));
         }
         if !self.peer.is_remote && self.probe.tcp != Tcp::Open {
             warnings.push(format!(
-                "TCP to {address} is blocked, so {own} notices later when that process dies: open this port for TCP within \
+                "TCP to {address} is blocked, so {local} notices later when that process dies: open this port for TCP within \
                  the region"
             ));
         }
@@ -140,38 +143,39 @@ impl Evidence<'_> {
             } else {
                 "behind"
             },
-            self.own,
+            self.local,
             self.max_offset.as_millis()
         );
         Some(severity.of(&self.peer.name, text))
     }
 
     fn silence(&self) -> (Severity, String) {
-        let (own, name, address) = (self.own, &self.peer.name, self.address());
-        let open = format!("open {address} for UDP from {own}, and let packets of 1280 bytes pass");
+        let (local, name, address) = (self.local, &self.peer.name, self.address());
+        let open =
+            format!("open {address} for UDP from {local}, and let packets of 1280 bytes pass");
         let start = "start the node there, or `sterna doctor` at the same time as here";
-        let text = match (self.arrived, self.witness, self.probe.tcp) {
-            (Arrived::Connection, ..) => {
+        let text = match (self.traffic, self.witness, self.probe.tcp) {
+            (InboundTraffic::Connection, ..) => {
                 let text = format!(
-                    "it can connect to {own}, but not the other way round. That is enough, but nodes reconnect sooner if you {open}"
+                    "it can connect to {local}, but not the other way round. That is enough, but nodes reconnect sooner if you {open}"
                 );
                 return (Severity::Warning, text);
             }
-            (Arrived::Packets, ..) => format!(
-                "UDP is blocked in one direction: its packets arrive here, but those from {own} to {name} are lost; {open}"
+            (InboundTraffic::Packets, ..) => format!(
+                "UDP is blocked in one direction: its packets arrive here, but those from {local} to {name} are lost; {open}"
             ),
-            (Arrived::Nothing, Some(witness), _) => format!(
-                "it runs, as {witness} is connected to it, but no UDP from it arrives here: open the `peer` ports of {own} and \
+            (InboundTraffic::Nothing, Some(witness), _) => format!(
+                "it runs, as {witness} is connected to it, but no UDP from it arrives here: open the `peer` ports of {local} and \
                  {name} for UDP, in both directions"
             ),
-            (Arrived::Nothing, None, Tcp::Open) => format!(
-                "it answers over TCP, but no UDP from it arrives here: open the `peer` ports of {own} and {name} for UDP, in \
+            (InboundTraffic::Nothing, None, Tcp::Open) => format!(
+                "it answers over TCP, but no UDP from it arrives here: open the `peer` ports of {local} and {name} for UDP, in \
                  both directions"
             ),
-            (Arrived::Nothing, None, Tcp::Refused) => {
-                format!("nothing listens on {address}, or a firewall rejects {own}: {start}")
+            (InboundTraffic::Nothing, None, Tcp::Refused) => {
+                format!("nothing listens on {address}, or a firewall rejects {local}: {start}")
             }
-            (Arrived::Nothing, None, Tcp::Silent) => {
+            (InboundTraffic::Nothing, None, Tcp::Silent) => {
                 format!("no answer from {address}: {start}. If one of them runs, {open}")
             }
         };
@@ -185,9 +189,9 @@ mod tests {
 
     use super::*;
 
-    fn report(reply: Reply, tcp: Tcp, arrived: Arrived, packet_max: usize) -> String {
-        let evidence = Evidence {
-            own: "a",
+    fn report(reply: Reply, tcp: Tcp, traffic: InboundTraffic, packet_max: usize) -> String {
+        let diagnosis = Diagnosis {
+            local: "a",
             peer: &PeerInfo {
                 name: "b".to_owned(),
                 region: "eu".to_owned(),
@@ -204,12 +208,12 @@ mod tests {
                 }),
                 tcp,
             },
-            arrived,
+            traffic,
             is_standing_in: true,
             witness: None,
             max_offset: Duration::from_millis(500),
         };
-        let findings = evidence.findings();
+        let findings = diagnosis.findings();
         let last = findings.last().unwrap().to_string();
         last.split_whitespace().collect::<Vec<_>>().join(" ")
     }
@@ -231,31 +235,34 @@ mod tests {
             (clock(0.4, 0.1), "WARNING b its clock is 400 ms ahead of"),
             (clock(-0.7, 0.1), "FAULT b its clock is 700 ms behind"),
         ] {
-            let found = report(reply, Tcp::Open, Arrived::Connection, 1500);
+            let found = report(reply, Tcp::Open, InboundTraffic::Connection, 1500);
             assert!(found.starts_with(wanted), "{found}");
         }
     }
 
     #[test]
     fn faults_of_the_path_are_told_apart() {
-        let silent = |tcp, arrived| report(Reply::Silence, tcp, arrived, 1500);
-        let reached = |tcp, bytes| report(clock(0.0, 0.0), tcp, Arrived::Connection, bytes);
+        let silent = |tcp, traffic| report(Reply::Silence, tcp, traffic, 1500);
+        let reached = |tcp, bytes| report(clock(0.0, 0.0), tcp, InboundTraffic::Connection, bytes);
         for (found, wanted) in [
-            (silent(Tcp::Silent, Arrived::Nothing), "FAULT b no answer"),
             (
-                silent(Tcp::Refused, Arrived::Nothing),
+                silent(Tcp::Silent, InboundTraffic::Nothing),
+                "FAULT b no answer",
+            ),
+            (
+                silent(Tcp::Refused, InboundTraffic::Nothing),
                 "FAULT b nothing listens",
             ),
             (
-                silent(Tcp::Open, Arrived::Nothing),
+                silent(Tcp::Open, InboundTraffic::Nothing),
                 "FAULT b it answers over TCP",
             ),
             (
-                silent(Tcp::Open, Arrived::Packets),
+                silent(Tcp::Open, InboundTraffic::Packets),
                 "FAULT b UDP is blocked in one",
             ),
             (
-                silent(Tcp::Silent, Arrived::Connection),
+                silent(Tcp::Silent, InboundTraffic::Connection),
                 "WARNING b it can connect",
             ),
             (reached(Tcp::Silent, 1500), "WARNING b TCP to b:7151"),

@@ -6,7 +6,7 @@ use super::layout::Layout;
 use crate::cli::transfer::format::{Fields, Format};
 
 /// Characters of a file that are shown in a message.
-const SHOWN_MAX: usize = 100;
+const PRINTED_MAX: usize = 100;
 /// How many lines are searched for the header.
 const HEADER_LINE_MAX: usize = 20;
 /// How many levels of nesting are searched for a missing field.
@@ -197,10 +197,10 @@ pub(super) fn name_columns(begin: &str, layout: &Layout, found: &[String]) -> St
             (Some(_), None) | (None, _) => {}
         }
     }
-    let shown: String = first_line(begin).chars().take(SHOWN_MAX).collect();
+    let excerpt: String = first_line(begin).chars().take(PRINTED_MAX).collect();
     let names = shell_word(&names.join(","));
     format!(
-        "its first line must name the columns, and is `{shown}`. If that is a record, name the columns: give --columns \
+        "its first line must name the columns, and is `{excerpt}`. If that is a record, name the columns: give --columns \
          {names}{options}"
     )
 }

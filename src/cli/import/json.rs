@@ -20,7 +20,7 @@ const LISTS: [&[u8]; 4] = [
     br#","Items":"#,
 ];
 /// The top-level fields in the output of etcdctl and DynamoDB. An object with any other field is a record.
-const ANSWER_FIELDS: [&str; 12] = [
+const ENVELOPE_FIELDS: [&str; 12] = [
     "header",
     "kvs",
     "more",
@@ -50,7 +50,7 @@ pub(super) struct JsonReader {
     /// The present record.
     text: Vec<u8>,
     /// The beginning of the envelope whose list is being read.
-    answer: Vec<u8>,
+    envelope: Vec<u8>,
 }
 
 /// How the objects are written.
@@ -62,8 +62,8 @@ pub(super) enum Form {
     Objects {
         /// Arrays that are open.
         arrays: u64,
-        /// The records are in lists inside other objects, see [`is_answer`].
-        has_answers: bool,
+        /// The records are in lists inside other objects, see [`is_envelope`].
+        has_envelopes: bool,
     },
 }
 
@@ -85,20 +85,20 @@ impl Form {
     }
 
     fn detect(begin: &str, key: &str) -> Self {
-        let objects = |has_answers| Self::Objects {
+        let objects = |has_envelopes| Self::Objects {
             arrays: 0,
-            has_answers,
+            has_envelopes,
         };
         let values = || serde_json::Deserializer::from_str(begin).into_iter::<&RawValue>();
         let mut whole = values().map_while(Result::ok).peekable();
-        let has_answers = match whole.peek() {
-            Some(_) => whole.all(|value| is_answer(value.get(), key) == Ok(true)),
-            None if is_cut(begin.as_bytes()) => {
-                JsonReader::of_text(begin, objects(true)).begins_with_answer(key)
+        let has_envelopes = match whole.peek() {
+            Some(_) => whole.all(|value| is_envelope(value.get(), key) == Ok(true)),
+            None if is_truncated(begin.as_bytes()) => {
+                JsonReader::of_text(begin, objects(true)).begins_with_envelope(key)
             }
             None => false,
         };
-        if has_answers {
+        if has_envelopes {
             return objects(true);
         }
         let mut values = values();
@@ -117,7 +117,7 @@ impl Form {
 }
 
 /// Whether a file begins with an object that has not ended yet.
-pub(super) fn is_cut(begin: &[u8]) -> bool {
+pub(super) fn is_truncated(begin: &[u8]) -> bool {
     let begin = begin.strip_prefix(b"\xef\xbb\xbf").unwrap_or(begin);
     let mut values = serde_json::Deserializer::from_slice(begin).into_iter::<IgnoredAny>();
     let first = values.next();
@@ -126,7 +126,7 @@ pub(super) fn is_cut(begin: &[u8]) -> bool {
 }
 
 /// Whether an object is the envelope in which etcd or DynamoDB returns records. Fails if it has an unknown field beside their list.
-fn is_answer(text: &str, key: &str) -> Result<bool, String> {
+fn is_envelope(text: &str, key: &str) -> Result<bool, String> {
     let Ok(fields) = Fields::read(text) else {
         return Ok(false);
     };
@@ -137,7 +137,7 @@ fn is_answer(text: &str, key: &str) -> Result<bool, String> {
         .filter(|(_, value)| value.get().starts_with('['));
     let list = lists.find(|(name, _)| ["kvs", "Items"].contains(&name.as_str()));
     let is_other =
-        |name: &&str| !ANSWER_FIELDS.contains(name) || key.split('.').next() == Some(name);
+        |name: &&str| !ENVELOPE_FIELDS.contains(name) || key.split('.').next() == Some(name);
     match (list, names.find(is_other)) {
         // etcd leaves out an empty list.
         (list, None) => Ok(list.is_some() || fields.get("header.revision").is_ok()),
@@ -157,7 +157,7 @@ impl JsonReader {
             form,
             not_utf8,
             text: Vec::new(),
-            answer: Vec::new(),
+            envelope: Vec::new(),
         }
     }
 
@@ -166,10 +166,10 @@ impl JsonReader {
         Self::new(text, 1, form, String::new())
     }
 
-    fn begins_with_answer(&mut self, key: &str) -> bool {
-        let before_list = self.read_object().map(|_line| &self.answer);
+    fn begins_with_envelope(&mut self, key: &str) -> bool {
+        let before_list = self.read_object().map(|_line| &self.envelope);
         let text = before_list.map(|text| format!("{}[]}}", String::from_utf8_lossy(text)));
-        text.is_ok_and(|text| is_answer(&text, key) == Ok(true))
+        text.is_ok_and(|text| is_envelope(&text, key) == Ok(true))
     }
 
     /// The first line of the next record, and what it holds.
@@ -188,14 +188,14 @@ impl JsonReader {
             let text = String::from_utf8_lossy(&self.text);
             let is_utf8 = matches!(text, Cow::Borrowed(_));
             let text = text.trim_start_matches('\u{feff}').trim_ascii();
-            let is_answer = match self.form {
+            let is_envelope = match self.form {
                 Form::Objects {
                     arrays: 0,
-                    has_answers: true,
-                } => is_answer(text, &layout.key),
+                    has_envelopes: true,
+                } => is_envelope(text, &layout.key),
                 Form::Objects { .. } | Form::Lines => Ok(false),
             };
-            let content = match is_answer {
+            let content = match is_envelope {
                 Ok(true) => continue,
                 Ok(false) if text.is_empty() => {
                     Err("the file ends inside an array: it is not complete".to_owned())
@@ -248,7 +248,7 @@ impl JsonReader {
     fn read_object(&mut self) -> io::Result<Option<u64>> {
         let Form::Objects {
             mut arrays,
-            has_answers,
+            has_envelopes,
         } = self.form
         else {
             return Ok(None);
@@ -271,11 +271,11 @@ impl JsonReader {
                 };
                 self.form = Form::Objects {
                     arrays,
-                    has_answers,
+                    has_envelopes,
                 };
-                if arrays == 0 && !self.answer.is_empty() {
+                if arrays == 0 && !self.envelope.is_empty() {
                     // Continue with the envelope, as if its list were empty.
-                    self.text.append(&mut self.answer);
+                    self.text.append(&mut self.envelope);
                     self.text.extend(b"[]");
                     (begin, depth) = (self.line, 1);
                 }
@@ -287,13 +287,13 @@ impl JsonReader {
             if !is_quoted {
                 self.compact(byte);
             }
-            let is_list = has_answers && arrays == 0 && depth == 1 && !is_quoted && byte == b'[';
+            let is_list = has_envelopes && arrays == 0 && depth == 1 && !is_quoted && byte == b'[';
             if is_list && LISTS.iter().any(|list| self.text.ends_with(list)) {
-                std::mem::swap(&mut self.text, &mut self.answer);
+                std::mem::swap(&mut self.text, &mut self.envelope);
                 (arrays, depth) = (1, 0);
                 self.form = Form::Objects {
                     arrays,
-                    has_answers,
+                    has_envelopes,
                 };
                 continue;
             }
@@ -318,10 +318,10 @@ impl JsonReader {
         if !self.text.is_empty() {
             return Ok(Some(begin));
         }
-        self.answer.clear();
+        self.envelope.clear();
         self.form = Form::Objects {
             arrays: 0,
-            has_answers,
+            has_envelopes,
         };
         Ok((arrays > 0).then_some(self.line))
     }
@@ -347,7 +347,7 @@ fn too_long(line: u64) -> io::Error {
 /// Key and value of a record.
 fn record(text: &str, form: Form, layout: &Layout, notes: &mut Notes) -> Content {
     let fields = Fields::read(text)?;
-    notes.see_names(fields.0.iter().map(|(name, _)| name));
+    notes.detect_expiry(fields.0.iter().map(|(name, _)| name));
     let encoded = base64_fields(&fields);
     if form == Form::Lines && !encoded.is_empty() {
         notes.add(
@@ -430,9 +430,9 @@ fn binary(path: &str, value: &RawValue) -> Result<Option<Bytes>, String> {
 /// The fields that are base64 in the output of etcdctl and Consul.
 fn base64_fields(fields: &Fields<'_>) -> &'static [&'static str] {
     let has = |name: &&str| has_field(fields, name);
-    let has_like = |name: &str, is_so: fn(&str) -> bool| {
+    let has_like = |name: &str, predicate: fn(&str) -> bool| {
         let mut found = fields.0.iter();
-        found.any(|(field, value)| field.eq_ignore_ascii_case(name) && is_so(value.get()))
+        found.any(|(field, value)| field.eq_ignore_ascii_case(name) && predicate(value.get()))
     };
     let is_number = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
     let is_text = |text: &str| text.starts_with('"') || text == "null";

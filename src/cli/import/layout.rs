@@ -42,7 +42,7 @@ pub(super) struct Layout {
 
 impl Layout {
     /// Whether the file has the change records of `sterna export --all`. Then the value of a record is its whole line.
-    pub(super) fn has_lines(&self) -> bool {
+    pub(super) fn has_change_records(&self) -> bool {
         self.key.is_empty()
     }
 }
@@ -70,7 +70,7 @@ impl Notes {
     }
 
     /// Looks for a time to live among the names of columns.
-    pub(super) fn see_names<'a>(&mut self, mut names: impl Iterator<Item = &'a String>) {
+    pub(super) fn detect_expiry<'a>(&mut self, mut names: impl Iterator<Item = &'a String>) {
         if self.expiry.is_none() {
             let is_expiry = |name: &&String| {
                 let name = name.to_ascii_lowercase();

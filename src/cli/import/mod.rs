@@ -30,12 +30,12 @@ use sterna_client::internal::keyspace_path;
 
 use super::transfer::backoff::interrupted;
 use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::transfer::eviction_check::{Wholeness, describe_missing};
+use super::transfer::eviction_check::{EvictionCheck, describe_missing};
 use super::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use super::transfer::sender::{RecordError, Row, Sender};
-use crate::cli::migrate::{self, EndpointArgs, MoveArgs, Target};
+use crate::cli::migrate::{self, EndpointArgs, MigrateArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
 use crate::cli::table::plural;
 use crate::cli::table::scaled;
@@ -104,7 +104,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     patience: Duration,
     #[command(flatten)]
-    from_redis: MoveArgs,
+    from_redis: MigrateArgs,
     #[command(flatten)]
     redis_endpoint: EndpointArgs,
     /// Print the report as JSON
@@ -160,7 +160,7 @@ impl ImportArgs {
         if is_url || self.layout.format.is_none() && migrate::is_redis(&self.file) {
             return Box::pin(self.run_redis(out, notes)).await;
         }
-        if self.from_redis != MoveArgs::default() {
+        if self.from_redis != MigrateArgs::default() {
             return Err(CommandError::usage(
                 "--check, --partial, --flush and --source-ca are for an RDB file or a redis:// URL",
             ));
@@ -177,13 +177,13 @@ impl ImportArgs {
         let status = client.status().await?;
         let name = self.target.keyspace.name();
         let keyspace = find_keyspace(&status, name)?;
-        let evicts = keyspace.evicts.filter(|_| self.layout.has_lines());
-        let mut wholeness = Wholeness::new(evicts);
+        let evicts = keyspace.evicts.filter(|_| self.layout.has_change_records());
+        let mut eviction_check = EvictionCheck::new(evicts);
         let (_, client) = nearest(&client, &status, name)?;
         let sender = Sender {
             // Large values may take longer than the node's default. To write them again would make the cluster slower still.
             client: client.or_timeout(request_timeout(self.patience)),
-            path: if self.layout.has_lines() {
+            path: if self.layout.has_change_records() {
                 check_feed_version(&status)?;
                 keyspace_path("changes", name)
             } else {
@@ -196,7 +196,13 @@ impl ImportArgs {
         let mut tracker = self.tracker(bar, notes)?;
         let (start, written_before) = (Instant::now(), tracker.progress.written);
         let result = self
-            .copy(&sender, &status, &mut source, &mut tracker, &mut wholeness)
+            .copy(
+                &sender,
+                &status,
+                &mut source,
+                &mut tracker,
+                &mut eviction_check,
+            )
             .await;
         tracker.bar.finish_and_clear();
         let notes = &mut tracker.notes;
@@ -213,7 +219,7 @@ impl ImportArgs {
         }
         if evicts.is_some() {
             let feed = Feed::new(&sender.client, &status, name, START, self.patience)?;
-            match wholeness
+            match eviction_check
                 .delete_incomplete(feed.within_region(), &sender)
                 .await
             {
@@ -232,8 +238,8 @@ impl ImportArgs {
             }
             checkpoint::remove(&files.checkpoint)?;
         }
-        let expiry =
-            (source.notes.expiry).filter(|_| self.ttl.is_none() && !self.layout.has_lines());
+        let expiry = (source.notes.expiry)
+            .filter(|_| self.ttl.is_none() && !self.layout.has_change_records());
         if let Some(name) = expiry {
             let how = "give --ttl TIME to let all values expire after the same time";
             writeln!(
@@ -328,7 +334,7 @@ impl ImportArgs {
         status: &Status,
         source: &mut Source,
         tracker: &mut Tracker<'_>,
-        wholeness: &mut Wholeness,
+        eviction_check: &mut EvictionCheck,
     ) -> Result<(), CommandError> {
         let has_siblings = find_keyspace(status, self.target.keyspace.name())?.merge == "siblings";
         for _ in 0..tracker.progress.records {
@@ -340,11 +346,11 @@ impl ImportArgs {
                 line,
                 content: Ok((key, item)),
             }) = done
-                && self.layout.has_lines()
+                && self.layout.has_change_records()
                 && tracker.progress.errors == 0
             {
                 let (key, item) = (Blob(key), String::from_utf8_lossy(&item).into_owned());
-                wholeness.add(&[Row { line, key, item }]);
+                eviction_check.add(&[Row { line, key, item }]);
             }
         }
         let mut interrupt = Box::pin(interrupted(tracker.files.is_some()));
@@ -355,19 +361,19 @@ impl ImportArgs {
             if records == 0 {
                 return Ok(());
             }
-            if !has_siblings && !self.layout.has_lines() {
+            if !has_siblings && !self.layout.has_change_records() {
                 // Reversed, so that the last record of a key is the first of its equals and stays.
                 rows.reverse();
                 rows.sort_by(|a, b| a.key.cmp(&b.key));
                 rows.dedup_by(|a, b| a.key == b.key);
             }
-            wholeness.add(&rows);
+            eviction_check.add(&rows);
             let sent = rows.len();
             let refused = tokio::select! {
                 refused = sender.send(rows) => refused?,
                 () = &mut interrupt => return Err(CommandError::Stopped("interrupted".to_owned())),
             };
-            wholeness.spare(&refused);
+            eviction_check.exempt(&refused);
             let written = sent - refused.len();
             errors.extend(refused);
             tracker.add(records, written, errors)?;
@@ -401,7 +407,7 @@ impl ImportArgs {
     /// What to send for a record, or why it is refused.
     fn item(&self, key: Bytes, value: Bytes, limits: Limits) -> Result<String, String> {
         let (key_bytes, value_bytes) = (key.len(), value.len());
-        if self.layout.has_lines() {
+        if self.layout.has_change_records() {
             let text = String::from_utf8_lossy(&value).into_owned();
             let line: Result<ChangeRecord, _> = serde_json::from_str(&text);
             let refuse = |error| format!("key {}: {error}", json!(Blob(key)));

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use sterna_wire::change_record::ChangeRecordJson;
 
 use super::hints::{format_option, not_utf8, pairs, refuse_binary, shell_word};
-use super::json::{Form, JsonReader, is_cut};
+use super::json::{Form, JsonReader, is_truncated};
 use super::layout::{Content, Layout, Notes, Text, delimiter};
 use super::table::Table;
 use crate::cli::CommandError;
@@ -81,7 +81,7 @@ impl Source {
         let mut head = Vec::new();
         let read = file.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
         read.map_err(CommandError::file("read", path))?;
-        while is_cut(&head) && head.len() < OBJECT_BYTES_MAX {
+        while is_truncated(&head) && head.len() < OBJECT_BYTES_MAX {
             let more = u64::try_from(head.len()).unwrap_or(HEAD_BYTES);
             let read = file.by_ref().take(more).read_to_end(&mut head);
             if read.map_err(CommandError::file("read", path))? == 0 {
@@ -117,8 +117,8 @@ impl Source {
                 "--columns and --escapes are for CSV and TSV: give --format csv or tsv",
             ));
         }
-        if layout.has_lines() {
-            if format != Format::Ndjson || !begins_with_line(&begin) {
+        if layout.has_change_records() {
+            if format != Format::Ndjson || !begins_with_change_record(&begin) {
                 return Err(wrong("was not written by `sterna export --all`: name the column with the key, as --key id".to_owned()));
             }
             "key".clone_into(&mut layout.key);
@@ -135,7 +135,7 @@ impl Source {
             Format::Csv | Format::Tsv => {
                 let opened = Table::open(path, file, &begin, line, format, &layout);
                 let table = opened.map_err(wrong)?;
-                notes.see_names(table.names());
+                notes.detect_expiry(table.names());
                 Records::Table(Box::new(table))
             }
         };
@@ -165,7 +165,7 @@ impl Source {
 }
 
 /// Whether the text is empty, or begins with a [`ChangeRecordJson`] that has no other fields.
-fn begins_with_line(text: &str) -> bool {
+fn begins_with_change_record(text: &str) -> bool {
     let mut records = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let Some(first) = records.next() else {
         return true;
@@ -239,10 +239,10 @@ mod tests {
     /// Reads a file, and compares the records. Of errors only the beginning must be equal.
     fn check(options: &str, bytes: &[u8], wanted: &[&str]) {
         let found = read(options, bytes);
-        let is_so = |(found, wanted): (&String, &&str)| {
+        let predicate = |(found, wanted): (&String, &&str)| {
             found == wanted || wanted.contains('!') && found.starts_with(wanted)
         };
-        let all = found.len() == wanted.len() && found.iter().zip(wanted).all(is_so);
+        let all = found.len() == wanted.len() && found.iter().zip(wanted).all(predicate);
         assert!(all, "{options}: {found:#?}, not {wanted:#?}");
     }
 

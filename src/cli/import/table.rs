@@ -14,7 +14,7 @@ use crate::cli::table::plural;
 use crate::cli::transfer::format::Format;
 
 /// Characters of a column that are shown in a message.
-const SHOWN_MAX: usize = 40;
+const PRINTED_MAX: usize = 40;
 const IN_QUOTES: &str = "some columns were stored with the quotes around them. If a spreadsheet wrote the file, import it \
                          again with --format csv --delimiter tab";
 
@@ -214,7 +214,7 @@ impl Table {
         let found = self.backslashes.as_ref();
         let found = found.filter(|found| !found.has_plain && self.dialect.quote.is_none());
         if let Some((line, text)) = found.and_then(|found| found.escape.as_ref()) {
-            let text: String = text.chars().take(SHOWN_MAX).collect();
+            let text: String = text.chars().take(PRINTED_MAX).collect();
             notes.add(&format!(
                 "backslashes were stored as they are, such as `{text}` in line {line}. If psql, mysqldump or a similar tool \
                  wrote the file, import it again with --escapes backslash"

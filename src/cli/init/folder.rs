@@ -95,7 +95,8 @@ impl Folder<'_> {
         let mut changes = Changes::default();
         for (name, subject) in node_subjects(topology, &client_hosts) {
             let kept = self.has_certificate(name).then(|| self.read_pem(name));
-            let pem = if let Some(pem) = kept.transpose()?.filter(|pem| fits(pem, ca, &subject)) {
+            let pem = if let Some(pem) = kept.transpose()?.filter(|pem| is_valid(pem, ca, &subject))
+            {
                 pem
             } else {
                 if self.has_certificate(name) {
@@ -144,7 +145,7 @@ impl Folder<'_> {
 }
 
 /// Whether a certificate is valid now, for the node's name and all its hosts.
-fn fits(pem: &Pem, ca: &Pem, subject: &Subject) -> bool {
+fn is_valid(pem: &Pem, ca: &Pem, subject: &Subject) -> bool {
     let identity = Identity::from_pem(&ca.certificate, &pem.certificate, &pem.key);
     let (Ok(identity), Subject::Node(name, hosts)) = (identity, subject) else {
         return false;

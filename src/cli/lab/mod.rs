@@ -216,7 +216,7 @@ async fn run(
                     second: began.elapsed().as_secs_f64(),
                     what,
                 });
-                carry_out(&event.action, &mut processes, &client).await?;
+                apply_action(&event.action, &mut processes, &client).await?;
             }
             let running = processes.running.iter();
             let ids = running
@@ -294,7 +294,7 @@ fn add_keyspace_to_kinds(report: &mut Report, keyspace: &str) {
     }
 }
 
-async fn carry_out(
+async fn apply_action(
     action: &Action,
     processes: &mut Processes,
     client: &Client,
@@ -438,7 +438,7 @@ fn compare(a: &Results, b: &Results, out: &mut dyn Write) -> Result<(), CommandE
     for one in &a.operations {
         let mut others = b.operations.iter();
         let is_same =
-            |other: &&load::Line| (&other.region, &other.kind) == (&one.region, &one.kind);
+            |other: &&load::OpSummary| (&other.region, &other.kind) == (&one.region, &one.kind);
         let Some(other) = others.find(is_same) else {
             continue;
         };

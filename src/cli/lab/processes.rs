@@ -19,7 +19,7 @@ use crate::cli::CommandError;
 const PORT_STEP: u16 = 1_000;
 /// A cluster must be ready after this time.
 const START_MAX: Duration = Duration::from_mins(2);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The running nodes. They are killed when this is dropped.
 pub(super) struct Processes {
@@ -104,7 +104,7 @@ impl Processes {
                         dir.display()
                     )));
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(processes)

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sterna_wire::StageTotals;
 
-use crate::cli::bench::load::{LagLine, Line, Point};
+use crate::cli::bench::load::{LagSummary, OpSummary, Point};
 
 /// The version of the format.
 pub(super) const FORMAT: u32 = 1;
@@ -26,11 +26,11 @@ pub(super) struct Results {
     pub(super) seconds: f64,
     pub(super) events: Vec<EventPoint>,
     /// Totals for each region and kind of operation.
-    pub(super) operations: Vec<Line>,
+    pub(super) operations: Vec<OpSummary>,
     /// Throughput and latency for each second, region and kind of operation.
     pub(super) series: Vec<Point>,
     /// Replication lag for each pair of regions.
-    pub(super) lags: Vec<LagLine>,
+    pub(super) lags: Vec<LagSummary>,
     pub(super) links: Vec<LinkPoint>,
     pub(super) nodes: Vec<NodePoint>,
     /// The measured round-trip times between regions.

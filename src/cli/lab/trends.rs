@@ -1,4 +1,4 @@
-//! Whether disk, memory and latency stay level during a run.
+//! Whether disk, memory and latency stay flat during a run.
 
 use std::ops::Range;
 

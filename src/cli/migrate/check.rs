@@ -20,10 +20,10 @@ const GROUP_NAME_BYTES_MAX: usize = 4_000;
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct CheckResult {
     pub(super) keys: u64,
     /// The keys that do not fit, by their numbers in the snapshot.
-    pub(super) unfit: BTreeSet<u64>,
+    pub(super) rejected: BTreeSet<u64>,
     /// How many keys and other things cannot be imported as they are.
     pub(super) losses: u64,
     /// See [`Event::Selected`].
@@ -35,8 +35,8 @@ pub(super) fn check(
     snapshot: &mut dyn Read,
     target: &Target,
     report: &mut dyn FnMut(String) -> ControlFlow<()>,
-) -> Result<Survey, ReadError> {
-    let mut survey = Survey::default();
+) -> Result<CheckResult, ReadError> {
+    let mut result = CheckResult::default();
     let mut noted = BTreeSet::new();
     let mut current = KeyCheck::default();
     rdb::read_file(snapshot, &mut |event| {
@@ -52,23 +52,23 @@ pub(super) fn check(
             Event::Element(element) => current.add(&element, target),
             Event::KeyEnd => {
                 if current.refusal.is_some() {
-                    survey.unfit.insert(survey.keys);
+                    result.rejected.insert(result.keys);
                 }
-                survey.keys += 1;
+                result.keys += 1;
                 if let Some(line) = current.finding() {
-                    survey.losses += 1;
+                    result.losses += 1;
                     report(line)?;
                 }
             }
             Event::Omitted(what) => {
-                survey.losses += 1;
+                result.losses += 1;
                 report(what.to_string())?;
             }
-            Event::Selected(database) => survey.selected = database,
+            Event::Selected(database) => result.selected = database,
         }
         ControlFlow::Continue(())
     })?;
-    Ok(survey)
+    Ok(result)
 }
 
 #[derive(Default)]
@@ -82,12 +82,12 @@ struct KeyCheck {
 
 impl KeyCheck {
     fn new(key: Key, target: &Target) -> Self {
-        let (bytes, most) = (key.name.len(), target.limits.key_bytes_max);
+        let (bytes, limit) = (key.name.len(), target.limits.key_bytes_max);
         let refusal = if key.database >= DATABASES {
             Some("Sterna has only the databases 0 to 15".to_owned())
-        } else if bytes > most {
+        } else if bytes > limit {
             Some(format!(
-                "its name has {bytes} bytes, and key_bytes_max is {most}"
+                "its name has {bytes} bytes, and key_bytes_max is {limit}"
             ))
         } else if !key.name.starts_with(target.prefix.as_bytes()) {
             Some("the token is only for keys with another prefix".to_owned())
@@ -132,15 +132,15 @@ impl KeyCheck {
             Element::Omitted(what) => return Some(what.to_string()),
         };
         self.memory += bytes + overhead;
-        let most = target.limits.value_bytes_max;
+        let limit = target.limits.value_bytes_max;
         let write_max = if target.keyspace.strong {
             Limits::STRONG_WRITE_BYTES_MAX
         } else {
             EFFECTS_BYTES_MAX
         };
-        if longest > most {
+        if longest > limit {
             Some(format!(
-                "it has a value of {longest} bytes, and value_bytes_max is {most}"
+                "it has a value of {longest} bytes, and value_bytes_max is {limit}"
             ))
         } else if bytes + self.key.name.len() + WRITE_OVERHEAD_BYTES > write_max {
             Some(format!(

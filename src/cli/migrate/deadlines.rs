@@ -20,14 +20,14 @@ const REVIEW_EVERY_MS: u64 = 10_000;
 const LATE_MS: u64 = 90_000;
 
 /// A database and a key.
-pub(super) type Place = (u64, Bytes);
+pub(super) type DbKey = (u64, Bytes);
 
 /// A command that changes a deadline, and its database.
 pub(super) type Change = (u64, [Bytes; 4]);
 
 /// The last deadline of each key. The key may have lost it since, so the commands only change an existing deadline (`XX`).
 pub(super) struct Deadlines {
-    keys: BTreeMap<Place, Deadline>,
+    keys: BTreeMap<DbKey, Deadline>,
     reviewed_ms: u64,
 }
 
@@ -58,17 +58,17 @@ impl Deadlines {
         in_sterna
     }
 
-    pub(super) fn forget(&mut self, place: &Place) {
-        self.keys.remove(place);
+    pub(super) fn forget(&mut self, db_key: &DbKey) {
+        self.keys.remove(db_key);
     }
 
     /// Forgets the keys of a database, or of all.
     pub(super) fn clear(&mut self, database: Option<u64>) {
         self.keys
-            .retain(|(own, _), _| database.is_some_and(|it| it != *own));
+            .retain(|(key_database, _), _| database.is_some_and(|it| it != *key_database));
     }
 
-    pub(super) fn copy(&mut self, from: &Place, database: u64, key: &Bytes) {
+    pub(super) fn copy(&mut self, from: &DbKey, database: u64, key: &Bytes) {
         if let Some(deadline) = self.keys.get(from).copied() {
             let key = Bytes::copy_from_slice(key);
             self.keys.insert((database, key), deadline);
@@ -89,9 +89,9 @@ impl Deadlines {
             )));
         }
         self.reviewed_ms = now_ms;
-        let commands = self.keys.iter_mut().filter_map(|(place, deadline)| {
+        let commands = self.keys.iter_mut().filter_map(|(db_key, deadline)| {
             deadline.in_sterna = postponed(deadline.in_sterna, now_ms)?;
-            Some(command(place, deadline.in_sterna))
+            Some(command(db_key, deadline.in_sterna))
         });
         Ok(Some(commands.collect()))
     }
@@ -100,7 +100,7 @@ impl Deadlines {
     pub(super) fn release(&self) -> impl Iterator<Item = Change> {
         let changed = self.keys.iter();
         let changed = changed.filter(|(_, it)| it.in_sterna != it.in_source);
-        changed.map(|(place, deadline)| command(place, deadline.in_source))
+        changed.map(|(db_key, deadline)| command(db_key, deadline.in_source))
     }
 }
 
@@ -108,7 +108,7 @@ fn postponed(deadline: u64, now_ms: u64) -> Option<u64> {
     (deadline < now_ms + MARGIN_MS).then_some(now_ms + MARGIN_MS + POSTPONED_MS)
 }
 
-fn command((database, key): &Place, deadline: u64) -> Change {
+fn command((database, key): &DbKey, deadline: u64) -> Change {
     let words = ["PEXPIREAT".into(), key.clone(), text(deadline), "XX".into()];
     (*database, words)
 }

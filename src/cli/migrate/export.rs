@@ -15,7 +15,7 @@ use crate::cli::signals::stop_signal;
 use crate::cli::transfer::checkpoint::with_suffix;
 
 use super::connection::error_of;
-use super::target::{Batch, Lane, page_of, unexpected};
+use super::target::{Batch, TargetClient, page_of, unexpected};
 use super::{DATABASES, Target, text};
 
 /// Keys that are read at once.
@@ -28,13 +28,13 @@ pub(crate) async fn export(target: &Target, path: &Path) -> Result<u64, CommandE
     if path.exists() && !path.is_file() {
         return Err(CommandError::usage("a snapshot must be a regular file"));
     }
-    let lane = target.lane().await?;
+    let client = target.open().await?;
     let stop = stop_signal()?;
     let partial = with_suffix(path, ".sterna-export");
     let mut options = File::options();
     let file = options.read(true).write(true).create(true).truncate(true);
     let mut exporter = Exporter {
-        lane,
+        client,
         file: (file.open(&partial)).map_err(CommandError::file("create", &partial))?,
         path: &partial,
         out: rdb::FILE_START.to_vec(),
@@ -55,7 +55,7 @@ pub(crate) async fn export(target: &Target, path: &Path) -> Result<u64, CommandE
 }
 
 struct Exporter<'a> {
-    lane: Lane<'a>,
+    client: TargetClient<'a>,
     file: File,
     path: &'a Path,
     /// Bytes that are not yet written to the file.
@@ -71,7 +71,7 @@ impl Exporter<'_> {
             self.database = database;
             let (mut cursor, mut has_keys) = (text(0), false);
             loop {
-                let keys = self.lane.scan(database, &mut cursor).await?;
+                let keys = self.client.scan(database, &mut cursor).await?;
                 // Redis may have fewer databases, so an empty one is not named.
                 if !keys.is_empty() && !std::mem::replace(&mut has_keys, true) {
                     rdb::put_database(database, &mut self.out);
@@ -100,7 +100,7 @@ impl Exporter<'_> {
             batch.push(self.database, &["PEXPIRETIME".into(), (*key).clone()]);
             batch.push(self.database, &["DUMP".into(), (*key).clone()]);
         }
-        let replies = self.lane.call(&batch).await?;
+        let replies = self.client.call(&batch).await?;
         let pairs = replies.as_chunks().0;
         for (key, [expires, dump]) in keys.iter().zip(pairs) {
             let Reply::Integer(expires) = *expires else {
@@ -202,7 +202,7 @@ impl Exporter<'_> {
             from = [b"(", last.as_ref()].concat().into();
         }
         let xinfo = |what: &'static str| vec!["XINFO".into(), what.into(), key.clone()];
-        let groups = self.lane.ask(self.database, &xinfo("GROUPS")).await?;
+        let groups = self.client.ask(self.database, &xinfo("GROUPS")).await?;
         let pending = array(key, &groups)?.iter().map(|group| {
             let Some(Reply::Integer(count)) = rdb::field(group, "pending") else {
                 return 0;
@@ -213,7 +213,7 @@ impl Exporter<'_> {
         // 0 would mean all entries.
         let count = pending.max().unwrap_or(0) + 1;
         command.extend(["FULL".into(), "COUNT".into(), text(count)]);
-        let info = self.lane.ask(self.database, &command).await?;
+        let info = self.client.ask(self.database, &command).await?;
         let blocks = writer.finish(&info, &mut self.out);
         blocks.ok_or_else(|| unreadable(key, &info))
     }
@@ -242,7 +242,7 @@ impl Exporter<'_> {
         arguments: &[Bytes],
     ) -> Result<Reply, CommandError> {
         let command = [&[name.into(), key.clone()], arguments].concat();
-        self.lane.ask(self.database, &command).await
+        self.client.ask(self.database, &command).await
     }
 
     fn put_elements(&mut self, key: &Bytes, kind: Kind, page: &Reply) -> Result<u64, CommandError> {

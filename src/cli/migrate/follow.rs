@@ -22,7 +22,7 @@ use super::deadlines::{Change, Deadlines};
 use super::slots::is_one_slot;
 use super::source::{self, Source, temporary_file};
 use super::spool::Spool;
-use super::target::{Batch, Lane, Target};
+use super::target::{Batch, Target, TargetClient};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
 
@@ -64,19 +64,19 @@ impl Link {
     }
 
     async fn receive(&self, mut connection: Connection) -> io::Result<Infallible> {
-        let (mut reports, mut heard) = (interval(REPORT_EVERY), Instant::now());
+        let (mut reports, mut received_at) = (interval(REPORT_EVERY), Instant::now());
         loop {
             let bytes = std::mem::take(&mut connection.received);
             if !bytes.is_empty() {
                 let pushed = self.spool.borrow_mut().push(&bytes);
                 pushed.map_err(temporary_file)?;
                 self.has_received.notify_one();
-                heard = Instant::now();
+                received_at = Instant::now();
             }
             tokio::select! {
                 received = connection.receive() => received?,
                 _ = reports.tick() => {
-                    if heard.elapsed() > SILENCE_MAX {
+                    if received_at.elapsed() > SILENCE_MAX {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                     let ack = ["REPLCONF".into(), "ACK".into(), text(self.applied.get())];
@@ -91,7 +91,7 @@ impl Link {
 pub(super) struct Follower<'a> {
     pub(super) link: &'a Link,
     pub(super) source: &'a Source,
-    pub(super) lane: Lane<'a>,
+    pub(super) client: TargetClient<'a>,
     pub(super) stream: WriteStream,
     /// Whether to go on after something was left out.
     pub(super) allows_losses: bool,
@@ -108,7 +108,7 @@ impl Follower<'_> {
     ) -> Result<(), CommandError> {
         let followed = self.follow(stop).await;
         let mut commands = self.stream.deadlines.release();
-        followed.and(write_all(&mut self.lane, &mut commands).await)
+        followed.and(write_all(&mut self.client, &mut commands).await)
     }
 
     async fn follow(
@@ -121,7 +121,7 @@ impl Follower<'_> {
         let mut second_stop = None;
         let failure = loop {
             if !is_stopping && stop.as_mut().now_or_never().is_some() {
-                (is_stopping, lag.mark, lag.asked) = (true, None, None);
+                (is_stopping, lag.mark, lag.polled_at) = (true, None, None);
                 second_stop = Some(Box::pin(stop_signal()?));
                 self.say("ending: Sterna gets the last writes of the source")?;
             }
@@ -168,7 +168,7 @@ impl Follower<'_> {
         if self.stream.transaction.is_none()
             && let Some(postponed) = self.stream.deadlines.review(now_ms())?
         {
-            write_all(&mut self.lane, &mut postponed.into_iter()).await?;
+            write_all(&mut self.client, &mut postponed.into_iter()).await?;
         }
         let mut batch = Batch::default();
         batch.is_once_only = true;
@@ -190,7 +190,7 @@ impl Follower<'_> {
             is_idle = false;
         }
         if !batch.is_empty() {
-            losses.extend(batch.refusals(&self.lane.call(&batch).await?));
+            losses.extend(batch.refusals(&self.client.call(&batch).await?));
         }
         for loss in losses {
             if !self.allows_losses {
@@ -218,7 +218,7 @@ impl Follower<'_> {
 }
 
 async fn write_all(
-    lane: &mut Lane<'_>,
+    client: &mut TargetClient<'_>,
     commands: &mut impl Iterator<Item = Change>,
 ) -> Result<(), CommandError> {
     let mut commands = commands.peekable();
@@ -227,13 +227,13 @@ async fn write_all(
         while let Some((database, command)) = commands.next_if(|_| !batch.is_full()) {
             batch.push(database, &command);
         }
-        lane.write(&batch).await?;
+        client.write(&batch).await?;
     }
     Ok(())
 }
 
 /// A command of a transaction, and its database.
-type Queued = (u64, Vec<Bytes>);
+type QueuedCommand = (u64, Vec<Bytes>);
 
 /// Parses the replication stream, and tracks its state: the selected database, an open transaction, and deadlines.
 pub(super) struct WriteStream {
@@ -242,7 +242,7 @@ pub(super) struct WriteStream {
     offset: u64,
     database: u64,
     /// The commands since `MULTI`, and the offset at which they began.
-    transaction: Option<(Vec<Queued>, u64)>,
+    transaction: Option<(Vec<QueuedCommand>, u64)>,
     deadlines: Deadlines,
     /// See [`Target::has_slots`].
     has_slots: bool,
@@ -363,16 +363,16 @@ struct Lag {
     connection: Option<Connection>,
     /// An offset that Sterna has not reached yet, and when the source had it.
     mark: Option<(u64, Instant)>,
-    asked: Option<Instant>,
+    polled_at: Option<Instant>,
     is_current: bool,
 }
 
 impl Lag {
     async fn ask(&mut self, source: &Source) -> io::Result<()> {
-        if self.mark.is_some() || self.asked.is_some_and(|at| at.elapsed() < REPORT_EVERY) {
+        if self.mark.is_some() || self.polled_at.is_some_and(|at| at.elapsed() < REPORT_EVERY) {
             return Ok(());
         }
-        let now = *self.asked.insert(Instant::now());
+        let now = *self.polled_at.insert(Instant::now());
         // The source may have closed an idle connection; then reconnect.
         if let Some(connection) = &mut self.connection
             && let Ok(offset) = source::offset(connection).await

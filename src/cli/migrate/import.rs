@@ -20,10 +20,10 @@ use crate::cli::table::plural;
 use crate::cli::transfer::checkpoint::is_regular_file;
 use crate::cli::{CommandError, Exit};
 
-use super::check::{Survey, check};
+use super::check::{CheckResult, check};
 use super::deadlines::Deadlines;
 use super::follow::{Follower, Link, WriteStream};
-use super::load::{Loaded, load};
+use super::load::{LoadResult, load};
 use super::source::{Source, temporary_file};
 use super::target::Batch;
 use super::{Target, now_ms};
@@ -34,7 +34,7 @@ use super::{Target, now_ms};
     clippy::struct_excessive_bools,
     reason = "each is a switch of the command line"
 )]
-pub(crate) struct MoveArgs {
+pub(crate) struct MigrateArgs {
     /// For data of Redis: name all that would not fit, and write nothing
     #[arg(long)]
     check: bool,
@@ -70,7 +70,7 @@ pub(crate) fn url_of(path: &Path) -> Option<&str> {
 
 /// An import of an RDB file, or from a running server.
 pub(crate) struct Import<'a> {
-    pub(crate) args: &'a MoveArgs,
+    pub(crate) args: &'a MigrateArgs,
     pub(crate) target: Target,
     pub(crate) is_json: bool,
 }
@@ -141,9 +141,9 @@ impl Import<'_> {
             file,
             name: path.display().to_string(),
         };
-        let survey = self.check(&snapshot, report, lines).await?;
+        let result = self.check(&snapshot, report, lines).await?;
         if !self.args.check {
-            let loaded = self.load(&snapshot, survey, None).await;
+            let loaded = self.load(&snapshot, result, None).await;
             let loaded = loaded.map_err(incomplete("repeat it"))?;
             (report.written, report.expired) = (loaded.keys, loaded.expired);
         }
@@ -160,7 +160,7 @@ impl Import<'_> {
         let failed =
             |error| CommandError::Stopped(format!("the source {}: {error}", source.address));
         let needs_empty = !self.args.check && !self.args.flush;
-        if needs_empty && self.target.lane().await?.has_keys().await? {
+        if needs_empty && self.target.open().await?.has_keys().await? {
             return Err(CommandError::usage(format!(
                 "the keyspace `{}` has keys, and the writes of the source would mix with them: use an empty one, or delete them with --flush",
                 self.target.keyspace.name
@@ -177,14 +177,14 @@ impl Import<'_> {
         let (connection, offset) = synced.map_err(failed)?;
         let link = Link::new(offset).map_err(failed)?;
         let copy = async {
-            let survey = self.check(&snapshot, report, lines).await?;
+            let result = self.check(&snapshot, report, lines).await?;
             if self.args.check {
                 return Ok(());
             }
-            let database = survey.selected;
+            let database = result.selected;
             let mut stop = pin!(stop_signal()?);
             let loaded = tokio::select! {
-                loaded = self.load(&snapshot, survey, Some(Deadlines::new(now_ms()))) => loaded,
+                loaded = self.load(&snapshot, result, Some(Deadlines::new(now_ms()))) => loaded,
                 () = &mut stop => Err(CommandError::Stopped("interrupted".to_owned())),
             };
             let again = "repeat it with --flush";
@@ -195,7 +195,7 @@ impl Import<'_> {
             let mut follower = Follower {
                 link: &link,
                 source: &source,
-                lane: self.target.lane().await.map_err(incomplete(again))?,
+                client: self.target.open().await.map_err(incomplete(again))?,
                 stream: WriteStream::new(offset, database, deadlines, &self.target),
                 allows_losses: self.args.partial,
                 bar: ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear),
@@ -218,7 +218,7 @@ impl Import<'_> {
         snapshot: &Snapshot,
         report: &mut Report,
         lines: &mut dyn Write,
-    ) -> Result<Survey, CommandError> {
+    ) -> Result<CheckResult, CommandError> {
         let (mut reader, bar) = snapshot.open("checking")?;
         let target = self.target.clone();
         let (sender, mut findings) = mpsc::channel(100);
@@ -234,33 +234,33 @@ impl Import<'_> {
         }
         let checked = checked.await;
         let checked = checked.map_err(|error| CommandError::Stopped(error.to_string()))?;
-        let survey = checked.map_err(|error| {
+        let result = checked.map_err(|error| {
             CommandError::usage(format!("{}, {error}\nNothing was written", snapshot.name))
         })?;
-        (report.keys, report.errors) = (survey.keys, survey.losses);
-        if survey.losses > 0 && !self.args.check && !self.args.partial {
+        (report.keys, report.errors) = (result.keys, result.losses);
+        if result.losses > 0 && !self.args.check && !self.args.partial {
             return Err(CommandError::Negative(format!(
                 "{}, so nothing was written. Solve {} in the source, or accept {1} with --partial",
-                plural(survey.losses, "problem"),
-                if survey.losses == 1 { "it" } else { "them" }
+                plural(result.losses, "problem"),
+                if result.losses == 1 { "it" } else { "them" }
             )));
         }
-        Ok(survey)
+        Ok(result)
     }
 
     async fn load(
         &self,
         snapshot: &Snapshot,
-        survey: Survey,
+        result: CheckResult,
         deadlines: Option<Deadlines>,
-    ) -> Result<Loaded, CommandError> {
+    ) -> Result<LoadResult, CommandError> {
         if self.args.flush {
             let mut batch = Batch::default();
             batch.push(0, &["FLUSHALL".into()]);
-            self.target.lane().await?.write(&batch).await?;
+            self.target.open().await?.write(&batch).await?;
         }
         let (reader, _bar) = snapshot.open("importing")?;
-        load(reader, &self.target, survey.unfit, deadlines).await
+        load(reader, &self.target, result.rejected, deadlines).await
     }
 }
 

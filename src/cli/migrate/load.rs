@@ -31,7 +31,7 @@ const BATCH_TIME: Duration = Duration::from_secs(1);
 const DELETE_INCOMPLETE: &str = "local count = redis.call(ARGV[1], KEYS[1]) \
     if count > 0 and count < tonumber(ARGV[2]) then redis.call('DEL', KEYS[1]) end";
 
-pub(super) struct Loaded {
+pub(super) struct LoadResult {
     pub(super) keys: u64,
     /// Keys that were skipped because they had expired.
     pub(super) expired: u64,
@@ -39,13 +39,13 @@ pub(super) struct Loaded {
     pub(super) deadlines: Option<Deadlines>,
 }
 
-/// Writes all keys except those whose indexes are in `unfit`. Existing keys with the same names are replaced.
+/// Writes all keys except those whose indexes are in `rejected`. Existing keys with the same names are replaced.
 pub(super) async fn load(
     mut snapshot: impl Read + Send + 'static,
     target: &Target,
-    unfit: BTreeSet<u64>,
+    rejected: BTreeSet<u64>,
     deadlines: Option<Deadlines>,
-) -> Result<Loaded, CommandError> {
+) -> Result<LoadResult, CommandError> {
     let (mut queues, mut writers) = (Vec::new(), Vec::new());
     for _ in 0..CONNECTIONS {
         let (sender, mut receiver) = mpsc::channel::<Batch>(1);
@@ -56,11 +56,11 @@ pub(super) async fn load(
             bytes_full: Arc::clone(&bytes_full),
             has_key_start: false,
         });
-        let mut lane = target.lane().await?;
+        let mut client = target.open().await?;
         writers.push(async move {
             while let Some(batch) = receiver.recv().await {
                 let start = Instant::now();
-                lane.write(&batch).await?;
+                client.write(&batch).await?;
                 let next = if start.elapsed() < BATCH_TIME {
                     batch.bytes() * 2
                 } else {
@@ -72,13 +72,13 @@ pub(super) async fn load(
             Ok::<(), CommandError>(())
         });
     }
-    let mut dealer = Dealer {
+    let mut distributor = Distributor {
         queues: Queues(queues),
         evicts: target.keyspace.evicts == Some(Evicts::All),
-        unfit,
+        rejected,
         number: 0,
         current: None,
-        loaded: Loaded {
+        loaded: LoadResult {
             keys: 0,
             expired: 0,
             deadlines,
@@ -87,16 +87,16 @@ pub(super) async fn load(
     let reader = spawn_blocking(move || {
         let mut failure = None;
         let read = rdb::read_file(&mut snapshot, &mut |event| {
-            failure = dealer.take(event).err();
-            if failure.is_some() || dealer.queues.is_closed() {
+            failure = distributor.take(event).err();
+            if failure.is_some() || distributor.queues.is_closed() {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         });
         let stopped = |error| CommandError::Stopped(format!("read the snapshot again: {error}"));
         read.map_err(|error| failure.unwrap_or_else(|| stopped(error)))?;
-        dealer.queues.send_all();
-        Ok(dealer.loaded)
+        distributor.queues.send_all();
+        Ok(distributor.loaded)
     });
     try_join_all(writers).await?;
     let joined = reader.await;
@@ -104,29 +104,29 @@ pub(super) async fn load(
 }
 
 /// Turns the events of a snapshot into commands.
-struct Dealer {
+struct Distributor {
     queues: Queues,
     /// Whether the target may evict a key before it has its deadline.
     evicts: bool,
-    unfit: BTreeSet<u64>,
+    rejected: BTreeSet<u64>,
     /// The index of the next key in the snapshot.
     number: u64,
     /// `None` while a key is skipped.
-    current: Option<Current>,
-    loaded: Loaded,
+    current: Option<CurrentKey>,
+    loaded: LoadResult,
 }
 
-struct Current {
+struct CurrentKey {
     key: Key,
     /// `None` before its first element.
     rebuild: Option<Rebuild>,
     /// The command that counts its elements, and how many it has.
     elements: (&'static str, u64),
     /// Whether writing the key takes more than one command.
-    has_pieces: bool,
+    is_chunked: bool,
 }
 
-impl Dealer {
+impl Distributor {
     fn take(&mut self, event: Event) -> Result<(), CommandError> {
         match event {
             Event::Key(key) => self.begin(key),
@@ -147,27 +147,27 @@ impl Dealer {
     }
 
     fn begin(&mut self, key: Key) {
-        let fits = !self.unfit.contains(&self.number);
+        let fits = !self.rejected.contains(&self.number);
         self.number += 1;
         // A running source may have extended the key's time to live since the snapshot.
         let has_expired =
             self.loaded.deadlines.is_none() && key.expires.is_some_and(|at| at <= now_ms());
         self.loaded.expired += u64::from(fits && has_expired);
         self.loaded.keys += u64::from(fits && !has_expired);
-        self.current = (fits && !has_expired).then_some(Current {
+        self.current = (fits && !has_expired).then_some(CurrentKey {
             key,
             rebuild: None,
             elements: ("XLEN", 0),
-            has_pieces: false,
+            is_chunked: false,
         });
     }
 
     fn add(&mut self, element: Element) {
-        let Some(Current {
+        let Some(CurrentKey {
             key,
             rebuild,
             elements,
-            has_pieces,
+            is_chunked,
         }) = &mut self.current
         else {
             return;
@@ -188,24 +188,24 @@ impl Dealer {
             *elements = (counter, elements.1 + 1);
         }
         rebuild.add(element, &mut |command| {
-            *has_pieces = true;
+            *is_chunked = true;
             push(&command);
         });
     }
 
     fn end(&mut self) {
-        let Some(Current {
+        let Some(CurrentKey {
             key,
             rebuild: Some(mut rebuild),
             elements: (counter, count),
-            has_pieces,
+            is_chunked,
         }) = self.current.take()
         else {
             return;
         };
         let mut push = |command: &[Bytes]| self.queues.push(key.database, &key.name, command);
         rebuild.flush(&mut |command| push(&command));
-        if self.evicts && has_pieces {
+        if self.evicts && is_chunked {
             let script = ["EVAL", DELETE_INCOMPLETE, "1"].map(Bytes::from);
             let arguments = [key.name.clone(), counter.into(), text(count)];
             push(&[script, arguments].concat());
@@ -228,7 +228,7 @@ fn counter_of(element: &Element) -> Option<&'static str> {
     }
 }
 
-impl Loaded {
+impl LoadResult {
     /// When a key expires in Sterna.
     fn deadline_of(&mut self, key: &Key) -> Option<Bytes> {
         let mut at = key.expires?;

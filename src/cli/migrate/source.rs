@@ -121,8 +121,8 @@ pub(super) async fn offset(connection: &mut Connection) -> io::Result<Option<u64
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn temporary_file(error: io::Error) -> io::Error {
     let folder = std::env::temp_dir();
-    let place = format!("a temporary file in {} (TMPDIR)", folder.display());
-    io::Error::other(format!("{place}: {error}"))
+    let location = format!("a temporary file in {} (TMPDIR)", folder.display());
+    io::Error::other(format!("{location}: {error}"))
 }
 
 fn accepted(reply: &Reply) -> io::Result<()> {

@@ -110,9 +110,9 @@ impl Target {
         let access = client.access();
         let mut keyspaces = status.keyspaces.iter();
         let first = keyspaces.find(|it| it.merge == "redis").map(|it| &it.name);
-        let own = rights.keyspace.as_ref().or(first);
-        let own = own.map_or(named.name(), String::as_str);
-        let keyspace = find_keyspace(&status, named.given.as_deref().unwrap_or(own))?;
+        let default_name = rights.keyspace.as_ref().or(first);
+        let default_name = default_name.map_or(named.name(), String::as_str);
+        let keyspace = find_keyspace(&status, named.given.as_deref().unwrap_or(default_name))?;
         let name = &keyspace.name;
         if keyspace.merge != "redis" {
             return Err(CommandError::usage(format!(
@@ -121,9 +121,9 @@ impl Target {
         }
         let login = match &access.token {
             None if !rights.controlled => vec!["AUTH", name, "any"],
-            _ if name != own => {
+            _ if name != default_name => {
                 return Err(CommandError::usage(format!(
-                    "this token or certificate leads Redis clients to the keyspace `{own}`: use a token from \
+                    "this token or certificate leads Redis clients to the keyspace `{default_name}`: use a token from \
                      `sterna token create --read --write --keyspace {name}`"
                 )));
             }
@@ -184,11 +184,11 @@ impl Target {
     }
 
     /// Opens a connection. Fails without retries if no node answers.
-    pub(super) async fn lane(&self) -> Result<Lane<'_>, CommandError> {
+    pub(super) async fn open(&self) -> Result<TargetClient<'_>, CommandError> {
         let connection = self.connect(0).await.map_err(|error| {
             CommandError::Stopped(format!("{error}\n--redis-endpoint names another address"))
         })?;
-        Ok(Lane {
+        Ok(TargetClient {
             target: self,
             connection: Some(connection),
             failures: 0,
@@ -263,13 +263,13 @@ impl Batch {
 }
 
 /// A connection that is opened again when its node fails.
-pub(super) struct Lane<'a> {
+pub(super) struct TargetClient<'a> {
     target: &'a Target,
     connection: Option<Connection>,
     failures: usize,
 }
 
-impl Lane<'_> {
+impl TargetClient<'_> {
     /// Sends a batch, and fails if Sterna refuses any of it.
     pub(super) async fn write(&mut self, batch: &Batch) -> Result<(), CommandError> {
         let refusal = batch.refusals(&self.call(batch).await?).into_iter().next();

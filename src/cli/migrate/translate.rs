@@ -109,24 +109,24 @@ impl Translator<'_> {
     /// Follows a deadline that a command removes, or gives to another key.
     fn track(&mut self, name: &[u8], arguments: &[Bytes]) {
         let (database, deadlines) = (self.database, &mut *self.deadlines);
-        let place = |key: &Bytes| (database, key.clone());
+        let db_key = |key: &Bytes| (database, key.clone());
         match (name, arguments) {
             (b"DEL" | b"UNLINK" | b"PERSIST", keys) => {
                 for key in keys {
-                    deadlines.forget(&place(key));
+                    deadlines.forget(&db_key(key));
                 }
             }
             (b"RENAME" | b"RENAMENX", [from, to]) if from != to => {
-                deadlines.copy(&place(from), database, to);
-                deadlines.forget(&place(from));
+                deadlines.copy(&db_key(from), database, to);
+                deadlines.forget(&db_key(from));
             }
             (b"MOVE", [key, to]) => {
-                deadlines.copy(&place(key), parse(to).unwrap_or(database), key);
-                deadlines.forget(&place(key));
+                deadlines.copy(&db_key(key), parse(to).unwrap_or(database), key);
+                deadlines.forget(&db_key(key));
             }
             (b"COPY", [from, to, options @ ..]) => {
                 let other = options.iter().rev().find_map(|it| parse(it));
-                deadlines.copy(&place(from), other.unwrap_or(database), to);
+                deadlines.copy(&db_key(from), other.unwrap_or(database), to);
             }
             (b"FLUSHDB", _) => deadlines.clear(Some(database)),
             (b"FLUSHALL", _) => deadlines.clear(None),

@@ -11,7 +11,7 @@ use crate::net::{HttpTls, Identity};
 use crate::node::{Handle, Tasks};
 
 /// How often to look for renewed certificates.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DAY_SECONDS: u64 = 86_400;
 /// A node warns this many days before its certificate expires.
 const WARN_DAYS: u64 = 30;
@@ -49,7 +49,7 @@ pub(super) async fn follow_certificates(
         node.set_warning("certificate", warning(problem, left));
         let http = http_expires.and_then(|at| http_warning(at.saturating_sub(now)));
         node.set_warning("certificate for clients", http);
-        let pause = tokio::time::sleep(LOOK_EVERY);
+        let pause = tokio::time::sleep(POLL_INTERVAL);
         if stop.run_until_cancelled(pause).await.is_none() {
             return;
         }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
 
-use super::current::{Current, current, user};
+use super::current::{CurrentTopology, current, user};
 use super::file::read_topology;
 use super::lost::lost;
 use super::plan::Plan;
@@ -23,7 +23,7 @@ use crate::cli::table::plural;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit};
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
@@ -117,8 +117,8 @@ impl ChangeCommand {
                 };
                 // An earlier `abort` may have been interrupted.
                 if before == now.text {
-                    let awaited = Awaited::new(now.epoch, &before, &before)?;
-                    return wait(&client, &awaited, out).await;
+                    let pending = PendingChange::new(now.epoch, &before, &before)?;
+                    return wait(&client, &pending, out).await;
                 }
                 if now.unfinished > 1 {
                     return Err(CommandError::Negative(format!(
@@ -128,8 +128,8 @@ impl ChangeCommand {
                     )));
                 }
                 let changed = change(&client, &now, &before, false).await?;
-                let awaited = Awaited::new(changed.epoch, &now.text, &changed.text)?;
-                wait(&client, &awaited, out).await
+                let pending = PendingChange::new(changed.epoch, &now.text, &changed.text)?;
+                wait(&client, &pending, out).await
             }
             Self::History(args) => {
                 let history = current(&args.node.client()?).await?.history;
@@ -159,20 +159,20 @@ impl ChangeCommand {
 /// Changes the topology, unless somebody has changed it since `now`.
 async fn change(
     client: &Client,
-    now: &Current,
+    now: &CurrentTopology,
     text: &str,
     is_forced: bool,
-) -> Result<Current, Error> {
+) -> Result<CurrentTopology, Error> {
     let mut epoch = now.epoch;
     let until = Instant::now() + RETRY_FOR;
     loop {
         let body = json!({ "epoch": epoch, "text": text, "by": user(), "force": is_forced });
-        let reply: Result<JsonReply<Current>, Error> =
+        let reply: Result<JsonReply<CurrentTopology>, Error> =
             client.post_json("/v1/topology", &body).await;
         match reply {
             // Perhaps the last change was completed meanwhile, or a token was created.
             Err(error) if error.is_code("topology_changed") && Instant::now() < until => {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 let latest = current(client).await?;
                 if latest.text != now.text {
                     return Err(error);
@@ -207,25 +207,30 @@ async fn apply(
             }
         }
         let before = now.last_complete.as_ref().unwrap_or(&now.text);
-        return wait(client, &Awaited::new(now.epoch, before, &now.text)?, out).await;
+        return wait(
+            client,
+            &PendingChange::new(now.epoch, before, &now.text)?,
+            out,
+        )
+        .await;
     }
     plan.print(out)?;
     if !args.yes {
         plan.confirm(out)?;
     }
     let changed = change(client, &now, &text, args.force).await?;
-    let awaited = Awaited::new(changed.epoch, &now.text, &changed.text)?;
-    wait(client, &awaited, out).await
+    let pending = PendingChange::new(changed.epoch, &now.text, &changed.text)?;
+    wait(client, &pending, out).await
 }
 
 /// The change that a command waits for.
-struct Awaited {
+struct PendingChange {
     epoch: u64,
     topology: Topology,
     changes: Vec<String>,
 }
 
-impl Awaited {
+impl PendingChange {
     fn new(epoch: u64, before: &str, after: &str) -> Result<Self, CommandError> {
         let before = Topology::parse("the cluster's topology", before)?;
         let topology = Topology::parse("the cluster's topology", after)?;
@@ -237,7 +242,7 @@ impl Awaited {
     }
 
     /// Fails if somebody has undone the change, or a part of it.
-    fn check(&self, now: &Current) -> Result<(), CommandError> {
+    fn check(&self, now: &CurrentTopology) -> Result<(), CommandError> {
         let present = Topology::parse("the cluster's topology", &now.text)?;
         let missing = present.describe_change(&self.topology);
         let is_mine = |line: &&String| self.changes.contains(line);
@@ -261,7 +266,7 @@ impl Awaited {
 }
 
 /// A client of a node that stays in the cluster: the endpoint if it stays, otherwise the first that answers.
-async fn staying(client: &Client) -> Result<Client, CommandError> {
+async fn remaining_node(client: &Client) -> Result<Client, CommandError> {
     let next = Topology::parse("the cluster's topology", &current(client).await?.text)?;
     let status = client.status().await?;
     if next.node_named(&status.node).is_none() {
@@ -282,27 +287,27 @@ async fn staying(client: &Client) -> Result<Client, CommandError> {
 /// Waits until a change is complete. The cluster completes it by itself.
 async fn wait(
     client: &Client,
-    awaited: &Awaited,
+    pending: &PendingChange,
     out: &mut dyn Write,
 ) -> Result<Exit, CommandError> {
-    let client = &staying(client).await?;
+    let client = &remaining_node(client).await?;
     let bar = ProgressBar::new_spinner();
-    let mut shown = String::new();
+    let mut last_text = String::new();
     loop {
         let now = current(client).await?;
-        awaited.check(&now)?;
-        if now.unfinished == 0 && now.epoch >= awaited.epoch {
+        pending.check(&now)?;
+        if now.unfinished == 0 && now.epoch >= pending.epoch {
             break;
         }
         let text = progress(&now);
-        if bar.is_hidden() && text != shown {
+        if bar.is_hidden() && text != last_text {
             writeln!(out, "{text}")?;
             out.flush()?;
         }
         bar.set_message(text.clone());
         bar.tick();
-        shown = text;
-        tokio::time::sleep(LOOK_EVERY).await;
+        last_text = text;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bar.finish_and_clear();
     writeln!(out, "done")?;
@@ -310,7 +315,7 @@ async fn wait(
 }
 
 /// What holds up the last change.
-fn progress(now: &Current) -> String {
+fn progress(now: &CurrentTopology) -> String {
     let regions = now.unsettled.iter();
     let mut parts: Vec<String> = regions
         .map(|(region, count)| format!("{} in {region}", plural(count, "partition")))

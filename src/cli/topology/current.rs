@@ -4,9 +4,9 @@ use sterna_client::{Client, Error};
 use sterna_placement::ChangeEntry;
 use sterna_wire::json::TopologyState;
 
-pub(crate) type Current = TopologyState<Vec<ChangeEntry>>;
+pub(crate) type CurrentTopology = TopologyState<Vec<ChangeEntry>>;
 
-pub(crate) async fn current(client: &Client) -> Result<Current, Error> {
+pub(crate) async fn current(client: &Client) -> Result<CurrentTopology, Error> {
     Ok(client.get_json("/v1/topology").await?.body)
 }
 

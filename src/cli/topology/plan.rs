@@ -12,7 +12,7 @@ use sterna_placement::{ChangeEntry, Placement, Topology, keep_addresses};
 
 use sterna_client::{Client, Error};
 
-use super::current::{Current, user};
+use super::current::{CurrentTopology, user};
 use super::spread::spreads;
 use crate::cli::CommandError;
 
@@ -42,7 +42,7 @@ struct Copy {
 impl Plan {
     pub(super) async fn new(
         client: &Client,
-        now: &Current,
+        now: &CurrentTopology,
         file: &Path,
         text: &str,
     ) -> Result<Self, CommandError> {
@@ -70,7 +70,7 @@ impl Plan {
         };
         let copied = before.copied_replicas(&next).into_iter();
         let copies: Vec<Copy> = copied.filter_map(copy).collect();
-        let most = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
+        let largest = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
         let changes = before.describe_change(&next);
         let mut warnings = before.consequences(&next);
         warnings.extend(partition_notes(&before, &next, &placement));
@@ -85,7 +85,7 @@ impl Plan {
             changes,
             warnings,
             copies,
-            seconds: most / next.limits.copy_bytes_per_second,
+            seconds: largest / next.limits.copy_bytes_per_second,
         })
     }
 

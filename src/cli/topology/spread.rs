@@ -9,19 +9,19 @@ use sterna_placement::{Keyspace, Placement, Region, Topology};
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Spread {
     pub(super) region: String,
-    pub(super) replicas: Extremes,
-    pub(super) leaders: Extremes,
+    pub(super) replicas: MinMax,
+    pub(super) leaders: MinMax,
 }
 
 /// The minimum and maximum over the nodes.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct Extremes(usize, usize);
+pub(super) struct MinMax(usize, usize);
 
-impl fmt::Display for Extremes {
+impl fmt::Display for MinMax {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self(least, most) if least == most => write!(f, "{most}"),
-            Self(least, most) => write!(f, "{least} to {most}"),
+            Self(min, max) if min == max => write!(f, "{max}"),
+            Self(min, max) => write!(f, "{min} to {max}"),
         }
     }
 }
@@ -33,18 +33,18 @@ pub(super) fn spreads(
     keyspace: &Keyspace,
 ) -> Vec<Spread> {
     let spread = |region: &Region| {
-        let extremes = |is_counted: &dyn Fn(PartitionId, NodeId) -> bool| {
+        let min_max = |is_counted: &dyn Fn(PartitionId, NodeId) -> bool| {
             let counts = region.nodes.iter().map(|node| {
                 let held = placement.partitions_of(node.id).iter();
                 held.filter(|it| it.keyspace == keyspace.id && is_counted(**it, node.id))
                     .count()
             });
-            Extremes(counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0))
+            MinMax(counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0))
         };
         Spread {
             region: region.name.clone(),
-            replicas: extremes(&|_, _| true),
-            leaders: extremes(&|partition, node| {
+            replicas: min_max(&|_, _| true),
+            leaders: min_max(&|partition, node| {
                 usual_leader(topology, placement, partition, region.id) == Some(node)
             }),
         }

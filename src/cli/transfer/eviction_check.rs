@@ -20,26 +20,26 @@ use crate::cli::CommandError;
 /// Elements with longer names are not tracked, because their deletions carry only an alias.
 const NAME_BYTES_MAX: usize = 8 << 10;
 /// A placeholder for refused elements. The feed never returns it, so its key counts as incomplete.
-const REFUSED_PART: u64 = 0;
+const REFUSED_ELEMENT: u64 = 0;
 
 /// The collections that were written to a cache, if it may evict them.
-pub(crate) struct Wholeness {
+pub(crate) struct EvictionCheck {
     evicts: Option<Evicts>,
     /// The elements of each collection. Both keys and elements are stored as hashes.
-    parts: HashMap<u64, HashSet<u64>>,
+    elements: HashMap<u64, HashSet<u64>>,
     /// The key of each line number among the last rows.
     last_rows: HashMap<u64, u64>,
     /// Keys with a refused record, which are never deleted: they lack elements for another reason, or belong to another writer.
-    spared: HashSet<u64>,
+    exempt_keys: HashSet<u64>,
 }
 
-impl Wholeness {
+impl EvictionCheck {
     pub(crate) fn new(evicts: Option<Evicts>) -> Self {
         Self {
             evicts,
-            parts: HashMap::new(),
+            elements: HashMap::new(),
             last_rows: HashMap::new(),
-            spared: HashSet::new(),
+            exempt_keys: HashSet::new(),
         }
     }
 
@@ -50,38 +50,41 @@ impl Wholeness {
             return;
         }
         for row in rows {
-            let Ok(line) = serde_json::from_str::<ChangeRecord>(&row.item) else {
+            let Ok(record) = serde_json::from_str::<ChangeRecord>(&row.item) else {
                 continue;
             };
-            let key = key_of(&line);
+            let key = key_hash(&record);
             self.last_rows.insert(row.line, key);
-            match &line.change {
+            match &record.change {
                 Change::Put {
                     content: Content::Value(_),
                     ..
                 }
-                | Change::Delete(Deletion::Key) => drop(self.parts.remove(&key)),
+                | Change::Delete(Deletion::Key) => drop(self.elements.remove(&key)),
                 Change::Put { expires: None, .. } if self.evicts == Some(Evicts::Expiring) => {}
                 Change::Put { content, .. } => {
-                    if let Some(part) = written_part(content) {
-                        self.parts.entry(key).or_default().insert(part);
+                    if let Some(element) = written_element(content) {
+                        self.elements.entry(key).or_default().insert(element);
                     }
                 }
-                Change::Delete(deletion) => self.remove(key, deleted_part(deletion)),
+                Change::Delete(deletion) => self.remove(key, deleted_element(deletion)),
                 Change::Expire(_) => {}
             }
         }
     }
 
     /// Exempts the keys of these refused rows from deletion.
-    pub(crate) fn spare(&mut self, errors: &[RecordError]) {
-        self.spared.extend(self.keys_of(errors));
+    pub(crate) fn exempt(&mut self, errors: &[RecordError]) {
+        self.exempt_keys.extend(self.keys_of(errors));
     }
 
     /// Marks the keys of these refused rows for deletion. Only a restore may do that, because it owns all keys that it writes.
     pub(crate) fn mark_incomplete(&mut self, errors: &[RecordError]) {
         for key in self.keys_of(errors) {
-            self.parts.entry(key).or_default().insert(REFUSED_PART);
+            self.elements
+                .entry(key)
+                .or_default()
+                .insert(REFUSED_ELEMENT);
         }
     }
 
@@ -92,9 +95,9 @@ impl Wholeness {
         keys.copied().collect()
     }
 
-    fn remove(&mut self, key: u64, part: Option<u64>) {
-        if let Some((parts, part)) = self.parts.get_mut(&key).zip(part) {
-            parts.remove(&part);
+    fn remove(&mut self, key: u64, element: Option<u64>) {
+        if let Some((elements, element)) = self.elements.get_mut(&key).zip(element) {
+            elements.remove(&element);
         }
     }
 
@@ -104,24 +107,29 @@ impl Wholeness {
         mut feed: Feed,
         sender: &Sender,
     ) -> Result<usize, CommandError> {
-        self.parts
-            .retain(|key, parts| !parts.is_empty() && !self.spared.contains(key));
+        self.elements
+            .retain(|key, elements| !elements.is_empty() && !self.exempt_keys.contains(key));
         feed.catch_up(Consistency::Regional);
         let mut found: HashMap<u64, (u8, Bytes)> = HashMap::new();
-        let mut is_current = self.parts.is_empty();
+        let mut is_current = self.elements.is_empty();
         while !is_current {
             let page = feed.next().await?;
             for text in &page.items {
-                let line: ChangeRecord =
+                let record: ChangeRecord =
                     serde_json::from_str(text.get()).map_err(io::Error::from)?;
-                let (key, part) = (key_of(&line), line.content().and_then(written_part));
-                self.remove(key, part);
-                match self.parts.get(&key) {
+                let (key, element) = (
+                    key_hash(&record),
+                    record.content().and_then(written_element),
+                );
+                self.remove(key, element);
+                match self.elements.get(&key) {
                     Some(lacking) if lacking.is_empty() => {
-                        self.parts.remove(&key);
+                        self.elements.remove(&key);
                         found.remove(&key);
                     }
-                    Some(_) if part.is_some() => drop(found.insert(key, (line.database, line.key))),
+                    Some(_) if element.is_some() => {
+                        drop(found.insert(key, (record.database, record.key)))
+                    }
                     Some(_) | None => {}
                 }
             }
@@ -141,12 +149,12 @@ impl Wholeness {
             Some((_, reason)) => Err(CommandError::Stopped(format!(
                 "the cache has evicted a part of a key, and the rest cannot be deleted: {reason}"
             ))),
-            None => Ok(self.parts.len()),
+            None => Ok(self.elements.len()),
         }
     }
 }
 
-/// Words the result of [`Wholeness::delete_incomplete`] for the user.
+/// Words the result of [`EvictionCheck::delete_incomplete`] for the user.
 pub(crate) fn describe_missing(count: usize) -> String {
     if count == 1 {
         return "1 collection is missing: the cache had no room for it, or it has expired".into();
@@ -154,33 +162,33 @@ pub(crate) fn describe_missing(count: usize) -> String {
     format!("{count} collections are missing: the cache had no room for them, or they have expired")
 }
 
-fn key_of(line: &ChangeRecord) -> u64 {
-    xxh3_64_with_seed(&line.key, line.database.into())
+fn key_hash(record: &ChangeRecord) -> u64 {
+    xxh3_64_with_seed(&record.key, record.database.into())
 }
 
-fn part_named(name: &[u8]) -> Option<u64> {
+fn element_hash(name: &[u8]) -> Option<u64> {
     (name.len() <= NAME_BYTES_MAX).then(|| xxh3_64(name))
 }
 
-fn written_part(content: &Content) -> Option<u64> {
+fn written_element(content: &Content) -> Option<u64> {
     match content {
         Content::Field(name, _)
         | Content::FieldCounter(name, _)
         | Content::Member(name)
-        | Content::Score(name, _) => part_named(name),
-        Content::Item(position, _) => part_named(position.as_bytes()),
-        Content::Entry(entry, ..) => part_named(entry.id.as_bytes()),
+        | Content::Score(name, _) => element_hash(name),
+        Content::Item(position, _) => element_hash(position.as_bytes()),
+        Content::Entry(entry, ..) => element_hash(entry.id.as_bytes()),
         Content::Value(_) | Content::Siblings(_) | Content::Counter(_) | Content::Group(..) => None,
     }
 }
 
-fn deleted_part(deletion: &Deletion) -> Option<u64> {
+fn deleted_element(deletion: &Deletion) -> Option<u64> {
     match deletion {
         Deletion::Field(name) | Deletion::FieldCounter(name) | Deletion::Member(name) => {
-            part_named(name)
+            element_hash(name)
         }
-        Deletion::Item(position) => part_named(position.as_bytes()),
-        Deletion::Entry(entry) => part_named(entry.id.as_bytes()),
+        Deletion::Item(position) => element_hash(position.as_bytes()),
+        Deletion::Entry(entry) => element_hash(entry.id.as_bytes()),
         Deletion::Value
         | Deletion::Counter
         | Deletion::Group(_)

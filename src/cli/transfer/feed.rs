@@ -22,9 +22,9 @@ pub(crate) const NOW: &str = "now";
 /// Bounds for the timeout of a request, so that a hung node leaves time for retries at others.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
 /// Records per page during the initial scan: few, so that other clients need not wait. Pages grow if the reader falls behind.
-const LINES_MIN: usize = 100;
+const PAGE_RECORDS_MIN: usize = 100;
 /// Records per page after the scan. A page must hold all that clients write between two requests.
-const LINES_MAX: usize = 10_000;
+const PAGE_RECORDS_MAX: usize = 10_000;
 
 /// A page of change records. They stay raw JSON, because a later release may send fields that this one does not know.
 #[derive(Deserialize)]
@@ -42,8 +42,8 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn text(&self) -> String {
-        let lines = self.items.iter().flat_map(|line| [line.get(), "\n"]);
-        lines.collect()
+        let records = self.items.iter().flat_map(|record| [record.get(), "\n"]);
+        records.collect()
     }
 }
 
@@ -93,9 +93,9 @@ impl Feed {
             parameters: String::new(),
             position: position.to_owned(),
             limit: if position == START {
-                LINES_MIN
+                PAGE_RECORDS_MIN
             } else {
-                LINES_MAX
+                PAGE_RECORDS_MAX
             },
             barrier: Barrier::None,
             may_rewind: false,
@@ -146,9 +146,9 @@ impl Feed {
     pub(crate) async fn next(&mut self) -> Result<Page, Error> {
         let mut backoff = Backoff::new(self.patience);
         // Report an error that a node has sent in preference to a later connection error.
-        let mut answered = None;
+        let mut node_error = None;
         let page = loop {
-            let error = match self.ask().await {
+            let error = match self.fetch().await {
                 Ok(page) => break page,
                 // Earlier releases do not know the parameter.
                 Err(error) if self.may_rewind && error.is_code("bad_query") => {
@@ -158,9 +158,9 @@ impl Feed {
                 Err(error) => error,
             };
             if matches!(error, Error::Server { .. }) || error.outcome() == Outcome::Refused {
-                answered = Some(error.clone());
+                node_error = Some(error.clone());
             }
-            backoff.pause(answered.clone().unwrap_or(error)).await?;
+            backoff.pause(node_error.clone().unwrap_or(error)).await?;
             if let Some(next) = self.others.pop_front() {
                 self.others.push_back(mem::replace(&mut self.node, next));
             }
@@ -171,14 +171,14 @@ impl Feed {
         };
         self.position.clone_from(&page.next);
         self.limit = match (page.is_current, page.is_behind) {
-            (true, _) => LINES_MAX,
-            (false, true) => (self.limit * 2).min(LINES_MAX),
-            (false, false) => (self.limit / 2).max(LINES_MIN),
+            (true, _) => PAGE_RECORDS_MAX,
+            (false, true) => (self.limit * 2).min(PAGE_RECORDS_MAX),
+            (false, false) => (self.limit / 2).max(PAGE_RECORDS_MIN),
         };
         Ok(page)
     }
 
-    async fn ask(&mut self) -> Result<Page, Error> {
+    async fn fetch(&mut self) -> Result<Page, Error> {
         let (path, limit, more) = (&self.path, self.limit, &self.parameters);
         let (_, client) = &self.node;
         if self.barrier == Barrier::Due {

@@ -19,14 +19,14 @@ pub(super) struct AckLog(Mutex<File>);
 
 /// The last acknowledged write of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Acked {
+pub(crate) struct AckedWrite {
     /// The write's sequence number for its key. The value contains it, too.
     pub(crate) n: u64,
     /// The hash of the value.
     pub(crate) hash: u64,
 }
 
-impl Acked {
+impl AckedWrite {
     /// The hash of a value in the log.
     pub(crate) fn hash_of(value: &[u8]) -> u64 {
         xxh3_64(value)
@@ -43,10 +43,10 @@ impl AckLog {
     pub(super) fn add(
         &self,
         key: &str,
-        acked: Acked,
+        acked: AckedWrite,
         timestamp: Option<Timestamp>,
     ) -> std::io::Result<()> {
-        let Acked { n, hash } = acked;
+        let AckedWrite { n, hash } = acked;
         let timestamp = timestamp.unwrap_or_default();
         let line = format!("{key}\t{n}\t{hash:016x}\t{timestamp}\n");
         let mut file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -55,10 +55,10 @@ impl AckLog {
 }
 
 /// Reads the last acknowledged write of every key. Ignores an incomplete last line.
-pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, Acked>, CommandError> {
+pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, AckedWrite>, CommandError> {
     let file = File::open(path).map_err(CommandError::file("open", path))?;
     let mut reader = BufReader::new(file);
-    let mut last: BTreeMap<String, Acked> = BTreeMap::new();
+    let mut last: BTreeMap<String, AckedWrite> = BTreeMap::new();
     let mut line = String::new();
     loop {
         line.clear();
@@ -83,12 +83,12 @@ pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, Acked>, Comma
     }
 }
 
-fn parse(line: &str) -> Option<(&str, Acked)> {
+fn parse(line: &str) -> Option<(&str, AckedWrite)> {
     let mut fields = line.split('\t');
     let key = fields.next()?;
     let n = fields.next()?.parse().ok()?;
     let hash = u64::from_str_radix(fields.next()?, 16).ok()?;
-    Some((key, Acked { n, hash }))
+    Some((key, AckedWrite { n, hash }))
 }
 
 #[cfg(test)]
@@ -101,13 +101,13 @@ mod tests {
         let path = dir.path().join("acks");
         let log = AckLog::open(&path).unwrap();
         for (key, n) in [("a", 1), ("b", 7), ("a", 3), ("a", 2)] {
-            log.add(key, Acked { n, hash: n * 2 }, None).unwrap();
+            log.add(key, AckedWrite { n, hash: n * 2 }, None).unwrap();
         }
         log.0.lock().unwrap().write_all(b"c\t9\t00").unwrap();
         let read = read_ack_log(&path).unwrap();
         let wanted = [
-            ("a", Acked { n: 3, hash: 6 }),
-            ("b", Acked { n: 7, hash: 14 }),
+            ("a", AckedWrite { n: 3, hash: 6 }),
+            ("b", AckedWrite { n: 7, hash: 14 }),
         ];
         assert_eq!(
             read,

@@ -41,7 +41,7 @@ const TIMESTAMP: HeaderName = HeaderName::from_static(header::TIMESTAMP);
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 type Driver = http1::Connection<TokioIo<Stream>, Full<Bytes>>;
 
-struct Open {
+struct NodeConnection {
     sender: SendRequest<Full<Bytes>>,
     driver: Driver,
     headers: HeaderMap,
@@ -58,7 +58,7 @@ pub(super) struct Connection {
     consistency: Option<Consistency>,
     timeout: Duration,
     /// By the index of the node.
-    open: BTreeMap<usize, Open>,
+    open: BTreeMap<usize, NodeConnection>,
     failures: u32,
 }
 
@@ -102,7 +102,7 @@ impl Connection {
     pub(super) async fn open_early(&mut self) {
         if let Err(code) = self.connect(self.at).await {
             tracing::debug!(code, "connect");
-            self.leave(self.at);
+            self.fail_over(self.at);
         }
     }
 
@@ -134,7 +134,7 @@ impl Connection {
         let open = match self.connect(node).await {
             Ok(open) => open,
             Err(code) => {
-                self.leave(node);
+                self.fail_over(node);
                 return Outcome::Failed(code.to_owned());
             }
         };
@@ -147,18 +147,18 @@ impl Connection {
                     Outcome::Failed(_) | Outcome::Unknown(_) => {
                         self.failures += 1;
                         if self.failures > 2 {
-                            self.leave(node);
+                            self.fail_over(node);
                         }
                     }
                 }
                 outcome
             }
             Ok(None) => {
-                self.leave(node);
+                self.fail_over(node);
                 Outcome::Unknown("connection_lost".to_owned())
             }
             Err(_) => {
-                self.leave(node);
+                self.fail_over(node);
                 Outcome::Unknown("no_answer".to_owned())
             }
         }
@@ -176,22 +176,22 @@ impl Connection {
         };
         let found = answer.filter(|answer| answer.status.is_success());
         if found.is_none() {
-            self.leave(node);
+            self.fail_over(node);
         }
         Some(found?.body)
     }
 
     /// Closes the connection to a node, and goes on with the one after it.
-    fn leave(&mut self, node: usize) {
+    fn fail_over(&mut self, node: usize) {
         self.open.remove(&node);
         self.at = (node + 1) % self.nodes.len().max(1);
         self.failures += 1;
     }
 
-    async fn connect(&mut self, node: usize) -> Result<&mut Open, &'static str> {
-        let is_open = |open: &Open| !open.is_closing && !open.sender.is_closed();
+    async fn connect(&mut self, node: usize) -> Result<&mut NodeConnection, &'static str> {
+        let is_open = |open: &NodeConnection| !open.is_closing && !open.sender.is_closed();
         if !self.open.get(&node).is_some_and(is_open) {
-            let open = Open::new(self.nodes.get(node), self).await?;
+            let open = NodeConnection::new(self.nodes.get(node), self).await?;
             self.open.insert(node, open);
         }
         self.open.get_mut(&node).ok_or("not_connected")
@@ -218,7 +218,7 @@ fn headers(node: &str, options: &Connection) -> Option<HeaderMap> {
     Some(headers)
 }
 
-impl Open {
+impl NodeConnection {
     async fn new(node: Option<&String>, options: &Connection) -> Result<Self, &'static str> {
         let node = node.ok_or("no_node")?;
         let connected = tokio::time::timeout(CONNECT_TIME_MAX, TcpStream::connect(node)).await;
@@ -252,7 +252,7 @@ impl Open {
     }
 
     /// Returns `None` if the connection broke before the response was complete.
-    async fn exchange(&mut self, method: Method, uri: Uri, body: Bytes) -> Option<Answer> {
+    async fn exchange(&mut self, method: Method, uri: Uri, body: Bytes) -> Option<ResponseSummary> {
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = method;
         *request.uri_mut() = uri;
@@ -269,7 +269,7 @@ impl Open {
     }
 }
 
-struct Answer {
+struct ResponseSummary {
     status: StatusCode,
     /// The node closes the connection after this response.
     is_last: bool,
@@ -278,7 +278,7 @@ struct Answer {
     body: Vec<u8>,
 }
 
-async fn read(response: Response<Incoming>) -> Option<Answer> {
+async fn read(response: Response<Incoming>) -> Option<ResponseSummary> {
     let status = response.status();
     let version = response.headers().get(TIMESTAMP);
     let timestamp = version.and_then(|value| parse_timestamp(value.to_str().ok()?));
@@ -297,7 +297,7 @@ async fn read(response: Response<Incoming>) -> Option<Answer> {
             body.extend(data.iter().take(left));
         }
     }
-    Some(Answer {
+    Some(ResponseSummary {
         status,
         is_last,
         timestamp,
@@ -305,7 +305,7 @@ async fn read(response: Response<Incoming>) -> Option<Answer> {
     })
 }
 
-impl Answer {
+impl ResponseSummary {
     fn outcome(&self) -> Outcome {
         let timestamp = self.timestamp;
         if self.status.is_success() {

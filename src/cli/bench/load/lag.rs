@@ -33,7 +33,7 @@ const EARLY: Duration = Duration::from_millis(1);
 /// If a write is later than this, watchers pause between reads for a tenth of the delay.
 const CONTINUOUS: Duration = Duration::from_millis(10);
 /// Watchers give up after this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that a node has for a read.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -223,7 +223,7 @@ async fn find(connection: &mut Connection, sample: &Sample, one_way: Duration) -
             Outcome::Done { .. } | Outcome::Unknown(_) | Outcome::Failed(_) => {}
         }
         let late = now.saturating_duration_since(expected);
-        if late > PATIENCE {
+        if late > WATCH_TIMEOUT {
             return None;
         }
         if let Some(pause) = connection.pause() {

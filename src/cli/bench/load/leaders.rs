@@ -12,7 +12,7 @@ use sterna_wire::json;
 use super::connection::Connection;
 use super::{Access, RegionNodes};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time that a node has to answer.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -65,7 +65,7 @@ impl Leaders {
                 let known = answer.leaders.into_iter().map(index).collect();
                 self.known.store(Arc::new(known));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -27,8 +27,8 @@ use sterna_core::Consistency;
 
 use workload::Spec;
 
-pub(crate) use ack_log::{Acked, read_ack_log};
-pub(crate) use report::{LagLine, Line, Point, Quantiles, Report};
+pub(crate) use ack_log::{AckedWrite, read_ack_log};
+pub(crate) use report::{LagSummary, OpSummary, Point, Quantiles, Report};
 pub(crate) use run::run;
 
 /// The parameters of a run.

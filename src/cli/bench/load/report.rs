@@ -15,9 +15,9 @@ pub(crate) struct Report {
     /// From the end of the warm-up to the last response.
     pub(crate) seconds: f64,
     /// One for each region and kind of operation.
-    pub(crate) lines: Vec<Line>,
+    pub(crate) lines: Vec<OpSummary>,
     /// One for each ordered pair of regions, if lag was measured.
-    pub(crate) lags: Vec<LagLine>,
+    pub(crate) lags: Vec<LagSummary>,
     /// Acknowledged writes that could not be logged. The ack log is useless if there are any.
     pub(crate) unlogged: u64,
     /// One for each second, region and kind of operation. Empty unless the plan has `has_series`.
@@ -44,7 +44,7 @@ pub(crate) struct Point {
 
 /// One kind of operation in one region.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Line {
+pub(crate) struct OpSummary {
     pub(crate) region: String,
     /// `read`, `write` or `update`.
     pub(crate) kind: String,
@@ -81,7 +81,7 @@ pub(crate) struct Quantiles {
 
 /// Replication lag from one region to another.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct LagLine {
+pub(crate) struct LagSummary {
     /// The region that wrote.
     pub(crate) from: String,
     /// The region that read.
@@ -152,7 +152,7 @@ impl Point {
     }
 }
 
-impl Line {
+impl OpSummary {
     pub(super) fn new(
         region: &str,
         kind: Kind,
@@ -179,7 +179,7 @@ impl Line {
     }
 }
 
-impl LagLine {
+impl LagSummary {
     pub(super) fn new(from: &str, to: &str, one_way: Option<Duration>, stats: PairStats) -> Self {
         let one_way = one_way.map(|delay| u64::try_from(delay.as_micros()).unwrap_or(u64::MAX));
         let sent = Quantiles::of(&stats.since_sent);

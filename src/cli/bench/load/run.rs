@@ -17,7 +17,7 @@ use super::churn;
 use super::connection::Connection;
 use super::lag;
 use super::leaders::Leaders;
-use super::report::{LagLine, Line, Point, Report};
+use super::report::{LagSummary, OpSummary, Point, Report};
 use super::worker::{RegionRun, Worker};
 use super::{Plan, Protocol, Until};
 use crate::cli::CommandError;
@@ -101,7 +101,7 @@ pub(crate) async fn run(
     while let Some(ended) = timer.join_next().await {
         ended.map_err(worker_failed)?;
     }
-    let mut lines: Vec<Line> = (regions.iter())
+    let mut lines: Vec<OpSummary> = (regions.iter())
         .flat_map(|region| lines(region, elapsed))
         .collect();
     if !plan.has_series {
@@ -123,7 +123,7 @@ pub(crate) async fn run(
             .map(|pair| {
                 let mut stats = pair.stats();
                 stats.samples.retain(|_| plan.has_series);
-                LagLine::new(&pair.from, &pair.to, pair.one_way, stats)
+                LagSummary::new(&pair.from, &pair.to, pair.one_way, stats)
             })
             .collect(),
         series,
@@ -215,11 +215,11 @@ fn points(region: &RegionRun) -> Vec<Point> {
         .collect()
 }
 
-fn lines(region: &RegionRun, elapsed: Duration) -> Vec<Line> {
+fn lines(region: &RegionRun, elapsed: Duration) -> Vec<OpSummary> {
     let stats = region.stats.lock().unwrap_or_else(PoisonError::into_inner);
     let unsent = region.arrivals.as_ref().map_or(0, |a| a.unsent());
     let lines = stats.iter();
     lines
-        .map(|(kind, stats)| Line::new(&region.region, *kind, stats, elapsed, unsent))
+        .map(|(kind, stats)| OpSummary::new(&region.region, *kind, stats, elapsed, unsent))
         .collect()
 }

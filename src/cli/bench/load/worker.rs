@@ -9,9 +9,9 @@ use bytes::Bytes;
 use hyper::{Method, Uri};
 use tokio::time::Instant;
 
-use super::workload::{Kind, OpId, Step, Stream, make_value};
+use super::workload::{Kind, OpId, Operation, Stream, make_value};
 
-use super::ack_log::{AckLog, Acked};
+use super::ack_log::{AckLog, AckedWrite};
 use super::arrivals::Arrivals;
 use super::connection::{Connection, Outcome};
 use super::lag::{Sample, Sampler};
@@ -19,7 +19,7 @@ use super::leaders::Leaders;
 use super::stats::OpStats;
 
 /// The number of keys that a worker writes in turn if writes are logged.
-const OWN_KEYS: u64 = 64;
+const EXCLUSIVE_KEYS: u64 = 64;
 
 /// What the workers of a region share.
 pub(super) struct RegionRun {
@@ -52,14 +52,14 @@ pub(super) struct Worker {
     id: u64,
     connection: Connection,
     stream: Stream,
-    own_keys: OwnKeys,
+    exclusive_keys: ExclusiveKeys,
     writes: u64,
 }
 
 /// Keys that only one worker writes. After a write with an unknown outcome, a key is not used again: that write could
 /// take effect later, and would look like the loss of a newer one.
 #[derive(Default)]
-struct OwnKeys {
+struct ExclusiveKeys {
     turn: u64,
     /// Generation, and number of writes, of each key.
     keys: BTreeMap<u64, (u64, u64)>,
@@ -81,7 +81,7 @@ enum Purpose {
     Load,
     /// Measure how long the write takes to other regions.
     LagSample,
-    /// Log the write of one of the [`OwnKeys`].
+    /// Log the write of one of the [`ExclusiveKeys`].
     Logged {
         slot: u64,
     },
@@ -99,7 +99,7 @@ impl Worker {
             id,
             connection,
             stream,
-            own_keys: OwnKeys::default(),
+            exclusive_keys: ExclusiveKeys::default(),
             writes: 0,
         }
     }
@@ -154,12 +154,12 @@ impl Worker {
     }
 
     fn request(&mut self, now: Instant, is_measured: bool) -> Option<Request> {
-        let Step { kind, key } = self.stream.step();
+        let Operation { kind, key } = self.stream.next_operation();
         let (mut n, mut purpose) = (self.writes, Purpose::Load);
         let sampler = self.region.sampler.as_ref();
         let sampler = sampler.filter(|_| kind == Kind::Write && is_measured);
         let name = if let Some((_, run)) = &self.region.ack_log {
-            let (slot, generation, number) = self.own_keys.next();
+            let (slot, generation, number) = self.exclusive_keys.next();
             (n, purpose) = (number, Purpose::Logged { slot });
             format!("{run:x}-{}-{slot}-{generation}", self.id)
         } else if let Some(slot) = sampler.and_then(|sampler| sampler.choose(now)) {
@@ -190,16 +190,18 @@ impl Worker {
     fn finish(&mut self, request: Request, outcome: &Outcome, sent: Instant, acked: Instant) {
         let timestamp = match (outcome, &request.purpose) {
             (Outcome::Done { timestamp, .. }, _) => *timestamp,
-            (Outcome::Unknown(_), Purpose::Logged { slot }) => return self.own_keys.retire(*slot),
+            (Outcome::Unknown(_), Purpose::Logged { slot }) => {
+                return self.exclusive_keys.retire(*slot);
+            }
             (Outcome::Unknown(_) | Outcome::Failed(_), _) => return,
         };
         let region = &self.region;
         match (request.purpose, &region.ack_log, &region.sampler) {
             (Purpose::Logged { .. }, Some((log, _)), _) => {
                 let key = format!("{}{}", region.key_prefix, request.name);
-                let acked = Acked {
+                let acked = AckedWrite {
                     n: request.n,
-                    hash: Acked::hash_of(&request.body),
+                    hash: AckedWrite::hash_of(&request.body),
                 };
                 if log.add(&key, acked, timestamp).is_err() {
                     region.unlogged.fetch_add(1, Ordering::Relaxed);
@@ -220,10 +222,10 @@ impl Worker {
     }
 }
 
-impl OwnKeys {
+impl ExclusiveKeys {
     /// The next key in turn: slot, generation, and the number of this write.
     fn next(&mut self) -> (u64, u64, u64) {
-        let slot = self.turn % OWN_KEYS;
+        let slot = self.turn % EXCLUSIVE_KEYS;
         self.turn += 1;
         let (generation, n) = self.keys.entry(slot).or_default();
         *n += 1;
@@ -283,11 +285,11 @@ mod tests {
 
     #[test]
     fn a_key_with_an_unknown_write_is_never_written_again() {
-        let mut keys = OwnKeys::default();
-        let first: Vec<_> = (0..OWN_KEYS).map(|_| keys.next()).collect();
+        let mut keys = ExclusiveKeys::default();
+        let first: Vec<_> = (0..EXCLUSIVE_KEYS).map(|_| keys.next()).collect();
         assert_eq!(first[3], (3, 0, 1));
         keys.retire(3);
-        let second: Vec<_> = (0..OWN_KEYS).map(|_| keys.next()).collect();
+        let second: Vec<_> = (0..EXCLUSIVE_KEYS).map(|_| keys.next()).collect();
         assert_eq!((second[2], second[3]), ((2, 0, 2), (3, 1, 2)));
     }
 }

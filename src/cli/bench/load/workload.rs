@@ -98,7 +98,7 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Step {
+pub(crate) struct Operation {
     pub(crate) kind: Kind,
     /// The key, from 0 to the number of keys minus one.
     pub(crate) key: u64,
@@ -135,7 +135,7 @@ impl Stream {
         }
     }
 
-    pub(crate) fn step(&mut self) -> Step {
+    pub(crate) fn next_operation(&mut self) -> Operation {
         let kind = match self.mix {
             Mix::Write => Kind::Write,
             Mix::Read => Kind::Read,
@@ -147,7 +147,7 @@ impl Stream {
             None => self.random.u64(0..self.keys),
             Some(zipf) => zipf.rank(&mut self.random).min(self.keys) - 1,
         };
-        Step { kind, key }
+        Operation { kind, key }
     }
 }
 
@@ -231,9 +231,9 @@ mod tests {
         let mut counts = vec![0; 1_000];
         let mut writes = 0;
         for _ in 0..200_000 {
-            let step = stream.step();
-            counts[usize::try_from(step.key).unwrap()] += 1;
-            writes += u32::from(step.kind == Kind::Write);
+            let next_operation = stream.next_operation();
+            counts[usize::try_from(next_operation.key).unwrap()] += 1;
+            writes += u32::from(next_operation.kind == Kind::Write);
         }
         (counts, writes)
     }
@@ -263,7 +263,7 @@ mod tests {
     fn one_seed_gives_one_load() {
         let mut a = Stream::new(&spec(Distribution::Zipf), 3);
         let mut b = Stream::new(&spec(Distribution::Zipf), 3);
-        assert!((0..100).all(|_| a.step() == b.step()));
+        assert!((0..100).all(|_| a.next_operation() == b.next_operation()));
     }
 
     #[test]
