@@ -10,19 +10,17 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::Exit;
+use crate::cli::topology::file::load_topology;
+use crate::cli::{CommandError, Exit};
 use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_certificate};
 use crate::placement::Topology;
-
-use super::CommandError;
-use super::topology::file::load_topology;
 
 /// The file beside the certificates that remembers `--client-host`, one host a line.
 pub(super) const CLIENT_HOSTS: &str = "client-hosts";
 
 /// What to do with certificates.
 #[derive(Subcommand, Debug)]
-pub(crate) enum CertCommand {
+pub(super) enum CertCommand {
     /// Make the cluster's CA: ca.pem, and ca.key, which must stay secret
     Init {
         /// The directory for the files
@@ -68,7 +66,7 @@ pub(crate) enum CertCommand {
 
 /// Which certificates to make.
 #[derive(Args, Debug)]
-pub(crate) struct CertNodeArgs {
+pub(super) struct CertNodeArgs {
     /// The directory with ca.pem and ca.key. It receives the new files
     #[arg(long, value_name = "DIR")]
     certs: PathBuf,

@@ -10,7 +10,7 @@ use crate::placement::TopologyError;
 
 /// The result of a command that ran to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Exit {
+pub(super) enum Exit {
     /// Exit code 0.
     Success,
     /// Exit code 1: a negative result, such as replicas that are not equal.
@@ -20,7 +20,7 @@ pub(crate) enum Exit {
 }
 
 impl Exit {
-    pub(crate) fn success_if(condition: bool) -> Self {
+    pub(super) fn success_if(condition: bool) -> Self {
         if condition {
             Self::Success
         } else {
@@ -41,7 +41,7 @@ impl From<Exit> for ExitCode {
 
 /// Why a command failed. `main` prints the message on the error stream.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CommandError {
+pub(super) enum CommandError {
     #[error(transparent)]
     Client(#[from] sterna_client::Error),
     /// A negative result: something does not exist, or a condition does not hold.
@@ -105,7 +105,7 @@ fn listen_advice(error: &io::Error) -> &'static str {
 
 impl CommandError {
     /// For `map_err` on file operations.
-    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::File {
             action,
@@ -114,17 +114,17 @@ impl CommandError {
         }
     }
 
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    pub(super) fn usage(message: impl Into<String>) -> Self {
         Self::Usage(message.into())
     }
 
     /// Whether the reader of the output has closed it, as `head` does. That is no error.
-    pub(crate) fn is_closed_output(&self) -> bool {
+    pub(super) fn is_closed_output(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
     /// 1 for a negative result, 4 for a node that was removed, 2 for other errors.
-    pub(crate) fn exit_code(&self) -> ExitCode {
+    pub(super) fn exit_code(&self) -> ExitCode {
         ExitCode::from(if matches!(self, Self::Negative(_)) {
             1
         } else if matches!(self, Self::Removed(_)) {

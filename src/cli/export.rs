@@ -9,22 +9,20 @@ use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
+use sterna_client::Error;
+use sterna_client::internal::{Page, keyspace_path};
 use sterna_wire::Blob;
 use sterna_wire::json::Item;
 use tokio::time::Instant;
 
-use sterna_client::Error;
-use sterna_client::internal::{Page, keyspace_path};
-
-use super::transfer::backoff::{Backoff, interrupted};
-use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::transfer::feed::{Feed, START};
-use super::transfer::format::{Fields, Format};
 use crate::cli::listing::{Listing, ListingArgs};
 use crate::cli::migrate::{self, EndpointArgs, Target};
 use crate::cli::options::{KeyspaceName, NodeArgs, duration};
-use crate::cli::table::plural;
-use crate::cli::table::scaled;
+use crate::cli::table::{plural, scaled};
+use crate::cli::transfer::backoff::{Backoff, interrupted};
+use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
+use crate::cli::transfer::feed::{Feed, START};
+use crate::cli::transfer::format::{Fields, Format};
 use crate::cli::{CommandError, Exit};
 
 /// Values per request.
@@ -59,11 +57,8 @@ Examples:
   sterna export cities.csv --keyspace cities --records
   sterna export plain.ndjson --resume
   sterna export dump.rdb")]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is a switch of the command line"
-)]
-pub(crate) struct ExportArgs {
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
+pub(super) struct ExportArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
@@ -100,10 +95,7 @@ pub(crate) struct ExportArgs {
 
 /// Options that must not change when an export is resumed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is a switch of the command line"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 struct Job {
     keyspace: String,
     format: Format,
@@ -154,7 +146,7 @@ impl ExportArgs {
         Ok(Exit::Success)
     }
 
-    pub(crate) async fn run(
+    pub(super) async fn run(
         &self,
         out: &mut dyn Write,
         notes: &mut dyn Write,

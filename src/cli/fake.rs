@@ -36,31 +36,31 @@ struct Version {
 }
 
 #[derive(Default)]
-pub(crate) struct State {
+pub(super) struct State {
     /// All versions of each key, by keyspace and hash.
     keys: BTreeMap<(String, Token, Vec<u8>), Vec<Version>>,
     clock: u64,
     /// All changes in their order, with their keyspaces. A position is a number of changes.
     changes: Vec<(String, ChangeRecord)>,
     /// Positions that the change log no longer has.
-    pub(crate) lost_positions: Range<usize>,
+    pub(super) lost_positions: Range<usize>,
     /// Keyspaces besides `default`, with their merge policies.
-    pub(crate) keyspaces: Vec<(&'static str, &'static str)>,
+    pub(super) keyspaces: Vec<(&'static str, &'static str)>,
     /// The replication delay between regions.
-    pub(crate) delay: Duration,
+    pub(super) delay: Duration,
     /// Error codes with which the next writes, batch items and waits fail.
-    pub(crate) faults: VecDeque<&'static str>,
+    pub(super) faults: VecDeque<&'static str>,
     /// A node that has another digest for partition 0 than the others.
-    pub(crate) damaged: Option<String>,
+    pub(super) damaged: Option<String>,
     /// The longest page, whatever limit a request has. With 0, pages lead back to themselves.
-    pub(crate) page_items_max: Option<usize>,
-    pub(crate) conflicts: Vec<Value>,
+    pub(super) page_items_max: Option<usize>,
+    pub(super) conflicts: Vec<Value>,
     /// What listings of counters, sets and maps return.
-    pub(crate) collections: Vec<Value>,
+    pub(super) collections: Vec<Value>,
     /// The paths and queries of all listings.
-    pub(crate) listings: Vec<String>,
+    pub(super) listings: Vec<String>,
     /// The cluster version, and the highest that the nodes support. `None` in the first release.
-    pub(crate) cluster_versions: Option<(u16, u16)>,
+    pub(super) cluster_versions: Option<(u16, u16)>,
     /// The headers of all requests.
     headers: Vec<HeaderMap>,
     nodes: Vec<Node>,
@@ -73,7 +73,7 @@ struct Node {
     address: String,
 }
 
-pub(crate) struct Fake {
+pub(super) struct Fake {
     state: Arc<Mutex<State>>,
     servers: Vec<(String, AbortHandle)>,
     _tasks: JoinSet<()>,
@@ -81,7 +81,7 @@ pub(crate) struct Fake {
 
 impl Fake {
     /// Starts a cluster, given the names of its regions and how many nodes each has.
-    pub(crate) async fn start(regions: &[(&str, usize)]) -> Self {
+    pub(super) async fn start(regions: &[(&str, usize)]) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
         let mut tasks = JoinSet::new();
         let mut servers = Vec::new();
@@ -110,17 +110,17 @@ impl Fake {
         }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 
     /// The option that sends a command to the first node.
-    pub(crate) fn endpoint_option(&self) -> String {
+    pub(super) fn endpoint_option(&self) -> String {
         format!("--endpoint=http://{}", self.state().nodes[0].address)
     }
 
     /// Makes a node refuse new connections.
-    pub(crate) fn stop(&self, node: &str) {
+    pub(super) fn stop(&self, node: &str) {
         for (name, server) in &self.servers {
             if name == node {
                 server.abort();
@@ -129,13 +129,13 @@ impl Fake {
     }
 
     /// Writes or deletes a key without a request.
-    pub(crate) fn put(&self, region: &str, keyspace: &str, key: &[u8], value: Option<&[u8]>) {
+    pub(super) fn put(&self, region: &str, keyspace: &str, key: &[u8], value: Option<&[u8]>) {
         let value = value.map(Bytes::copy_from_slice);
         self.state().write(region, keyspace, key, value);
     }
 
     /// Loses the last write of the first key, and all writes of the last key.
-    pub(crate) fn lose_writes(&self) {
+    pub(super) fn lose_writes(&self) {
         let mut state = self.state();
         let mut keys = state.keys.values_mut();
         keys.next().unwrap().pop();
@@ -143,7 +143,7 @@ impl Fake {
     }
 
     /// The values of a header in all requests, without repetitions.
-    pub(crate) fn headers(&self, name: &str) -> Vec<String> {
+    pub(super) fn headers(&self, name: &str) -> Vec<String> {
         let state = self.state();
         let values = state.headers.iter().filter_map(|headers| headers.get(name));
         let mut values: Vec<String> = values.map(|v| v.to_str().unwrap().to_owned()).collect();
@@ -152,14 +152,14 @@ impl Fake {
     }
 
     /// Applies change records, one JSON object in each line.
-    pub(crate) fn change(&self, keyspace: &str, lines: &str) {
+    pub(super) fn change(&self, keyspace: &str, lines: &str) {
         let lines = lines.lines().map(serde_json::from_str);
         let lines = lines.map(|line| (keyspace.to_owned(), line.unwrap()));
         self.state().changes.extend(lines);
     }
 
     /// The state of a keyspace: the last change record of each element of each key.
-    pub(crate) fn lines(&self, keyspace: &str) -> Vec<ChangeRecord> {
+    pub(super) fn lines(&self, keyspace: &str) -> Vec<ChangeRecord> {
         let mut found: Vec<ChangeRecord> = Vec::new();
         for (_, line) in self.state().changes.iter().filter(|(k, _)| k == keyspace) {
             let replaced = match &line.change {
@@ -183,7 +183,7 @@ impl Fake {
     }
 
     /// The last values of all keys of a keyspace.
-    pub(crate) fn values(&self, keyspace: &str) -> BTreeMap<Vec<u8>, Bytes> {
+    pub(super) fn values(&self, keyspace: &str) -> BTreeMap<Vec<u8>, Bytes> {
         let state = self.state();
         let keys = state.keys.iter().filter(|((k, _, _), _)| k == keyspace);
         keys.filter_map(|((_, _, key), versions)| {
@@ -195,12 +195,12 @@ impl Fake {
 }
 
 /// Runs a command against the node `eu-1`, and returns its output. Words are separated by single spaces.
-pub(crate) async fn run(fake: &Fake, words: &str) -> Result<String, CommandError> {
+pub(super) async fn run(fake: &Fake, words: &str) -> Result<String, CommandError> {
     run_to_exit(fake, words).await.map(|(_, text)| text)
 }
 
 /// As [`run`], with the exit code.
-pub(crate) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, String), CommandError> {
+pub(super) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, String), CommandError> {
     let endpoint = fake.endpoint_option();
     let mut line: Vec<&str> = words.split(' ').collect();
     let options_end = line.iter().position(|word| *word == "--");
@@ -209,15 +209,15 @@ pub(crate) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, Strin
     Ok((output.result?, output.out))
 }
 
-pub(crate) struct Output {
-    pub(crate) result: Result<Exit, CommandError>,
-    pub(crate) out: String,
+pub(super) struct Output {
+    pub(super) result: Result<Exit, CommandError>,
+    pub(super) out: String,
     /// The notes, followed by the error if the command failed.
-    pub(crate) messages: String,
+    pub(super) messages: String,
 }
 
 /// Runs `sterna` with exactly these arguments.
-pub(crate) async fn capture(words: impl IntoIterator<Item = &str>) -> Output {
+pub(super) async fn capture(words: impl IntoIterator<Item = &str>) -> Output {
     let (mut out, mut notes) = (Vec::new(), Vec::new());
     let result = match Command::try_parse_from(["sterna"].into_iter().chain(words)) {
         Ok(command) => command.run("test", &mut out, &mut notes).await,

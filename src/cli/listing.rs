@@ -2,10 +2,9 @@
 
 use clap::Args;
 use serde::de::DeserializeOwned;
-use sterna_core::Consistency;
-
 use sterna_client::internal::Page;
 use sterna_client::{Client, Error};
+use sterna_core::Consistency;
 
 /// How current a listing must be.
 #[derive(Args, Clone, Debug)]

@@ -6,9 +6,7 @@ use std::path::Path;
 
 use clap_complete::Shell;
 
-use crate::cli::Exit;
-
-use super::CommandError;
+use crate::cli::{CommandError, Exit};
 
 pub(super) fn print_completions(
     mut program: clap::Command,

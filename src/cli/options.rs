@@ -7,11 +7,10 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sterna_core::Consistency;
-use sterna_wire::{header, millis};
-
 use sterna_client::internal::{JsonReply, key_path};
 use sterna_client::{Client, Credentials, Error, Metadata};
+use sterna_core::Consistency;
+use sterna_wire::{header, millis};
 
 use crate::cli::{CommandError, Exit};
 
@@ -308,7 +307,7 @@ fn from_hex(text: &str) -> Result<Vec<u8>, CommandError> {
 }
 
 /// Parses a duration above zero, such as `250us`, `1500ms`, `0.5s`, `5m`, `1h` or `30d`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let help = || format!("`{text}` is not a time: write it as 1500ms, 2s, 5m, 1h or 30d");
     let digits = text
         .find(|c: char| c != '.' && !c.is_ascii_digit())

@@ -8,7 +8,7 @@ use sterna_wire::Blob;
 use crate::cli::CommandError;
 
 /// Writes rows under headers. A header that begins with `>` aligns its column to the right.
-pub(crate) fn write(
+pub(super) fn write(
     out: &mut dyn Write,
     headers: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
@@ -34,13 +34,13 @@ pub(crate) fn write(
 }
 
 /// A count with its noun: `1 backup`, `2 backups`.
-pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+pub(super) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
     let ending = if count.to_string() == "1" { "" } else { "s" };
     format!("{count} {noun}{ending}")
 }
 
 /// `-` for `None`.
-pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
+pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 

@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use sterna_core::Consistency;
-
 use sterna_client::Outcome;
 use sterna_client::internal::segment;
+use sterna_core::Consistency;
 
-use super::transfer::checkpoint;
-use super::transfer::feed::{Feed, NOW, START};
 use crate::cli::options::NodeArgs;
+use crate::cli::transfer::checkpoint;
+use crate::cli::transfer::feed::{Feed, NOW, START};
 use crate::cli::{CommandError, Exit};
 
 /// The long-poll time. It is shorter than the grace period that the client adds to the timeout.
@@ -38,7 +37,7 @@ Examples:
   sterna watch users --after start               all data first, then the changes
   sterna watch carts --prefix cart: | jq .key
   sterna watch users --after start --position-file users.position >> users.ndjson")]
-pub(crate) struct WatchArgs {
+pub(super) struct WatchArgs {
     /// Keyspace
     #[arg(default_value = "default", value_name = "KEYSPACE")]
     keyspace: String,
@@ -76,7 +75,7 @@ pub(crate) struct WatchArgs {
 }
 
 impl WatchArgs {
-    pub(crate) async fn run(
+    pub(super) async fn run(
         &self,
         out: &mut dyn Write,
         notes: &mut dyn Write,

@@ -5,10 +5,9 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use sterna_wire::json::{LinkChange, LinkState};
-
 use sterna_client::Client;
 use sterna_client::internal::{JsonReply, segment};
+use sterna_wire::json::{LinkChange, LinkState};
 
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};

@@ -1,8 +1,8 @@
 //! The commands that inspect and administer a running cluster.
 
-pub(crate) mod link;
-pub(crate) mod scrub;
-pub(crate) mod status;
-pub(crate) mod token;
-pub(crate) mod upgrade;
-pub(crate) mod verify;
+pub(super) mod link;
+pub(super) mod scrub;
+pub(super) mod status;
+pub(super) mod token;
+pub(super) mod upgrade;
+pub(super) mod verify;

@@ -6,10 +6,9 @@ use std::io::Write;
 use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
-
 use sterna_client::Client;
 use sterna_client::internal::JsonReply;
+use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 
 use super::upgrade::reminder;
 use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};

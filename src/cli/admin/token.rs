@@ -11,7 +11,6 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
 use sterna_client::internal::{JsonReply, segment};
 use sterna_core::Wall;
-use sterna_placement::{AccessToken, Permission};
 use sterna_wire::json::Tokens;
 use sterna_wire::{Utc, hash_token};
 
@@ -19,6 +18,7 @@ use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit};
 use crate::node::Clock;
+use crate::placement::{AccessToken, Permission};
 
 /// Random bytes in a token.
 const SECRET_BYTES: usize = 32;
@@ -40,7 +40,7 @@ pub(crate) struct TokenArgs {
 
 /// What to do with tokens.
 #[derive(Subcommand, Clone, Debug)]
-pub(crate) enum TokenAction {
+enum TokenAction {
     /// Create a token, and print it. It cannot be shown again
     Create(NewTokenArgs),
     /// List the tokens, without their secrets
@@ -55,7 +55,7 @@ pub(crate) enum TokenAction {
 /// What a new token allows.
 #[derive(Args, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
-pub(crate) struct NewTokenArgs {
+struct NewTokenArgs {
     /// A name, for the list and the audit log
     #[arg(long)]
     name: String,

@@ -5,10 +5,9 @@ use std::io::Write;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
-use sterna_wire::json::Status;
-
 use sterna_client::Client;
 use sterna_client::internal::JsonReply;
+use sterna_wire::json::Status;
 
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
@@ -35,7 +34,7 @@ pub(crate) struct UpgradeArgs {
 
 /// What to do about an upgrade.
 #[derive(Subcommand, Clone, Debug)]
-pub(crate) enum UpgradeAction {
+enum UpgradeAction {
     /// Show the cluster version, and the highest that each node supports; exit code 1 if the upgrade is not finished
     Status {
         /// Print JSON
@@ -95,7 +94,7 @@ impl Versions {
 }
 
 /// A reminder, if an upgrade has not been finished.
-pub(crate) fn reminder(status: &Status) -> Option<String> {
+pub(super) fn reminder(status: &Status) -> Option<String> {
     let (cluster_version, known) = (status.level?, status.level_known?);
     (cluster_version < known).then(|| {
         format!(

@@ -8,10 +8,9 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde_json::json;
+use sterna_client::Client;
 use sterna_wire::json::{Digests, KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
-
-use sterna_client::Client;
 
 use crate::cli::options::{NodeArgs, duration, warn_if_obsolete};
 use crate::cli::table::plural;
@@ -24,7 +23,7 @@ const ROOTS_KEPT: usize = 20;
 /// After this time without a write, all replicas should be equal.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// A node that takes longer to answer counts as unreachable.
-pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Problems that are printed without --json.
 const PRINTED_MAX: usize = 20;
 

@@ -15,19 +15,17 @@ use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
-use crate::cli::options::{NodeArgs, duration};
-use crate::cli::table::plural;
-use crate::cli::table::scaled;
-use crate::cli::topology::current::current;
-use crate::cli::transfer::feed::{Feed, START, cut_off};
-use crate::cli::{CommandError, Exit};
-
 use super::ago;
 use super::catalog::{
     FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, UNFINISHED, create_file,
     create_folder, folders, load, lock, sum, sums_text,
 };
 use super::verify::damage;
+use crate::cli::options::{NodeArgs, duration};
+use crate::cli::table::{plural, scaled};
+use crate::cli::topology::current::current;
+use crate::cli::transfer::feed::{Feed, START, cut_off};
+use crate::cli::{CommandError, Exit};
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;

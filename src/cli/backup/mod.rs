@@ -2,7 +2,7 @@
 
 mod catalog;
 mod create;
-pub(crate) mod restore;
+pub(super) mod restore;
 mod selection;
 mod summary;
 mod target;
@@ -19,11 +19,10 @@ use clap::{Args, Subcommand};
 use sterna_core::Wall;
 use sterna_wire::Utc;
 
-use crate::node::Clock;
-
 use crate::cli::options::duration;
 use crate::cli::table::{scaled, write};
 use crate::cli::{CommandError, Exit};
+use crate::node::Clock;
 use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
 use create::CreateArgs;
 use verify::{damage, verify};
@@ -47,7 +46,7 @@ Examples:
   sterna backup verify /backups
   sterna backup prune /backups --keep 14d
   sterna restore /backups")]
-pub(crate) struct BackupArgs {
+pub(super) struct BackupArgs {
     #[command(subcommand)]
     action: Option<BackupAction>,
     /// The directory for the backups of this cluster. It is created if it does not exist
@@ -59,7 +58,7 @@ pub(crate) struct BackupArgs {
 
 /// What to do with backups.
 #[derive(Subcommand, Clone, Debug)]
-pub(crate) enum BackupAction {
+enum BackupAction {
     /// Show all backups
     List {
         /// The directory of the backups
@@ -101,7 +100,7 @@ fn before(time: Wall, age: Duration) -> String {
 }
 
 impl BackupArgs {
-    pub(crate) async fn run(
+    pub(super) async fn run(
         &self,
         out: &mut dyn Write,
         notes: &mut dyn Write,

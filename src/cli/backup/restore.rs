@@ -9,14 +9,13 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
+use sterna_client::Client;
+use sterna_client::internal::keyspace_path;
 use sterna_core::Consistency;
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
 use sterna_wire::json::{Limits, Status};
 use tokio::time::Instant;
-
-use sterna_client::Client;
-use sterna_client::internal::keyspace_path;
 
 use super::catalog::{
     Keyspace, Manifest, chain, check_records, ends, is_name, load, records, unreadable_newest,

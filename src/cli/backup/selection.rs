@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use clap::Args;
-use sterna_wire::change_record::ChangeRecord;
-
 use sterna_client::internal::segment;
+use sterna_wire::change_record::ChangeRecord;
 
 use crate::cli::CommandError;
 use crate::cli::options::parse_name;

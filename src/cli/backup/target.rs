@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use sterna_client::internal::{keyspace_path, segment};
+use sterna_client::{Client, Error, Outcome};
 use sterna_core::Consistency;
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
-
-use sterna_client::internal::{keyspace_path, segment};
-use sterna_client::{Client, Error, Outcome};
 
 use crate::cli::CommandError;
 use crate::cli::transfer::backoff::Backoff;

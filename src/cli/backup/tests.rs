@@ -8,9 +8,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-
 use sterna_client::Client;
+use tokio::net::TcpListener;
 
 use super::ago;
 use super::catalog::{MANIFEST, SUMS, sum, sums_text};

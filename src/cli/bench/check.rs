@@ -14,11 +14,10 @@ use sterna_core::Consistency;
 use sterna_wire::Blob;
 use tokio::time::Instant;
 
-use crate::cli::table::plural;
-use crate::cli::{CommandError, Exit};
-
 use super::load::workload::op_of;
 use super::load::{AckedWrite, RegionNodes, read_ack_log};
+use crate::cli::table::plural;
+use crate::cli::{CommandError, Exit};
 
 /// Keys that are read at once.
 const BATCH: usize = 500;

@@ -1,7 +1,7 @@
 //! `sterna bench`: puts load on a running cluster and prints the results.
 
 mod check;
-pub(crate) mod load;
+pub(super) mod load;
 mod show;
 
 use std::collections::BTreeMap;
@@ -17,7 +17,6 @@ use crate::cli::options::{KeyspaceArgs, duration, warn_if_obsolete};
 use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit};
 use crate::node::Clock;
-
 use load::workload::{Distribution, Mix, Spec};
 use load::{AckLogPlan, LagPlan, Plan, Protocol, RegionNodes, Until};
 
@@ -45,7 +44,7 @@ Examples:
   sterna bench --rate 500 --lag --rtt us-east:eu-west=70.5,us-east:ap-northeast=150
   sterna bench --ack-log acks.tsv --duration 1m   (kill -9 a node meanwhile)
   sterna bench --check-ack-log acks.tsv")]
-pub(crate) struct BenchArgs {
+pub(super) struct BenchArgs {
     #[command(flatten)]
     target: KeyspaceArgs,
     /// Regions that get load: `all`, or names separated by commas
@@ -116,7 +115,7 @@ pub(crate) struct BenchArgs {
 }
 
 impl BenchArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         warn_if_obsolete("--patience", self.patience.is_some());
         warn_if_obsolete("--spread", self.spread.is_some());
         let client = self.target.client()?;

@@ -5,10 +5,8 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use super::load::{LagSummary, Plan, Quantiles, Report, Until};
-
 use crate::cli::CommandError;
-use crate::cli::table::plural;
-use crate::cli::table::{self, millis};
+use crate::cli::table::{self, millis, plural};
 
 pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<(), CommandError> {
     let regions: Vec<String> = (plan.regions.iter())

@@ -4,16 +4,14 @@ use std::io::Write;
 
 use clap::Args;
 use serde_json::json;
+use sterna_client::Client;
+use sterna_client::internal::keyspace_path;
 use sterna_wire::json::Conflict;
 use sterna_wire::parse_timestamp;
 
-use sterna_client::Client;
-use sterna_client::internal::keyspace_path;
-
 use crate::cli::listing::ListingArgs;
 use crate::cli::options::{NodeArgs, parse_name};
-use crate::cli::table;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, table};
 
 /// Conflicts per request.
 const PAGE_CONFLICTS: usize = 1000;
@@ -29,10 +27,7 @@ Examples:
   sterna conflicts default --json
   sterna conflicts default --replay user:1          prints what it would write
   sterna conflicts default --replay user:1 --yes")]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is a switch of the command line"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct ConflictsArgs {
     #[command(flatten)]
     node: NodeArgs,

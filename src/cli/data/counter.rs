@@ -4,11 +4,10 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use sterna_wire::header;
-use sterna_wire::json::Counter;
-
 use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
+use sterna_wire::header;
+use sterna_wire::json::Counter;
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs};
 use crate::cli::{CommandError, Exit};
@@ -48,7 +47,7 @@ enum Action {
 
 /// Makes an addition safe to retry.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct IdempotencyArgs {
+pub(super) struct IdempotencyArgs {
     /// A name for this addition, 1 to 255 visible ASCII characters. Retries with the same name count once in a region
     #[arg(long, value_name = "ID")]
     idempotency_key: Option<String>,

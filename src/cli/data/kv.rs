@@ -6,14 +6,12 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
-use sterna_wire::{Blob, header};
-
 use sterna_client::internal::{ReadResult, Sibling};
 use sterna_client::{Client, Error, Metadata};
+use sterna_wire::{Blob, header};
 
 use crate::cli::options::{KeyArgs, ReadArgs, RequestArgs, TtlArgs};
-use crate::cli::table;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, table};
 
 /// Print the value of a key.
 ///

@@ -5,9 +5,8 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use serde_json::value::RawValue;
-use sterna_wire::json::Item;
-
 use sterna_client::internal::{keyspace_path, segment};
+use sterna_wire::json::Item;
 
 use crate::cli::listing::ListingArgs;
 use crate::cli::options::{NodeArgs, parse_name};

@@ -4,10 +4,9 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use sterna_client::internal::{JsonReply, segment};
 use sterna_wire::Blob;
 use sterna_wire::json::Field;
-
-use sterna_client::internal::{JsonReply, segment};
 
 use super::counter::IdempotencyArgs;
 use super::set::{names, size};

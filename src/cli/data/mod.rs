@@ -1,9 +1,9 @@
 //! The commands that read and write keys.
 
-pub(crate) mod conflicts;
-pub(crate) mod counter;
-pub(crate) mod kv;
-pub(crate) mod ls;
-pub(crate) mod map;
-pub(crate) mod set;
-pub(crate) mod wait;
+pub(super) mod conflicts;
+pub(super) mod counter;
+pub(super) mod kv;
+pub(super) mod ls;
+pub(super) mod map;
+pub(super) mod set;
+pub(super) mod wait;

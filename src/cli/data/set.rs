@@ -4,10 +4,9 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use sterna_client::internal::{JsonReply, segment};
 use sterna_wire::Blob;
 use sterna_wire::json::{Membership, Size};
-
-use sterna_client::internal::{JsonReply, segment};
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs, RequestArgs, TtlArgs};
 use crate::cli::{CommandError, Exit};
@@ -88,7 +87,7 @@ impl SetArgs {
 }
 
 /// Parses the names of members or fields.
-pub(crate) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>, CommandError> {
+pub(super) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>, CommandError> {
     let names = texts.iter().map(|text| request.name(text).map(Blob));
     names.collect()
 }
@@ -119,7 +118,7 @@ fn print(out: &mut dyn Write, member: &Blob, as_json: bool) -> Result<(), Comman
 }
 
 /// Prints the number of members of a set, or of fields of a map; `kind` is `set` or `map`.
-pub(crate) async fn size(
+pub(super) async fn size(
     out: &mut dyn Write,
     kind: &str,
     read: &ReadKeyArgs,

@@ -4,9 +4,8 @@ use std::io::Write;
 
 use clap::Args;
 use serde_json::Value;
-use sterna_wire::header;
-
 use sterna_client::internal::segment;
+use sterna_wire::header;
 
 use crate::cli::options::NodeArgs;
 use crate::cli::{CommandError, Exit};

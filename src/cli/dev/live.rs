@@ -7,13 +7,11 @@ use sterna_core::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::cli::CommandError;
-use crate::cli::table;
+use super::nodes::DevCluster;
+use crate::cli::{CommandError, table};
 use crate::console::NodeOrder;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Keyspace, Region, Topology};
-
-use super::nodes::DevCluster;
 
 /// Time between two tables on a terminal.
 const TERMINAL_EVERY: Duration = Duration::from_secs(1);

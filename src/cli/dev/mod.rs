@@ -14,20 +14,17 @@ use clap::Args;
 use sterna_core::{CLUSTER_VERSION, Eviction};
 
 use crate::api::Connections;
-use crate::cli::Exit;
+use crate::cli::cert::now;
+use crate::cli::serve::file_limit::FileLimit;
+use crate::cli::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
+use crate::cli::serve::web_pages::WebPages;
+use crate::cli::signals::stop_signal;
+use crate::cli::topology::file::read_topology;
+use crate::cli::{CommandError, Exit};
 use crate::console::Playground;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
 use crate::placement::{MergePolicy, NodeDescriptor, Revision, Topology};
-
-use super::CommandError;
-use super::cert::now;
-use super::serve::file_limit::FileLimit;
-use super::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
-use super::serve::web_pages::WebPages;
-use super::signals::stop_signal;
-use super::topology::file::read_topology;
-
 use live::watch;
 use nodes::DevCluster;
 
@@ -48,7 +45,7 @@ const DEFAULT_TOPOLOGY: (&str, &str) = (
   sterna dev --port-offset 10000 --data /tmp/second     (a second cluster: 17101 instead of 7101)
   curl -X PUT --data-binary hello http://127.0.0.1:7101/v1/kv/default/greeting
   sterna link cut us-east eu-west     (in another terminal)")]
-pub(crate) struct DevArgs {
+pub(super) struct DevArgs {
     /// The topology file [default: regions/local.toml, or three built-in regions if there is no such file]
     #[arg(long, value_name = "FILE")]
     topology: Option<PathBuf>,

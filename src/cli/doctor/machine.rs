@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use sterna_core::Duration;
 use tokio::time::Instant;
 
+use super::finding::{Finding, Severity};
 use crate::cli::cert::{host_of, now};
 use crate::cli::serve::file_limit::FileLimit;
 use crate::cli::serve::renewal::{expiry_warning, http_warning};
@@ -16,8 +17,6 @@ use crate::cli::table::plural;
 use crate::net::{Identity, PeerName, small_buffers};
 use crate::placement::NodeDescriptor;
 use crate::storage::free_bytes;
-
-use super::finding::{Finding, Severity};
 
 /// Syncs that are timed, unless they take longer than [`SYNCS_WITHIN`] together.
 const SYNCS: usize = 50;

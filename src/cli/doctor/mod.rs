@@ -13,15 +13,12 @@ use std::path::PathBuf;
 use clap::Args;
 use sterna_core::{Duration, NodeId};
 
-use crate::cli::Exit;
+use crate::cli::options::duration;
+use crate::cli::serve::nodes::read_revision;
+use crate::cli::topology::file::read_topology;
+use crate::cli::{CommandError, Exit};
 use crate::net::{PeerInfo, PeerName, Prober};
 use crate::placement::{Region, Topology};
-
-use super::CommandError;
-use super::options::duration;
-use super::serve::nodes::read_revision;
-use super::topology::file::read_topology;
-
 use finding::{Finding, Severity};
 use network::{PeerCheck, open_port};
 
@@ -41,7 +38,7 @@ const WAIT_AFTER_START: Duration = Duration::from_secs(12);
 #[command(after_help = "Examples:
   sudo sterna doctor
   sterna doctor --topology regions/local.toml --node us-east-1 --data data/us-east-1 --certs certs")]
-pub(crate) struct DoctorArgs {
+pub(super) struct DoctorArgs {
     /// The node's folder, as `sterna init` has made it
     #[arg(long, default_value = "/etc/sterna", value_name = "DIR")]
     dir: PathBuf,

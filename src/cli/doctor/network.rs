@@ -8,13 +8,12 @@ use futures_util::future::join_all;
 use sterna_core::{Duration, NodeId};
 use tokio::time::Instant;
 
+use super::finding::{Finding, Severity};
+use super::peers::{Diagnosis, InboundTraffic};
 use crate::cli::CommandError;
 use crate::cli::serve::nodes::resolve;
 use crate::net::{Inbound, PeerInfo, Probe, Prober, Reply, bind};
 use crate::placement::NodeDescriptor;
-
-use super::finding::{Finding, Severity};
-use super::peers::{Diagnosis, InboundTraffic};
 
 /// The socket from which the doctor sends.
 #[derive(Debug)]

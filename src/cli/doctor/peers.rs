@@ -2,9 +2,8 @@
 
 use sterna_core::Duration;
 
-use crate::net::{ClockOffset, PathQuality, PeerInfo, Probe, Reply, Tcp};
-
 use super::finding::{Finding, Severity};
+use crate::net::{ClockOffset, PathQuality, PeerInfo, Probe, Reply, Tcp};
 
 /// Tunnels and clouds pass packets of at least this size.
 const PACKET_USUAL: usize = 1400;

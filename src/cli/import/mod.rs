@@ -21,24 +21,22 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sterna_client::internal::keyspace_path;
 use sterna_wire::change_record::ChangeRecord;
 use sterna_wire::json::{Limits, PutItem, Status};
 use sterna_wire::{Blob, millis};
 use tokio::time::Instant;
 
-use sterna_client::internal::keyspace_path;
-
-use super::transfer::backoff::interrupted;
-use super::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use super::transfer::eviction_check::{EvictionCheck, describe_missing};
-use super::transfer::feed::{
-    Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
-};
-use super::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::migrate::{self, EndpointArgs, MigrateArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
-use crate::cli::table::plural;
-use crate::cli::table::scaled;
+use crate::cli::table::{plural, scaled};
+use crate::cli::transfer::backoff::interrupted;
+use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
+use crate::cli::transfer::eviction_check::{EvictionCheck, describe_missing};
+use crate::cli::transfer::feed::{
+    Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
+};
+use crate::cli::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::{CommandError, Exit};
 use json::IF_PLAIN;
 use layout::Layout;
@@ -80,7 +78,7 @@ Examples:
   sterna import all.ndjson                                what `sterna export --all` wrote
   sterna import dump.rdb --check                          does a snapshot of Redis fit?
   sterna import redis://10.0.0.5:6379                     a running Redis, and its further writes")]
-pub(crate) struct ImportArgs {
+pub(super) struct ImportArgs {
     #[command(flatten)]
     target: KeyspaceArgs,
     /// The file, or the URL of a Redis server; `-` is standard input
@@ -151,7 +149,7 @@ struct Tracker<'a> {
 }
 
 impl ImportArgs {
-    pub(crate) async fn run(
+    pub(super) async fn run(
         &self,
         out: &mut dyn Write,
         notes: &mut dyn Write,

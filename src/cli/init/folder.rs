@@ -4,14 +4,13 @@ use std::fs;
 use std::path::{self, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use super::output::Output;
 use crate::cli::CommandError;
 use crate::cli::cert::{
     CLIENT_HOSTS, NodeCertOptions, certificate_files, host_of, node_subjects, now,
 };
 use crate::net::{Identity, Pem, Subject, make_certificate};
 use crate::placement::Topology;
-
-use super::output::Output;
 
 /// The name of the first administrator.
 const ADMIN: &str = "admin";

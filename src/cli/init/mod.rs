@@ -15,14 +15,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::Exit;
+use crate::cli::cert::{NodeCertOptions, now, read_ca};
+use crate::cli::topology::file::read_topology;
+use crate::cli::{CommandError, Exit};
 use crate::net::make_ca;
 use crate::placement::Topology;
-
-use super::CommandError;
-use super::cert::{NodeCertOptions, now, read_ca};
-use super::topology::file::read_topology;
-
 use folder::Folder;
 use hosts::RegionHosts;
 use topology_text::Addressing;
@@ -35,7 +32,7 @@ use topology_text::Addressing;
 #[command(after_help = "Examples:
   sterna init --region us-east=10.0.1.1,10.0.1.2,10.0.1.3 --region eu-west=10.0.2.1,10.0.2.2,10.0.2.3
   sterna init --add --region eu-west=10.0.2.4")]
-pub(crate) struct InitArgs {
+pub(super) struct InitArgs {
     /// A region and its hosts, as IP addresses or DNS names. Each gets a node. Replicas are spread over zones; a host
     /// without one is a zone of its own [default: asks on a terminal]
     #[arg(long = "region", value_name = "NAME=HOST[@ZONE],...")]

@@ -8,12 +8,11 @@ use std::path::Path;
 use clap::Parser;
 use x509_parser::pem::parse_x509_pem;
 
+use super::hosts::{self, RegionHosts};
+use super::{InitArgs, topology_text};
 use crate::cli::cert::CertCommand;
 use crate::net::Identity;
 use crate::placement::Topology;
-
-use super::hosts::{self, RegionHosts};
-use super::{InitArgs, topology_text};
 
 const TWO_REGIONS: &str =
     "--region us=10.0.1.1,10.0.1.2,10.0.1.3 --region eu=10.0.2.1@a,10.0.2.2@b,10.0.2.3@c";

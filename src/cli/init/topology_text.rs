@@ -7,11 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use serde::Deserialize;
 use toml::{Spanned, Value};
 
+use super::hosts::RegionHosts;
 use crate::cli::CommandError;
 use crate::cli::cert::{host_of, is_loopback};
 use crate::placement::{NodeDescriptor, Topology};
-
-use super::hosts::RegionHosts;
 
 /// The ports of the first node on a host. Each further one takes the next that are free.
 const PORTS: [(&str, u16); 4] = [

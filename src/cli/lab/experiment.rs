@@ -7,13 +7,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sterna_client::internal::Access;
 use sterna_core::Duration;
-use sterna_placement::{MergePolicy, NodeDescriptor, Topology};
 
 use crate::cli::CommandError;
 use crate::cli::bench::load::workload::{Distribution, Mix, Spec};
 use crate::cli::bench::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::cli::options::DEFAULT_KEYSPACE;
 use crate::cli::topology::file::read_topology;
+use crate::placement::{MergePolicy, NodeDescriptor, Topology};
 
 /// The experiments of `benches/experiments`, by name.
 pub(super) const BUILT_IN: [(&str, &str); 10] = [
@@ -77,7 +77,7 @@ const CHURN: &str = "redis-churn";
 
 /// A rate that replaces those of the file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Rate {
+pub(super) enum Rate {
     /// Operations per second in each region.
     PerSecond(f64),
     /// Each client sends the next request when it has an answer.

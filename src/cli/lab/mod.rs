@@ -30,7 +30,6 @@ use crate::cli::signals::stop_signal;
 use crate::cli::table::{millis, or_dash, write};
 use crate::cli::{CommandError, Exit};
 use crate::node::Clock;
-
 use experiment::{Action, BUILT_IN, Experiment, Rate, nodes_named};
 use processes::Processes;
 use result::{EventPoint, FORMAT, Machine, Results};
@@ -45,14 +44,14 @@ use sampler::Sampler;
   sterna lab run region-cut
   sterna lab compare lab/steady-1 lab/steady-2
   sterna lab report lab/steady-1 lab/steady-2     (both in one page)")]
-pub(crate) struct LabArgs {
+pub(super) struct LabArgs {
     #[command(subcommand)]
     command: LabCommand,
 }
 
 /// What to do in the lab.
 #[derive(Subcommand, Debug)]
-pub(crate) enum LabCommand {
+enum LabCommand {
     /// List the experiments
     List,
     /// Run an experiment
@@ -85,7 +84,7 @@ pub(crate) enum LabCommand {
 }
 
 impl LabArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         match &self.command {
             LabCommand::List => list(out)?,
             LabCommand::Run {

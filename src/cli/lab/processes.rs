@@ -6,13 +6,12 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use sterna_client::Client;
 use sterna_core::Duration;
-use sterna_placement::Topology;
 use tokio::time::Instant;
 
-use sterna_client::Client;
-
 use crate::cli::CommandError;
+use crate::placement::Topology;
 
 /// Added to the ports of the topology, so that a cluster on the usual ports does not disturb. If they are taken, the next
 /// multiple is tried.

@@ -6,14 +6,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
+use sterna_client::Client;
 use sterna_core::Duration;
-use sterna_placement::{Region, Topology};
 use sterna_wire::StageTotals;
 use sterna_wire::json::Status;
 
-use sterna_client::Client;
-
 use super::result::{LinkPoint, Machine, NodePoint, RoundTrip, StagePoint};
+use crate::placement::{Region, Topology};
 
 /// Clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::cli::CommandError;
-
 use super::text;
+use crate::cli::CommandError;
 
 /// A review postpones the deadlines that are nearer than this. None comes nearer than this minus [`LATE_MS`].
 const MARGIN_MS: u64 = 180_000;

@@ -10,13 +10,12 @@ use indicatif::{ProgressBar, ProgressFinish};
 use sterna_core::evaluation::Reply;
 use sterna_wire::rdb::{self, Kind, StreamWriter, quoted};
 
-use crate::cli::CommandError;
-use crate::cli::signals::stop_signal;
-use crate::cli::transfer::checkpoint::with_suffix;
-
 use super::connection::error_of;
 use super::target::{Batch, TargetClient, page_of, unexpected};
 use super::{DATABASES, Target, text};
+use crate::cli::CommandError;
+use crate::cli::signals::stop_signal;
+use crate::cli::transfer::checkpoint::with_suffix;
 
 /// Keys that are read at once.
 const PAGE_KEYS: usize = 499;

@@ -14,9 +14,6 @@ use sterna_wire::resp;
 use tokio::sync::Notify;
 use tokio::time::{Instant, interval, timeout};
 
-use crate::cli::CommandError;
-use crate::cli::signals::stop_signal;
-
 use super::connection::{Connection, MESSAGE_BYTES_MAX, SILENCE_MAX};
 use super::deadlines::{Change, Deadlines};
 use super::slots::is_one_slot;
@@ -25,6 +22,8 @@ use super::spool::Spool;
 use super::target::{Batch, Target, TargetClient};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
+use crate::cli::CommandError;
+use crate::cli::signals::stop_signal;
 
 /// How often to acknowledge the applied offset, and to ask the source for its own.
 const REPORT_EVERY: Duration = Duration::from_millis(250);

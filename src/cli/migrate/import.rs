@@ -15,11 +15,6 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::cli::signals::stop_signal;
-use crate::cli::table::plural;
-use crate::cli::transfer::checkpoint::is_regular_file;
-use crate::cli::{CommandError, Exit};
-
 use super::check::{CheckResult, check};
 use super::deadlines::Deadlines;
 use super::follow::{Follower, Link, WriteStream};
@@ -27,13 +22,14 @@ use super::load::{LoadResult, load};
 use super::source::{Source, temporary_file};
 use super::target::Batch;
 use super::{Target, now_ms};
+use crate::cli::signals::stop_signal;
+use crate::cli::table::plural;
+use crate::cli::transfer::checkpoint::is_regular_file;
+use crate::cli::{CommandError, Exit};
 
 /// Options for data of Redis.
 #[derive(Args, Clone, PartialEq, Eq, Debug, Default)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is a switch of the command line"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct MigrateArgs {
     /// For data of Redis: name all that would not fit, and write nothing
     #[arg(long)]

@@ -16,11 +16,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::CommandError;
-
 use super::deadlines::Deadlines;
 use super::target::{BATCH_BYTES_FULL, Batch};
 use super::{Target, now_ms, text};
+use crate::cli::CommandError;
 
 /// The leader evaluates the batch of one connection while it writes those of others.
 const CONNECTIONS: usize = 4;

@@ -12,9 +12,8 @@ use rustls::ClientConfig;
 use sterna_client::Credentials;
 use sterna_core::evaluation::Reply;
 
-use crate::cli::CommandError;
-
 use super::connection::{Connection, error_of};
+use crate::cli::CommandError;
 
 /// The server to migrate from.
 pub(super) struct Source {

@@ -15,12 +15,11 @@ use sterna_wire::json::{KeyspaceEntry, Limits, Status};
 use sterna_wire::rdb::quoted;
 use tokio::time::{Instant, sleep};
 
+use super::connection::{Connection, encode, error_of};
+use super::{DATABASES, text};
 use crate::cli::CommandError;
 use crate::cli::options::KeyspaceName;
 use crate::cli::transfer::feed::find_keyspace;
-
-use super::connection::{Connection, encode, error_of};
-use super::{DATABASES, text};
 
 /// A node forwards at most this many commands, or bytes, at once.
 const BATCH_COMMANDS_FULL: usize = 1_000;

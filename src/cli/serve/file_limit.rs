@@ -7,7 +7,6 @@ use std::fmt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::api::REFUSALS_MAX;
-
 use crate::cli::CommandError;
 
 /// Files of the process: output, timers, certificates, name look-ups, and connections that are being refused.

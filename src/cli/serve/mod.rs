@@ -1,10 +1,10 @@
 //! `sterna serve`: runs one node. `sterna dev` starts its nodes with the same code.
 
 mod emulated_links;
-pub(crate) mod file_limit;
-pub(crate) mod nodes;
-pub(crate) mod renewal;
-pub(crate) mod web_pages;
+pub(super) mod file_limit;
+pub(super) mod nodes;
+pub(super) mod renewal;
+pub(super) mod web_pages;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -16,19 +16,16 @@ use clap::Args;
 use sterna_core::NodeId;
 
 use crate::api::{AuditLog, Connections};
-use crate::cli::Exit;
+use crate::cli::cert::{host_of, is_loopback};
+use crate::cli::options::duration;
+use crate::cli::signals::stop_signal;
+use crate::cli::topology::file::read_topology;
+use crate::cli::{CommandError, Exit};
 use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
 use crate::node::{RunningNode, StartMode, has_no_version, store_revision, was_removed};
 use crate::placement::{self, Revision, Topology};
 use crate::storage::CacheSize;
-
-use super::CommandError;
-use super::cert::{host_of, is_loopback};
-use super::options::duration;
-use super::signals::stop_signal;
-use super::topology::file::read_topology;
-
 use file_limit::FileLimit;
 use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
 use renewal::{Certificates, follow_certificates};
@@ -44,7 +41,7 @@ use web_pages::WebPages;
   sterna cert init --certs certs --cluster local
   sterna cert node --certs certs --topology regions/local.toml
   sterna serve --topology regions/local.toml --node us-east-1 --data data/us-east-1 --certs certs")]
-pub(crate) struct ServeArgs {
+pub(super) struct ServeArgs {
     /// The topology file
     #[arg(long, value_name = "FILE")]
     topology: PathBuf,

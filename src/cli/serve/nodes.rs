@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::emulated_links::EmulatedLinks;
 use crate::cli::CommandError;
 use crate::http::{self, LinkControl, Options};
 use crate::net::wan::{LinkView, Wan};
@@ -19,8 +20,6 @@ use crate::node::{Handle, RunningNode, StartMode, StartOptions, Tasks, stored_re
 use crate::placement::{self, Region, Revision, Topology};
 use crate::redis;
 use crate::storage::{CacheSize, DataDir};
-
-use super::emulated_links::EmulatedLinks;
 
 /// Time between two checks whether the nodes are ready.
 const CHECK_EVERY: Duration = Duration::from_millis(50);

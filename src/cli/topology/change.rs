@@ -6,29 +6,27 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use sterna_core::{Duration, Wall};
-use sterna_placement::Topology;
-use sterna_wire::Utc;
-use tokio::time::Instant;
-
 use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
+use sterna_core::{Duration, Wall};
+use sterna_wire::Utc;
+use tokio::time::Instant;
 
 use super::current::{CurrentTopology, current, user};
 use super::file::read_topology;
 use super::lost::lost;
 use super::plan::Plan;
 use crate::cli::options::NodeArgs;
-use crate::cli::table::plural;
-use crate::cli::table::write;
+use crate::cli::table::{plural, write};
 use crate::cli::{CommandError, Exit};
+use crate::placement::Topology;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand, Clone, Debug)]
-pub(crate) enum ChangeCommand {
+pub(super) enum ChangeCommand {
     /// Show what would change if a file became the topology of the running cluster
     Plan(PlanArgs),
     /// Make a file the topology of the running cluster
@@ -48,7 +46,7 @@ pub(crate) enum ChangeCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct ShowArgs {
+pub(super) struct ShowArgs {
     #[command(flatten)]
     node: NodeArgs,
     /// Print JSON
@@ -57,7 +55,7 @@ pub(crate) struct ShowArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct PlanArgs {
+pub(super) struct PlanArgs {
     /// The new topology file
     file: PathBuf,
     #[command(flatten)]
@@ -69,7 +67,7 @@ pub(crate) struct PlanArgs {
   sterna topology show topology.toml       (edit the file first)
   sterna topology plan topology.toml
   sterna topology apply topology.toml")]
-pub(crate) struct ApplyArgs {
+pub(super) struct ApplyArgs {
     /// The new topology file
     file: PathBuf,
     #[command(flatten)]
@@ -84,7 +82,7 @@ pub(crate) struct ApplyArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct LostArgs {
+pub(super) struct LostArgs {
     /// The region that is lost
     region: String,
     #[command(flatten)]
@@ -92,7 +90,7 @@ pub(crate) struct LostArgs {
 }
 
 impl ChangeCommand {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         match self {
             Self::Plan(args) => {
                 let client = args.show.node.client()?;

@@ -1,8 +1,9 @@
 //! The topology of a running cluster.
 
 use sterna_client::{Client, Error};
-use sterna_placement::ChangeEntry;
 use sterna_wire::json::TopologyState;
+
+use crate::placement::ChangeEntry;
 
 pub(crate) type CurrentTopology = TopologyState<Vec<ChangeEntry>>;
 

@@ -3,9 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use sterna_placement::{Topology, old_names};
-
 use crate::cli::CommandError;
+use crate::placement::{Topology, old_names};
 
 /// Reads and checks a topology file.
 pub(crate) fn load_topology(file: &Path) -> Result<Topology, CommandError> {

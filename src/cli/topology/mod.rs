@@ -1,8 +1,8 @@
 //! `sterna topology`: checks and draws topology files, and changes the topology of a running cluster.
 
 mod change;
-pub(crate) mod current;
-pub(crate) mod file;
+pub(super) mod current;
+pub(super) mod file;
 mod lost;
 mod plan;
 mod spread;
@@ -15,18 +15,17 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 use indicatif::HumanBytes;
 use sterna_core::{Duration, NodeId};
-use sterna_placement::{LinkShape, Placement, Region, Topology};
 
-use crate::cli::table::or_dash;
-use crate::cli::table::plural;
+use crate::cli::table::{or_dash, plural};
 use crate::cli::{CommandError, Exit};
+use crate::placement::{LinkShape, Placement, Region, Topology};
 use change::ChangeCommand;
 use file::load_topology;
 use spread::{spreads, usual_leader};
 
 /// Check a topology file, or change the topology of a running cluster.
 #[derive(Args, Debug)]
-pub(crate) struct TopologyArgs {
+pub(super) struct TopologyArgs {
     #[command(subcommand)]
     command: TopologyCommand,
 }
@@ -48,7 +47,7 @@ enum TopologyCommand {
 }
 
 impl TopologyArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
         match &self.command {
             TopologyCommand::Check { file } => check(file, out)?,
             TopologyCommand::Show { file } => show(file, out)?,

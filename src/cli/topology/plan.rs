@@ -7,14 +7,13 @@ use std::path::Path;
 use futures_util::future::join_all;
 use indicatif::{HumanBytes, HumanDuration};
 use serde::Serialize;
-use sterna_core::{Duration, NodeId};
-use sterna_placement::{ChangeEntry, Placement, Topology, keep_addresses};
-
 use sterna_client::{Client, Error};
+use sterna_core::{Duration, NodeId};
 
 use super::current::{CurrentTopology, user};
 use super::spread::spreads;
 use crate::cli::CommandError;
+use crate::placement::{ChangeEntry, Placement, Topology, keep_addresses};
 
 /// What a new topology changes.
 #[derive(Serialize)]

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use sterna_core::{NodeId, PartitionId, RegionId};
-use sterna_placement::{Keyspace, Placement, Region, Topology};
+
+use crate::placement::{Keyspace, Placement, Region, Topology};
 
 /// How many replicas and leaders of a keyspace the nodes of one region have.
 #[derive(PartialEq, Eq, Debug)]

@@ -3,9 +3,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use sterna_client::{Error, Outcome};
+use tokio::time::Instant;
 
 use crate::cli::signals::stop_signal;
 

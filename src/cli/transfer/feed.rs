@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use sterna_core::{Consistency, Feature};
-use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
-
 use sterna_client::internal::{keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
+use sterna_core::{Consistency, Feature};
+use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 
 use super::backoff::Backoff;
 use crate::cli::CommandError;

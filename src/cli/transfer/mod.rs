@@ -2,11 +2,11 @@
 //!
 //! Their memory does not grow with the data, except for expiry times in a live migration, and the elements written to a cache.
 
-pub(crate) mod backoff;
-pub(crate) mod checkpoint;
-pub(crate) mod eviction_check;
-pub(crate) mod feed;
-pub(crate) mod format;
-pub(crate) mod sender;
+pub(super) mod backoff;
+pub(super) mod checkpoint;
+pub(super) mod eviction_check;
+pub(super) mod feed;
+pub(super) mod format;
+pub(super) mod sender;
 #[cfg(test)]
-pub(crate) mod tests;
+pub(super) mod tests;

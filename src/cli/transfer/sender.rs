@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
+use sterna_client::{Client, Error, Outcome};
 use sterna_wire::Blob;
 use sterna_wire::json::ErrorDetails;
-
-use sterna_client::{Client, Error, Outcome};
 
 use super::backoff::Backoff;
 

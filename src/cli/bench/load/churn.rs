@@ -8,10 +8,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::workload::Kind;
-
 use super::connection::Outcome;
 use super::worker::RegionRun;
+use super::workload::Kind;
 
 const SESSION_SECONDS: u64 = 10;
 /// A hash is deleted, and a job is popped, after this many further operations of its worker.

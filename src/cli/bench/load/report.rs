@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::workload::Kind;
-
 use super::lag::PairStats;
 use super::stats::{Durations, OpStats};
+use super::workload::Kind;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {

@@ -9,17 +9,14 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-use super::workload::{Mix, OP_ID_BYTES, Stream};
-
 use super::ack_log::AckLog;
 use super::arrivals::{self, Arrivals};
-use super::churn;
 use super::connection::Connection;
-use super::lag;
 use super::leaders::Leaders;
 use super::report::{LagSummary, OpSummary, Point, Report};
 use super::worker::{RegionRun, Worker};
-use super::{Plan, Protocol, Until};
+use super::workload::{Mix, OP_ID_BYTES, Stream};
+use super::{Plan, Protocol, Until, churn, lag};
 use crate::cli::CommandError;
 
 /// The time that workers have to connect before the first request is due.

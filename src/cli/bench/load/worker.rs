@@ -9,14 +9,13 @@ use bytes::Bytes;
 use hyper::{Method, Uri};
 use tokio::time::Instant;
 
-use super::workload::{Kind, OpId, Operation, Stream, make_value};
-
 use super::ack_log::{AckLog, AckedWrite};
 use super::arrivals::Arrivals;
 use super::connection::{Connection, Outcome};
 use super::lag::{Sample, Sampler};
 use super::leaders::Leaders;
 use super::stats::OpStats;
+use super::workload::{Kind, OpId, Operation, Stream, make_value};
 
 /// The number of keys that a worker writes in turn if writes are logged.
 const EXCLUSIVE_KEYS: u64 = 64;
