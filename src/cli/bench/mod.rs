@@ -261,9 +261,11 @@ fn parse_rtt(text: &str) -> Result<Vec<RoundTrip>, CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
     use serde_json::Value;
 
     use super::*;
+    use crate::cli::Command;
     use crate::cli::fake::{Fake, run_to_exit};
 
     async fn check(fake: &Fake, words: &str) -> Result<(Exit, Value), CommandError> {
@@ -289,25 +291,39 @@ mod tests {
     #[tokio::test]
     async fn an_open_loop_keeps_its_rate() {
         let fake = Fake::start(&[("eu", 1)]).await;
-        let (_, report) = check(&fake, "--rate 400 --duration 500ms").await.unwrap();
-        let ok = report["lines"][0]["ok"].as_u64().unwrap();
-        let unsent = report["lines"][0]["unsent"].as_u64().unwrap();
-        assert!((198..=201).contains(&(ok + unsent)), "{report}");
+        let words = format!(
+            "sterna bench --warmup=10ms --rate 400 --count 500 {}",
+            fake.endpoint_option()
+        );
+        let Command::Bench(args) = Command::parse_from(words.split(' ')) else {
+            panic!("{words}")
+        };
+        let client = args.target.client().unwrap();
+        let status = client.status().await.unwrap();
+        let mut plan = args.plan(&client, &status).await.unwrap();
+        // The series counts requests by when they were due, however late a busy machine sends them.
+        plan.has_series = true;
+        let report = load::run(&plan, std::future::pending()).await.unwrap();
+        let per_second: Vec<_> = report.series.iter().map(|point| point.ok).collect();
+        assert_eq!(per_second, [400, 100]);
+        assert!(report.seconds >= 499.0 / 400.0, "{report:?}");
     }
 
     #[tokio::test]
     async fn lag_is_measured_for_each_pair_and_beyond_the_links_delay() {
         let fake = Fake::start(&[("eu", 1), ("us", 1)]).await;
         fake.state().delay = Duration::from_millis(60);
-        let words = "--rate 100 --duration 400ms --lag --lag-samples 50 --rtt eu:us=80";
+        let words = "--rate 100 --count 40 --lag --lag-samples 50 --rtt eu:us=80";
         let (_, report) = check(&fake, words).await.unwrap();
         let lags = report["lags"].as_array().unwrap();
         assert_eq!(lags.len(), 2);
-        for lag in lags {
+        for (lag, writes) in lags.iter().zip(report["lines"].as_array().unwrap()) {
             assert!(lag["samples"].as_u64().unwrap() > 0, "{lag}");
             assert_eq!(lag["one_way_micros"], 40_000);
             let p50 = lag["since_acked_micros"]["p50"].as_u64().unwrap();
-            assert!(p50 >= 59_000, "{lag}");
+            // The delay begins with the write, so a late acknowledgement shortens what is left of it.
+            let latency = writes["latency_micros"]["max"].as_u64().unwrap();
+            assert!(p50 + latency >= 60_000, "{report}");
             let beyond = lag["sent_beyond_micros"]["p50"].as_u64().unwrap();
             assert!(beyond >= 19_000, "{lag}");
         }
