@@ -174,7 +174,7 @@ const RULES: &[Rule] = &[
     rule(
         "replies: invalidations wait for the replies that are held",
         "../dispatch/dispatcher.rs",
-        "!self.division.is_empty()",
+        "!self.scatter_gather.is_empty()",
         "false",
     ),
     rule(
