@@ -169,8 +169,7 @@ pub struct PeerEntry {
     #[serde(default)]
     pub rtt_ms: f64,
     /// The highest cluster version that both nodes know.
-    #[serde(rename = "level")]
-    pub cluster_version: Option<u16>,
+    pub level: Option<u16>,
 }
 
 /// A node of the cluster.

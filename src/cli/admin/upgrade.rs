@@ -76,7 +76,7 @@ impl Versions {
         let cluster_version = |node: &str| {
             let mut peers = status.peers.iter();
             match peers.find(|peer| peer.node == node) {
-                Some(peer) => peer.cluster_version,
+                Some(peer) => peer.level,
                 None => Some(known).filter(|_| node == status.node),
             }
         };

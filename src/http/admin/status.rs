@@ -71,7 +71,7 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
             region,
             up: peer.is_connected,
             rtt_ms: peer.rtt.as_secs_f64() * 1e3,
-            cluster_version: peer.cluster_version,
+            level: peer.cluster_version,
         }
     });
     let counters = stats.values.iter();
