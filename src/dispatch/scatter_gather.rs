@@ -368,7 +368,7 @@ mod tests {
             commands: vec![command.split(' ').map(Bytes::from).collect()],
         };
         let statements: Vec<Statement> = commands.split('|').map(statement).collect();
-        ScatterGather::new(&statements, Slots::new(Some(first), Port::Ordinary, 0))
+        ScatterGather::new(&statements, Slots::new(Some(first), Port::Standalone, 0))
     }
 
     fn round(gather: &mut ScatterGather) -> Vec<(u16, usize)> {

@@ -17,7 +17,7 @@ pub const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {
     /// The node acts as a single server for the whole region.
-    Ordinary,
+    Standalone,
     /// The node is one master of a Redis Cluster.
     Cluster,
 }
@@ -26,7 +26,7 @@ impl Port {
     /// The server mode in `HELLO` and `INFO`.
     pub fn mode(self) -> &'static str {
         match self {
-            Self::Ordinary => "standalone",
+            Self::Standalone => "standalone",
             Self::Cluster => "cluster",
         }
     }
@@ -77,14 +77,14 @@ impl Slots {
     #[must_use]
     pub fn with_split_transactions(self) -> Self {
         Self {
-            splits_transactions: self.port == Port::Ordinary,
+            splits_transactions: self.port == Port::Standalone,
             ..self
         }
     }
 
     /// Whether the connection sees a standalone server with a single partition.
     pub fn is_unsharded(self) -> bool {
-        self.count == 1 && self.port == Port::Ordinary
+        self.count == 1 && self.port == Port::Standalone
     }
 
     /// The partition with this number.
@@ -105,7 +105,7 @@ impl Slots {
         let may_split = if is_queued {
             self.splits_transactions
         } else {
-            self.port == Port::Ordinary
+            self.port == Port::Standalone
         };
         self.count == 1
             || may_split && MultiKeyCommand::of(command).is_some()

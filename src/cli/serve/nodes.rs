@@ -96,7 +96,7 @@ pub(crate) async fn start(
     let http_listener = listen(node.http_listen()).await?;
     let mut redis = Vec::new();
     for (port, address) in [
-        (redis::Port::Ordinary, node.redis_listen()),
+        (redis::Port::Standalone, node.redis_listen()),
         (redis::Port::Cluster, node.redis_cluster_listen()),
     ] {
         if let Some(address) = address {

@@ -293,7 +293,7 @@ impl ClientState {
         let text = if !self.slots.allows(command, self.transaction.is_some()) {
             let lacks_value =
                 lowercase(command, &mut [0; 24]) == b"mset" && command.len().is_multiple_of(2);
-            if lacks_value && self.slots.port == Port::Ordinary {
+            if lacks_value && self.slots.port == Port::Standalone {
                 wrong_arity("mset")
             } else {
                 CROSS_SLOT.into()

@@ -86,7 +86,7 @@ pub(super) fn is_down(slots: Slots, view: &View) -> bool {
 
 /// The partitions whose keys a connection lists and counts, in order. Cluster clients query each master, and combine the results.
 pub(crate) fn visible_partitions<N: NodeHandle>(slots: Slots, api: &Api<N>) -> Vec<u16> {
-    if slots.port == Port::Ordinary {
+    if slots.port == Port::Standalone {
         return (0..slots.count).collect();
     }
     let local = masters(slots, api)

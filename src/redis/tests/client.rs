@@ -59,7 +59,7 @@ impl Server {
             connections,
             stop_max: Duration::from_secs(5),
         };
-        let listeners = vec![(Port::Ordinary, listener)];
+        let listeners = vec![(Port::Standalone, listener)];
         #[expect(
             clippy::disallowed_methods,
             reason = "the test waits for the server itself, by this handle"

@@ -233,7 +233,7 @@ impl Simulation {
                 may_wait: false,
                 statements: statements.collect(),
             };
-            Call::new(batch, Slots::new(first, Port::Ordinary, 0), None)
+            Call::new(batch, Slots::new(first, Port::Standalone, 0), None)
         });
         // Some clients of random connections leave while they wait.
         let next = connection.pipeline.front();
