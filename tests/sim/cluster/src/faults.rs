@@ -187,7 +187,7 @@ impl Simulation {
 
     /// Stalls the link between a Redis connection and a leader, or restarts that leader behind a stall. Returns whether it did.
     fn disturb_connection(&mut self) -> SimResult<bool> {
-        let Some((node, leader)) = self.draw_way_to_leader() else {
+        let Some((node, leader)) = self.draw_route_to_leader() else {
             return Ok(false);
         };
         let until = self.now + self.rng.u64(SECOND / 2..LONGEST);

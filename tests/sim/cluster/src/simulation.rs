@@ -149,7 +149,7 @@ pub(crate) fn run_seed(
     simulation.connections.pause(true);
     simulation.wait_until_equal()?;
     simulation.wait_for_true_claims()?;
-    simulation.play_scene()?;
+    simulation.run_scenario()?;
     *recorded = simulation.recorded;
     Ok(simulation.counts)
 }
@@ -437,9 +437,9 @@ impl Simulation {
             strong.broken.remove(&(id, *peer));
         }
         let present = self.present(id);
-        // Sometimes several inputs are processed before the outputs. A tick always flushes, and so does each input of a scene.
+        // Sometimes several inputs are processed before the outputs. A tick always flushes, and so does each input of a scenario.
         let has_more = !matches!(input, Input::Tick)
-            && !self.connections.is_in_scene
+            && !self.connections.is_in_scenario
             && self.rng.u8(0..8) == 0;
         let Some(process) = self.process(id) else {
             return Ok(());
@@ -469,7 +469,7 @@ impl Simulation {
                     if self.is_tiny && partition.keyspace == QUEUES {
                         batch.effects_bytes_max = TINY_EFFECTS_BYTES_MAX;
                     }
-                    let took = self.rng.u64(0..=500) + self.slowness(partition, &batch);
+                    let took = self.rng.u64(0..=500) + self.evaluation_delay(partition, &batch);
                     self.schedule(
                         self.now + took,
                         id,

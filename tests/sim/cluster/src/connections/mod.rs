@@ -73,7 +73,7 @@ pub(crate) struct Connections {
     is_healthy: bool,
     is_paused: bool,
     /// A scripted scenario is running, which depends on timing.
-    pub(crate) is_in_scene: bool,
+    pub(crate) is_in_scenario: bool,
     /// The extra evaluation time of the next round with a blocking command, and of every other round, in microseconds.
     slow_script: u64,
     slow_rounds: u64,
@@ -166,7 +166,7 @@ impl Simulation {
     }
 
     /// The node of some connection, and another node to which it sends commands.
-    pub(crate) fn draw_way_to_leader(&mut self) -> Option<(NodeId, NodeId)> {
+    pub(crate) fn draw_route_to_leader(&mut self) -> Option<(NodeId, NodeId)> {
         let node = NodeId(self.rng.choice(&self.connections.all)?.node);
         let partition = self.rng.choice(partitions_of(&self.layout, QUEUES))?;
         let leader = *self.view_of(node)?.leaders.get(&partition)?;

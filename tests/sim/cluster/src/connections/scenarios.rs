@@ -20,8 +20,8 @@ impl Simulation {
     }
 
     /// Runs a random scenario. The time limits hold within a region, so strong keyspaces are skipped.
-    pub(crate) fn play_scene(&mut self) -> SimResult {
-        self.connections.is_in_scene = true;
+    pub(crate) fn run_scenario(&mut self) -> SimResult {
+        self.connections.is_in_scenario = true;
         let nodes = self.nodes();
         let node = self.rng.choice(&nodes).copied();
         match node.filter(|_| self.strong.is_none() && !self.connections.all.is_empty()) {
@@ -33,7 +33,7 @@ impl Simulation {
     }
 
     /// How much longer than usual the evaluator takes for a round, in microseconds.
-    pub(crate) fn slowness(&mut self, partition: PartitionId, round: &EvalRound) -> u64 {
+    pub(crate) fn evaluation_delay(&mut self, partition: PartitionId, round: &EvalRound) -> u64 {
         let blocks = |task: &Task| matches!(task, Task::Commands { since: Some(_), .. });
         if partition.keyspace != QUEUES {
             0
