@@ -71,7 +71,7 @@ impl Lane {
             | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
             Message::Region { message, .. } => match **message {
-                RegionMessage::Status(_) | RegionMessage::Page(_) | RegionMessage::Trimmed(_) => {
+                RegionMessage::Status(_) | RegionMessage::Page(_) | RegionMessage::Truncated(_) => {
                     Self::Changes
                 }
                 RegionMessage::DigestRequest(_) | RegionMessage::DigestResponse(_) => Self::Bulk,

@@ -77,7 +77,7 @@ impl Replicator {
             RegionMessage::Status(status) => &status.coverage,
             RegionMessage::Page(page) => &page.sender,
             RegionMessage::DigestResponse(answer) => &answer.coverage,
-            RegionMessage::Trimmed(_)
+            RegionMessage::Truncated(_)
             | RegionMessage::DigestRequest(_)
             | RegionMessage::IdleRequest { .. }
             | RegionMessage::IdleResponse { .. } => return false,

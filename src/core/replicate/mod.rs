@@ -147,7 +147,7 @@ pub enum RegionMessage {
     Page(ReplicationBatch),
     /// The sender has truncated this change from its log, or cannot fit it into a message. If the receiver lacks it, it has to run
     /// anti-entropy.
-    Trimmed(Dot),
+    Truncated(Dot),
     /// A request of anti-entropy.
     DigestRequest(DigestRequest),
     /// The answer to a [`RegionMessage::DigestRequest`].

@@ -100,8 +100,8 @@ impl Replicator {
                 self.send_changes(moment, from, state, effects);
             }
             RegionMessage::Page(page) => self.propose_page(now, page, state, effects),
-            RegionMessage::Trimmed(next) if state.coverage.applied.covers(next) => {}
-            RegionMessage::Trimmed(_) => self.begin_comparison(now, from, effects),
+            RegionMessage::Truncated(next) if state.coverage.applied.covers(next) => {}
+            RegionMessage::Truncated(_) => self.begin_comparison(now, from, effects),
             RegionMessage::DigestRequest(request) => {
                 peer.requested_at = Some(now);
                 effects.push(Effect::ReadAnswer(from, request));
@@ -176,7 +176,7 @@ fn latest_timestamp(message: &RegionMessage) -> u64 {
             DigestData::Children(_) | DigestData::Leaves(_) => (&[][..], &answer.coverage),
         },
         RegionMessage::Status(_)
-        | RegionMessage::Trimmed(_)
+        | RegionMessage::Truncated(_)
         | RegionMessage::DigestRequest(_)
         | RegionMessage::IdleRequest { .. }
         | RegionMessage::IdleResponse { .. } => return 0,

@@ -218,5 +218,5 @@ impl Replicator {
 /// A message that tells a region to get the change that follows `after` by anti-entropy.
 fn truncated(origin: Origin, after: u64) -> RegionMessage {
     let number = after + 1;
-    RegionMessage::Trimmed(Dot { origin, number })
+    RegionMessage::Truncated(Dot { origin, number })
 }

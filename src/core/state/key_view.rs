@@ -133,7 +133,7 @@ pub struct KeyView {
 
 /// What is visible of a record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ElementShown {
+pub struct VisibleElement {
     /// The unexpired value.
     pub value: Option<ElementValue>,
     /// The greatest mark of that value.
@@ -142,7 +142,7 @@ pub struct ElementShown {
     pub has_expired: bool,
 }
 
-impl ElementShown {
+impl VisibleElement {
     /// The cost of reading the record: one, and one more for each KiB.
     pub fn cost(&self) -> usize {
         match &self.value {
@@ -327,7 +327,7 @@ impl KeyView {
     /// The mark of the first visible element. Zero if many deleted ones come before it.
     pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
         let (mut mark, mut budget) = (None, SMALL_KEY_RECORDS);
-        let visit = &mut |_, _, content: ElementShown| {
+        let visit = &mut |_, _, content: VisibleElement| {
             mark = content.value.map(|_| content.mark);
             continue_if(mark.is_none())
         };
@@ -393,9 +393,9 @@ impl KeyView {
     }
 
     /// What is visible of a record. The caller must have removed the versions that a clear covers.
-    pub(super) fn visible(&self, key_type: KeyType, record: Record) -> ElementShown {
+    pub(super) fn visible(&self, key_type: KeyType, record: Record) -> VisibleElement {
         if self.is_early(key_type) {
-            return ElementShown::default();
+            return VisibleElement::default();
         }
         let (mut greatest, mut has_expired) = (Timestamp::ZERO, false);
         let mut is_visible = |mark| {
@@ -422,7 +422,7 @@ impl KeyView {
             }
             Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
         };
-        ElementShown {
+        VisibleElement {
             value,
             mark: greatest,
             has_expired,
@@ -434,7 +434,7 @@ impl KeyView {
         &self,
         element: Element,
         store: &(impl Read + ?Sized),
-    ) -> Result<ElementShown, StoreError> {
+    ) -> Result<VisibleElement, StoreError> {
         let key_type = KeyType::of(&element);
         let key = RecordKey::new(self.key.clone(), element);
         let record = read_record(self.keyspace, &key, store)?;
@@ -471,7 +471,7 @@ impl KeyView {
         order: Order,
         budget: &mut usize,
         store: &(impl Read + ?Sized),
-        visit: &mut dyn FnMut(KeyType, Element, ElementShown) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<Option<Element>, StoreError> {
         let (mut span, mut clears) = (self.span(), Clears::default());
         let element_start = span.from.len();
@@ -512,7 +512,7 @@ impl KeyView {
         store: &(impl Read + ?Sized),
     ) -> Result<Option<Option<KeyType>>, StoreError> {
         let mut found = None;
-        let visit = &mut |key_type, _, content: ElementShown| {
+        let visit = &mut |key_type, _, content: VisibleElement| {
             found = content.value.map(|_| key_type);
             continue_if(found.is_none())
         };
@@ -553,7 +553,7 @@ impl KeyView {
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let is_hidden = |of, content: ElementShown| content.has_expired || Some(of) != visible;
+        let is_hidden = |of, content: VisibleElement| content.has_expired || Some(of) != visible;
         self.has_element_beside(visible, is_hidden, store)
     }
 
@@ -563,7 +563,7 @@ impl KeyView {
         visible: Option<KeyType>,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let is_other = |of, content: ElementShown| content.value.is_some() && Some(of) != visible;
+        let is_other = |of, content: VisibleElement| content.value.is_some() && Some(of) != visible;
         self.has_element_beside(visible, is_other, store)
     }
 
@@ -571,7 +571,7 @@ impl KeyView {
     fn has_element_beside(
         &self,
         visible: Option<KeyType>,
-        is_wanted: impl Fn(KeyType, ElementShown) -> bool,
+        is_wanted: impl Fn(KeyType, VisibleElement) -> bool,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
         let (mut span, mut clears) = (self.span(), Clears::default());
@@ -599,7 +599,7 @@ impl KeyView {
     pub(super) fn records(
         &self,
         store: &(impl Read + ?Sized),
-        visit: impl FnMut(KeyType, Element, ElementShown) -> ControlFlow<()>,
+        visit: impl FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         self.records_in(&self.span(), Clears::default(), store, visit)
     }
@@ -609,7 +609,7 @@ impl KeyView {
         span: &Span,
         mut clears: Clears,
         store: &(impl Read + ?Sized),
-        mut visit: impl FnMut(KeyType, Element, ElementShown) -> ControlFlow<()>,
+        mut visit: impl FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let scan = |visit: Visit<'_>| store.scan_live(span, Order::Ascending, visit);
         decoded(ColumnFamily::Records, scan, |name, record| {

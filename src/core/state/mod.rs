@@ -69,7 +69,7 @@ pub use key_change::{Deletion, KeyChange};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names};
 pub use key_update::{End, Keep, KeyUpdate, Life, Ttl};
 pub use key_view::{
-    Contents, ElementRange, ElementShown, ElementValue, Gaps, KeyTime, KeyView, expiry,
+    Contents, ElementRange, ElementValue, Gaps, KeyTime, KeyView, VisibleElement, expiry,
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;

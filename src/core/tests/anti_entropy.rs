@@ -201,7 +201,7 @@ fn a_region_that_has_caught_up_does_not_compare_again() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     let written = cluster.write(US, "k", put("v"));
     cluster.run(1);
-    let late = RegionMessage::Trimmed(written.dot.expect("a change"));
+    let late = RegionMessage::Truncated(written.dot.expect("a change"));
     cluster
         .in_flight
         .entry((US, EU))
@@ -227,7 +227,7 @@ fn comparing_with_a_wrong_clock_ends_no_values() {
         number: 1,
     };
     let answers = cluster.in_flight.entry((US, EU)).or_default();
-    answers.push_back(RegionMessage::Trimmed(next));
+    answers.push_back(RegionMessage::Truncated(next));
     cluster.run(1);
     assert!(cluster.state(EU).coverage.collected_at < at);
 }

@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow, RangeBounds as _};
 
 use bytes::Bytes;
 use sterna_core::state::{
-    ElementRange, ElementShown, ElementValue, Gaps, Keep, KeyTime, KeyType, KeyView, Records,
+    ElementRange, ElementValue, Gaps, Keep, KeyTime, KeyType, KeyView, Records, VisibleElement,
 };
 use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
@@ -235,7 +235,7 @@ impl Object {
         let had_type = self.value.is_some();
         let before = self.loaded_elements();
         let (mut count, mut has_hidden, mut is_whole) = (0, false, false);
-        let mut visit = |key_type, mut element: Element, current: ElementShown| {
+        let mut visit = |key_type, mut element: Element, current: VisibleElement| {
             has_hidden |= current.has_expired;
             let is_known =
                 long_names::name_of(&mut element).is_some_and(|it| unread.known.contains(it));

@@ -176,7 +176,7 @@ impl Replica {
             }
             RegionMessage::Status(_)
             | RegionMessage::Page(_)
-            | RegionMessage::Trimmed(_)
+            | RegionMessage::Truncated(_)
             | RegionMessage::DigestRequest(_)
             | RegionMessage::DigestResponse(_) => {}
         }
