@@ -407,7 +407,7 @@ mod tests {
         };
         let message = Message::Snapshot {
             partition,
-            part: 1,
+            chunk: 1,
             applied: 0,
             items,
             end: None,

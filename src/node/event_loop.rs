@@ -258,9 +258,9 @@ impl EventLoop {
                 Output::Evaluate(number, partition, round) => {
                     self.shared.store.evaluate(number, partition, round);
                 }
-                Output::ReadSnapshot(partition, to, (part, bytes)) => {
+                Output::ReadSnapshot(partition, to, (chunk, bytes)) => {
                     let store = &self.shared.store;
-                    store.read_snapshot_part(partition, to, part, bytes);
+                    store.read_snapshot_chunk(partition, to, chunk, bytes);
                 }
                 Output::Publish(publication) => {
                     self.shared.publish_evaluated(publication);

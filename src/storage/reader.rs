@@ -24,7 +24,7 @@ impl StoreState {
                 ReadRequest::Stop => return,
                 ReadRequest::Queries(queries) => self.answer(queries),
                 ReadRequest::SnapshotPart(partition, to, part, bytes) => {
-                    match self.next_part(partition, to, part, bytes) {
+                    match self.next_chunk(partition, to, part, bytes) {
                         Ok(Some(event)) => self.send(event),
                         Ok(None) => {}
                         Err(error) => self.fail(&error.into()),

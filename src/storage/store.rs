@@ -316,9 +316,15 @@ impl Store {
         self.evaluators.retain(leads);
     }
 
-    /// Queues a read of a snapshot part of about `bytes` bytes, for the replica on the node `to`.
-    pub fn read_snapshot_part(&self, partition: PartitionId, to: NodeId, part: u32, bytes: usize) {
-        let request = ReadRequest::SnapshotPart(partition, to, part, bytes);
+    /// Queues a read of a snapshot chunk of about `bytes` bytes, for the replica on the node `to`.
+    pub fn read_snapshot_chunk(
+        &self,
+        partition: PartitionId,
+        to: NodeId,
+        chunk: u32,
+        bytes: usize,
+    ) {
+        let request = ReadRequest::SnapshotPart(partition, to, chunk, bytes);
         _ = self.requests.send(request);
     }
 

@@ -349,7 +349,7 @@ pub struct SnapshotCursor {
 }
 
 /// Reads the next chunk of a snapshot: everything that a replica stores, except its Raft log. Returns no cursor with the last chunk.
-pub fn snapshot_part(
+pub fn snapshot_chunk(
     partition: PartitionId,
     partitions: u16,
     cursor: SnapshotCursor,
@@ -399,7 +399,7 @@ mod tests {
     use crate::{KeyspaceId, Memory};
 
     #[test]
-    fn the_last_part_of_a_snapshot_has_the_state() {
+    fn the_last_chunk_of_a_snapshot_has_the_state() {
         let partition = PartitionId {
             keyspace: KeyspaceId(1),
             index: 0,
@@ -411,7 +411,7 @@ mod tests {
         for bytes_max in 1..200 {
             let (mut cursor, mut last) = (Some(SnapshotCursor::default()), Vec::new());
             while let Some(next) = cursor {
-                (last, cursor) = snapshot_part(partition, 1, next, bytes_max, &store).unwrap();
+                (last, cursor) = snapshot_chunk(partition, 1, next, bytes_max, &store).unwrap();
             }
             assert!(!last.is_empty(), "in parts of {bytes_max} bytes");
         }

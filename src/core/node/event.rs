@@ -67,7 +67,7 @@ pub enum Input {
         /// The node that fetches the snapshot.
         to: NodeId,
         /// The number of the chunk.
-        part: u32,
+        chunk: u32,
         /// Stored values.
         items: Vec<SnapshotItem>,
         /// The last log entry that the snapshot contains.

@@ -87,14 +87,14 @@ pub enum Message {
         /// The partition.
         partition: PartitionId,
         /// The number of the chunk, from 0.
-        part: u32,
+        chunk: u32,
     },
     /// A chunk of a snapshot.
     Snapshot {
         /// The partition.
         partition: PartitionId,
         /// The number of this chunk, from 0.
-        part: u32,
+        chunk: u32,
         /// The last log entry that the snapshot contains. It identifies the snapshot: chunks of two must not be mixed.
         applied: u64,
         /// Stored values.

@@ -42,7 +42,7 @@ use crate::{Disk, Duration, NodeId, PartitionId, RegionId, StoreError, Time};
 
 pub use applier::{
     Applied, Applier, SnapshotCursor, SnapshotItem, StoreOp, StoredPartition, SyncId, encode,
-    snapshot_part,
+    snapshot_chunk,
 };
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use clock::ClockDifferences;
@@ -217,13 +217,13 @@ impl Node {
             Input::SnapshotRead {
                 partition,
                 to,
-                part,
+                chunk,
                 items,
                 applied,
                 is_last,
             } => {
                 self.with_replica(partition, present, |replica, turn| {
-                    replica.on_snapshot_read(to, part, items, applied, is_last, turn);
+                    replica.on_snapshot_read(to, chunk, items, applied, is_last, turn);
                 });
             }
             Input::Disk(space) => {
@@ -490,27 +490,27 @@ impl Node {
                     replica.on_removed(present.time);
                 }
             }
-            Message::FetchSnapshot { partition, part } => {
+            Message::FetchSnapshot { partition, chunk } => {
                 let bytes = GroupTuning::of(&self.context.config.layout, partition).chunk_bytes;
-                let read = Output::ReadSnapshot(partition, from, (part, bytes));
+                let read = Output::ReadSnapshot(partition, from, (chunk, bytes));
                 self.services.outputs.push(read);
             }
             Message::Snapshot {
                 partition,
-                part,
+                chunk,
                 applied,
                 items,
                 end,
             } => {
-                let part = SnapshotChunk {
+                let chunk = SnapshotChunk {
                     from,
-                    part,
+                    chunk,
                     applied,
                     items,
                     end,
                 };
                 self.with_replica(partition, present, |replica, turn| {
-                    replica.on_snapshot(part, turn);
+                    replica.on_snapshot(chunk, turn);
                 });
             }
             Message::Tracking(message) => {

@@ -392,7 +392,7 @@ fn a_size_is_exact_while_it_is_small_and_then_estimated_from_few_records() {
 fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     use std::ops::ControlFlow;
 
-    use crate::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
+    use crate::node::{Applier, SnapshotCursor, StoreOp, snapshot_chunk};
     use crate::state::audit;
 
     let mut region = Region::at_version(CLUSTER_VERSION);
@@ -402,7 +402,7 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     region.machine.save(store);
     let audited =
         |store: &SlowStore| audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(()));
-    let (chunk, _) = snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
+    let (chunk, _) = snapshot_chunk(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
     let (mut applier, _) = Applier::open(1, &[], &crate::Memory::default()).unwrap();
     assert_eq!(applier.clear(PARTITION, store), Ok(false));
     assert_eq!(audited(store), Ok(()));

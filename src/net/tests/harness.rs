@@ -341,7 +341,7 @@ pub(crate) fn large(id: u32, value: Vec<u8>) -> Message {
             keyspace: KeyspaceId(7),
             index: 3,
         },
-        part: id,
+        chunk: id,
         applied: 0,
         items: vec![(0, Bytes::from_static(b"name"), Bytes::from(value))],
         end: None,

@@ -371,8 +371,8 @@ impl Cluster {
                 Output::Evaluate(number, _, round) => machine.rounds.push_back((number, *round)),
                 Output::Publish(publication) => self.published.push(publication),
                 Output::Invalidate(_, what) => self.invalidations.push((id, what)),
-                Output::ReadSnapshot(partition, to, (part, _)) => {
-                    next.extend(machine.read_snapshot(partition, to, part));
+                Output::ReadSnapshot(partition, to, (chunk, _)) => {
+                    next.extend(machine.read_snapshot(partition, to, chunk));
                 }
                 Output::Reply(request, outcome) => {
                     let before = self.outcomes.insert(request, outcome);
@@ -541,14 +541,14 @@ impl Machine {
         self.applier.stage(ops, &mut self.store).unwrap()
     }
 
-    fn read_snapshot(&mut self, partition: PartitionId, to: NodeId, part: u32) -> Option<Input> {
-        if part == 0 {
+    fn read_snapshot(&mut self, partition: PartitionId, to: NodeId, chunk: u32) -> Option<Input> {
+        if chunk == 0 {
             let applied = self.applier.applied(partition);
             let begin = (self.store.clone(), SnapshotCursor::default(), applied);
             self.snapshots.insert(to, begin);
         }
         let (store, cursor, applied) = self.snapshots.remove(&to)?;
-        let (items, next) = snapshot_part(partition, 1, cursor, 1_000_000, &store).unwrap();
+        let (items, next) = snapshot_chunk(partition, 1, cursor, 1_000_000, &store).unwrap();
         let is_last = next.is_none();
         if let Some(next) = next {
             self.snapshots.insert(to, (store, next, applied));
@@ -556,7 +556,7 @@ impl Machine {
         Some(Input::SnapshotRead {
             partition,
             to,
-            part,
+            chunk,
             items,
             applied,
             is_last,

@@ -13,7 +13,7 @@ fn is_fetching(report: &Report) -> bool {
     matches!(report, Report::FetchingSnapshot(..))
 }
 
-/// Returns three nodes. The third was down while the leader compacted its log, and needs a snapshot. Its parts are
+/// Returns three nodes. The third was down while the leader compacted its log, and needs a snapshot. Its chunks are
 /// held.
 fn with_late_node() -> Cluster {
     let mut cluster = Cluster::new(&[A, B, C]);
@@ -26,10 +26,10 @@ fn with_late_node() -> Cluster {
     cluster
 }
 
-/// Delivers the oldest held part.
+/// Delivers the oldest held chunk.
 fn deliver(cluster: &mut Cluster) {
-    let (from, to, part) = cluster.held.pop_front().expect("a part of a snapshot");
-    cluster.input(to, Input::Message(from, part));
+    let (from, to, chunk) = cluster.held.pop_front().expect("a part of a snapshot");
+    cluster.input(to, Input::Message(from, chunk));
     cluster.deliver_messages();
 }
 
@@ -62,9 +62,9 @@ fn a_write_below_an_installed_snapshot_is_unknown() {
     assert!(cluster.is_equal());
 }
 
-/// The replica has started again, and a part of the first snapshot arrives late.
+/// The replica has started again, and a chunk of the first snapshot arrives late.
 #[test]
-fn parts_of_two_snapshots_are_not_mixed() {
+fn chunks_of_two_snapshots_are_not_mixed() {
     let mut cluster = with_late_node();
     deliver(&mut cluster);
     let old = cluster.held.pop_front().expect("the second part");
@@ -80,9 +80,9 @@ fn parts_of_two_snapshots_are_not_mixed() {
     assert!(is_whole(&cluster, C));
 }
 
-/// The first part of the first snapshot arrives late, and after it the first part of the second.
+/// The first chunk of the first snapshot arrives late, and after it the first chunk of the second.
 #[test]
-fn a_late_first_part_does_not_begin_another_snapshot() {
+fn a_late_first_chunk_does_not_begin_another_snapshot() {
     let mut cluster = with_late_node();
     for number in 0..20 {
         cluster.put(A, &format!("large-{number}"), vec![1; 1_000_000]);
@@ -101,13 +101,13 @@ fn a_late_first_part_does_not_begin_another_snapshot() {
 #[test]
 fn the_log_waits_for_whoever_fetches_a_snapshot() {
     let mut cluster = with_late_node();
-    let mut parts = 0;
+    let mut chunks = 0;
     while !cluster.held.is_empty() {
         cluster.put(A, "more", vec![2; 1_000_000]);
         deliver(&mut cluster);
-        parts += 1;
+        chunks += 1;
     }
-    assert!(parts > 17, "{parts}");
+    assert!(chunks > 17, "{chunks}");
     cluster.advance(500 * MILLISECOND);
     assert!(cluster.is_equal());
     assert_eq!(cluster.count(is_fetching), 1);
@@ -158,8 +158,8 @@ fn nothing_is_left_of_half_a_snapshot() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
     let machine = cluster.machine(A);
-    let part = snapshot_part(PARTITION, 1, SnapshotCursor::default(), 1, &machine.store);
-    let (items, _) = part.unwrap();
+    let chunk = snapshot_chunk(PARTITION, 1, SnapshotCursor::default(), 1, &machine.store);
+    let (items, _) = chunk.unwrap();
     assert_eq!(items.len(), 1);
     let forgotten = Persist {
         log_start: Some(LogStart::default()),
@@ -196,7 +196,7 @@ fn a_snapshot_has_everything_that_commands_read() {
         cluster.request(A, Operation::Write(Box::new(write)));
     }
     cluster.advance(300 * MILLISECOND);
-    let (items, next) = snapshot_part(
+    let (items, next) = snapshot_chunk(
         PARTITION,
         1,
         SnapshotCursor::default(),

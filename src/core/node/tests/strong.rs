@@ -304,7 +304,7 @@ fn a_far_replica_catches_up_from_the_log_under_load_and_takes_over() {
 }
 
 #[test]
-fn a_slow_part_of_a_snapshot_does_not_begin_it_again() {
+fn a_slow_chunk_of_a_snapshot_does_not_begin_it_again() {
     let mut cluster = three_regions();
     let (disk, store) = cluster.stop(C);
     cluster.fill(A);

@@ -10,7 +10,7 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, EvictionWork, Job,
     KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
 };
-use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_part};
+use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_chunk};
 use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
 use sterna_core::{
     CLUSTER_VERSION, Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery,
@@ -121,7 +121,7 @@ impl Region {
 
     /// A replica that has got a snapshot of this one, and so has no head rows yet.
     pub(crate) fn replica(&self, sizes: Sizes) -> Self {
-        let all = snapshot_part(
+        let all = snapshot_chunk(
             self.partition,
             1,
             SnapshotCursor::default(),

@@ -124,7 +124,7 @@ impl sterna_core::Disk for Disk {
 pub(crate) struct Transfer {
     pub(crate) store: Memory,
     pub(crate) cursor: SnapshotCursor,
-    pub(crate) part: u32,
+    pub(crate) chunk: u32,
     pub(crate) applied: u64,
 }
 

@@ -426,7 +426,9 @@ impl Simulation {
                 let evaluation = evaluation.map_err(|error| error.to_string())?;
                 self.input(id, Input::Evaluated(number, partition, evaluation))
             }
-            Event::ReadSnapshot(partition, to, part) => self.read_snapshot(id, partition, to, part),
+            Event::ReadSnapshot(partition, to, chunk) => {
+                self.read_snapshot(id, partition, to, chunk)
+            }
             Event::Connection(number) => self.drive_connection(number),
         }
     }
@@ -476,8 +478,8 @@ impl Simulation {
                         Event::Evaluate(number, partition, batch),
                     );
                 }
-                Output::ReadSnapshot(partition, to, (part, _)) => {
-                    let event = Event::ReadSnapshot(partition, to, part);
+                Output::ReadSnapshot(partition, to, (chunk, _)) => {
+                    let event = Event::ReadSnapshot(partition, to, chunk);
                     self.schedule_within(MILLISECOND, id, event);
                 }
                 Output::Reply(attempt, outcome) if self.connections.has_attempt(attempt) => {
@@ -689,32 +691,32 @@ impl Simulation {
         id: NodeId,
         partition: PartitionId,
         to: NodeId,
-        part: u32,
+        chunk: u32,
     ) -> SimResult {
         let partitions = self.layout.partitions;
         let machine = self.machine(id)?;
         let Some(process) = &mut machine.process else {
             return Ok(());
         };
-        let transfer = if part == 0 {
+        let transfer = if chunk == 0 {
             Some(Transfer {
                 store: machine.disk.snapshot(),
                 cursor: SnapshotCursor::default(),
-                part,
+                chunk,
                 applied: process.applier.applied(partition),
             })
         } else {
             process.transfers.remove(&(partition, to))
         };
-        let Some(mut transfer) = transfer.filter(|transfer| transfer.part == part) else {
+        let Some(mut transfer) = transfer.filter(|transfer| transfer.chunk == chunk) else {
             return Ok(());
         };
         let cursor = std::mem::take(&mut transfer.cursor);
-        let read = node::snapshot_part(partition, partitions, cursor, 1_000, &transfer.store);
+        let read = node::snapshot_chunk(partition, partitions, cursor, 1_000, &transfer.store);
         let (items, next) = read.map_err(|error| error.to_string())?;
         let (applied, is_last) = (transfer.applied, next.is_none());
         if let Some(next) = next {
-            (transfer.cursor, transfer.part) = (next, part + 1);
+            (transfer.cursor, transfer.chunk) = (next, chunk + 1);
             process.transfers.insert((partition, to), transfer);
         }
         self.input(
@@ -722,7 +724,7 @@ impl Simulation {
             Input::SnapshotRead {
                 partition,
                 to,
-                part,
+                chunk,
                 items,
                 applied,
                 is_last,

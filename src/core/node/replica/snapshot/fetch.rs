@@ -10,7 +10,7 @@ use crate::{Duration, NodeId, Time};
 pub(crate) struct SnapshotFetch {
     from: NodeId,
     /// The next chunk.
-    part: u32,
+    chunk: u32,
     /// The last log entry in the snapshot; known with the first chunk.
     applied: LogIndex,
     step: Step,
@@ -35,7 +35,7 @@ enum Step {
 /// A chunk of a snapshot that has arrived.
 pub(in crate::node) struct SnapshotChunk {
     pub(in crate::node) from: NodeId,
-    pub(in crate::node) part: u32,
+    pub(in crate::node) chunk: u32,
     /// The last log entry in the snapshot.
     pub(in crate::node) applied: LogIndex,
     pub(in crate::node) items: Vec<SnapshotItem>,
@@ -47,7 +47,7 @@ impl SnapshotFetch {
     pub(super) fn new(from: NodeId) -> Self {
         Self {
             from,
-            part: 0,
+            chunk: 0,
             applied: 0,
             step: Step::Clearing,
         }
@@ -97,18 +97,18 @@ impl SnapshotFetch {
         let is_ready = self.step == Step::Ready;
         is_ready.then(|| {
             self.step = Step::Requested(now);
-            (self.from, self.part)
+            (self.from, self.chunk)
         })
     }
 
     /// Whether a chunk is the one that was requested. Then it has to be written.
     pub(super) fn accept(&mut self, arrived: &SnapshotChunk) -> bool {
-        let is_same_snapshot = arrived.part == 0 || self.applied == arrived.applied;
+        let is_same_snapshot = arrived.chunk == 0 || self.applied == arrived.applied;
         let is_next = self.is_waiting()
-            && (self.from, self.part) == (arrived.from, arrived.part)
+            && (self.from, self.chunk) == (arrived.from, arrived.chunk)
             && is_same_snapshot;
         if is_next {
-            (self.part, self.applied) = (arrived.part + 1, arrived.applied);
+            (self.chunk, self.applied) = (arrived.chunk + 1, arrived.applied);
             self.step = if arrived.end.is_some() {
                 Step::Complete
             } else {

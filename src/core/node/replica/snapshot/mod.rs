@@ -55,11 +55,11 @@ impl Replica {
             self.clear(None, turn);
         } else if turn.services.may_copy(turn.present.time)
             && (!is_far || turn.services.far_chunks < FAR_CHUNKS_MAX)
-            && let Some((from, part)) = fetch.request(turn.present.time)
+            && let Some((from, chunk)) = fetch.request(turn.present.time)
         {
             turn.services.far_chunks += usize::from(is_far);
             let partition = self.partition;
-            let request = Message::FetchSnapshot { partition, part };
+            let request = Message::FetchSnapshot { partition, chunk };
             turn.send(from, request);
         }
     }
@@ -68,7 +68,7 @@ impl Replica {
     pub(in crate::node) fn on_snapshot_read(
         &mut self,
         to: NodeId,
-        part: u32,
+        chunk: u32,
         items: Vec<SnapshotItem>,
         applied: LogIndex,
         is_last: bool,
@@ -82,7 +82,7 @@ impl Replica {
         let Some(start) = start else { return };
         let message = Message::Snapshot {
             partition: self.partition,
-            part,
+            chunk,
             applied,
             items,
             end: is_last.then_some(start),
@@ -91,26 +91,26 @@ impl Replica {
     }
 
     /// Installs a chunk.
-    pub(in crate::node) fn on_snapshot(&mut self, part: SnapshotChunk, turn: &mut Turn<'_>) {
+    pub(in crate::node) fn on_snapshot(&mut self, chunk: SnapshotChunk, turn: &mut Turn<'_>) {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        if !fetch.accept(&part) {
+        if !fetch.accept(&chunk) {
             return;
         }
-        if !turn.layout().is_near(part.from) {
+        if !turn.layout().is_near(chunk.from) {
             turn.services.far_chunks = turn.services.far_chunks.saturating_sub(1);
         }
-        let sizes = part
+        let sizes = chunk
             .items
             .iter()
             .map(|(_, name, value)| name.len() + value.len());
         let rate = turn.layout().limits.copy_bytes_per_second;
         turn.services
             .count_copied(turn.present.time, sizes.sum(), rate);
-        let install = StoreOp::Install(self.partition, part.items);
+        let install = StoreOp::Install(self.partition, chunk.items);
         turn.services.outputs.push(Output::Store(install));
-        if let Some(start) = part.end {
+        if let Some(start) = chunk.end {
             self.disk
                 .sync_store(AfterSync::BeginLog(start), turn.services);
         }
