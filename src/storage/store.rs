@@ -374,7 +374,8 @@ impl Store {
     ) -> Result<Size, StoreError> {
         let snapshot = self.shared.snapshots.load();
         estimate_size(
-            (partition, self.shared.partitions),
+            partition,
+            self.shared.partitions,
             keys_max,
             now,
             &Records::open(partition, &*snapshot)?,

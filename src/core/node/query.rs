@@ -140,12 +140,16 @@ fn client(
             Data::Keys(state::keys(partition, partitions, &query, now, store)?)
         }
         Operation::Feed { query, .. } => {
-            let query = (*query, FeedExpiry::Element);
-            Data::Feed(state::feed(partition, partitions, query, now, store)?)
+            let expiry = FeedExpiry::Element;
+            Data::Feed(state::feed(
+                partition, partitions, *query, expiry, now, store,
+            )?)
         }
         Operation::FeedWithKeyExpiry(query) | Operation::SlotFeed(_, query) => {
-            let query = (*query, FeedExpiry::Key);
-            Data::Feed(state::feed(partition, partitions, query, now, store)?)
+            let expiry = FeedExpiry::Key;
+            Data::Feed(state::feed(
+                partition, partitions, *query, expiry, now, store,
+            )?)
         }
         Operation::Inspect(_, key) => {
             let found = state::inspect(partition, partitions, &key, time, store)?;
@@ -239,8 +243,15 @@ fn compare(
                 if bytes >= ANSWER_BYTES {
                     break;
                 }
-                let of = (partition, state.cluster_version);
-                bytes += state::read_to_send(of, key.clone(), &mut sent, &mut records, store)?;
+                let version = state.cluster_version;
+                bytes += state::read_to_send(
+                    partition,
+                    version,
+                    key.clone(),
+                    &mut sent,
+                    &mut records,
+                    store,
+                )?;
             }
             DigestData::Records(records)
         }

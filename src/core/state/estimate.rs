@@ -21,7 +21,8 @@ pub struct Size {
 
 /// Estimates the size of a partition, of `partitions` in its keyspace, from at most `keys_max` keys. It is exact if there are fewer.
 pub fn estimate_size(
-    (partition, partitions): (PartitionId, u16),
+    partition: PartitionId,
+    partitions: u16,
     keys_max: usize,
     now: Wall,
     store: &(impl Read + ?Sized),

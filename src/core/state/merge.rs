@@ -459,7 +459,8 @@ impl State {
             for key in entry_keys {
                 if keys.insert(key.clone()) {
                     bytes += read_to_send(
-                        (partition, self.cluster_version),
+                        partition,
+                        self.cluster_version,
                         key,
                         &mut sent,
                         &mut page.records,
@@ -488,7 +489,8 @@ impl State {
 /// In a Redis keyspace, an element is preceded by the records that it depends on, unless they were `sent`: the floor, the birth of a
 /// collection, and the value that a sum adds to. They may be from changes that have not arrived.
 pub fn read_to_send(
-    (partition, cluster_version): (PartitionId, u16),
+    partition: PartitionId,
+    cluster_version: u16,
     key: RecordKey,
     sent: &mut BTreeSet<RecordKey>,
     records: &mut Vec<(RecordKey, Option<Record>)>,

@@ -366,7 +366,7 @@ fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
 fn a_size_is_exact_while_it_is_small_and_then_estimated_from_few_records() {
     let mut region = Region::at_version(CLUSTER_VERSION);
     let size =
-        |region: &Region| estimate_size((PARTITION, 1), 1_000, Wall(1), &region.store).unwrap();
+        |region: &Region| estimate_size(PARTITION, 1, 1_000, Wall(1), &region.store).unwrap();
     let value = || WriteOp::Put {
         value: vec![0; 1_000].into(),
         context: None,

@@ -20,7 +20,7 @@ fn read_feed(
         bytes_max: 1 << 20,
         visits_max: 100,
     };
-    crate::state::feed(partition, 1, (query, FeedExpiry::Element), Wall(now), store).unwrap()
+    crate::state::feed(partition, 1, query, FeedExpiry::Element, Wall(now), store).unwrap()
 }
 
 impl Cluster {

@@ -172,7 +172,8 @@ impl VisibleValue {
 pub fn feed(
     partition: PartitionId,
     partitions: u16,
-    (query, expiry): (FeedQuery, FeedExpiry),
+    query: FeedQuery,
+    expiry: FeedExpiry,
     now: Wall,
     store: &impl Read,
 ) -> Result<FeedAnswer, StoreError> {

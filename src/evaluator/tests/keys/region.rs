@@ -166,7 +166,8 @@ impl Region {
         let answer = feed(
             self.partition,
             1,
-            (query, FeedExpiry::Key),
+            query,
+            FeedExpiry::Key,
             Wall(now),
             &self.records(),
         );

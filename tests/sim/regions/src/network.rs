@@ -456,9 +456,10 @@ impl Region {
             }
             DigestRequest::Records(keys) => {
                 let (mut records, mut sent) = (Vec::new(), BTreeSet::new());
-                let of = (self.partition, self.machine.state().cluster_version);
+                let version = self.machine.state().cluster_version;
                 for key in keys.iter().cloned() {
-                    read_to_send(of, key, &mut sent, &mut records, store).map_err(text)?;
+                    read_to_send(self.partition, version, key, &mut sent, &mut records, store)
+                        .map_err(text)?;
                 }
                 DigestData::Records(records)
             }

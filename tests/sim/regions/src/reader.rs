@@ -42,8 +42,9 @@ impl Reader {
             bytes_max: 1_000,
             visits_max: self.rng.usize(1..4),
         };
-        let query = (query, FeedExpiry::Element);
-        let answer = feed(partition, 1, query, now, store).map_err(|error| error.to_string())?;
+        let expiry = FeedExpiry::Element;
+        let answer =
+            feed(partition, 1, query, expiry, now, store).map_err(|error| error.to_string())?;
         match answer {
             FeedAnswer::Page(page) => {
                 let is_current = page.is_current;

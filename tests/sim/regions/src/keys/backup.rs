@@ -43,7 +43,8 @@ impl Backup {
         match feed(
             PARTITION,
             1,
-            (query, self.expiry),
+            query,
+            self.expiry,
             now,
             &records(PARTITION, store)?,
         )
