@@ -40,7 +40,8 @@ impl PagePosition {
         &self,
         items: &mut Vec<(Bytes, Bytes)>,
         next: u64,
-        (limit, bytes_max): (usize, usize),
+        limit: usize,
+        bytes_max: usize,
     ) -> Option<Bytes> {
         items.retain(|(name, _)| self.after.as_ref().is_none_or(|after| stored(name) > after));
         items.sort_by_cached_key(|(name, _)| stored(name));

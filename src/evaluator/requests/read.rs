@@ -65,7 +65,7 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             let (found, next) = scan.unwrap_or_default();
             let found = found.into_iter().map(|name| (name.clone(), Bytes::new()));
             let mut items = found.collect();
-            let next = position.page(&mut items, next, (*limit, MEMBERS_BYTES_MAX));
+            let next = position.page(&mut items, next, *limit, MEMBERS_BYTES_MAX);
             Data::Members(MembersPage {
                 items: items.into_iter().map(|(name, _)| name).collect(),
                 next: next.map(Element::Member),
@@ -82,7 +82,7 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             let (found, next) = scan.unwrap_or_default();
             let found = found.into_iter().map(|(name, text)| (name.clone(), text));
             let mut items = found.collect();
-            let next = position.page(&mut items, next, (*limit, *bytes_max));
+            let next = position.page(&mut items, next, *limit, *bytes_max);
             let field = |(name, text)| (name, FieldValue::Value(live(text)));
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),

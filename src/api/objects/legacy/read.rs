@@ -84,7 +84,7 @@ pub(super) fn answer(
             let found = found.into_iter().filter_map(text);
             let mut items = found.map(|name| (name, Bytes::new())).collect();
             let position = PagePosition::of(after.as_ref())?;
-            let next = position.page(&mut items, next, (*limit, MEMBERS_BYTES_MAX));
+            let next = position.page(&mut items, next, *limit, MEMBERS_BYTES_MAX);
             Data::Members(MembersPage {
                 items: items.into_iter().map(|(name, _)| name).collect(),
                 next: next.map(Element::Member),
@@ -102,7 +102,7 @@ pub(super) fn answer(
             let mut found = found.into_iter().filter_map(text);
             let mut items = std::iter::from_fn(|| found.next().zip(found.next())).collect();
             let position = PagePosition::of(after.as_ref())?;
-            let next = position.page(&mut items, next, (*limit, *bytes_max));
+            let next = position.page(&mut items, next, *limit, *bytes_max);
             let field = |(name, text)| (name, FieldValue::Value(live(text)));
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),
