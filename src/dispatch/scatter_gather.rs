@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Statement};
-use sterna_evaluator::{Joined, ScriptUse, find, keys};
+use sterna_evaluator::{ReplyMerge, ScriptUse, find, keys};
 
 use crate::slots::{MultiKeyCommand, Route, Slots};
 
@@ -250,9 +250,9 @@ fn split_command(
                 order.push(number);
             }
             match kind.joined {
-                Joined::Values => Aggregation::Values(order),
-                Joined::First => Aggregation::First,
-                Joined::Sum => Aggregation::Sum,
+                ReplyMerge::Values => Aggregation::Values(order),
+                ReplyMerge::First => Aggregation::First,
+                ReplyMerge::Sum => Aggregation::Sum,
             }
         } else {
             let first = keys(command).next();

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Statement;
 use sterna_core::{PartitionId, Slot};
-use sterna_evaluator::{Joined, Routing, find, keys};
+use sterna_evaluator::{ReplyMerge, Routing, find, keys};
 
 /// The error of Redis Cluster for keys in different slots. Client libraries compare the whole text.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -157,7 +157,7 @@ impl Slots {
 /// A command that treats each key independently, such as `MGET` or `DEL`, and so can be split among partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct MultiKeyCommand {
-    pub(crate) joined: Joined,
+    pub(crate) joined: ReplyMerge,
     /// How many arguments belong to each key.
     pub(crate) arguments: usize,
 }

@@ -36,10 +36,10 @@ use scripts::Scripts;
 use sizes::Share;
 use tasks::Aborts;
 
-pub use cache::Discarded;
+pub use cache::Garbage;
 pub use commands::by_name::ByName;
 pub use commands::catalog::{
-    Blocks, CommandInfo, Joined, Routing, check, commands, database, find, is_allowed, keys,
+    Blocks, CommandInfo, ReplyMerge, Routing, check, commands, database, find, is_allowed, keys,
 };
 pub use databases::{DATABASES, client_key, stored_key};
 pub use feed::{change_record_of, commands_of};
@@ -89,7 +89,7 @@ impl Evaluator {
 
     /// Removes the cache of a partition, for another thread to free. The next round of that partition must not rely on earlier ones: see
     /// [`EvalRound::changed`].
-    pub fn forget(&mut self, partition: PartitionId) -> Discarded {
+    pub fn forget(&mut self, partition: PartitionId) -> Garbage {
         let cache = self.caches.remove(&partition).into_iter();
         cache.map(|cache| Box::new(cache) as _).collect()
     }
@@ -105,7 +105,7 @@ impl Evaluator {
     }
 
     /// Large values that the last round has given up, so that another thread can free them. Otherwise the next round does.
-    pub fn take_discarded(&mut self) -> Discarded {
+    pub fn take_discarded(&mut self) -> Garbage {
         let caches = self.caches.values_mut();
         caches.flat_map(ObjectCache::take_discarded).collect()
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use sterna_core::evaluation::{EvalRound, Evaluate as _};
 use sterna_core::node::Input;
 use sterna_core::{PartitionId, StoreError, Time};
-use sterna_evaluator::{Discarded, Evaluator, Sizes};
+use sterna_evaluator::{Evaluator, Garbage, Sizes};
 use tokio::time::Instant;
 
 use super::lock::lock;
@@ -165,7 +165,7 @@ impl EvaluatorThread {
 }
 
 /// Frees large objects on a new thread, or on this one if no thread can be started.
-fn free(discarded: Discarded) {
+fn free(discarded: Garbage) {
     if !discarded.is_empty() {
         let thread = std::thread::Builder::new().name("sterna-free".to_owned());
         drop(thread.spawn(move || drop(discarded)));

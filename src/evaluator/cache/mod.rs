@@ -25,7 +25,7 @@ const DISCARDED_BYTES_MIN: usize = 1 << 20;
 const LARGEST_SHARE: usize = 4;
 
 /// Memory that is no longer needed, and takes long to free.
-pub type Discarded = Vec<Box<dyn Send>>;
+pub type Garbage = Vec<Box<dyn Send>>;
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -52,7 +52,7 @@ struct Entry {
 struct Memory {
     bytes: usize,
     entry_bytes_max: usize,
-    discarded: Discarded,
+    discarded: Garbage,
 }
 
 impl Memory {
@@ -425,7 +425,7 @@ impl ObjectCache {
         bytes
     }
 
-    pub(crate) fn take_discarded(&mut self) -> Discarded {
+    pub(crate) fn take_discarded(&mut self) -> Garbage {
         std::mem::take(&mut self.memory.discarded)
     }
 }

@@ -5,7 +5,7 @@ use sterna_core::evaluation::Access;
 
 use super::arguments::Arguments;
 use crate::commands::{self, Command, Effect, Keys, Reads, permissions};
-pub use crate::commands::{Blocks, Joined, Routing};
+pub use crate::commands::{Blocks, ReplyMerge, Routing};
 use crate::error::Error;
 
 /// An entry of the command table.

@@ -5,17 +5,17 @@ use sterna_core::evaluation::Reply;
 use sterna_core::state::KeyType;
 
 use super::arguments::Arguments;
-use super::{Command, Joined, Keys, Routing};
+use super::{Command, Keys, ReplyMerge, Routing};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::remove("del", -2, Keys::EACH, delete).routed(Routing::Divided(Joined::Sum)),
-    Command::remove("unlink", -2, Keys::EACH, delete).routed(Routing::Divided(Joined::Sum)),
+    Command::remove("del", -2, Keys::EACH, delete).routed(Routing::Divided(ReplyMerge::Sum)),
+    Command::remove("unlink", -2, Keys::EACH, delete).routed(Routing::Divided(ReplyMerge::Sum)),
     Command::read("exists", -2, Keys::EACH, exists)
         .no_touch()
-        .routed(Routing::Divided(Joined::Sum)),
-    Command::read("touch", -2, Keys::EACH, exists).routed(Routing::Divided(Joined::Sum)),
+        .routed(Routing::Divided(ReplyMerge::Sum)),
+    Command::read("touch", -2, Keys::EACH, exists).routed(Routing::Divided(ReplyMerge::Sum)),
     Command::read("type", 2, Keys::FIRST, key_type).no_touch(),
     Command::write("rename", 3, Keys::FIRST_TWO, |db, arguments| {
         rename(db, arguments, Target::Any).map(|_renamed| Reply::OK)

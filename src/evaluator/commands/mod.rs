@@ -217,14 +217,14 @@ pub enum Routing {
     /// Like `Slot`, and its transaction is never divided: the command affects those after it, or a leader may refuse all of them.
     Joint,
     /// The command treats each key independently, so each partition gets its own keys.
-    Divided(Joined),
+    Divided(ReplyMerge),
     /// To every partition, because each has its own state. In a transaction, like [`Routing::Joint`].
     Everywhere,
 }
 
 /// How the replies of several partitions become one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Joined {
+pub enum ReplyMerge {
     /// The replies are equal: take the first.
     First,
     /// The replies are integers: add them.

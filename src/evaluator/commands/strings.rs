@@ -6,7 +6,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::expiry::TimeFormat;
-use super::{Command, Joined, Keys, Routing, permissions};
+use super::{Command, Keys, ReplyMerge, Routing, permissions};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::long_double::LongDouble;
@@ -27,8 +27,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("getset", 3, Keys::FIRST, getset).reading(),
     Command::remove("getdel", 2, Keys::FIRST, getdel).reading(),
     Command::remove("getex", -2, Keys::FIRST, getex).reading(),
-    Command::read("mget", -2, Keys::EACH, mget).routed(Routing::Divided(Joined::Values)),
-    Command::write("mset", -3, Keys::PAIRS, mset).routed(Routing::Divided(Joined::First)),
+    Command::read("mget", -2, Keys::EACH, mget).routed(Routing::Divided(ReplyMerge::Values)),
+    Command::write("mset", -3, Keys::PAIRS, mset).routed(Routing::Divided(ReplyMerge::First)),
     Command::write("msetnx", -3, Keys::PAIRS, msetnx),
     Command::write("incr", 2, Keys::FIRST, |db, mut arguments| {
         add(db, arguments.next()?, 1)
