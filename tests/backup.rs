@@ -428,7 +428,7 @@ async fn a_large_key_whose_time_to_live_is_renewed_is_backed_up_and_restored() {
     assert!(backup.wait().unwrap().success());
     assert!(client.write("EXPIRE k 1000", false));
     let report = cluster.succeed("us-1", &["backup", "backups"]);
-    assert!(report.contains("changes, 3 keyspaces, 1 lines"), "{report}");
+    assert!(report.contains("changes, 3 keyspaces, 1 line,"), "{report}");
     // All times in the full backup must have passed.
     tokio::time::sleep(lifetime).await;
     cluster.succeed("us-1", &["restore", "backups", "--replace"]);

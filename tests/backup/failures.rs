@@ -64,7 +64,7 @@ async fn a_backup_saves_the_keyspaces_of_the_regions_that_are_up() {
     for options in ["", " --full"] {
         let report = cluster.expect(1, "us-1", &format!("{BACKUP}{options}"));
         assert!(
-            report.contains("1 keyspaces, 1 lines") && report.contains("not saved: keyspace local"),
+            report.contains("1 keyspace, 1 line,") && report.contains("not saved: keyspace local"),
             "{report}"
         );
     }
