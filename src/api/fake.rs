@@ -67,7 +67,7 @@ struct MemoryNode {
 impl MemoryNode {
     fn new(topology: &Topology) -> Self {
         let config = NodeConfig {
-            layout: layout(topology, (0, 1), NodeId::of("us-1")),
+            layout: layout(topology, 0, 1, NodeId::of("us-1")),
             disk: DiskId(1),
             consensus: sterna_consensus::Config::default(),
             // Never wait for another region.

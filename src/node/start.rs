@@ -135,7 +135,8 @@ impl RunningNode {
         let region = topology.region_of(options.node).ok_or(StartError::NoNode)?;
         let layout = layout(
             &topology,
-            (options.revision.epoch, options.revision.cluster_version),
+            options.revision.epoch,
+            options.revision.cluster_version,
             options.node,
         );
         let has_version = has_version(&options).await?;

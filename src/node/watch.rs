@@ -316,7 +316,7 @@ impl Handle {
         );
         let report = report_of(&revision);
         let me = self.node();
-        let layout = layout(&topology, (revision.epoch, revision.cluster_version), me);
+        let layout = layout(&topology, revision.epoch, revision.cluster_version, me);
         let shared = &self.shared;
         let peers = peers(&topology, &shared.file, shared.port_offset, me);
         shared.network.set_version(revision.cluster_version);

@@ -13,7 +13,7 @@ use super::{MergePolicy, Placement, Topology, topology};
 pub const METADATA_KEY: &[u8] = b"topology";
 
 /// The layout for the node `me`, with the epoch and the cluster version of the topology's revision.
-pub fn layout(topology: &Topology, (epoch, cluster_version): (u64, u16), me: NodeId) -> Layout {
+pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId) -> Layout {
     let placement = Placement::new(topology);
     let region = placement.region_of(me).unwrap_or(RegionId(0));
     let convert = |it| keyspace(topology, cluster_version, &placement, it);

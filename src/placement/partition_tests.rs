@@ -152,7 +152,7 @@ fn the_nodes_that_stay_share_replicas_and_leaders_in_every_kind_of_keyspace() {
         let revision = change(&first(&text(5, options)), &text(4, options)).unwrap();
         let topology = revision.topology().unwrap();
         let cache = &topology.keyspaces[1];
-        let layout = layout(&topology, (1, revision.cluster_version), NodeId::of("n10"));
+        let layout = layout(&topology, 1, revision.cluster_version, NodeId::of("n10"));
         let groups = (0..16).map(|number| layout.members(cache.partition(number)));
         for (node, wanted) in [(0, (12, 4)), (3, (12, 4)), (4, (0, 0))] {
             let node = NodeId::of(&format!("n1{node}"));

@@ -132,7 +132,8 @@ mod tests {
         let keyspace = topology.keyspace_named("locks").unwrap().id;
         let layout = layout(
             topology,
-            (0, Feature::Strong.cluster_version()),
+            0,
+            Feature::Strong.cluster_version(),
             NodeId::of("n00"),
         );
         let members = layout.members(PartitionId { keyspace, index: 0 }).iter();
