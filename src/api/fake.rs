@@ -22,8 +22,8 @@ use tokio::sync::Semaphore;
 use super::node_handle::NodeHandle;
 use crate::net::NetStats;
 use crate::node::{
-    Answered, ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
-    NotReady, PartitionDigest, Subscriber, TopologyChangeError, Trackers,
+    ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats, NotReady,
+    PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
 };
 use crate::placement::{
     ChangeEntry, ChangeError, Keyspace, Listen, MergePolicy, NodeDescriptor, Region, Revision,
@@ -311,7 +311,7 @@ impl NodeHandle for Arc<Fake> {
         KeyspaceSizes::from([(KeyspaceId::of("default"), size)])
     }
 
-    async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Answered<Bytes>, NoAnswer> {
+    async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<PeerAnswer<Bytes>, NoAnswer> {
         // The peer in `stats` has cluster version 1.
         Err(NoAnswer::EarlierRelease)
     }

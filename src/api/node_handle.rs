@@ -9,8 +9,8 @@ use sterna_core::node::{Publication, Topic, TopicKind, View};
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, Request, Wall};
 
 use crate::node::{
-    Answered, ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer,
-    NodeStats, NotReady, PartitionDigest, Subscriber, TopologyChangeError, Trackers,
+    ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
+    NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
 };
 use crate::placement::{Revision, Topology};
 use crate::storage::ScrubStats;
@@ -57,7 +57,7 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         target: NodeId,
         question: Bytes,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Answered<Bytes>, NoAnswer>> + Send;
+    ) -> impl Future<Output = Result<PeerAnswer<Bytes>, NoAnswer>> + Send;
 
     fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send;
 
@@ -158,7 +158,7 @@ impl NodeHandle for Handle {
         target: NodeId,
         question: Bytes,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Answered<Bytes>, NoAnswer>> + Send {
+    ) -> impl Future<Output = Result<PeerAnswer<Bytes>, NoAnswer>> + Send {
         Self::ask(self, target, question, timeout)
     }
 

@@ -10,7 +10,7 @@ use sterna_core::{Duration, KeyspaceId, NodeId};
 use sterna_wire::Blob;
 
 use crate::api::{Api, KeyCopy, NodeHandle};
-use crate::node::{Answered, NoAnswer};
+use crate::node::{NoAnswer, PeerAnswer};
 
 use super::Console;
 use super::recorder::Recorder;
@@ -55,13 +55,13 @@ pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
     node: NodeId,
     question: &Question,
     timeout: Duration,
-) -> Result<Answered<T>, NoAnswer> {
+) -> Result<PeerAnswer<T>, NoAnswer> {
     let question = encode(question).map_err(NoAnswer::Failed)?;
-    let Answered { value, via } = if node == console.api.node.node() {
+    let PeerAnswer { value, via } = if node == console.api.node.node() {
         let answer = answer(&console.api, &console.state.recorder, &question);
         let answer = tokio::time::timeout(timeout, answer).await;
         let answer = answer.map_err(|_elapsed| NoAnswer::Unreachable)?;
-        Answered {
+        PeerAnswer {
             value: answer.map_err(NoAnswer::Failed)?,
             via: None,
         }
@@ -71,7 +71,7 @@ pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
     let value = serde_json::from_slice(&value).map_err(|error| {
         NoAnswer::Failed(format!("its answer is that of another release: {error}"))
     })?;
-    Ok(Answered { value, via })
+    Ok(PeerAnswer { value, via })
 }
 
 /// Answers the questions of other nodes for as long as it is polled.

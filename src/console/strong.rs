@@ -28,7 +28,7 @@ impl Cluster<'_> {
                 name: region.name.clone(),
                 write_ms: slowest.map(|micros| rounded(float(micros) / 1e3)),
                 if_lost: match keyspace.without(region.id) {
-                    RegionLoss::GoesOn(_) => "goes_on",
+                    RegionLoss::Survives(_) => "goes_on",
                     RegionLoss::Stops => "stops",
                     RegionLoss::Lost => "lost",
                 },

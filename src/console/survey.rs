@@ -8,7 +8,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
 use crate::api::NodeHandle;
-use crate::node::{Answered, ChangeProgress, NoAnswer};
+use crate::node::{ChangeProgress, NoAnswer, PeerAnswer};
 use crate::placement::Region;
 
 use super::Console;
@@ -82,13 +82,13 @@ pub(super) async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'
 }
 
 impl Survey {
-    pub(super) fn on_answer(&mut self, node: NodeId, answer: Result<Answered<Report>, NoAnswer>) {
+    pub(super) fn on_answer(&mut self, node: NodeId, answer: Result<PeerAnswer<Report>, NoAnswer>) {
         let known = self.nodes.entry(node).or_insert_with(|| NodeRecord {
             contact: Ok(None),
             last: None,
             samples: Samples::default(),
         });
-        known.contact = answer.map(|Answered { mut value, via }| {
+        known.contact = answer.map(|PeerAnswer { mut value, via }| {
             value
                 .samples
                 .drain(..)

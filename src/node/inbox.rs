@@ -6,50 +6,50 @@ use bytes::Bytes;
 use sterna_core::KeyspaceId;
 use tokio::sync::Notify;
 
-/// If more bytes wait, one [`Stale::All`] replaces them.
+/// If more bytes wait, one [`StaleKeys::All`] replaces them.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// The memory overhead of a queued key, in bytes.
 const KEY_BYTES: usize = 64;
 
 /// What a client must drop from its cache.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Stale {
+pub enum StaleKeys {
     /// These keys, in any database.
-    Keys(KeyspaceId, Vec<Bytes>),
+    Listed(KeyspaceId, Vec<Bytes>),
     /// Everything.
     All,
 }
 
 /// The invalidations that wait for one client. It has a single consumer.
 #[derive(Debug, Default)]
-pub struct Inbox {
+pub struct InvalidationQueue {
     queue: Mutex<Queue>,
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    items: Vec<Stale>,
+    items: Vec<StaleKeys>,
     bytes: usize,
 }
 
-impl Stale {
+impl StaleKeys {
     /// The size in memory, in bytes.
     fn size(&self) -> usize {
         match self {
-            Self::Keys(_, keys) => keys.iter().map(|key| key.len() + KEY_BYTES).sum(),
+            Self::Listed(_, keys) => keys.iter().map(|key| key.len() + KEY_BYTES).sum(),
             Self::All => KEY_BYTES,
         }
     }
 }
 
-impl Inbox {
+impl InvalidationQueue {
     /// Adds an invalidation.
-    pub fn push(&self, stale: Stale) {
+    pub fn push(&self, stale: StaleKeys) {
         let mut queue = self.lock();
         queue.bytes += stale.size();
         if queue.bytes > QUEUE_BYTES_MAX {
-            (queue.items, queue.bytes) = (vec![Stale::All], KEY_BYTES);
+            (queue.items, queue.bytes) = (vec![StaleKeys::All], KEY_BYTES);
         } else {
             queue.items.push(stale);
         }
@@ -58,7 +58,7 @@ impl Inbox {
     }
 
     /// Takes all queued invalidations.
-    pub fn take(&self) -> Vec<Stale> {
+    pub fn take(&self) -> Vec<StaleKeys> {
         std::mem::take(&mut *self.lock()).items
     }
 
@@ -80,11 +80,11 @@ mod tests {
 
     #[test]
     fn too_many_keys_become_an_invalidation_of_all() {
-        let inbox = Inbox::default();
-        let stale = Stale::Keys(KeyspaceId(1), vec![vec![0; 1 << 20].into()]);
+        let inbox = InvalidationQueue::default();
+        let stale = StaleKeys::Listed(KeyspaceId(1), vec![vec![0; 1 << 20].into()]);
         for _ in 0..5 {
             inbox.push(stale.clone());
         }
-        assert_eq!(inbox.take(), [Stale::All, stale]);
+        assert_eq!(inbox.take(), [StaleKeys::All, stale]);
     }
 }

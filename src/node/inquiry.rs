@@ -27,7 +27,7 @@ const RELAY_AFTER: Duration = Duration::from_millis(100);
 
 /// An answer, and the route that it took.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered<T> {
+pub struct PeerAnswer<T> {
     /// The answer.
     pub value: T,
     /// The node that relayed it.
@@ -113,7 +113,7 @@ impl Handle {
         target: NodeId,
         question: Bytes,
         timeout: Duration,
-    ) -> Result<Answered<Bytes>, NoAnswer> {
+    ) -> Result<PeerAnswer<Bytes>, NoAnswer> {
         let shared = &*self.shared;
         let direct = shared
             .network
@@ -147,7 +147,7 @@ impl Handle {
             if let Some((from, InquiryBody::Answer(answer))) = reply.take() {
                 let via = (from != target).then_some(from);
                 let value = answer.map_err(NoAnswer::Failed)?;
-                return Ok(Answered { value, via });
+                return Ok(PeerAnswer { value, via });
             }
         }
         Err(NoAnswer::Unreachable)

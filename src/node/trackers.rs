@@ -10,7 +10,7 @@ use sterna_core::{Duration, KeyspaceId, NodeId, Time};
 use sterna_evaluator::{DATABASES, client_key};
 use tokio::sync::watch;
 
-use super::inbox::{Inbox, Stale};
+use super::inbox::{InvalidationQueue, StaleKeys};
 
 /// The default limit of tracked keys in a keyspace.
 const KEYS_MAX: usize = 1_000_000;
@@ -37,7 +37,7 @@ pub struct Tracker {
     id: u64,
     client: u64,
     prefixes: BTreeSet<Bytes>,
-    inbox: Arc<Inbox>,
+    inbox: Arc<InvalidationQueue>,
     is_subscribed: watch::Receiver<bool>,
 }
 
@@ -66,7 +66,7 @@ struct State {
 struct Table {
     /// Whether the leaders report all changes.
     is_subscribed: watch::Sender<bool>,
-    inboxes: BTreeMap<u64, Arc<Inbox>>,
+    inboxes: BTreeMap<u64, Arc<InvalidationQueue>>,
     /// The id of each client's tracker.
     ids: BTreeMap<u64, u64>,
     /// The sorted ids of the trackers that have read each key. Ids of dropped trackers stay until the key is removed.
@@ -98,7 +98,7 @@ impl Trackers {
         state.last_id += 1;
         let id = state.last_id;
         let table = state.tables.entry(keyspace).or_default();
-        let inbox = Arc::<Inbox>::default();
+        let inbox = Arc::<InvalidationQueue>::default();
         table.inboxes.insert(id, Arc::clone(&inbox));
         table.ids.insert(client, id);
         table.unused_since = None;
@@ -178,7 +178,7 @@ impl Tracker {
     }
 
     /// The invalidations that wait for the client.
-    pub fn inbox(&self) -> &Arc<Inbox> {
+    pub fn inbox(&self) -> &Arc<InvalidationQueue> {
         &self.inbox
     }
 
@@ -198,7 +198,7 @@ impl Tracker {
     }
 
     /// Waits until the leaders report all changes.
-    pub async fn informed(&mut self) {
+    pub async fn subscribed(&mut self) {
         // The sender lives as long as its table has clients.
         _ = self
             .is_subscribed
@@ -220,7 +220,7 @@ impl Tracker {
         } else if self.prefixes.is_empty() {
             self.invalidate(keys);
         } else {
-            self.inbox.push(Stale::All);
+            self.inbox.push(StaleKeys::All);
         }
     }
 
@@ -228,7 +228,7 @@ impl Tracker {
     pub fn invalidate(&self, keys: &[Bytes]) {
         for key in keys {
             let keys = vec![Bytes::copy_from_slice(key)];
-            self.inbox.push(Stale::Keys(self.keyspace, keys));
+            self.inbox.push(StaleKeys::Listed(self.keyspace, keys));
         }
     }
 }
@@ -287,7 +287,7 @@ impl Table {
             let trackers = self.prefixes.get(prefix).into_iter().flatten();
             let others = trackers.filter(|tracker| Some(**tracker) != writer);
             for inbox in others.filter_map(|tracker| self.inboxes.get(tracker)) {
-                inbox.push(Stale::Keys(keyspace, matching.clone()));
+                inbox.push(StaleKeys::Listed(keyspace, matching.clone()));
             }
         }
     }
@@ -320,7 +320,7 @@ impl Table {
             if Some(tracker) == writer {
                 self.remember(&key, tracker);
             } else if let Some(inbox) = self.inboxes.get(&tracker) {
-                inbox.push(Stale::Keys(keyspace, vec![key.clone()]));
+                inbox.push(StaleKeys::Listed(keyspace, vec![key.clone()]));
             }
         }
     }
@@ -328,7 +328,7 @@ impl Table {
     fn invalidate_all(&mut self) {
         (self.readers, self.items, self.key_bytes) = (BTreeMap::new(), 0, 0);
         for inbox in self.inboxes.values() {
-            inbox.push(Stale::All);
+            inbox.push(StaleKeys::All);
         }
     }
 

@@ -8,7 +8,7 @@ use super::{Keyspace, Placement, Topology};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RegionLoss {
     /// No data is lost. The keyspace stays available, and this region leads.
-    GoesOn(RegionId),
+    Survives(RegionId),
     /// No data is lost, but the keyspace is unavailable until the region returns.
     Stops,
     /// No other region has its data.
@@ -22,7 +22,7 @@ impl Keyspace {
         match left.next() {
             None => RegionLoss::Lost,
             Some(_) if self.regions.len() == 2 && self.regions.contains(&lost) => RegionLoss::Stops,
-            Some(first) => RegionLoss::GoesOn(*first),
+            Some(first) => RegionLoss::Survives(*first),
         }
     }
 }
@@ -35,10 +35,10 @@ impl Topology {
         let pairs = strong.flat_map(|it| it.regions.iter().map(move |region| (it, *region)));
         let lines = pairs.map(|(keyspace, region)| {
             let what = match keyspace.without(region) {
-                RegionLoss::GoesOn(leader) if keyspace.regions.first() == Some(&leader) => {
+                RegionLoss::Survives(leader) if keyspace.regions.first() == Some(&leader) => {
                     format!("goes on, and loses nothing; {} still leads", name(leader))
                 }
-                RegionLoss::GoesOn(leader) => format!(
+                RegionLoss::Survives(leader) => format!(
                     "goes on after about 2 s, and loses nothing; {} leads",
                     name(leader)
                 ),

@@ -11,7 +11,7 @@ use sterna_core::NodeId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Inbox, Stale};
+use crate::node::{InvalidationQueue, StaleKeys};
 use crate::placement::Topology;
 
 /// A page of `CLIENT LIST` ends at this size, because it must fit into one message between nodes.
@@ -27,7 +27,7 @@ pub(super) struct ClientRecord {
     /// Ends the connection.
     pub(super) kill: CancellationToken,
     /// The invalidations that other connections redirect to this one.
-    pub(super) redirected: Arc<Inbox>,
+    pub(super) redirected: Arc<InvalidationQueue>,
 }
 
 /// The mutable fields of `CLIENT INFO`.
@@ -280,7 +280,7 @@ impl Clients {
     }
 
     /// Queues redirected invalidations for a connection. Returns whether the connection exists.
-    pub(super) fn invalidate(&self, id: u64, all: Vec<Stale>) -> bool {
+    pub(super) fn invalidate(&self, id: u64, all: Vec<StaleKeys>) -> bool {
         let Some(client) = self.lock().open.get(&id).cloned() else {
             return false;
         };

@@ -84,7 +84,7 @@ impl PeerCheck<'_> {
             let probes = self.probe_all(deadline).await;
             let is_needless = |inbound: &Inbound| {
                 probes.iter().all(|(node, probe)| match &probe.reply {
-                    Reply::Status(status, _) => status.is_node || inbound.visitors.contains(node),
+                    Reply::Status(status, _) => status.is_node || inbound.probed_by.contains(node),
                     // Wait until the peer's doctor has connected, so that it sees the refusal, too.
                     Reply::Refuses(_) | Reply::Refused(_) => {
                         traffic(inbound, *node, probe) == InboundTraffic::Connection
@@ -111,11 +111,11 @@ impl PeerCheck<'_> {
         let began_at = Instant::now();
         let probes = self.probe_all(began_at + self.wait).await;
         let mut inbound = Inbound::default();
-        let local = match self.prober.ask_own(self.local.id, address).await {
+        let local = match self.prober.probe_local(self.local.id, address).await {
             Reply::Status(status, _) if status.is_node => {
                 let recent = status.attempts.iter().filter(|(_, age)| *age < began_at.elapsed());
-                inbound.heard = recent.map(|(address, _)| *address).collect();
-                inbound.visitors = status.connected.iter().map(|name| NodeId::of(name)).collect();
+                inbound.sources = recent.map(|(address, _)| *address).collect();
+                inbound.probed_by = status.connected.iter().map(|name| NodeId::of(name)).collect();
                 Severity::Ok.of("ports", "the node runs")
             }
             Reply::EarlierRelease => Severity::Ok.of("ports", "the node runs an earlier release"),
@@ -176,9 +176,9 @@ fn traffic(inbound: &Inbound, node: NodeId, probe: &Probe) -> InboundTraffic {
     let has_connected = addresses
         .clone()
         .any(|from| inbound.connected.contains(from));
-    if has_connected || inbound.visitors.contains(&node) {
+    if has_connected || inbound.probed_by.contains(&node) {
         InboundTraffic::Connection
-    } else if addresses.any(|from| inbound.heard.contains(from)) {
+    } else if addresses.any(|from| inbound.sources.contains(from)) {
         InboundTraffic::Packets
     } else {
         InboundTraffic::Nothing

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 
-use crate::node::{Answered, NoAnswer};
+use crate::node::{NoAnswer, PeerAnswer};
 use crate::placement::{Placement, Revision};
 
 use super::super::links::links;
@@ -68,7 +68,7 @@ fn with_cluster<T>(
     for (name, answer) in answers {
         survey.on_answer(
             NodeId::of(name),
-            answer.map(|value| Answered { value, via: None }),
+            answer.map(|value| PeerAnswer { value, via: None }),
         );
     }
     let cluster = Cluster {

@@ -55,11 +55,11 @@ pub struct Prober {
 #[derive(Clone, Default, Debug)]
 pub struct Inbound {
     /// The addresses from which packets have arrived.
-    pub heard: BTreeSet<SocketAddr>,
+    pub sources: BTreeSet<SocketAddr>,
     /// The addresses that have also received a reply.
     pub connected: BTreeSet<SocketAddr>,
     /// The doctors of these nodes have finished examining this one.
-    pub visitors: BTreeSet<NodeId>,
+    pub probed_by: BTreeSet<NodeId>,
 }
 
 /// The result of probing a peer.
@@ -157,7 +157,7 @@ impl Prober {
             addresses.len() < INCOMING_MAX && addresses.insert(address)
         };
         if !incoming.remote_address_validated() {
-            (self.inbound).send_if_modified(|inbound| note(&mut inbound.heard));
+            (self.inbound).send_if_modified(|inbound| note(&mut inbound.sources));
             // Send a QUIC Retry. If the caller comes back, our packets reach it.
             return incoming.retry().ok();
         }
@@ -169,7 +169,7 @@ impl Prober {
             .identify(&certificate(&connection).ok()?)
             .ok()?;
         status::answer(&connection, PeerStatus::default()).await?;
-        (self.inbound).send_if_modified(|inbound| inbound.visitors.insert(caller));
+        (self.inbound).send_if_modified(|inbound| inbound.probed_by.insert(caller));
         Some(())
     }
 
@@ -255,7 +255,7 @@ impl Prober {
     }
 
     /// Asks the node that listens on this address of this machine.
-    pub async fn ask_own(&self, node: NodeId, mut listen: SocketAddr) -> Reply {
+    pub async fn probe_local(&self, node: NodeId, mut listen: SocketAddr) -> Reply {
         if listen.ip().is_unspecified() {
             listen.set_ip(match listen {
                 SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),

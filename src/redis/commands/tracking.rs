@@ -8,7 +8,7 @@ use sterna_evaluator::{Reply, ScriptUse, find, keys, parse_integer};
 use tokio::time::timeout;
 
 use crate::api::{Api, Need, NodeHandle};
-use crate::node::{Stale, Tracker};
+use crate::node::{StaleKeys, Tracker};
 use crate::redis::RedisServer;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::connection::pipeline::Pipeline;
@@ -90,7 +90,7 @@ impl ClientState {
             earlier.tracker
         } else {
             let mut tracker = api.node.trackers().add(keyspace, self.record.id);
-            _ = timeout(LEADER_WAIT_MAX, tracker.informed()).await;
+            _ = timeout(LEADER_WAIT_MAX, tracker.subscribed()).await;
             // The client has cached nothing yet.
             tracker.inbox().take();
             tracker
@@ -183,7 +183,7 @@ impl ClientState {
                 tracking.tracker.add_prefix(prefix);
             }
         }
-        tracking.tracker.inbox().push(Stale::All);
+        tracking.tracker.inbox().push(StaleKeys::All);
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
 use crate::api::{Api, Need, NodeHandle};
-use crate::node::{Inbox, Stale};
+use crate::node::{InvalidationQueue, StaleKeys};
 use crate::redis::commands::pubsub::INVALIDATIONS;
 use crate::redis::reply::push;
 
@@ -53,9 +53,9 @@ impl ClientState {
     }
 
     /// Leaves out the keys that the client may not read.
-    fn keep_readable<N: NodeHandle>(&self, all: &mut Vec<Stale>, api: &Api<N>) {
+    fn keep_readable<N: NodeHandle>(&self, all: &mut Vec<StaleKeys>, api: &Api<N>) {
         all.retain_mut(|stale| {
-            let Stale::Keys(keyspace, keys) = stale else {
+            let StaleKeys::Listed(keyspace, keys) = stale else {
                 return true;
             };
             keys.retain(|key| self.caller.check_key(key).is_ok());
@@ -65,11 +65,11 @@ impl ClientState {
         });
     }
 
-    fn encode_stale(&self, all: Vec<Stale>, out: &mut BytesMut) {
+    fn encode_stale(&self, all: Vec<StaleKeys>, out: &mut BytesMut) {
         for stale in all {
             let keys = match stale {
-                Stale::Keys(_, keys) => Reply::bulks(keys),
-                Stale::All => Reply::Null,
+                StaleKeys::Listed(_, keys) => Reply::bulks(keys),
+                StaleKeys::All => Reply::Null,
             };
             let words: &[&'static str] = if self.protocol >= 3 {
                 &["invalidate"]
@@ -143,7 +143,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 }
 
-async fn filled(inbox: Option<Arc<Inbox>>) {
+async fn filled(inbox: Option<Arc<InvalidationQueue>>) {
     match inbox {
         Some(inbox) => inbox.filled().await,
         None => pending().await,
