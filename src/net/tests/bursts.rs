@@ -39,7 +39,7 @@ async fn burst(from: &TestNode, to: &mut TestNode) -> (Duration, u64) {
     (took, lost)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
     let (_cluster, [first, mut second]) = pair(70, 20, 0.0).await;
     let message = large(0, random(5_000));
@@ -54,7 +54,7 @@ async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
     assert!(lost < 2_500, "{lost}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn random_loss_does_not_slow_a_fast_link_down() {
     let (_cluster, [first, mut second]) = pair(150, 1_000, 0.01).await;
     let (took, _) = burst(&first, &mut second).await;

@@ -65,7 +65,7 @@ async fn connects(rtt: Duration, second_is_first_by: Duration) -> [u64; 2] {
     before
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_both_connect_keep_one_connection() {
     let mut pairs = Vec::new();
     for rtt_ms in [20, 300, 1300] {

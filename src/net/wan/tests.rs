@@ -14,7 +14,7 @@ use super::Wan;
 
 const RTT: Duration = Duration::from_millis(120);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn link_delays_by_half_its_round_trip() {
     let (cluster, wan) = two_regions(shape(RTT, 0.0));
     let [first, mut second] = cluster.simulated_pair(&wan).await;
@@ -28,7 +28,7 @@ async fn link_delays_by_half_its_round_trip() {
     assert!(first.network.stats()[0].rtt >= RTT);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cut_disconnects_and_healing_connects() {
     let (logs, _guard) = Logs::capture();
     let (mut cluster, wan) = two_regions(shape(Duration::from_millis(10), 0.0));
