@@ -20,7 +20,7 @@ pub(crate) enum Need {
     /// No credentials.
     Open,
     /// Any valid token or certificate.
-    Known,
+    Authenticated,
     Read,
     Write,
     Admin,
@@ -104,7 +104,7 @@ impl Caller {
         let has = |permission| token.permissions.contains(&permission);
         let is_allowed = has(Permission::Admin)
             || match need {
-                Need::Open | Need::Known => true,
+                Need::Open | Need::Authenticated => true,
                 Need::Read => has(Permission::Read),
                 Need::Write => has(Permission::Write),
                 Need::Admin => false,

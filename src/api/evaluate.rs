@@ -12,7 +12,7 @@ use super::{Api, Caller, Error, ErrorKind, NodeHandle, RequestContext};
 
 impl<N: NodeHandle> Api<N> {
     /// The Redis keyspace of a caller: the one that its token names, or else the first in the topology.
-    pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
+    pub(crate) fn find_redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
         let name = caller.token_keyspace();
         self.topology.keyspaces.iter().find(|keyspace| {
             keyspace.merge == MergePolicy::Redis && name.is_none_or(|name| name == keyspace.name)
@@ -20,8 +20,8 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// The Redis keyspace of a caller, or an error that explains why it has none.
-    pub(crate) fn keyspace_for_commands(&self, caller: &Caller) -> Result<&Keyspace, Error> {
-        self.redis_keyspace(caller).ok_or_else(|| {
+    pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Result<&Keyspace, Error> {
+        self.find_redis_keyspace(caller).ok_or_else(|| {
             let message = match caller.token_keyspace() {
                 Some(name) => format!("the token is for keyspace `{name}`, which is not for Redis clients"),
                 None if !self.supports(Feature::Redis) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),

@@ -30,7 +30,7 @@ pub(crate) fn access<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> im
     };
     Access {
         controlled: console.api.is_controlled,
-        authenticated: may(Need::Known),
+        authenticated: may(Need::Authenticated),
         name: caller.name(),
         read: may(Need::Read),
         write: may(Need::Write),
@@ -38,6 +38,6 @@ pub(crate) fn access<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> im
         keyspace: token.and_then(|token| token.keyspace.as_deref()),
         prefix: token.and_then(|token| token.prefix.as_deref()),
         expires_at_ms: token.and_then(|token| token.expires_ms),
-        dev: may(Need::Known) && console.playground.is_some(),
+        dev: may(Need::Authenticated) && console.playground.is_some(),
     }
 }

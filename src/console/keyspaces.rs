@@ -88,8 +88,11 @@ pub(crate) async fn keyspaces<N: NodeHandle>(
 ) -> impl Serialize {
     let (survey, mut strong) = tokio::join!(current(console), strong_regions(console));
     let keyspaces = console.api.topology.keyspaces.iter();
-    let allowed =
-        keyspaces.filter(|keyspace| caller.check(Need::Known, Some(&keyspace.name)).is_ok());
+    let allowed = keyspaces.filter(|keyspace| {
+        caller
+            .check(Need::Authenticated, Some(&keyspace.name))
+            .is_ok()
+    });
     let entries = allowed.map(|keyspace| KeyspaceEntry {
         strong_regions: strong.remove(&keyspace.id).unwrap_or_default(),
         ..survey.entry(console, keyspace, caller)

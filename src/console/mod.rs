@@ -34,7 +34,7 @@ pub(crate) use files::FILES;
 pub(crate) use history::history;
 pub(crate) use keyspaces::keyspaces;
 pub(crate) use overview::overview;
-pub(crate) use playground::NodeOrder;
+pub(crate) use playground::NodeCommand;
 pub use playground::Playground;
 
 /// The console of one node, with one version of the topology.

@@ -212,7 +212,7 @@ impl Endpoint {
             | Self::Region
             | Self::Digests
             | Self::Leaders
-            | Self::Wait => Need::Known,
+            | Self::Wait => Need::Authenticated,
             Self::Key | Self::List(_) | Self::Compare | Self::BatchGet | Self::Changes => {
                 Need::Read
             }

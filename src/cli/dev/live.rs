@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::nodes::DevCluster;
 use crate::cli::{CommandError, table};
-use crate::console::NodeOrder;
+use crate::console::NodeCommand;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Keyspace, Region, Topology};
 
@@ -24,7 +24,7 @@ pub(super) async fn watch(
     out: &mut dyn Write,
     cluster: &mut DevCluster,
     nodes: &mut Vec<RunningNode>,
-    mut orders: mpsc::Receiver<NodeOrder>,
+    mut commands: mpsc::Receiver<NodeCommand>,
     is_plain: bool,
 ) -> Result<(), CommandError> {
     let replaces = !is_plain && io::stdout().is_terminal();
@@ -32,7 +32,7 @@ pub(super) async fn watch(
     let mut drawn_at = Instant::now();
     let mut lines = 0;
     loop {
-        let order = tokio::time::timeout(TERMINAL_EVERY, orders.recv()).await;
+        let command = tokio::time::timeout(TERMINAL_EVERY, commands.recv()).await;
         let handles = nodes.iter().map(RunningNode::handle);
         let newest = handles.max_by_key(|handle| handle.revision().epoch);
         let Some(newest) = newest else { continue };
@@ -40,9 +40,9 @@ pub(super) async fn watch(
         // While a handle exists, its node's port stays in use, even if the node has stopped.
         drop(newest);
         cluster.follow(&topology, &revision, nodes).await?;
-        if let Ok(Some(order)) = order {
+        if let Ok(Some(command)) = command {
             cluster
-                .start_or_stop(order, &topology, &revision, nodes)
+                .start_or_stop(command, &topology, &revision, nodes)
                 .await;
         }
         let handles: Vec<Handle> = nodes.iter().map(RunningNode::handle).collect();

@@ -101,7 +101,7 @@ impl DevArgs {
         if files.is_scarce() {
             writeln!(out, "{files}")?;
         }
-        let (playground, orders) = Playground::new();
+        let (playground, commands) = Playground::new();
         let playground = Arc::new(playground);
         let mut cluster = DevCluster {
             ca: make_ca(now(), &topology.cluster)?,
@@ -130,7 +130,7 @@ impl DevArgs {
         let greeting = greeting(&topology, &data);
         let view = async |out: &mut dyn Write, nodes: &mut Vec<RunningNode>| {
             tokio::select! {
-                ended = watch(out, &mut cluster, nodes, orders, self.plain) => ended,
+                ended = watch(out, &mut cluster, nodes, commands, self.plain) => ended,
                 () = load::run(&playground) => Ok(()),
             }
         };

@@ -15,7 +15,7 @@ use crate::api::Connections;
 use crate::cli::CommandError;
 use crate::cli::cert::now;
 use crate::cli::serve::nodes::{NodeOptions, lock, start};
-use crate::console::{NodeOrder, Playground};
+use crate::console::{NodeCommand, Playground};
 use crate::http::{AllowedHosts, Options};
 use crate::net::wan::Wan;
 use crate::net::{Identity, PeerName, Pem, make_node};
@@ -59,14 +59,14 @@ impl DevCluster {
     /// Starts or stops nodes for the playground. A node that cannot start stays stopped.
     pub(super) async fn start_or_stop(
         &mut self,
-        order: NodeOrder,
+        command: NodeCommand,
         topology: &Arc<Topology>,
         revision: &Revision,
         nodes: &mut Vec<RunningNode>,
     ) {
-        let named = order.nodes.iter().filter_map(|node| topology.node(*node));
+        let named = command.nodes.iter().filter_map(|node| topology.node(*node));
         let mut result = Ok(());
-        if order.should_run {
+        if command.should_run {
             for node in named.clone() {
                 if self.stopped.remove(&node.id).is_some() {
                     await_free_port(node.peer_listen()).await;
@@ -74,7 +74,7 @@ impl DevCluster {
             }
             result = self.follow(topology, revision, nodes).await;
         } else {
-            let is_named = |node: &mut RunningNode| order.nodes.contains(&node.handle().node());
+            let is_named = |node: &mut RunningNode| command.nodes.contains(&node.handle().node());
             let stopping: Vec<RunningNode> = nodes.extract_if(.., is_named).collect();
             self.publish(nodes);
             join_all(stopping.into_iter().map(RunningNode::stop)).await;
@@ -83,7 +83,7 @@ impl DevCluster {
         let stopped: Vec<_> = stopped.map(|node| (node.id, node.name.clone())).collect();
         self.stopped.extend(stopped);
         // The client may have left.
-        _ = order.done.send(result.map_err(|error| error.to_string()));
+        _ = command.done.send(result.map_err(|error| error.to_string()));
     }
 
     fn publish(&self, nodes: &[RunningNode]) {

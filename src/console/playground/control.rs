@@ -8,19 +8,19 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::node::Handle;
 
 /// Limit of queued requests to start or stop nodes.
-const ORDERS_MAX: usize = 16;
+const COMMANDS_MAX: usize = 16;
 
 /// The running nodes of a development cluster, and the switches of its playground.
 #[derive(Debug)]
 pub struct Playground {
     nodes: watch::Sender<BTreeMap<NodeId, Handle>>,
-    orders: mpsc::Sender<NodeOrder>,
+    commands: mpsc::Sender<NodeCommand>,
     load: watch::Sender<bool>,
 }
 
 /// Asks `sterna dev` to start or stop nodes.
 #[derive(Debug)]
-pub(crate) struct NodeOrder {
+pub(crate) struct NodeCommand {
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) should_run: bool,
     /// Receives the result, with the reason if a node failed to start.
@@ -28,11 +28,11 @@ pub(crate) struct NodeOrder {
 }
 
 impl Playground {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<NodeOrder>) {
-        let (orders, receiver) = mpsc::channel(ORDERS_MAX);
+    pub(crate) fn new() -> (Self, mpsc::Receiver<NodeCommand>) {
+        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let playground = Self {
             nodes: watch::Sender::default(),
-            orders,
+            commands,
             load: watch::Sender::new(false),
         };
         (playground, receiver)
@@ -59,15 +59,15 @@ impl Playground {
     }
 
     /// Starts or stops nodes, and waits until that is done.
-    pub(super) async fn order(&self, nodes: Vec<NodeId>, should_run: bool) -> Result<(), String> {
+    pub(super) async fn command(&self, nodes: Vec<NodeId>, should_run: bool) -> Result<(), String> {
         let (done, result) = oneshot::channel();
-        let order = NodeOrder {
+        let command = NodeCommand {
             nodes,
             should_run,
             done,
         };
         let busy = |_full| "too many nodes wait to start or stop: try again".to_owned();
-        self.orders.try_send(order).map_err(busy)?;
+        self.commands.try_send(command).map_err(busy)?;
         let ended = |_closed| Err("the cluster is stopping".to_owned());
         result.await.unwrap_or_else(ended)
     }

@@ -9,7 +9,7 @@ use sterna_wire::json::LinkState;
 
 use crate::api::{Api, NodeHandle};
 
-pub(crate) use control::NodeOrder;
+pub(crate) use control::NodeCommand;
 pub use control::Playground;
 pub(crate) use prompt::run_command;
 
@@ -63,7 +63,7 @@ pub(crate) async fn switch_nodes<N: NodeHandle>(
         let message = format!("this would stop the node that you are talking to: {advice}");
         return Err(PlaygroundError::Invalid(message));
     }
-    let done = playground.order(nodes, running).await;
+    let done = playground.command(nodes, running).await;
     done.map_err(PlaygroundError::Unavailable)
 }
 

@@ -24,7 +24,7 @@ fn need(route: &Route) -> Need {
         | "/v1/regions/{region}"
         | "/v1/digests"
         | "/v1/leaders/{keyspace}"
-        | "/v1/wait" => Need::Known,
+        | "/v1/wait" => Need::Authenticated,
         "/v1/kv/{keyspace}"
         | "/v1/counter/{keyspace}"
         | "/v1/set/{keyspace}"
@@ -112,14 +112,14 @@ async fn every_route_needs_its_permission() {
             let is_allowed = match (need, name) {
                 (Need::Open, _) | (_, "admin") => true,
                 (_, "") | (Need::Admin, _) => false,
-                (Need::Read | Need::Write | Need::Known, "elsewhere") => !has_keyspace,
+                (Need::Read | Need::Write | Need::Authenticated, "elsewhere") => !has_keyspace,
                 // A batch answers for each key, and a search keeps to the prefix.
                 (Need::Read | Need::Write, "prefixed") => {
                     route.path.starts_with("/v1/batch")
                         || route.path == "/v1/keys/{keyspace}"
                         || route.path.starts_with("/v1/changes") && need == Need::Write
                 }
-                (Need::Known, _) => true,
+                (Need::Authenticated, _) => true,
                 (Need::Read, _) => name == "reader",
                 (Need::Write, _) => name == "writer",
             };

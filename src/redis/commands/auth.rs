@@ -72,7 +72,7 @@ impl ClientState {
     fn choose_keyspace<N: NodeHandle>(&mut self, user: &[u8], api: &Api<N>) -> Result<(), Bytes> {
         let name = String::from_utf8_lossy(user);
         if name != "default" {
-            let found = api.keyspace_for_commands(&Caller::in_keyspace(&name));
+            let found = api.redis_keyspace(&Caller::in_keyspace(&name));
             let Ok(keyspace) = found else {
                 // After a mistyped name, a lock meant for a strong keyspace must not be taken in an eventually consistent one.
                 if api.topology.keyspaces.iter().any(|it| it.is_strong) {
@@ -104,7 +104,7 @@ impl ClientState {
             )),
         };
         self.caller = found.unwrap_or_else(|why| Caller::Unauthenticated(Box::new(why)));
-        let keyspace = api.redis_keyspace(&self.caller);
+        let keyspace = api.find_redis_keyspace(&self.caller);
         let first = keyspace.map(|it| it.partition(0));
         self.slots = Slots::new(first, self.slots.port, self.record.id);
         if keyspace.is_some_and(|it| it.splits_transactions) {
@@ -119,7 +119,7 @@ impl ClientState {
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
         let refusal = |why| api_error(&why);
-        let keyspace = api.keyspace_for_commands(&self.caller).map_err(refusal)?;
+        let keyspace = api.redis_keyspace(&self.caller).map_err(refusal)?;
         let checked = self.caller.check(need, Some(&keyspace.name));
         checked.map(|()| keyspace.id).map_err(refusal)
     }
@@ -199,7 +199,7 @@ fn check_token<N: NodeHandle>(user: &[u8], token: &[u8], api: &Api<N>) -> Result
         |holder: &Caller| user == b"default" || holder.name().map(str::as_bytes) == Some(user);
     let holder = api.token_holder(&text).ok();
     let holder = holder.filter(is_user).ok_or(WRONG_PASSWORD)?;
-    match api.keyspace_for_commands(&holder) {
+    match api.redis_keyspace(&holder) {
         Ok(_) => Ok(text.into_owned()),
         Err(why) => Err(format!("NOPERM {}", why.message).into()),
     }

@@ -197,7 +197,7 @@ pub(super) fn changes<N: NodeHandle>(
 
 /// The limit of the caller's keyspace. As in Redis, 0 stands for none.
 fn capacity<N: NodeHandle>(caller: &Caller, api: &Api<N>) -> Capacity {
-    let keyspace = api.keyspace_for_commands(caller).ok();
+    let keyspace = api.redis_keyspace(caller).ok();
     keyspace.and_then(|it| it.capacity).unwrap_or(Capacity {
         bytes_max: 0,
         eviction: Eviction::Never,

@@ -65,7 +65,7 @@ impl<N: NodeHandle> RedisServer<N> {
         let port = state.slots.port;
         let redis = &api.metrics.redis;
         let stored = |name| api.node.stats().value(name).unwrap_or(0);
-        let keyspace = api.keyspace_for_commands(&state.caller).ok();
+        let keyspace = api.redis_keyspace(&state.caller).ok();
         let cache = || CacheStats::of(keyspace?, (api.node.node(), &api.node.view()), redis);
         match section {
             "server" => {

@@ -309,7 +309,7 @@ impl ClientState {
         match numbers.collect::<Option<Vec<_>>>().as_deref() {
             None => error("ERR value is not an integer or out of range"),
             Some([_, timeout]) if *timeout < 0 => error("ERR timeout is negative"),
-            Some(_) => match api.keyspace_for_commands(&self.caller) {
+            Some(_) => match api.redis_keyspace(&self.caller) {
                 Ok(keyspace) => Reply::count(replicas(keyspace, &api.topology) / 2),
                 Err(_) => Reply::ZERO,
             },

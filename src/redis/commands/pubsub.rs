@@ -168,7 +168,7 @@ impl ClientState {
         };
         let name = subcommand.to_ascii_lowercase();
         let (need, counted) = if name.ends_with(b"numsub") {
-            (Need::Known, rest)
+            (Need::Authenticated, rest)
         } else {
             (Need::Read, &[][..])
         };

@@ -76,7 +76,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             return Err(error(wrong_arity("sterna.wait")));
         };
         let deadline = Instant::now() + parse_timeout(timeout)?;
-        let keyspace = api.keyspace_for_commands(&self.state.caller);
+        let keyspace = api.redis_keyspace(&self.state.caller);
         let keyspace = keyspace.map_err(|why| api_error(&why))?;
         let regions = named_regions(names, keyspace, api)?;
         let shutdown = self.shutdown;

@@ -57,7 +57,7 @@ struct Issuer {
 
 impl Issuer {
     fn of<N: NodeHandle>(state: &ClientState, api: &Api<N>) -> Self {
-        let keyspace = api.keyspace_for_commands(&state.caller).ok();
+        let keyspace = api.redis_keyspace(&state.caller).ok();
         Self {
             user: state.user().to_owned(),
             keyspace: keyspace.map(|keyspace| keyspace.id),

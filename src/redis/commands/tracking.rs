@@ -175,7 +175,7 @@ impl ClientState {
         let Some(tracking) = &mut self.tracking else {
             return;
         };
-        if let Ok(keyspace) = api.keyspace_for_commands(&self.caller)
+        if let Ok(keyspace) = api.redis_keyspace(&self.caller)
             && keyspace.id != tracking.tracker.keyspace()
         {
             let tracker = api.node.trackers().add(keyspace.id, self.record.id);

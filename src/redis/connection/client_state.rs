@@ -146,7 +146,7 @@ impl ClientState {
         let name = lowercase(command, &mut buffer);
         let is_caching = |word: &Bytes| word.eq_ignore_ascii_case(b"caching");
         let is_strong = || {
-            api.keyspace_for_commands(&self.caller)
+            api.redis_keyspace(&self.caller)
                 .is_ok_and(|it| it.is_strong)
         };
         let position = match commands::find(name) {

@@ -383,7 +383,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         time: Duration,
         api: &Api<N>,
     ) {
-        let keyspace = api.keyspace_for_commands(&self.state.caller).ok();
+        let keyspace = api.redis_keyspace(&self.state.caller).ok();
         let keyspace = keyspace.map(|keyspace| keyspace.id);
         stats::on_replies(&api.metrics, keyspace, statements, replies, time);
         self.state.audit_statements(statements, replies, api);

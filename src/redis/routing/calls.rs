@@ -201,8 +201,8 @@ pub(crate) fn request_context<'a, N: NodeHandle>(
         when_behind: WhenBehind::Refuse,
         names: &OPTION_NAMES,
     };
-    let keyspace = api.keyspace_for_commands(caller)?;
-    api.request(caller, Need::Known, keyspace, options)
+    let keyspace = api.redis_keyspace(caller)?;
+    api.request(caller, Need::Authenticated, keyspace, options)
 }
 
 /// Marks a client as blocked in `INFO` and `CLIENT LIST`, until dropped.
