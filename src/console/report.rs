@@ -174,7 +174,7 @@ pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<Keyspac
             leading: led.map(|(partition, _)| partition.index).collect(),
             size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
             busiest: busiest.collect(),
-            cache: CacheStats::of(keyspace, (me, &view), &api.metrics.redis),
+            cache: CacheStats::of(keyspace, me, &view, &api.metrics.redis),
         }
     };
     api.topology.keyspaces.iter().map(of_keyspace).collect()

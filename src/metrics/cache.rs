@@ -25,7 +25,8 @@ impl CacheStats {
     /// `None` unless the keyspace is a Redis keyspace with `partitions`.
     pub(crate) fn of(
         keyspace: &Keyspace,
-        (me, view): (NodeId, &View),
+        me: NodeId,
+        view: &View,
         stats: &RedisStats,
     ) -> Option<Self> {
         let count = keyspace

@@ -330,7 +330,7 @@ impl Scrape {
 
     fn caches(&self, data: &ScrapeData<'_>, stats: &RedisStats) {
         for keyspace in &data.topology.keyspaces {
-            let Some(cache) = CacheStats::of(keyspace, (data.node, data.view), stats) else {
+            let Some(cache) = CacheStats::of(keyspace, data.node, data.view, stats) else {
                 continue;
             };
             let labels = [("keyspace", keyspace.name.as_str())];

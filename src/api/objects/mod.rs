@@ -66,7 +66,8 @@ impl<N: NodeHandle> Api<N> {
     /// Counts a slice of a partition's keys by database, starting at `from`. Also returns where to continue, if there may be more.
     pub(crate) async fn count_keys(
         &self,
-        (partition, from): (u16, Token),
+        partition: u16,
+        from: Token,
         request: &RequestContext<'_>,
     ) -> Result<(BTreeMap<u8, KeyCount>, Option<Token>), Error> {
         let count = self.evaluate_read(Op::Evaluate, partition, KeyRequest::Count(from), request);

@@ -249,7 +249,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         for partition in visible_partitions(self.state.slots, api) {
             let (mut in_partition, mut from) = (Counts::new(), Token(0));
             loop {
-                let (page, next) = match api.count_keys((partition, from), &request).await {
+                let (page, next) = match api.count_keys(partition, from, &request).await {
                     Err(why) if is_retryable(&why) && served_at.elapsed() < RETRY_TIMEOUT => {
                         if self.pause(api).await {
                             continue;

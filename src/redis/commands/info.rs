@@ -66,7 +66,7 @@ impl<N: NodeHandle> RedisServer<N> {
         let redis = &api.metrics.redis;
         let stored = |name| api.node.stats().value(name).unwrap_or(0);
         let keyspace = api.redis_keyspace(&state.caller).ok();
-        let cache = || CacheStats::of(keyspace?, (api.node.node(), &api.node.view()), redis);
+        let cache = || CacheStats::of(keyspace?, api.node.node(), &api.node.view(), redis);
         match section {
             "server" => {
                 let uptime = self.started.elapsed().as_secs();
