@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde::Serialize;
 use sterna_core::Etag;
 
-/// The kinds of errors. A kind never changes its meaning or its name. `docs/api.md` explains them.
+/// The kinds of errors. A kind never changes its meaning or its name. `docs/reference/http-api.md` explains them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ErrorKind {

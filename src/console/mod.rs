@@ -1,4 +1,4 @@
-//! The web console: the browser's files, and the views in which one node describes the whole cluster. See `docs/monitoring-api.md`.
+//! The web console: the browser's files, and the views in which one node describes the whole cluster. See `docs/reference/console-api.md`.
 //!
 //! Each view is a function that returns a serializable value. This module knows nothing of HTTP: `src/http/routes.rs` has its routes.
 

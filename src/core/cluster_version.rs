@@ -4,7 +4,7 @@
 ///
 /// A cluster keeps its version until `sterna upgrade finish` raises it. Until then, nodes of the previous release take part, and each
 /// node may go back to it. So a new stored or sent form, a new lane, and a new option of the topology file need a new cluster version:
-/// - Add a [`Feature`] and a row to the table in `docs/format.md`, and raise this number once for each release.
+/// - Add a [`Feature`] and a row to the table in `docs/reference/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has reached that version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
 pub const CLUSTER_VERSION: u16 = 8;

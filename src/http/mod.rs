@@ -1,4 +1,4 @@
-//! The HTTP API of a node, described in `docs/api.md`.
+//! The HTTP API of a node, described in `docs/reference/http-api.md`.
 //!
 //! It translates requests for [`crate::api`], and its results into responses. Everything that a client can make it hold has a
 //! limit: connections, bytes in flight, headers, bodies, items, and time.

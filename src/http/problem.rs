@@ -1,5 +1,5 @@
 //! Error responses: a stable code for programs, an HTTP status, and a message that says what to do.
-//! `docs/api.md` explains the codes.
+//! `docs/reference/http-api.md` explains the codes.
 
 use std::borrow::Cow;
 use std::fmt;

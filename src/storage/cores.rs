@@ -18,7 +18,7 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// The cores that this process may use. The variable `STERNA_TEST_CORES` overrides that; see `docs/storage.md`.
+    /// The cores that this process may use. The variable `STERNA_TEST_CORES` overrides that; see `docs/internals/testing.md`.
     pub fn detect() -> Self {
         let forced = std::env::var("STERNA_TEST_CORES").ok();
         match forced.and_then(|count| count.parse().ok()) {

@@ -37,7 +37,7 @@ pub(super) struct Evaluators {
 }
 
 impl Evaluators {
-    /// Starts without threads. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/reliability.md`.
+    /// Starts without threads. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/internals/testing.md`.
     pub(super) fn new(cores: Cores, cache: CacheSize) -> Self {
         let sizes = match std::env::var_os("STERNA_TEST_LARGE_KEYS") {
             Some(_) => Sizes::TINY,

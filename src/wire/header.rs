@@ -1,5 +1,8 @@
 //! Names of headers of requests and responses.
-#![expect(missing_docs, reason = "docs/api.md explains the headers")]
+#![expect(
+    missing_docs,
+    reason = "docs/reference/http-api.md explains the headers"
+)]
 
 pub const CONSISTENCY: &str = "sterna-consistency";
 pub const CONTEXT: &str = "sterna-context";

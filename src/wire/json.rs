@@ -1,7 +1,10 @@
 //! JSON in requests and responses. Fields have a default if a node of an earlier release may not send them.
 //!
 //! `Name` is the name of a region: nodes borrow it, and clients own it.
-#![expect(missing_docs, reason = "docs/api.md explains the fields")]
+#![expect(
+    missing_docs,
+    reason = "docs/reference/http-api.md explains the fields"
+)]
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Internal to the Sterna server, without a stable interface: the formats that it shares with clients (`docs/api.md`, `docs/redis.md`).
+//! Internal to the Sterna server, without a stable interface: the formats that it shares with clients (`docs/reference/http-api.md`, `docs/redis.md`).
 //!
 //! The exceptions are [`json::Status`], [`json::ScrubState`] and the types inside them, which `sterna-client` exports.
 

@@ -1,4 +1,4 @@
-//! The configuration for HAProxy in `docs/redis.md`.
+//! The configuration for HAProxy in `docs/operations.md`.
 
 use std::fs;
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::programs::{lacks, search_path};
 use crate::topology::free_port;
 use crate::wait::until;
 
-const MANUAL: &str = include_str!("../../docs/redis.md");
+const MANUAL: &str = include_str!("../../docs/operations.md");
 
 fn start(cluster: &mut ProcessCluster, node: &str) {
     let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));

@@ -13,7 +13,7 @@ image:
 
 # More options of `sterna serve`, such as [--cache-mib, "1024"] or [--open-metrics].
 extraArgs: []
-# See docs/configuration.md for memory. A CPU limit would delay heartbeats.
+# See docs/storage.md for memory. A CPU limit would delay heartbeats.
 resources:
   requests: {cpu: "1", memory: 3Gi}
   limits: {memory: 3Gi}

@@ -1,4 +1,4 @@
-//! The directory of a cluster: which files it has, and what is in them. `docs/operations.md` shows it.
+//! The directory of a cluster: which files it has, and what is in them. `docs/configuration.md` shows it.
 
 use std::fs;
 use std::path::{self, Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Experiments: a topology, load, and events. `docs/benchmarks.md` describes the files.
+//! Experiments: a topology, load, and events. `docs/reference/lab-files.md` describes the files.
 
 use std::collections::BTreeMap;
 use std::path::Path;

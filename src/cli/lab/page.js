@@ -1,5 +1,5 @@
 "use strict";
-// Draws the results of one or two runs. The data is that of result.json, see docs/benchmarks.md.
+// Draws the results of one or two runs. The data is that of result.json, see docs/reference/lab-files.md.
 
 const runs = JSON.parse(document.getElementById("data").textContent);
 const main = document.querySelector("main");

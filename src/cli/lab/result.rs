@@ -1,4 +1,4 @@
-//! The results of an experiment, as they are stored. `docs/benchmarks.md` describes them.
+//! The results of an experiment, as they are stored. `docs/reference/lab-files.md` describes them.
 
 use serde::{Deserialize, Serialize};
 use sterna_wire::StageTotals;

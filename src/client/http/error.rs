@@ -70,7 +70,7 @@ pub enum Error {
     Server {
         /// HTTP status.
         status: u16,
-        /// Error code, as listed in `docs/api.md`.
+        /// Error code, as listed in `docs/reference/http-api.md`.
         code: String,
         /// What is wrong and what to do.
         message: String,

@@ -1,4 +1,4 @@
-//! The client for the HTTP API of a node (`docs/api.md`).
+//! The client for the HTTP API of a node (`docs/reference/http-api.md`).
 
 mod credentials;
 mod error;
@@ -184,7 +184,7 @@ impl Client {
         Self { timeout, ..self }
     }
 
-    /// Sends a header with every request, unless `value` is `None`. `docs/api.md` lists the headers, such as `sterna-ttl`.
+    /// Sends a header with every request, unless `value` is `None`. `docs/reference/http-api.md` lists the headers, such as `sterna-ttl`.
     ///
     /// # Errors
     /// [`Error::Header`] if `value` has a space, or any other character that is not visible ASCII.

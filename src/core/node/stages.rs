@@ -1,4 +1,4 @@
-//! Where the time of writes goes. `docs/monitoring.md` says how each stage is measured.
+//! Where the time of writes goes. `docs/reference/metrics.md` says how each stage is measured.
 //!
 //! The leader notes a few times for each log entry. From them follow the stages of each write in that entry. They go with the answer to
 //! the node of the client, which adds the time for forwarding, and counts them.

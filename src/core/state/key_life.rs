@@ -1,4 +1,4 @@
-//! The lifecycle of a Redis key: how it is created and deleted, and which mark a write gets. Since cluster version 8; `docs/replication.md`
+//! The lifecycle of a Redis key: how it is created and deleted, and which mark a write gets. Since cluster version 8; `docs/internals/replication.md`
 //! has the rules.
 
 use bytes::Bytes;

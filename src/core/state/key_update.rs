@@ -1,4 +1,4 @@
-//! Applies what command batches change about a Redis key; see [`crate::evaluation`], and `docs/replication.md` for the rules.
+//! Applies what command batches change about a Redis key; see [`crate::evaluation`], and `docs/internals/replication.md` for the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

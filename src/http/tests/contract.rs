@@ -165,7 +165,7 @@ fn references_in_the_document_resolve() {
 
 #[test]
 fn documentation_names_every_route_and_code() {
-    let docs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap();
+    let docs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference")).unwrap();
     let text: String = docs
         .map(|entry| entry.unwrap().path())
         .filter(|path| {

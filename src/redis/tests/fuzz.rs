@@ -1,5 +1,5 @@
 //! Fuzz targets for the parsers that Redis clients reach. Each mutates examples, and checks that nothing panics, and that time and memory
-//! are in proportion to the input. See `docs/reliability.md` for longer runs.
+//! are in proportion to the input. See `docs/internals/testing.md` for longer runs.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};

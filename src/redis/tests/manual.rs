@@ -1,10 +1,10 @@
-//! The manual, `docs/redis.md`.
+//! The manual, `docs/reference/redis-commands.md`.
 
 use std::collections::BTreeSet;
 
 use crate::redis::commands::command_names;
 
-const MANUAL: &str = include_str!("../../../docs/redis.md");
+const MANUAL: &str = include_str!("../../../docs/reference/redis-commands.md");
 
 /// The manual lists the commands in table cells.
 #[test]

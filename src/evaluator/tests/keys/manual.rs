@@ -1,4 +1,4 @@
-//! What two regions see that write at the same time: the tables of `docs/redis.md` and `docs/cache.md`.
+//! What two regions see that write at the same time: the tables of `docs/reference/redis-merging.md` and `docs/reference/cache-rules.md`.
 //!
 //! Both regions run the commands of a row before they exchange their changes. A text such as "after 11 s" before a command lets time
 //! pass, and `→` stands before the reply that is expected, written as `redis-cli` does it.
@@ -9,8 +9,8 @@ use sterna_evaluator::Sizes;
 
 use crate::region::{Region, Regions, SIZED, batch};
 
-const MANUAL: &str = include_str!("../../../../docs/redis.md");
-const CACHE_MANUAL: &str = include_str!("../../../../docs/cache.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/redis-merging.md");
+const CACHE_MANUAL: &str = include_str!("../../../../docs/reference/cache-rules.md");
 
 impl Regions {
     /// Runs the commands of a cell in some regions, and returns an error for each reply that is not as expected.

@@ -1,5 +1,5 @@
 //! The rules for the life of a Redis key that `--without-rules` removes, one at a time. The numbers are those in
-//! `docs/replication.md`. Some need `--seeds 3000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
+//! `docs/internals/replication.md`. Some need `--seeds 3000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
 
 use sterna_test_support::mutation::{Mutants, Rule, rule};
 

@@ -1,4 +1,4 @@
-//! Decides which keys the leader of a full partition evicts, and how much may be written meanwhile. See `docs/replication.md`.
+//! Decides which keys the leader of a full partition evicts, and how much may be written meanwhile. See `docs/internals/replication.md`.
 //!
 //! A *pass* reads the next keys in stored order, asks the other regions when their clients last used them, and evicts those that were idle
 //! for longest. The request also tells a region where to continue. So regions that evict at the same time choose much the same keys, and
