@@ -41,7 +41,7 @@ struct Call {
     replies: Vec<Reply>,
 }
 
-/// See the module. A region and its node have the same number, from 0.
+/// A region and its node have the same number, from 0.
 pub(crate) struct Nodes {
     now: u64,
     layout: Layout,
