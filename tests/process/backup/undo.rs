@@ -1,0 +1,71 @@
+//! Restores of some keys.
+
+use serde_json::Value;
+
+use super::{Connection, cluster, lines};
+use crate::harness::process::ProcessCluster;
+use crate::harness::wait::until;
+
+/// All lines of a region, without their versions.
+fn data(cluster: &ProcessCluster, node: &str) -> Vec<String> {
+    let text = |mut line: Value| {
+        let fields = line.as_object_mut().unwrap();
+        fields.retain(|name, _| name != "timestamp" && name != "region");
+        line.to_string()
+    };
+    let mut data: Vec<String> = lines(cluster, node).into_iter().map(text).collect();
+    data.sort();
+    data
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_of_all_types_become_as_they_were_in_all_regions_and_others_stay() {
+    let (mut cluster, redis) = cluster("undo", &[("us", 1), ("eu", 1)], 2);
+    cluster.start_all(&["us-1", "eu-1"]).await;
+    cluster.expect(0, "us-1", "upgrade finish");
+    let mut client = Connection::new(&redis);
+    until("it is written", async || {
+        client.write("SET a:text 1", false)
+    })
+    .await;
+    let mut write = |node, commands: &str, redis: &str| {
+        for command in commands.split(", ") {
+            cluster.expect(0, node, command);
+        }
+        for command in redis.split(", ") {
+            assert!(client.write(command, false), "{command}");
+        }
+    };
+    write(
+        "us-1",
+        "put a:value 1, set add a:set x, counter add a:count 5, map put a:map f 1, put a:cart milk -k carts",
+        "RPUSH list a b c, SADD a:set x, ZADD a:board 1 x, XADD a:log 1-1 n 1, HSET a:hash f 1, SELECT 3, SET list 3, SELECT 0",
+    );
+    cluster.expect(0, "us-1", "backup backups");
+    // These stay.
+    write(
+        "us-1",
+        "put b 1, put a:value2 1 -k carts",
+        "SET list2 1, SELECT 2, SET a:text 2, SELECT 0",
+    );
+    let wanted = data(&cluster, "us-1");
+    write(
+        "eu-1",
+        "delete a:value, set add a:set wrong, counter add a:count 1, map put a:map g 2, map add a:map n 2, put a:new 1, \
+         put a:cart tea -k carts",
+        "DEL list, RPUSH list y z, SADD a:set wrong, DEL a:board, SET a:board 1, XADD a:log 2-1 n 2, EXPIRE a:hash 1000, \
+         INCR a:text, SET a:new 1, SELECT 3, SET list wrong",
+    );
+    for options in [
+        "--prefix a:",
+        "-k carts --key a:cart",
+        "-k redis --prefix a:",
+        "-k redis --key list",
+        "-k redis --database 3 --key list --key never",
+    ] {
+        cluster.expect(0, "us-1", &format!("restore backups {options}"));
+    }
+    // No wait: the command ends when all regions have the data.
+    assert_eq!(data(&cluster, "eu-1"), wanted);
+    assert_eq!(data(&cluster, "us-1"), wanted);
+}

@@ -1,0 +1,89 @@
+//! Types the example of the README and the recipes of `docs/guide.md`, and compares what they print with the pages.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use super::dev_command;
+use crate::harness::process::{ProcessCluster, sterna};
+use crate::harness::programs::lacks;
+use crate::harness::topology::free_port;
+
+const PAGES: &str = concat!(
+    include_str!("../../../README.md"),
+    include_str!("../../../docs/guide.md")
+);
+const TOPOLOGY: &str = include_str!("../../../regions/local.toml");
+
+/// Errors count as output, and `redis-cli` prints as on a terminal.
+const PRELUDE: &str = "exec 2>&1; set -e; redis-cli() { command redis-cli --no-raw \"$@\"; }\n";
+/// Printed after each command.
+const END: &str = "<end of output>";
+
+/// The commands in the `console` blocks of a page, each with the output that is shown for it.
+fn steps(page: &str) -> Vec<(&str, &str)> {
+    let blocks = page.split("```console").skip(1);
+    blocks
+        .flat_map(|block| block.split("```").next().unwrap().split("\n$ ").skip(1))
+        .map(|step| step.split_once('\n').unwrap_or((step, "")))
+        .collect()
+}
+
+/// Replaces the ports of `sterna dev` with free ones, the same in both texts.
+fn with_free_ports(texts: [&str; 2]) -> [String; 2] {
+    let mut ports = BTreeMap::new();
+    let is_separator = |character: char| !character.is_ascii_digit();
+    texts.map(|text| {
+        let pieces = text.split_inclusive(is_separator).map(|piece| {
+            let number = piece.trim_end_matches(is_separator);
+            match number.parse::<u16>() {
+                Ok(port @ 7101..7400) => {
+                    let free = ports.entry(port).or_insert_with(free_port);
+                    piece.replace(number, &free.to_string())
+                }
+                _ => piece.to_owned(),
+            }
+        });
+        pieces.collect()
+    })
+}
+
+#[tokio::test]
+async fn the_recipes_of_the_guide_print_what_it_shows() {
+    if lacks("redis-cli") || lacks("curl") {
+        return;
+    }
+    let [topology, guide] = with_free_ports([TOPOLOGY, PAGES]);
+    let mut cluster = ProcessCluster::new(&topology);
+    fs::create_dir(cluster.path("regions")).unwrap();
+    fs::write(cluster.path("regions/local.toml"), topology).unwrap();
+    cluster.spawn("dev", dev_command(&cluster));
+    let nodes = ["us-east", "eu-west", "ap-northeast"]
+        .map(|region| [1, 2, 3].map(|n| format!("{region}-{n}")));
+    cluster.ready_all(nodes.as_flattened()).await;
+
+    let steps = steps(&guide);
+    assert!(steps.len() > 40, "{steps:?}");
+    let mut script = PRELUDE.to_owned();
+    for (command, _) in &steps {
+        writeln!(script, "{command}\necho '{END}'").unwrap();
+    }
+    let binary = sterna();
+    let folder = Path::new(binary.get_program()).parent().unwrap();
+    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
+    let output = Command::new("bash")
+        .args(["-c", &script])
+        .current_dir(cluster.path(""))
+        .env("PATH", path)
+        .env("STERNA_ENDPOINT", cluster.endpoint("us-east-1"))
+        .output()
+        .unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let mut outputs = printed.split(END).map(str::trim).peekable();
+    for (command, shown) in steps {
+        assert_eq!(outputs.next(), Some(shown.trim()), "{command}");
+        assert!(outputs.peek().is_some(), "{command} has failed");
+    }
+}

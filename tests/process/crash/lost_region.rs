@@ -1,0 +1,101 @@
+//! A region is lost for good while clients write to it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use serde_json::Value;
+use sterna_core::{Token, Wall};
+use sterna_wire::Utc;
+use tokio::time::Instant;
+
+use super::chaos::start;
+use crate::harness::process::ProcessCluster;
+use crate::harness::topology::{KEYSPACE, topology};
+use crate::harness::wait::until;
+
+fn wall_clock() -> Wall {
+    let since = UNIX_EPOCH.elapsed().unwrap();
+    Wall(u64::try_from(since.as_micros()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_only_a_lost_region_had_is_reported_and_can_be_exported() {
+    // The regions are so far from each other that the last writes cannot have arrived.
+    let text =
+        topology("lost", &[("us", 1), ("eu", 1)], "", "").replace("rtt_ms = 4\n", "rtt_ms = 400\n");
+    let mut cluster = ProcessCluster::new(&text);
+    for node in ["us-1", "eu-1"] {
+        start(&mut cluster, node);
+    }
+    cluster.ready_all(&["us-1", "eu-1"]).await;
+    let lost =
+        |cluster: &ProcessCluster| cluster.run("eu-1", &["topology", "lost", "us", "--json"]);
+    until("the other region hears from it", async || {
+        !lost(&cluster).status.success()
+    })
+    .await;
+
+    let client = cluster.client("us-1");
+    let mut written = BTreeMap::new();
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(3) {
+        let key = format!("key-{}", written.len());
+        let value = Bytes::from("value");
+        client.put(KEYSPACE, key.as_bytes(), value).await.unwrap();
+        written.insert(key, Utc(wall_clock()).to_string());
+    }
+    cluster.kill(&["us-1"]);
+    until("the other region notices", async || {
+        lost(&cluster).status.success()
+    })
+    .await;
+
+    let report: Value = serde_json::from_slice(&lost(&cluster).stdout).unwrap();
+    let mut complete_until = BTreeMap::new();
+    for found in report["partitions"].as_array().unwrap() {
+        assert_eq!(found["keyspace"], KEYSPACE);
+        let until = found["complete_until"].as_str().unwrap().to_owned();
+        complete_until.insert(found["partition"].as_u64().unwrap(), until);
+    }
+    let other = cluster.client("eu-1");
+    let mut missing = 0;
+    for (key, acknowledged_at) in &written {
+        if other.get(KEYSPACE, key.as_bytes()).await.unwrap().is_none() {
+            let partition = Token::of(key.as_bytes()).partition_index(4);
+            let until = &complete_until[&u64::from(partition)];
+            assert!(
+                acknowledged_at >= until,
+                "{key}: {acknowledged_at}, {until}"
+            );
+            missing += 1;
+        }
+    }
+    assert!(missing > 0 && missing < written.len(), "{missing}");
+
+    let (head, regions) = text.split_once("[[region]]").unwrap();
+    let (_us, eu) = regions.split_once("[[region]]").unwrap();
+    let next = format!("{head}[[region]]{eu}");
+    let (next, _link) = next.split_once("[[link]]").unwrap();
+    std::fs::write(cluster.path("next.toml"), next).unwrap();
+    cluster.succeed("eu-1", &["topology", "apply", "next.toml", "--force"]);
+
+    // The region returns. Its node learns that it was removed, and does not start again.
+    start(&mut cluster, "us-1");
+    assert!(cluster.ended("us-1").await.success());
+    start(&mut cluster, "us-1");
+    assert_eq!(cluster.ended("us-1").await.code(), Some(4));
+    let service = include_str!("../../../deploy/sterna.service");
+    assert!(service.contains("\nRestartPreventExitStatus=4\n"));
+    let mut command = cluster.serve("us-1", &cluster.file(), &cluster.path("certs"));
+    command.arg("--export-only");
+    cluster.spawn("us-1", command);
+    until("it exports", async || {
+        let output = cluster.run("us-1", &["export", "rescued.ndjson"]);
+        output.status.success()
+    })
+    .await;
+    assert!(client.put(KEYSPACE, b"late", Bytes::new()).await.is_err());
+    let rescued = std::fs::read_to_string(cluster.path("rescued.ndjson")).unwrap();
+    assert_eq!(rescued.lines().count(), written.len());
+}

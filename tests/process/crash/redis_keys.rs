@@ -1,0 +1,298 @@
+//! Redis clients of three regions send random commands for a few keys while links are cut and nodes are killed. In the
+//! end all regions must answer alike, also after a restart of all nodes.
+//!
+//! `STERNA_CHAOS_ROUNDS` sets the number of faults. The seed decides commands and faults, but not their timing.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use fastrand::Rng;
+use sterna_redis_comparison::Contents;
+
+use super::chaos::{MANY_NODES, setting, start};
+use crate::harness::process::ProcessCluster;
+use crate::harness::topology::{free_port, topology};
+use crate::harness::wait::until;
+use crate::upgrade::redis_load::call;
+
+const REGIONS: [&str; 3] = ["eu", "us", "ap"];
+const NODES: [&str; 9] = [
+    "eu-1", "eu-2", "eu-3", "us-1", "us-2", "us-3", "ap-1", "ap-2", "ap-3",
+];
+const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
+const ROUNDS: usize = 2;
+/// The time between two requests of a client.
+const PACE: Duration = Duration::from_millis(10);
+/// Members that each running region adds between two steps of the test. A random request goes before each.
+const MEMBERS: usize = 40;
+/// No short time to live is longer, in milliseconds.
+const SHORT_MAX: u64 = 1_500;
+
+/// `KEY` is any key. The others are mostly those that have the command's type, so that it is not always refused.
+const COMMANDS: [&str; 40] = [
+    "SET KEY NUMBER",
+    "SET string WORD PX SHORT",
+    "SET string NUMBER EX LONG",
+    "SET string NUMBER KEEPTTL",
+    "SET KEY WORD NX PX SHORT",
+    "APPEND string NUMBER",
+    "INCR string",
+    "INCRBY string NUMBER",
+    "GETDEL string",
+    "HSET hash WORD NUMBER",
+    "HSET hash WORD NUMBER WORD NUMBER",
+    "HINCRBY hash WORD NUMBER",
+    "HDEL hash WORD",
+    "SADD set WORD",
+    "SADD set WORD WORD",
+    "SREM set WORD",
+    "SMOVE set set WORD",
+    "SUNIONSTORE KEY set set",
+    "ZADD zset NUMBER WORD",
+    "ZADD zset XX NUMBER WORD",
+    "ZINCRBY zset NUMBER WORD",
+    "ZREM zset WORD",
+    "ZUNIONSTORE KEY 1 zset",
+    "RPUSH list WORD WORD",
+    "LPUSH list WORD",
+    "LPOP list",
+    "LSET list 0 WORD",
+    "LTRIM list 0 NUMBER",
+    "LMOVE list list LEFT RIGHT",
+    "XADD stream * WORD NUMBER",
+    "XTRIM stream MAXLEN NUMBER",
+    "PEXPIRE KEY SHORT",
+    "PEXPIRE KEY SHORT NX",
+    "EXPIRE KEY LONG",
+    "EXPIRE KEY LONG GT",
+    "PERSIST KEY",
+    "DEL KEY",
+    "RENAME KEY KEY",
+    "RENAMENX KEY KEY",
+    "COPY KEY KEY REPLACE",
+];
+const TYPES: [&str; 6] = ["string", "hash", "set", "zset", "list", "stream"];
+
+fn command(rng: &mut Rng) -> String {
+    let words = rng.choice(COMMANDS).unwrap().split(' ');
+    let words = words.map(|word| match word {
+        "WORD" => rng.char('a'..='d').to_string(),
+        "NUMBER" => rng.u8(0..10).to_string(),
+        "SHORT" => rng.u64(1..=SHORT_MAX).to_string(),
+        "LONG" => rng.u64(1_000_000..2_000_000).to_string(),
+        _ if word == "KEY" || TYPES.contains(&word) && rng.u8(0..4) == 0 => {
+            rng.choice(TYPES).unwrap().to_owned()
+        }
+        _ => word.to_owned(),
+    });
+    words.collect::<Vec<_>>().join(" ") + "\r\n"
+}
+
+/// A command or a transaction, in one of two databases.
+fn request(rng: &mut Rng) -> String {
+    let select = format!("SELECT {}\r\n", u8::from(rng.u8(0..4) == 0));
+    if rng.u8(0..5) > 0 {
+        return select + &command(rng);
+    }
+    let commands: String = (0..rng.u8(2..5)).map(|_| command(rng)).collect();
+    format!("{select}MULTI\r\n{commands}EXEC\r\n")
+}
+
+/// Sends commands, and returns the last line of their replies.
+fn send(address: &str, commands: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.write_all(format!("{commands}PING\r\n").as_bytes())?;
+    let mut last = String::new();
+    for line in BufReader::new(stream).lines() {
+        match line? {
+            line if line == "+PONG" => return Ok(last),
+            line => last = line,
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}
+
+fn address(cluster: &ProcessCluster, node: &str) -> String {
+    let node = cluster.topology.node_named(node).unwrap();
+    node.redis.clone().unwrap()
+}
+
+/// One client for each node.
+struct Clients {
+    is_stopping: Arc<AtomicBool>,
+    /// The acknowledged members of the set that nobody deletes. Each begins with the name of its node.
+    members: Arc<Mutex<Vec<String>>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Clients {
+    fn start(cluster: &ProcessCluster, rng: &mut Rng) -> Self {
+        let is_stopping = Arc::<AtomicBool>::default();
+        let members = Arc::<Mutex<Vec<String>>>::default();
+        let threads = NODES.map(|node| {
+            let (address, mut rng) = (address(cluster, node), rng.fork());
+            let (is_stopping, members) = (Arc::clone(&is_stopping), Arc::clone(&members));
+            thread::spawn(move || {
+                for number in (0_u64..).take_while(|_| !is_stopping.load(Ordering::Relaxed)) {
+                    // Its node may be dead, and its keys may have any type.
+                    drop(send(&address, &request(&mut rng)));
+                    let member = format!("{node}:{number}");
+                    let reply = send(&address, &format!("SADD members {member}\r\n"));
+                    if reply.is_ok_and(|reply| reply.starts_with(':')) {
+                        members.lock().unwrap().push(member);
+                    }
+                    thread::park_timeout(PACE);
+                }
+            })
+        });
+        Self {
+            is_stopping,
+            members,
+            threads: threads.into(),
+        }
+    }
+
+    async fn wait_for_writes(&self, regions: &[&str]) {
+        let before = self.members.lock().unwrap().len();
+        until(&format!("writes succeed in {regions:?}"), async || {
+            let members = self.members.lock().unwrap();
+            regions.iter().all(|region| {
+                let new = members[before..].iter();
+                new.filter(|member| member.starts_with(region)).count() >= MEMBERS
+            })
+        })
+        .await;
+    }
+
+    fn stop(mut self) -> Vec<String> {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        for thread in self.threads.drain(..) {
+            thread.join().unwrap();
+        }
+        self.members.lock().unwrap().clone()
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+}
+
+async fn start_nodes(cluster: &mut ProcessCluster, nodes: &[&str]) {
+    for node in nodes {
+        start(cluster, node);
+    }
+    cluster.ready_all(&NODES).await;
+}
+
+/// Each running node emulates its side of a link.
+fn link(cluster: &ProcessCluster, args: &[&str]) {
+    for node in cluster.running.keys() {
+        cluster.succeed(node, &[&["link"], args].concat());
+    }
+}
+
+/// Cuts one link or both of a region, and meanwhile kills one node or all of a region.
+async fn inject(round: usize, cluster: &mut ProcessCluster, clients: &Clients, rng: &mut Rng) {
+    let mut regions = REGIONS;
+    rng.shuffle(&mut regions);
+    let cut = regions[..rng.usize(1..=2)].to_vec();
+    rng.shuffle(&mut regions);
+    let mut killed = NODES.to_vec();
+    killed.retain(|node| node.starts_with(regions[0]));
+    let running = if round.is_multiple_of(2) {
+        killed = vec![killed[rng.usize(0..killed.len())]];
+        &regions[..]
+    } else {
+        &regions[1..]
+    };
+    println!("round {round}: cut {cut:?}, kill {killed:?}");
+    link(cluster, &[&["cut"], &cut[..]].concat());
+    clients.wait_for_writes(&REGIONS).await;
+    cluster.kill(&killed);
+    clients.wait_for_writes(running).await;
+    link(cluster, &["heal"]);
+    start_nodes(cluster, &killed).await;
+    clients.wait_for_writes(&REGIONS).await;
+}
+
+/// Waits until the regions have equal data, and all short times to live have ended in each.
+async fn settle(cluster: &ProcessCluster) {
+    let set = format!("SET last v PX {SHORT_MAX}");
+    for node in NODES.into_iter().step_by(3) {
+        until("a key is set", async || call(cluster, node, &set).is_ok()).await;
+    }
+    cluster.succeed(NODES[0], &["verify", "--wait", "60s"]);
+    for node in NODES {
+        until("the last short time to live ends", async || {
+            call(cluster, node, "EXISTS last").is_ok_and(|reply| reply == [":0"])
+        })
+        .await;
+    }
+}
+
+/// The first complete answer of a node.
+async fn contents(cluster: &ProcessCluster, node: &str) -> Contents {
+    let mut found = None;
+    until(&format!("{node} answers"), async || {
+        let read = Contents::read(&address(cluster, node));
+        found = read.inspect_err(|error| println!("{node}: {error}")).ok();
+        found.is_some()
+    })
+    .await;
+    found.unwrap()
+}
+
+async fn check(cluster: &ProcessCluster, expected: &Contents, when: &str) {
+    for node in NODES {
+        if let Some((found, expected)) = contents(cluster, node).await.difference(expected, 0) {
+            panic!("{when}, {node} has\n{found}\ninstead of\n{expected}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_regions_answer_alike_after_faults_and_after_a_restart() {
+    let _turn = MANY_NODES.lock().await;
+    let seed = fastrand::u64(..);
+    println!("seed {seed}");
+    let mut rng = Rng::with_seed(seed);
+    let text = topology("keys", &REGIONS.map(|name| (name, 3)), "", KEYSPACE);
+    let lines = text.split_inclusive('\n').map(|line| {
+        let redis = || format!("redis = \"127.0.0.1:{}\"\n", free_port());
+        line.starts_with("peer = ").then(redis).unwrap_or_default() + line
+    });
+    let mut cluster = ProcessCluster::new(&lines.collect::<String>());
+    start_nodes(&mut cluster, &NODES).await;
+    cluster.succeed(NODES[0], &["upgrade", "finish"]);
+    let clients = Clients::start(&cluster, &mut rng);
+    clients.wait_for_writes(&REGIONS).await;
+    for round in 0..setting("STERNA_CHAOS_ROUNDS").unwrap_or(ROUNDS) {
+        inject(round, &mut cluster, &clients, &mut rng).await;
+    }
+    // What is written during the last cut is merged, and never overwritten.
+    link(&cluster, &[&["cut"], &REGIONS[..]].concat());
+    clients.wait_for_writes(&REGIONS).await;
+    let acknowledged = clients.stop();
+    println!("{} members were acknowledged", acknowledged.len());
+    link(&cluster, &["heal"]);
+    cluster.ready_all(&NODES).await;
+    settle(&cluster).await;
+
+    let expected = contents(&cluster, NODES[0]).await;
+    let members = BTreeSet::from_iter(call(&cluster, NODES[0], "SMEMBERS members").unwrap());
+    let lost = acknowledged.iter().filter(|one| !members.contains(*one));
+    let lost: Vec<_> = lost.collect();
+    assert!(lost.is_empty(), "lost: {lost:?}");
+    check(&cluster, &expected, "before the restart").await;
+    cluster.kill(&NODES);
+    start_nodes(&mut cluster, &NODES).await;
+    check(&cluster, &expected, "after the restart").await;
+}

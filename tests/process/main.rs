@@ -1,0 +1,17 @@
+//! Tests with real processes, sockets and disks. They test the glue; the simulators test the rules.
+//!
+//! They run as threads of one process, so none may change its environment, its directory or the offset of its clock.
+#![cfg(test)]
+
+mod backup;
+mod cache;
+mod cli;
+mod cluster;
+mod crash;
+mod damage;
+mod harness;
+mod hostile;
+mod migrate;
+mod redis;
+mod strong;
+mod upgrade;

@@ -1,0 +1,202 @@
+//! Keyspace notifications of real processes: compared with those of the real server, and in two regions.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::harness::process::ProcessCluster;
+use crate::harness::topology::{free_port, topology};
+use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
+
+/// `tests/redis.rs` compares earlier ones.
+const SEEDS: Range<u64> = 100..144;
+/// Far less than the 40 seconds for which the deletion of an expired key waits.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What random commands reach seldom or never. `new` and `keymiss` are compared only here.
+const RARE: &str = "GET a|MGET a b|EXISTS a|TTL a|TYPE a|OBJECT ENCODING a|WATCH a|UNWATCH|SET a 1 GET|GETDEL a|GETDEL a|GETEX a|\
+    GETSET a 1|COPY b c|COPY a c DB 3|SUNIONSTORE d e f|ZUNIONSTORE a 1 e|BITOP OR a e|BITFIELD a GET u8 0|SORT a STORE b|\
+    PFCOUNT p|PFMERGE p q|PFADD p|PFADD p 1|PFADD p 1|DUMP a|GEOPOS g m|GEOADD g 1 1 m|GEOADD g 1 1 m|\
+    GEORADIUS g 1 1 1 km STORE h|GEOSEARCHSTORE h g FROMMEMBER m BYBOX 1 1 km|GEORADIUS g 9 9 1 km STOREDIST h|\
+    RESTORE r 0 \"\\x00\\xc0\\x0a\\x09\\x00\\xbem\\x06\\x89Z(\\x00\\n\"|\
+    RESTORE r 0 \"\\x00\\xc0\\x0a\\x09\\x00\\xbem\\x06\\x89Z(\\x00\\n\" REPLACE|\
+    RESTORE r 1 \"\\x00\\xc0\\x0a\\x09\\x00\\xbem\\x06\\x89Z(\\x00\\n\" REPLACE ABSTTL|\
+    XGROUP CREATE x g 0 MKSTREAM|XADD x 1 f v|XGROUP CREATECONSUMER x g c|XGROUP CREATECONSUMER x g c|\
+    XREADGROUP GROUP g d STREAMS x >|XCLAIM x g e 0 1|XAUTOCLAIM x g f 0 0|XACK x g 1|XGROUP DELCONSUMER x g c|\
+    XGROUP DELCONSUMER x g c|XGROUP SETID x g 0|XGROUP DESTROY x g|XGROUP DESTROY x g|MSET k 1 l 2 k 3|RENAME k l|COPY l k|\
+    COPY l k REPLACE|MOVE k 2|RPUSH list a|LMOVE list other LEFT RIGHT|SADD set m|SMOVE set members m|SUNIONSTORE l members|\
+    ZADD z XX 1 m|ZINCRBY z 1 m|HSETNX hash f v|SETEX t 99 v|SETBIT bits 0 0|SETRANGE range 0 a|INCR number";
+
+/// A cluster with a node in each of these regions, and their addresses for Redis clients.
+async fn start<const N: usize>(regions: [&str; N]) -> (ProcessCluster, [String; N]) {
+    let addresses = regions.map(|_| format!("127.0.0.1:{}", free_port()));
+    let keyspace = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
+    let text = topology("notify", &regions.map(|name| (name, 1)), "", keyspace);
+    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
+    let parts = text.split_inclusive('\n').map(|line| {
+        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
+        added.unwrap_or_default() + line
+    });
+    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
+    let nodes = regions.map(|name| format!("{name}-1"));
+    let nodes = nodes.each_ref().map(String::as_str);
+    cluster.start_all(&nodes).await;
+    cluster.succeed(nodes[0], &["upgrade", "finish"]);
+    (cluster, addresses)
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn new(address: &str) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    fn subscriber(address: &str, pattern: &str) -> Self {
+        let mut client = Self::new(address);
+        client.call(&format!("PSUBSCRIBE {pattern}"));
+        client
+    }
+
+    /// Sends commands, between which stands `|`. None may fail. Returns the words of the last reply.
+    fn call(&mut self, commands: &str) -> Vec<String> {
+        let mut reply = Vec::new();
+        for command in commands.split('|') {
+            let line = format!("{command}\r\n");
+            self.0.get_mut().write_all(line.as_bytes()).unwrap();
+            reply = self.receive();
+        }
+        reply
+    }
+
+    fn receive(&mut self) -> Vec<String> {
+        let mut line = String::new();
+        self.0.read_line(&mut line).unwrap();
+        let (kind, text) = line.trim_end().split_at(1);
+        match (kind, text.parse::<usize>()) {
+            ("-", _) => panic!("{text}"),
+            ("*", Ok(count)) => (0..count).flat_map(|_| self.receive()).collect(),
+            ("$", Ok(length)) => {
+                let mut bytes = vec![0; length + 2];
+                self.0.read_exact(&mut bytes).unwrap();
+                vec![bytes[..length].escape_ascii().to_string()]
+            }
+            _ => vec![text.to_owned()],
+        }
+    }
+
+    /// The channel and the text of the next message.
+    fn event(&mut self) -> String {
+        self.receive()[2..].join(" ")
+    }
+
+    /// The messages before this one.
+    fn events_until(&mut self, last: &str) -> Vec<String> {
+        let events = std::iter::repeat_with(|| self.event());
+        events.take_while(|event| event != last).collect()
+    }
+}
+
+/// A server with a subscriber of all events.
+struct Observed {
+    client: Client,
+    subscriber: Client,
+}
+
+impl Observed {
+    fn new(address: &str) -> Self {
+        Self {
+            client: Client::new(address),
+            subscriber: Client::subscriber(address, "__key*"),
+        }
+    }
+
+    /// The events since the last call.
+    fn events(&mut self) -> Vec<String> {
+        self.client.call("SET end 1|DEL end");
+        self.subscriber.events_until("__keyevent@0__:del end")
+    }
+}
+
+fn check_equal([ours, theirs]: &mut [Observed; 2], what: &str) {
+    let (ours, theirs) = (ours.events(), theirs.events());
+    let same = ours.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
+    let shown =
+        |events: &[String]| events[same.saturating_sub(6)..events.len().min(same + 6)].join("\n");
+    assert!(
+        ours == theirs,
+        "{what}\nours:\n{}\ntheirs:\n{}",
+        shown(&ours),
+        shown(&theirs)
+    );
+}
+
+#[tokio::test]
+async fn commands_have_the_events_that_they_have_in_redis() {
+    let Some(redis) = RedisServer::start().unwrap() else {
+        println!("not tested: there is no program redis-server");
+        return;
+    };
+    let (_cluster, [ours]) = start(["us"]).await;
+    let mut both = [&ours, &redis.address].map(|address| Observed::new(address));
+    let call = |both: &mut [Observed; 2], command: &str| {
+        both.each_mut().map(|server| server.client.call(command))
+    };
+    for classes in ["KEAnm", "Eg$z", "KEglsht"] {
+        let setting = "notify-keyspace-events";
+        let set = format!("FLUSHALL|CONFIG SET {setting} {classes}|CONFIG GET {setting}");
+        let [ours, theirs] = call(&mut both, &set);
+        assert_eq!(ours, theirs);
+        for command in RARE.split('|') {
+            call(&mut both, command);
+            check_equal(&mut both, command);
+        }
+    }
+    let servers = Servers {
+        ours,
+        theirs: redis.address.clone(),
+        second_region: None,
+    };
+    let comparison = Comparison::new(servers, &[]).unwrap();
+    drop(both);
+    let run = |seed| comparison.run_notified(seed, COMMANDS_PER_SEED).unwrap();
+    let mismatches: Vec<String> = SEEDS.filter_map(run).map(|it| it.to_string()).collect();
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+#[tokio::test]
+async fn two_regions_share_the_setting_and_each_has_its_own_events() {
+    let (mut cluster, [us, eu]) = start(["us", "eu"]).await;
+    let [mut in_us, mut in_eu] = [&us, &eu].map(|at| Client::subscriber(at, "__keyevent@0__:*"));
+    let mut client = Client::new(&us);
+    client.call("CONFIG SET notify-keyspace-events Eghx|FLUSHALL");
+    let get = "CONFIG GET notify-keyspace-events";
+    let mut remote = Client::new(&eu);
+    assert!((0..100_000).any(|_| remote.call(get)[1] == "ghxE"));
+    assert_eq!(remote.call("DBSIZE"), ["0"]);
+    for (command, local, merged) in [
+        ("HSET h f v", "hset h", "set h"),
+        ("DEL h", "del h", "del h"),
+        ("SET session v PX 300", "expire session", "expired session"),
+    ] {
+        client.call(command);
+        assert_eq!(in_us.event(), format!("__keyevent@0__:{local}"));
+        assert_eq!(in_eu.event(), format!("__keyevent@0__:{merged}"));
+    }
+    assert_eq!(in_us.event(), "__keyevent@0__:expired session");
+
+    // Neither the setting nor `expired` needs the other region.
+    cluster.kill(&["us-1"]);
+    remote.call("SET alone v PX 50");
+    let events = in_eu.events_until("__keyevent@0__:expired alone");
+    assert_eq!(events, ["__keyevent@0__:expire alone"]);
+    cluster.start("us-1");
+    cluster.ready_all(&["us-1", "eu-1"]).await;
+    let mut in_us = Client::subscriber(&us, "__keyevent@0__:*");
+    Client::new(&us).call("SET later v PX 50");
+    let events = in_us.events_until("__keyevent@0__:expired later");
+    assert!(events.contains(&"__keyevent@0__:expire later".to_owned()));
+}
