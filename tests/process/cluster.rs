@@ -13,8 +13,7 @@ use sterna_core::{
 use tokio::time::{Instant, interval, timeout};
 
 use crate::harness::in_process::{Cluster, request};
-use crate::harness::topology::{KEYSPACE, topology};
-use crate::harness::wait::until;
+use crate::harness::{KEYSPACE, topology, topology_with, until};
 
 /// A response this fast has not waited for another region.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -22,13 +21,13 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 /// Three regions with one node each.
 async fn three(name: &str, limits: &str) -> Cluster {
     let regions = [("us", 1), ("eu", 1), ("ap", 1)];
-    Cluster::start(&topology(name, &regions, limits, "")).await
+    Cluster::start(&topology_with(name, &regions, limits, "")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_in_one_region_is_read_in_all() {
     let regions = [("us", 3), ("eu", 3), ("ap", 3)];
-    let cluster = Cluster::start(&topology("all", &regions, "", "")).await;
+    let cluster = Cluster::start(&topology("all", &regions)).await;
     for (node, value) in [("us-1", "u"), ("eu-2", "e"), ("ap-3", "a")] {
         cluster.put(node, value, value).await;
         for other in ["us-3", "eu-1", "ap-2"] {
@@ -83,7 +82,7 @@ async fn a_node_that_was_away_catches_up_by_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_comes_back_as_another_and_is_refilled() {
     let regions = [("us", 3), ("eu", 3)];
-    let mut cluster = Cluster::start(&topology("wiped", &regions, "", "")).await;
+    let mut cluster = Cluster::start(&topology("wiped", &regions)).await;
     for n in 0..100 {
         let node = ["us-1", "us-3", "eu-1"][n % 3];
         cluster.put(node, &format!("k{n}"), "v").await;
@@ -150,7 +149,7 @@ const UUU: &str = match std::str::from_utf8(&[b'u'; 300]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_needs_a_majority_and_no_other_region() {
     let regions = [("us", 3), ("eu", 3)];
-    let mut cluster = Cluster::start(&topology("majority", &regions, "", "")).await;
+    let mut cluster = Cluster::start(&topology("majority", &regions)).await;
     let all = Some(Consistency::AllRegions);
     let written = cluster.write("us-1", "k", "1", all).await;
     assert!(matches!(written, Outcome::Written(_)), "{written:?}");
@@ -192,7 +191,7 @@ async fn a_region_needs_a_majority_and_no_other_region() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_of_another_region_is_refused() {
     let regions = [("us", 1), ("eu", 2)];
-    let text = topology("home", &regions, "", "")
+    let text = topology("home", &regions)
         .replace("merge = \"lww\"", "merge = \"lww\"\nregions = [\"eu\"]");
     let cluster = Cluster::start(&text).await;
     let outcome = cluster.write("us-1", "k", "v", None).await;
@@ -205,7 +204,7 @@ async fn a_keyspace_of_another_region_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
-    let text = topology("upgrade", &[("us", 1), ("eu", 1), ("ap", 1)], "", "");
+    let text = topology("upgrade", &[("us", 1), ("eu", 1), ("ap", 1)]);
     let mut cluster = Cluster::start_at(&text, Some(FIRST_CLUSTER_VERSION)).await;
     let raise = async |cluster: &Cluster, epoch| {
         let cluster_version = CLUSTER_VERSION;
@@ -288,11 +287,8 @@ async fn received(subscriber: &Subscriber, count: usize) -> Vec<String> {
 async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     const COUNT: usize = 10_000;
     let regions = [("us", 3), ("eu", 2), ("ap", 1)];
-    let mut cluster = Cluster::start_at(
-        &topology("pubsub", &regions, "", ""),
-        Some(FIRST_CLUSTER_VERSION),
-    )
-    .await;
+    let mut cluster =
+        Cluster::start_at(&topology("pubsub", &regions), Some(FIRST_CLUSTER_VERSION)).await;
     let names = ["us-1", "us-2", "us-3", "eu-1", "eu-2", "ap-1"];
     let topic = Topic {
         keyspace: KeyspaceId::of(KEYSPACE),

@@ -1,4 +1,4 @@
-//! Nodes with damaged data directorys or full disks. They never return a wrong value, and their peers repair them.
+//! Nodes with damaged data directories or full disks. They never return a wrong value, and their peers repair them.
 //! `STERNA_DAMAGE_ROUNDS` sets how often each kind of file is damaged.
 
 use std::fs;
@@ -11,9 +11,10 @@ use rustix::fs::OFlags;
 use sterna_client::{Client, Outcome};
 use sterna_core::Consistency;
 
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::{KEYSPACE, topology};
-use crate::harness::wait::until;
+use crate::harness::{
+    KEYSPACE, ProcessCluster, assert_has, printed_by, seeded_rng, setting, topology, topology_with,
+    until,
+};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
 /// The node whose directory is damaged.
@@ -140,18 +141,15 @@ async fn repair(cluster: &mut ProcessCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_folder_is_never_believed_and_the_peers_heal_it() {
-    let seed =
-        std::env::var("STERNA_SEED").map_or_else(|_| fastrand::u64(..), |s| s.parse().unwrap());
-    println!("seed {seed}");
-    let mut random = fastrand::Rng::with_seed(seed);
-    let rounds = std::env::var("STERNA_DAMAGE_ROUNDS").map_or(1, |text| text.parse().unwrap());
-    let mut cluster = ProcessCluster::new(&topology(
+    let mut random = seeded_rng();
+    let rounds = setting("STERNA_DAMAGE_ROUNDS").unwrap_or(1);
+    let mut cluster = ProcessCluster::launch(&topology_with(
         "damage",
         &[("eu", 3)],
         "scrub_bytes_per_second = 1000000000\n",
         "",
-    ));
-    cluster.start_all(&NODES).await;
+    ))
+    .await;
     fill(&cluster.client(NODES[0])).await;
     let data = cluster.path(&format!("data-{DAMAGED}"));
     for round in 0..rounds {
@@ -160,7 +158,7 @@ async fn a_damaged_folder_is_never_believed_and_the_peers_heal_it() {
             if random.bool() {
                 cluster.kill(&[DAMAGED]);
             } else {
-                assert!(cluster.terminate(DAMAGED).await.success());
+                cluster.stop(DAMAGED).await;
             }
             flip(&data, kind, &mut random);
             repair(&mut cluster).await;
@@ -168,7 +166,7 @@ async fn a_damaged_folder_is_never_believed_and_the_peers_heal_it() {
             for consistency in [Consistency::Eventual, Consistency::Regional] {
                 check(&cluster.client(DAMAGED), consistency).await;
             }
-            cluster.succeed(NODES[0], &["verify", "--wait", "60s"]);
+            cluster.succeed(NODES[0], "verify --wait 60s");
             // With three such directories the node would not start again.
             for n in 1..=3 {
                 let aside = data.join(format!("store.damaged-{n}"));
@@ -185,11 +183,10 @@ async fn a_damaged_folder_is_never_believed_and_the_peers_heal_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_peers_refuses_a_damaged_folder_and_names_the_way_out() {
-    let mut cluster = ProcessCluster::new(&topology("alone", &[("eu", 1)], "", ""));
-    cluster.start_all(&[NODES[0]]).await;
+    let mut cluster = ProcessCluster::launch(&topology("alone", &[("eu", 1)])).await;
     let client = cluster.client(NODES[0]);
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
-    assert!(cluster.terminate(NODES[0]).await.success());
+    cluster.stop(NODES[0]).await;
     let data = cluster.path(&format!("data-{}", NODES[0]));
     fs::write(data.join("store/version"), b"nonsense").unwrap();
     for _ in 0..2 {
@@ -197,7 +194,7 @@ async fn a_node_without_peers_refuses_a_damaged_folder_and_names_the_way_out() {
         assert!(!cluster.ended(NODES[0]).await.success());
     }
     assert!(cluster.log(NODES[0]).contains("--start-empty"));
-    let mut command = cluster.serve(NODES[0], &cluster.file(), &cluster.path("certs"));
+    let mut command = cluster.serve(NODES[0]);
     command.arg("--start-empty");
     cluster.spawn(NODES[0], command);
     cluster.ready(NODES[0], 0).await;
@@ -207,10 +204,8 @@ async fn a_node_without_peers_refuses_a_damaged_folder_and_names_the_way_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_is_nearly_full_takes_deletes_only() {
     let limits = "disk_low_bytes = 1125899906842624\n";
-    let mut cluster = ProcessCluster::new(&topology("full", &[("eu", 3)], limits, ""));
-    for node in NODES {
-        cluster.start(node);
-    }
+    let mut cluster = ProcessCluster::new(&topology_with("full", &[("eu", 3)], limits, ""));
+    cluster.start_each(&NODES);
     let client = cluster.client(NODES[0]);
     until("only the disk is not ready", async || {
         client.status().await.is_ok_and(
@@ -230,25 +225,20 @@ async fn a_disk_that_is_nearly_full_takes_deletes_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_in_the_same_folder_changes_nothing() {
-    let text = || topology("twice", &[("eu", 1)], "", "");
-    let mut cluster = ProcessCluster::new(&text());
-    cluster.start_all(&[NODES[0]]).await;
+    let text = || topology("twice", &[("eu", 1)]);
+    let mut cluster = ProcessCluster::launch(&text()).await;
     let client = cluster.client(NODES[0]);
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
     // Whoever reads this mark before it has the lock gives up a store that is in use.
     let mark = cluster.path("data-eu-1/damage");
     fs::write(&mark, "damaged\nby hand\n").unwrap();
     // With other ports, as in another container.
-    let other = cluster.path("other.toml");
-    fs::write(&other, text()).unwrap();
-    let mut command = cluster.serve(NODES[0], &other, &cluster.path("certs"));
+    cluster.write("other.toml", text());
+    let mut command = cluster.serve_with(NODES[0], "other.toml", "certs");
     let refused = command.output().unwrap();
-    let found = words(&refused);
+    let found = printed_by(&refused);
     assert!(!refused.status.success(), "{found}");
-    assert!(
-        found.contains("another process has this data directory open"),
-        "{found}"
-    );
+    assert_has(&found, &["another process has this data directory open"]);
     fs::remove_file(&mark).unwrap();
     client.put(KEYSPACE, b"l", Bytes::from("w")).await.unwrap();
     cluster.kill(&[NODES[0]]);
@@ -262,11 +252,10 @@ async fn a_second_process_in_the_same_folder_changes_nothing() {
 /// A start that takes long ends at once when it is asked to, and is not taken for damage.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_can_be_interrupted() {
-    let mut cluster = ProcessCluster::new(&topology("slow", &[("eu", 1)], "", ""));
-    cluster.start_all(&[NODES[0]]).await;
+    let mut cluster = ProcessCluster::launch(&topology("slow", &[("eu", 1)])).await;
     let client = cluster.client(NODES[0]);
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
-    assert!(cluster.terminate(NODES[0]).await.success());
+    cluster.stop(NODES[0]).await;
     // Whoever reads a pipe waits until somebody writes.
     let file = cluster.path("data-eu-1/store/version");
     let content = fs::read(&file).unwrap();
@@ -284,7 +273,7 @@ async fn a_start_can_be_interrupted() {
         })
         .await;
         if is_asked {
-            assert!(cluster.terminate(NODES[0]).await.success());
+            cluster.stop(NODES[0]).await;
             assert!(cluster.log(NODES[0]).ends_with("stopped\n"));
         } else {
             cluster.kill(&[NODES[0]]);
@@ -300,19 +289,16 @@ async fn a_start_can_be_interrupted() {
 /// All nodes of a region have set their stores aside by mistake.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_gets_its_old_stores_back() {
-    let mut cluster = ProcessCluster::new(&topology("mistake", &[("eu", 3)], "", ""));
-    cluster.start_all(&NODES).await;
+    let mut cluster = ProcessCluster::launch(&topology("mistake", &[("eu", 3)])).await;
     let client = cluster.client(NODES[0]);
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
     let data = |node: &str| cluster.path(&format!("data-{node}"));
     let data = NODES.map(data);
     for (node, data) in NODES.iter().zip(&data) {
-        assert!(cluster.terminate(node).await.success());
+        cluster.stop(node).await;
         fs::write(data.join("damage"), "damaged\nby mistake\n").unwrap();
     }
-    for node in NODES {
-        cluster.start(node);
-    }
+    cluster.start_each(&NODES);
     let client = cluster.client(NODES[0]);
     until("the nodes run with new stores", async || {
         client.status().await.is_ok()
@@ -322,7 +308,7 @@ async fn a_region_gets_its_old_stores_back() {
     })
     .await;
     for (node, data) in NODES.iter().zip(&data) {
-        assert!(cluster.terminate(node).await.success());
+        cluster.stop(node).await;
         fs::remove_dir_all(data.join("store")).unwrap();
         fs::rename(data.join("store.damaged-1"), data.join("store")).unwrap();
     }

@@ -12,13 +12,14 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::harness::process::{ProcessCluster, sterna, words};
-use crate::harness::topology::{KEYSPACE, free_port, topology};
-use crate::harness::wait::until;
+use crate::harness::{
+    KEYSPACE, ProcessCluster, assert_has, expect_exit, free_port, raise_file_limit, seeded_rng,
+    skip, topology, topology_with, until,
+};
 
 /// Starts one of two nodes.
 async fn alone(name: &str) -> ProcessCluster {
-    let mut cluster = ProcessCluster::new(&topology(name, &[("eu", 2)], "", ""));
+    let mut cluster = ProcessCluster::new(&topology(name, &[("eu", 2)]));
     cluster.start("eu-1");
     until("eu-1 answers", async || {
         cluster.client("eu-1").status().await.is_ok()
@@ -29,8 +30,7 @@ async fn alone(name: &str) -> ProcessCluster {
 
 /// Starts a cluster of one node that has a key.
 async fn with_key(name: &str) -> (ProcessCluster, Client) {
-    let mut cluster = ProcessCluster::new(&topology(name, &[("eu", 1)], "", ""));
-    cluster.start_all(&["eu-1"]).await;
+    let cluster = ProcessCluster::launch(&topology(name, &[("eu", 1)])).await;
     let client = cluster.client("eu-1");
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
     (cluster, client)
@@ -39,15 +39,14 @@ async fn with_key(name: &str) -> (ProcessCluster, Client) {
 #[tokio::test]
 async fn noise_at_its_ports_does_a_node_no_harm() {
     let (mut cluster, client) = with_key("noise").await;
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let mut random = fastrand::Rng::with_seed(seed);
+    let mut random = seeded_rng();
     let address = cluster.endpoint("eu-1");
+    let peer = cluster.topology.node_named("eu-1").unwrap().peer.clone();
     let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for round in 0..200 {
         let mut bytes = vec![0; random.usize(1..4000)];
         random.fill(&mut bytes);
-        udp.send_to(&bytes[..bytes.len().min(1400)], &address)
+        udp.send_to(&bytes[..bytes.len().min(1400)], &peer)
             .await
             .unwrap();
         // Some look like QUIC packets of version 1.
@@ -55,7 +54,7 @@ async fn noise_at_its_ports_does_a_node_no_harm() {
             let mut initial = vec![0xc0 | random.u8(..16), 0, 0, 0, 1, 8];
             initial.extend_from_slice(&bytes);
             initial.resize(1200, 0);
-            udp.send_to(&initial, &address).await.unwrap();
+            udp.send_to(&initial, &peer).await.unwrap();
         }
         let mut stream = TcpStream::connect(&address).await.unwrap();
         if round % 3 == 0 {
@@ -70,70 +69,56 @@ async fn noise_at_its_ports_does_a_node_no_harm() {
     assert_eq!(found.value, Bytes::from_static(b"v"));
     assert!(client.status().await.unwrap().ready);
     assert!(!cluster.log("eu-1").contains("panic"));
-    assert!(cluster.terminate("eu-1").await.success());
-}
-
-/// Waits until the log of a node has these words.
-async fn wait_for_log(cluster: &ProcessCluster, node: &str, words: &str) {
-    until(&format!("{node} logs `{words}`"), async || {
-        cluster.log(node).contains(words)
-    })
-    .await;
+    cluster.stop("eu-1").await;
 }
 
 #[tokio::test]
 async fn certificates_of_others_are_refused_and_the_log_says_why() {
     let mut cluster = alone("certs").await;
-    let text = fs::read_to_string(cluster.file()).unwrap();
+    let text = cluster.read("topology.toml");
 
     // The right names under another CA.
-    cluster.certify(&cluster.file(), &cluster.path("other"));
-    let command = cluster.serve("eu-2", &cluster.file(), &cluster.path("other"));
+    cluster.certify("topology.toml", "other");
+    let command = cluster.serve_with("eu-2", "topology.toml", "other");
     cluster.spawn("other-ca", command);
-    wait_for_log(&cluster, "eu-1", "not valid under this cluster's CA").await;
+    cluster
+        .wait_for_log("eu-1", "not valid under this cluster's CA")
+        .await;
     cluster.kill(&["other-ca"]);
 
     // The right CA, another region.
-    let file = cluster.path("region.toml");
+    let file = "region.toml";
     let second = text.find("[[region.node]]\nid = \"eu-2\"").unwrap();
     let (before, after) = text.split_at(second);
     let after = after.replace("replication = 2", "replication = 1");
     let moved = format!("{before}[[region]]\nname = \"us\"\n\n{after}");
-    fs::write(&file, moved).unwrap();
-    cluster.certify(&file, &cluster.path("certs"));
-    let command = cluster.serve("eu-2", &file, &cluster.path("certs"));
+    cluster.write(file, moved);
+    cluster.certify(file, "certs");
+    let command = cluster.serve_with("eu-2", file, "certs");
     cluster.spawn("other-region", command);
-    wait_for_log(&cluster, "eu-1", "names another region").await;
+    cluster.wait_for_log("eu-1", "names another region").await;
     cluster.kill(&["other-region"]);
 
     // The right CA and region, but an unknown node. With the smaller id, it connects first.
-    let file = cluster.path("stranger.toml");
-    let stranger = (0..)
-        .map(|n: u32| format!("stranger-{n}"))
+    let file = "unknown.toml";
+    let unknown = (0..)
+        .map(|n: u32| format!("unknown-{n}"))
         .find(|name| NodeId::of(name) < NodeId::of("eu-1"))
         .unwrap();
-    fs::write(&file, text.replace("\"eu-2\"", &format!("\"{stranger}\""))).unwrap();
-    cluster.certify(&file, &cluster.path("certs"));
-    let command = cluster.serve(&stranger, &file, &cluster.path("certs"));
-    cluster.spawn("stranger", command);
-    wait_for_log(&cluster, "eu-1", "names a node that").await;
-    cluster.kill(&["stranger"]);
+    cluster.write(file, text.replace("\"eu-2\"", &format!("\"{unknown}\"")));
+    cluster.certify(file, "certs");
+    let command = cluster.serve_with(&unknown, file, "certs");
+    cluster.spawn("unknown", command);
+    cluster.wait_for_log("eu-1", "names a node that").await;
+    cluster.kill(&["unknown"]);
 
     // The certificate of another node under its own name: it does not start.
     for kind in ["pem", "key"] {
         let file = |node: &str| cluster.path("certs").join(format!("{node}.{kind}"));
         fs::copy(file("eu-1"), file("eu-2")).unwrap();
     }
-    let output = cluster
-        .serve("eu-2", &cluster.file(), &cluster.path("certs"))
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", words(&output));
-    assert!(
-        words(&output).contains("the certificate is that of"),
-        "{}",
-        words(&output)
-    );
+    let printed = expect_exit(2, &mut cluster.serve("eu-2"));
+    assert_has(&printed, &["the certificate is that of"]);
 
     let status = cluster.client("eu-1").status().await.unwrap();
     assert!(status.peers.iter().all(|peer| !peer.up));
@@ -142,8 +127,7 @@ async fn certificates_of_others_are_refused_and_the_log_says_why() {
 #[tokio::test]
 async fn too_much_is_refused_with_words() {
     let limits = "requests_max = 4\nvalue_bytes_max = 1000\nkey_bytes_max = 100\n";
-    let mut cluster = ProcessCluster::new(&topology("limits", &[("eu", 1)], limits, ""));
-    cluster.start_all(&["eu-1"]).await;
+    let cluster = ProcessCluster::launch(&topology_with("limits", &[("eu", 1)], limits, "")).await;
     let client = cluster.client("eu-1");
     let put = async |key: usize, value: usize| {
         let (key, value) = (vec![b'k'; key], Bytes::from(vec![b'v'; value]));
@@ -152,16 +136,10 @@ async fn too_much_is_refused_with_words() {
     put(100, 1000).await.unwrap();
     let error = put(1, 1001).await.unwrap_err();
     assert!(error.is_code("value_size"), "{error}");
-    assert!(
-        error.to_string().contains("longer than 1000 bytes"),
-        "{error}"
-    );
+    assert_has(&error.to_string(), &["longer than 1000 bytes"]);
     let error = put(101, 1).await.unwrap_err();
     assert!(error.is_code("key_size"), "{error}");
-    assert!(
-        error.to_string().contains("longer than 100 bytes"),
-        "{error}"
-    );
+    assert_has(&error.to_string(), &["longer than 100 bytes"]);
 
     let mut puts = JoinSet::new();
     for n in 0..300u32 {
@@ -189,25 +167,14 @@ async fn too_much_is_refused_with_words() {
 async fn an_address_that_is_taken_is_named() {
     let cluster = alone("taken").await;
     // Another cluster on the same HTTP port.
-    let text = fs::read_to_string(cluster.file()).unwrap();
+    let text = cluster.read("topology.toml");
     let spec = cluster.topology.node_named("eu-1").unwrap();
     let other = text.replace(&spec.peer, &format!("127.0.0.1:{}", free_port()));
-    let file = cluster.path("other.toml");
-    fs::write(&file, other).unwrap();
-    let mut command = sterna();
-    command.args(["serve", "--node", "eu-1", "--topology"]);
-    command.arg(file).arg("--certs").arg(cluster.path("certs"));
-    let output = command
-        .arg("--data")
-        .arg(cluster.path("data-other"))
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", words(&output));
-    let printed = words(&output);
-    assert!(
-        printed.contains("another process uses this port"),
-        "{printed}"
-    );
+    let file = "other.toml";
+    cluster.write(file, other);
+    let serve = "serve --node eu-1 --topology other.toml --certs certs --data data-other";
+    let printed = expect_exit(2, &mut cluster.sterna(serve));
+    assert_has(&printed, &["another process uses this port"]);
     assert!(printed.contains(&cluster.endpoint("eu-1")), "{printed}");
 }
 
@@ -224,19 +191,16 @@ fn memory(cluster: &ProcessCluster, node: &str) -> u64 {
     system_value(&file, "VmRSS:").parse().unwrap()
 }
 
-/// The limit of open files of this process and its children.
-fn files_max() -> usize {
-    let soft = system_value("/proc/self/limits", "Max open files");
-    soft.parse().unwrap_or(usize::MAX)
-}
-
 #[tokio::test]
 async fn idle_connections_cost_little_and_end_somewhere() {
     const CONNECTIONS_MAX: usize = 10_000;
     let (cluster, client) = with_key("idle").await;
     let before = memory(&cluster, "eu-1");
-    // More than the node accepts, if the system allows it.
-    let count = (CONNECTIONS_MAX + 50).min(files_max().saturating_sub(400));
+    // More than the node accepts, if the system allows it. A third of the open files is left to the other tests.
+    let count = (CONNECTIONS_MAX + 50).min(usize::try_from(raise_file_limit() / 3 * 2).unwrap());
+    if count <= CONNECTIONS_MAX {
+        skip("a limit of 15,100 open files");
+    }
     let (mut idle, begun) = (Vec::new(), Instant::now());
     for _ in 0..count {
         idle.push(TcpStream::connect(cluster.endpoint("eu-1")).await.unwrap());

@@ -4,34 +4,27 @@ use std::fs;
 use std::io::Read as _;
 use std::process::Stdio;
 
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::topology;
-use crate::harness::wait::until;
+use crate::harness::{
+    ProcessCluster, assert_has, printed_by, topology, topology_with, until, without,
+};
 
 /// The regions `eu` and `us`, with one node each. The keyspace `local` is only in `eu`.
 async fn two_regions(name: &str) -> ProcessCluster {
     let local =
         "[[keyspace]]\nname = \"local\"\nmerge = \"lww\"\nreplication = 1\nregions = [\"eu\"]\n";
-    let mut cluster = ProcessCluster::new(&topology(name, &[("eu", 1), ("us", 1)], "", local));
-    cluster.start_all(&["eu-1", "us-1"]).await;
-    cluster.expect(0, "us-1", "upgrade finish");
+    let cluster =
+        ProcessCluster::launch(&topology_with(name, &[("eu", 1), ("us", 1)], "", local)).await;
+    cluster.succeed("us-1", "upgrade finish");
     // Both regions then have the cluster version.
-    until("a backup is made", async || {
-        cluster.run("us-1", &["backup", "first"]).status.success()
-    })
-    .await;
+    cluster.retry("us-1", "backup first").await;
     cluster
 }
 
 /// Writes 2000 values, more than a pipe holds.
 fn fill(cluster: &ProcessCluster, node: &str) {
     let line = |key| format!("{{\"key\":\"{key}\",\"value\":\"{key:0100}\"}}\n");
-    fs::write(
-        cluster.path("all.ndjson"),
-        (0..2000).map(line).collect::<String>(),
-    )
-    .unwrap();
-    cluster.expect(0, node, "import all.ndjson");
+    cluster.write("all.ndjson", (0..2000).map(line).collect::<String>());
+    cluster.succeed(node, "import all.ndjson");
 }
 
 /// Kills `eu-1`, and lets `us-1` go on. The latter lacks what `change` does.
@@ -44,51 +37,47 @@ async fn lose_eu_after(
     cluster.kill(&["eu-1"]);
     cluster.start_all(&["us-1"]).await;
     // It first waits for another region to confirm its clock.
-    until("it serves", async || {
-        cluster.run("us-1", &["ls"]).status.success()
-    })
-    .await;
+    cluster.retry("us-1", "ls").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_saves_the_keyspaces_of_the_regions_that_are_up() {
     const BACKUP: &str = "backup backups --consistency regional --patience 2s";
     let mut cluster = two_regions("partial").await;
-    cluster.expect(0, "eu-1", "put k here -k local");
+    cluster.succeed("eu-1", "put k here -k local");
     lose_eu_after(&mut cluster, async |cluster| {
-        cluster.expect(0, "eu-1", "put lost 1");
-        cluster.expect(0, "eu-1", BACKUP);
+        cluster.succeed("eu-1", "put lost 1");
+        cluster.succeed("eu-1", BACKUP);
     })
     .await;
-    cluster.expect(0, "us-1", "put k saved");
+    cluster.succeed("us-1", "put k saved");
     for options in ["", " --full"] {
         let report = cluster.expect(1, "us-1", &format!("{BACKUP}{options}"));
-        assert!(
-            report.contains("1 keyspace, 1 line,") && report.contains("not saved: keyspace local"),
-            "{report}"
+        assert_has(
+            &report,
+            &["1 keyspaces, 1 lines", "not saved: keyspace local"],
         );
     }
     cluster.expect(1, "us-1", "backup list backups --max-age 1h");
-    cluster.expect(0, "us-1", "backup prune backups --keep 1ms");
-    cluster.expect(0, "us-1", "backup verify backups");
+    cluster.succeed("us-1", "backup prune backups --keep 1ms");
+    cluster.succeed("us-1", "backup verify backups");
     cluster.start("eu-1");
     cluster.ready_all(&["eu-1", "us-1"]).await;
-    cluster.expect(0, "eu-1", "delete k -k local");
-    cluster.expect(0, "us-1", "delete k");
-    cluster.expect(0, "us-1", "restore backups --replace");
-    assert!(cluster.expect(0, "eu-1", "get k -k local").contains("here"));
-    assert!(cluster.expect(0, "eu-1", "get k").contains("saved"));
-    cluster.expect(0, "us-1", "backup backups");
-    cluster.expect(0, "us-1", "backup list backups --max-age 1h");
+    cluster.succeed("eu-1", "delete k -k local");
+    cluster.succeed("us-1", "delete k");
+    cluster.succeed("us-1", "restore backups --replace");
+    assert!(cluster.succeed("eu-1", "get k -k local").contains("here"));
+    assert!(cluster.succeed("eu-1", "get k").contains("saved"));
+    cluster.succeed("us-1", "backup backups");
+    cluster.succeed("us-1", "backup list backups --max-age 1h");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_goes_on_when_its_endpoint_dies() {
-    let mut cluster = ProcessCluster::new(&topology("endpoint", &[("us", 3)], "", ""));
-    cluster.start_all(&["us-1", "us-2", "us-3"]).await;
-    cluster.expect(0, "us-1", "upgrade finish");
+    let mut cluster = ProcessCluster::launch(&topology("endpoint", &[("us", 3)])).await;
+    cluster.succeed("us-1", "upgrade finish");
     fill(&cluster, "us-1");
-    let backup = cluster.command("us-1", &["backup", "backups", "--rate", "0.1"]);
+    let backup = cluster.command("us-1", "backup backups --rate 0.1");
     cluster.spawn("backup", backup);
     until("it has begun", async || {
         let mut folders = fs::read_dir(cluster.path("backups")).into_iter().flatten();
@@ -107,12 +96,8 @@ async fn a_backup_goes_on_when_its_endpoint_dies() {
         "{}",
         cluster.log("backup")
     );
-    assert!(
-        cluster.log("backup").contains("2000 lines"),
-        "{}",
-        cluster.log("backup")
-    );
-    cluster.expect(0, "us-2", "backup verify backups");
+    assert_has(&cluster.log("backup"), &["2000 lines"]);
+    cluster.succeed("us-2", "backup verify backups");
 }
 
 /// The other region may lack what the first one has acknowledged.
@@ -120,8 +105,8 @@ async fn a_backup_goes_on_when_its_endpoint_dies() {
 async fn an_export_does_not_go_on_in_another_region() {
     let mut cluster = two_regions("export").await;
     fill(&cluster, "eu-1");
-    cluster.expect(0, "us-1", "backup backups");
-    let mut export = cluster.command("eu-1", &["export", "-", "--all", "--patience", "1s"]);
+    cluster.succeed("us-1", "backup backups");
+    let mut export = cluster.command("eu-1", "export - --all --patience 1s");
     let mut export = export
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -135,46 +120,37 @@ async fn an_export_does_not_go_on_in_another_region() {
         .unwrap();
     cluster.kill(&["eu-1"]);
     let output = export.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", words(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", printed_by(&output));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_in_a_region_that_lacks_its_changes() {
     let mut cluster = two_regions("watch").await;
-    let printed = async |cluster: &ProcessCluster, word: &str, times: usize| {
-        until(word, async || {
-            cluster.log("watch").matches(word).count() >= times
-        })
-        .await;
-    };
     lose_eu_after(&mut cluster, async |cluster| {
-        let watch = cluster.command("eu-1", &["watch", "--after", "start"]);
+        let watch = cluster.command("eu-1", "watch --after start");
         cluster.spawn("watch", watch);
-        cluster.expect(0, "eu-1", "counter add n 100");
-        printed(cluster, "\"counter\":100", 1).await;
+        cluster.succeed("eu-1", "counter add n 100");
+        cluster.wait_for_log("watch", "\"counter\":100").await;
     })
     .await;
-    cluster.expect(0, "us-1", "counter add n 2");
-    printed(&cluster, "\"counter\":2", 1).await;
+    cluster.succeed("us-1", "counter add n 2");
+    cluster.wait_for_log("watch", "\"counter\":2").await;
     cluster.start("eu-1");
-    printed(&cluster, "\"counter\":102", 1).await;
+    cluster.wait_for_log("watch", "\"counter\":102").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_leaves_a_node_whose_region_has_no_quorum() {
-    let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3), ("us", 3)], "", ""));
+    let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3), ("us", 3)]));
     let nodes = ["eu-1", "eu-2", "eu-3", "us-1", "us-2", "us-3"];
     cluster.start_all(&nodes).await;
-    cluster.expect(0, "us-1", "upgrade finish");
-    until("both regions have the level", async || {
-        cluster.run("eu-1", &["backup", "first"]).status.success()
-    })
-    .await;
-    let watch = cluster.command("eu-1", &["watch", "--after", "start", "--timeout", "1s"]);
+    cluster.succeed("us-1", "upgrade finish");
+    cluster.retry("eu-1", "backup first").await;
+    let watch = cluster.command("eu-1", "watch --after start --timeout 1s");
     cluster.spawn("watch", watch);
     for (key, lost) in [("before", &[][..]), ("afterwards", &["eu-2", "eu-3"])] {
         cluster.kill(lost);
-        cluster.expect(0, "us-1", &format!("put {key} 1"));
+        cluster.succeed("us-1", &format!("put {key} 1"));
         until(key, async || cluster.log("watch").contains(key)).await;
     }
 }
@@ -183,28 +159,19 @@ async fn a_watch_leaves_a_node_whose_region_has_no_quorum() {
 async fn a_watch_learns_that_its_changes_were_lost_with_their_region() {
     let mut cluster = two_regions("removed").await;
     lose_eu_after(&mut cluster, async |cluster| {
-        let watch = ["watch", "--after", "start", "--position-file", "position"];
-        let watch = cluster.command("eu-1", &watch);
-        cluster.expect(0, "eu-1", "put lost 1");
+        let watch = cluster.command("eu-1", "watch --after start --position-file position");
+        cluster.succeed("eu-1", "put lost 1");
         cluster.spawn("watch", watch);
         until("it is printed", async || cluster.path("position").exists()).await;
         assert!(cluster.log("watch").contains("lost"));
         fs::copy(cluster.path("position"), cluster.path("early")).unwrap();
     })
     .await;
-    cluster.expect(0, "us-1", "put later 1");
-    until("it goes on", async || {
-        cluster.log("watch").contains("later")
-    })
-    .await;
-    let text = fs::read_to_string(cluster.file()).unwrap();
-    let parts = text.split("[[").filter(|part| !part.contains("\"eu"));
-    fs::write(
-        cluster.path("next.toml"),
-        parts.collect::<Vec<_>>().join("[["),
-    )
-    .unwrap();
-    cluster.expect(0, "us-1", "topology apply next.toml --force --yes");
+    cluster.succeed("us-1", "put later 1");
+    cluster.wait_for_log("watch", "later").await;
+    let text = cluster.read("topology.toml");
+    cluster.write("next.toml", without(&text, "eu"));
+    cluster.succeed("us-1", "topology apply next.toml --force --yes");
     assert_eq!(
         cluster.ended("watch").await.code(),
         Some(1),
@@ -213,52 +180,45 @@ async fn a_watch_learns_that_its_changes_were_lost_with_their_region() {
     );
     let report = cluster.expect(1, "us-1", "watch --position-file early");
     assert!(report.contains("position_lost"), "{report}");
-    let watch = cluster.command("us-1", &["watch", "--position-file", "early", "--restart"]);
+    let watch = cluster.command("us-1", "watch --position-file early --restart");
     cluster.spawn("again", watch);
-    until("it begins again", async || {
-        cluster.log("again").contains("later")
-    })
-    .await;
+    cluster.wait_for_log("again", "later").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_names_a_region_that_is_cut_off() {
     const RESTORE: &str = "restore backups -k default --replace --patience 2s";
     let mut cluster = two_regions("cut").await;
-    cluster.expect(0, "us-1", "counter add n 5");
-    cluster.expect(0, "us-1", "backup backups");
-    cluster.expect(0, "us-1", "counter add n 2");
+    cluster.succeed("us-1", "counter add n 5");
+    cluster.succeed("us-1", "backup backups");
+    cluster.succeed("us-1", "counter add n 2");
     cluster.kill(&["eu-1"]);
     cluster.ready("us-1", 0).await;
     let report = cluster.expect(2, "us-1", RESTORE);
-    assert!(
-        report.contains("nothing was changed: us cannot reach eu"),
-        "{report}"
-    );
-    assert_eq!(cluster.expect(0, "us-1", "counter get n").trim(), "7");
+    assert_has(&report, &["nothing was changed: us cannot reach eu"]);
+    assert_eq!(cluster.succeed("us-1", "counter get n").trim(), "7");
     let report = cluster.expect(1, "us-1", &format!("{RESTORE} --consistency regional"));
     assert!(report.contains("eu lacks `default`"), "{report}");
     cluster.start("eu-1");
     until("it has the data", async || {
-        words(&cluster.run("eu-1", &["counter", "get", "n"])).trim() == "5"
+        printed_by(&cluster.run("eu-1", "counter get n")).trim() == "5"
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_deletes_nothing_if_the_disk_has_no_room() {
-    let text = topology("disk", &[("us", 1)], "", "");
-    let mut cluster = ProcessCluster::new(&text);
-    cluster.start_all(&["us-1"]).await;
+    let text = topology("disk", &[("us", 1)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
     for command in ["upgrade finish", "put k 1", "backup backups", "put k 2"] {
-        cluster.expect(0, "us-1", command);
+        cluster.succeed("us-1", command);
     }
     let low = text.replace(
         "[limits]",
         &format!("[limits]\ndisk_low_bytes = {}", 1_u64 << 50),
     );
-    fs::write(cluster.file(), low).unwrap();
-    cluster.expect(0, "us-1", "topology apply topology.toml");
+    cluster.write("topology.toml", low);
+    cluster.succeed("us-1", "topology apply topology.toml");
     cluster.kill(&["us-1"]);
     cluster.start("us-1");
     until("the disk is low", async || {
@@ -267,9 +227,6 @@ async fn a_restore_deletes_nothing_if_the_disk_has_no_room() {
     })
     .await;
     let report = cluster.expect(2, "us-1", "restore backups --replace --patience 2s");
-    assert!(
-        report.contains("nothing was changed: us has no room"),
-        "{report}"
-    );
-    assert_eq!(cluster.expect(0, "us-1", "get k").trim(), "2");
+    assert_has(&report, &["nothing was changed: us has no room"]);
+    assert_eq!(cluster.succeed("us-1", "get k").trim(), "2");
 }

@@ -7,21 +7,20 @@ mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
+
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::process::{ProcessCluster, sterna, words};
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
-use fastrand::Rng;
 use serde_json::Value;
 use sterna_redis_comparison::Contents;
+
+use crate::harness::{
+    HttpClient, ProcessCluster, RedisClient, printed_by, seeded_rng, topology, until, with_ports,
+};
 
 const MORE: &str = "[[keyspace]]\nname = \"carts\"\nmerge = \"siblings\"\nreplication = 1\n\
     [[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
@@ -30,6 +29,8 @@ const KEYSPACES: [&str; 3] = ["default", "carts", "redis"];
 const BACKUPS: usize = 10;
 /// How often the reader of the feed is killed.
 const KILLS: usize = 50;
+/// The time between two writes of a client.
+const PACE: Duration = Duration::from_millis(40);
 
 /// What a client does for the n-th time: a request over HTTP, or a Redis command. Afterwards its key has the number n, or
 /// all numbers from 1 to n.
@@ -59,13 +60,15 @@ const WRITES: [(&str, &str); 11] = [
     ("redis stream", "XADD {key} {n}-1 n {n}"),
 ];
 
-/// A topology with one node in each region, of which the first serves Redis clients.
-fn cluster(name: &str, regions: &[(&str, usize)], partitions: u16) -> (ProcessCluster, String) {
-    let redis = format!("127.0.0.1:{}", free_port());
-    let text = topology(name, regions, "", MORE)
-        .replacen("partitions = 4", &format!("partitions = {partitions}"), 1)
-        .replacen("\npeer = ", &format!("\nredis = \"{redis}\"\npeer = "), 1);
-    (ProcessCluster::new(&text), redis)
+/// Starts a cluster with [`KEYSPACES`], whose nodes all serve Redis clients.
+async fn start(name: &str, regions: &[(&str, usize)], partitions: u16) -> ProcessCluster {
+    let text = with_ports(&topology(name, regions), &["redis"]) + MORE;
+    let text = text.replace("partitions = 4", &format!("partitions = {partitions}"));
+    ProcessCluster::launch(&text).await
+}
+
+async fn one_node(name: &str) -> ProcessCluster {
+    start(name, &[("us", 1)], 1).await
 }
 
 /// Clients that write until they are stopped, each to keys of its own.
@@ -77,7 +80,7 @@ struct Writers {
 }
 
 impl Writers {
-    fn start(http: &str, redis: &str) -> Self {
+    fn start(cluster: &ProcessCluster) -> Self {
         let mut writers = Self {
             is_over: Arc::default(),
             progress: Vec::new(),
@@ -86,17 +89,23 @@ impl Writers {
         for (key, write) in WRITES {
             let progress: Arc<(AtomicU64, AtomicU64)> = Arc::default();
             let (is_over, shared) = (Arc::clone(&writers.is_over), Arc::clone(&progress));
-            let is_http = write.contains("/v1/");
-            let mut client = Connection::new(if is_http { http } else { redis });
+            let mut http = HttpClient::connect(&cluster.endpoint("us-1")).unwrap();
+            let mut redis = cluster.redis("us-1");
             let key = key.replace(' ', "-");
             writers.progress.push(progress);
             writers.threads.push(thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     let n = shared.0.fetch_add(1, Ordering::SeqCst) + 1;
                     let write = write.replace("{key}", &key).replace("{n}", &n.to_string());
-                    if client.write(&write, is_http) {
+                    let is_acknowledged = if write.contains("/v1/") {
+                        write_http(&mut http, &write)
+                    } else {
+                        write_redis(&mut redis, &write)
+                    };
+                    if is_acknowledged {
                         shared.1.store(n, Ordering::SeqCst);
                     }
+                    thread::park_timeout(PACE);
                 }
             }));
         }
@@ -120,65 +129,29 @@ impl Writers {
     }
 }
 
-/// A client that sends one write after the other.
-struct Connection(BufReader<TcpStream>);
+/// Returns whether a write over HTTP was acknowledged. While a leader is replaced, it may fail.
+fn write_http(client: &mut HttpClient, write: &str) -> bool {
+    let (head, body) = write.rsplit_once(' ').unwrap();
+    let status = client.send(head, body).status;
+    assert!(status / 100 == 2 || status == 503, "{write}: {status}");
+    status != 503
+}
 
-impl Connection {
-    fn new(address: &str) -> Self {
-        Self(BufReader::new(TcpStream::connect(address).unwrap()))
-    }
-
-    /// Returns whether the write was acknowledged. While a leader is replaced, it may fail.
-    fn write(&mut self, write: &str, is_http: bool) -> bool {
-        let stream = self.0.get_mut();
-        let mut line = String::new();
-        if is_http {
-            let mut parts = write.splitn(3, ' ');
-            let [method, path, body] = [0; 3].map(|_| parts.next().unwrap());
-            let length = body.len();
-            write!(
-                stream,
-                "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}"
-            )
-            .unwrap();
-            self.0.read_line(&mut line).unwrap();
-            let is_acknowledged = line.contains(" 20");
-            assert!(is_acknowledged || line.contains(" 503"), "{write}: {line}");
-            let mut length = 0;
-            loop {
-                line.clear();
-                self.0.read_line(&mut line).unwrap();
-                if let Some(text) = line.strip_prefix("content-length:") {
-                    length = text.trim().parse().unwrap();
-                }
-                if line == "\r\n" {
-                    break;
-                }
-            }
-            let mut body = vec![0; length];
-            std::io::Read::read_exact(&mut self.0, &mut body).unwrap();
-            is_acknowledged
-        } else {
-            write!(stream, "{write}\r\n").unwrap();
-            self.0.read_line(&mut line).unwrap();
-            let is_acknowledged = !line.starts_with('-');
-            let may_fail = ["-LOADING", "-UNKNOWN", "-TRYAGAIN", "-ERR nothing happened"];
-            let may_fail = may_fail.iter().any(|word| line.starts_with(word));
-            assert!(is_acknowledged || may_fail, "{write}: {line}");
-            if line.starts_with('$') {
-                self.0.read_line(&mut line).unwrap();
-            }
-            is_acknowledged
-        }
-    }
+/// Returns whether a Redis command was acknowledged. While a leader is replaced, it may fail.
+fn write_redis(client: &mut RedisClient, write: &str) -> bool {
+    let reply = client.call(write);
+    let errors = ["-LOADING", "-UNKNOWN", "-TRYAGAIN", "-ERR nothing happened"];
+    let has_failed = errors.iter().any(|error| reply.starts_with(error));
+    assert!(has_failed || !reply.starts_with('-'), "{write}: {reply}");
+    !has_failed
 }
 
 /// All lines of a cluster.
 fn lines(cluster: &ProcessCluster, node: &str) -> Vec<Value> {
     let mut lines = Vec::new();
     for keyspace in KEYSPACES {
-        let output = cluster.run(node, &["export", "--all", "--keyspace", keyspace, "-"]);
-        assert!(output.status.success(), "{}", words(&output));
+        let output = cluster.run(node, &format!("export --all --keyspace {keyspace} -"));
+        assert!(output.status.success(), "{}", printed_by(&output));
         let text = String::from_utf8(output.stdout).unwrap();
         lines.extend(
             text.lines()
@@ -227,16 +200,14 @@ fn check(lines: &[Value], (low, high): &(Vec<u64>, Vec<u64>)) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_restored_into_another_cluster() {
-    let (mut old, redis) = cluster("old", &[("us", 1), ("eu", 1)], 16);
-    old.start_all(&["us-1", "eu-1"]).await;
-    old.succeed("us-1", &["upgrade", "finish"]);
-    let writers = Writers::start(&old.endpoint("us-1"), &redis);
+    let mut old = start("old", &[("us", 1), ("eu", 1)], 16).await;
+    let writers = Writers::start(&old);
     let mut backups = Vec::new();
     for _ in 0..BACKUPS {
         let (low, _) = writers.numbers();
-        old.succeed("eu-1", &["backup", "backups"]);
+        old.succeed("eu-1", "backup backups");
         let (_, high) = writers.numbers();
-        let list = old.succeed("eu-1", &["backup", "list", "backups"]);
+        let list = old.succeed("eu-1", "backup list backups");
         let newest = list.lines().rfind(|line| line.contains('T'));
         let ended = newest
             .unwrap()
@@ -247,20 +218,15 @@ async fn backups_are_restored_into_another_cluster() {
     writers.stop();
     // The backups are all that is left.
     old.kill(&["us-1", "eu-1"]);
-    let (mut new, _) = cluster("new", &[("asia", 1)], 3);
-    new.start_all(&["asia-1"]).await;
-    new.succeed("asia-1", &["upgrade", "finish"]);
+    let new = start("new", &[("asia", 1)], 3).await;
     fs::rename(old.path("backups"), new.path("backups")).unwrap();
-    new.succeed("asia-1", &["backup", "verify", "backups"]);
-    new.succeed("asia-1", &["restore", "backups"]);
+    new.succeed("asia-1", "backup verify backups");
+    new.succeed("asia-1", "restore backups");
     check(&lines(&new, "asia-1"), &backups.last().unwrap().1);
-    let mut rng = Rng::new();
+    let mut rng = seeded_rng();
     rng.shuffle(&mut backups);
     for (ended, numbers) in &backups {
-        new.succeed(
-            "asia-1",
-            &["restore", "backups", "--replace", "--at", ended],
-        );
+        new.succeed("asia-1", &format!("restore backups --replace --at {ended}"));
         check(&lines(&new, "asia-1"), numbers);
     }
 }
@@ -285,17 +251,15 @@ impl Copy {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_of_the_feed_may_be_killed() {
-    let (mut cluster, redis) = cluster("feed", &[("us", 3), ("eu", 3)], 4);
     let nodes = ["us-1", "us-2", "us-3", "eu-1", "eu-2", "eu-3"];
-    cluster.start_all(&nodes).await;
-    cluster.succeed("us-1", &["upgrade", "finish"]);
-    let writers = Writers::start(&cluster.endpoint("us-1"), &redis);
-    let mut rng = Rng::new();
+    let mut cluster = start("feed", &[("us", 3), ("eu", 3)], 4).await;
+    let writers = Writers::start(&cluster);
+    let mut rng = seeded_rng();
     let watch = |cluster: &ProcessCluster, node: &str, keyspace: &str| {
         let path = cluster.path(&format!("{keyspace}.lines"));
         let output = File::options().create(true).append(true).open(path);
         let position = format!("{keyspace}.position");
-        let mut command = cluster.command(node, &["watch", keyspace, "--after", "start"]);
+        let mut command = cluster.command(node, &format!("watch {keyspace} --after start"));
         command.args(["--position-file", &position]);
         command.stdout(output.unwrap()).stderr(Stdio::null());
         command.spawn().unwrap()
@@ -318,24 +282,16 @@ async fn a_reader_of_the_feed_may_be_killed() {
     writers.stop();
     cluster.ready_all(&nodes).await;
     let mut readers = KEYSPACES.map(|keyspace| watch(&cluster, "eu-3", keyspace));
-    let keyspace_of = |line: &Value| {
-        line["key"]
-            .as_str()
-            .unwrap()
-            .split('-')
-            .next()
-            .unwrap()
-            .to_owned()
-    };
     until("the copies are equal to the data", async || {
         let mut copy = Copy::default();
         for keyspace in KEYSPACES {
-            let text = fs::read_to_string(cluster.path(&format!("{keyspace}.lines"))).unwrap();
+            let text = cluster.read(&format!("{keyspace}.lines"));
             let lines = text
                 .lines()
                 .filter_map(|line| serde_json::from_str(line).ok());
             lines.for_each(|line: Value| {
-                assert_eq!(keyspace_of(&line), keyspace);
+                let key = line["key"].as_str().unwrap();
+                assert_eq!(key.split('-').next(), Some(keyspace));
                 copy.add(line);
             });
         }
@@ -357,81 +313,58 @@ async fn a_reader_of_the_feed_may_be_killed() {
 /// The feed says when a key is deleted. The other region must first have confirmed that it has not given the key more time.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_key_is_deleted_although_the_other_region_never_writes() {
-    let (mut cluster, redis) = cluster("expiry", &[("us", 1), ("eu", 1)], 1);
-    cluster.start_all(&["us-1", "eu-1"]).await;
-    cluster.succeed("us-1", &["upgrade", "finish"]);
-    let mut client = Connection::new(&redis);
+    let mut cluster = start("expiry", &[("us", 1), ("eu", 1)], 1).await;
+    let mut client = cluster.redis("us-1");
     until("it is written", async || {
-        client.write("SET k v PX 1000", false)
+        write_redis(&mut client, "SET k v PX 1000")
     })
     .await;
-    let output = cluster.path("lines");
-    let mut watch = cluster.command("us-1", &["watch", "redis"]);
-    let mut reader = watch
-        .stdout(File::create(&output).unwrap())
-        .spawn()
-        .unwrap();
-    until("it is deleted", async || {
-        fs::read_to_string(&output).unwrap().contains("\"deleted\"")
-    })
-    .await;
-    reader.kill().unwrap();
-    reader.wait().unwrap();
+    cluster.spawn("watch", cluster.command("us-1", "watch redis"));
+    cluster.wait_for_log("watch", "\"deleted\"").await;
 }
 
 /// Such as the visitors of a day, whose time to live each request renews.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_key_whose_time_to_live_is_renewed_is_backed_up_and_restored() {
     const MEMBERS: usize = 2_000;
-    let (mut cluster, redis) = cluster("renewed", &[("us", 1)], 1);
-    cluster.start_all(&["us-1"]).await;
-    cluster.succeed("us-1", &["upgrade", "finish"]);
-    let mut client = Connection::new(&redis);
+    let cluster = start("renewed", &[("us", 1)], 1).await;
+    let mut client = cluster.redis("us-1");
     // Together they do not fit into a page of the feed.
     let add = "EVAL \"for n = 1, 500 do redis.call('sadd', 'k', ARGV[1] .. n .. ('x'):rep(7000)) end return 1\" 0";
     for part in 0..MEMBERS / 500 {
         let add = format!("{add} {part}-");
-        until("it is written", async || client.write(&add, false)).await;
+        until("it is written", async || write_redis(&mut client, &add)).await;
     }
     let lifetime = Duration::from_secs(10);
     let expire = format!("EXPIRE k {}", lifetime.as_secs());
-    assert!(client.write(&expire, false));
-    let mut backup = cluster
-        .command("us-1", &["backup", "backups"])
-        .spawn()
-        .unwrap();
+    assert!(write_redis(&mut client, &expire));
+    let mut backup = cluster.command("us-1", "backup backups").spawn().unwrap();
     while backup.try_wait().unwrap().is_none() {
-        client.write(&expire, false);
+        write_redis(&mut client, &expire);
+        thread::park_timeout(PACE);
     }
+    let expired = tokio::time::sleep(lifetime);
     assert!(backup.wait().unwrap().success());
-    assert!(client.write("EXPIRE k 1000", false));
-    let report = cluster.succeed("us-1", &["backup", "backups"]);
-    assert!(report.contains("changes, 3 keyspaces, 1 line,"), "{report}");
+    assert!(write_redis(&mut client, "EXPIRE k 1000"));
+    let report = cluster.succeed("us-1", "backup backups");
+    assert!(report.contains("changes, 3 keyspaces, 1 lines"), "{report}");
     // All times in the full backup must have passed.
-    tokio::time::sleep(lifetime).await;
-    cluster.succeed("us-1", &["restore", "backups", "--replace"]);
+    expired.await;
+    cluster.succeed("us-1", "restore backups --replace");
     let lines = lines(&cluster, "us-1");
     assert_eq!(lines.len(), MEMBERS);
     assert!(lines.iter().all(|line| line["expires"].is_string()));
 }
 
-/// A running cluster of one node, and its address for Redis clients.
-async fn one_node(name: &str) -> (ProcessCluster, String) {
-    let (mut cluster, redis) = cluster(name, &[("us", 1)], 1);
-    cluster.start_all(&["us-1"]).await;
-    cluster.succeed("us-1", &["upgrade", "finish"]);
-    (cluster, redis)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trimmed_stream_comes_back_with_its_count_of_entries() {
-    let (cluster, redis) = one_node("trimmed").await;
-    let mut client = Connection::new(&redis);
+    let cluster = one_node("trimmed").await;
+    let mut client = cluster.redis("us-1");
     let add = "EVAL \"for id = 1, 4 do redis.call('xadd', 'k', 'maxlen', 2, id, 'f', 'v') end return 1\" 0";
-    until("it is written", async || client.write(add, false)).await;
-    cluster.succeed("us-1", &["backup", "backups"]);
-    assert!(client.write("DEL k", false));
-    cluster.succeed("us-1", &["restore", "backups", "--replace"]);
+    until("it is written", async || write_redis(&mut client, add)).await;
+    cluster.succeed("us-1", "backup backups");
+    assert!(write_redis(&mut client, "DEL k"));
+    cluster.succeed("us-1", "restore backups --replace");
     let lines = lines(&cluster, "us-1");
     let numbers = Vec::from_iter(lines.iter().filter_map(|line| line["number"].as_u64()));
     assert_eq!(numbers, [3, 4]);
@@ -439,36 +372,36 @@ async fn a_trimmed_stream_comes_back_with_its_count_of_entries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_empty_key_and_times_to_live_come_back_from_a_backup_and_an_export() {
-    let (old, redis) = one_node("old").await;
-    let mut client = Connection::new(&redis);
+    let old = one_node("old").await;
+    let mut client = old.redis("us-1");
     for write in [
         "SET \"\" empty",
         "SET k far",
         "EXPIRE k 9999999999999",
         "SET session near EX 900",
     ] {
-        until(write, async || client.write(write, false)).await;
+        until(write, async || write_redis(&mut client, write)).await;
     }
-    let expected = Contents::read(&redis).unwrap();
+    let expected = Contents::read(&old.redis_address("us-1")).unwrap();
     let paths = ["backups", "all.ndjson"].map(|name| old.path(name).display().to_string());
     let [backups, file] = paths.each_ref().map(String::as_str);
-    old.succeed("us-1", &["backup", backups]);
-    old.succeed("us-1", &["export", "--all", "--keyspace", "redis", file]);
+    old.succeed("us-1", &format!("backup {backups}"));
+    old.succeed("us-1", &format!("export --all --keyspace redis {file}"));
     assert_eq!(fs::read_to_string(file).unwrap().lines().count(), 3);
-    for command in [
-        &["restore", backups][..],
-        &["import", "--keyspace", "redis", file],
+    for command in &[
+        format!("restore {backups}"),
+        format!("import --keyspace redis {file}"),
     ] {
-        let (new, redis) = one_node("new").await;
+        let new = one_node("new").await;
         new.succeed("us-1", command);
-        let found = Contents::read(&redis).unwrap();
+        let found = Contents::read(&new.redis_address("us-1")).unwrap();
         assert_eq!(found.difference(&expected, 0), None, "{command:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_line_is_reported_with_its_key() {
-    let (cluster, _) = one_node("refused").await;
+    let cluster = one_node("refused").await;
     let refused = [
         ("no-time", r#""value":"v","expires":"soon""#),
         ("no-database", r#""value":"v","database":16"#),
@@ -477,9 +410,9 @@ async fn a_refused_line_is_reported_with_its_key() {
     ];
     let all = [("good", r#""value":"v""#)].into_iter().chain(refused);
     let all = all.map(|(key, rest)| format!("{{\"key\":\"{key}\",{rest}}}\n"));
-    fs::write(cluster.path("all.ndjson"), all.collect::<Vec<_>>().concat()).unwrap();
-    let output = cluster.run("us-1", &["import", "--keyspace", "redis", "all.ndjson"]);
-    let report = words(&output);
+    cluster.write("all.ndjson", all.collect::<Vec<_>>().concat());
+    let output = cluster.run("us-1", "import --keyspace redis all.ndjson");
+    let report = printed_by(&output);
     assert!(!output.status.success(), "{report}");
     for (line, (key, _)) in (2..).zip(refused) {
         let start = format!("line {line}: key \"{key}\": ");
@@ -495,21 +428,14 @@ async fn a_refused_line_is_reported_with_its_key() {
 async fn the_commands_of_the_manual_work() {
     let local = fs::read_to_string("regions/local.toml").unwrap();
     let mut cluster = ProcessCluster::new(&local);
-    fs::create_dir(cluster.path("regions")).unwrap();
-    fs::write(cluster.path("regions/local.toml"), local).unwrap();
-    let mut dev = sterna();
-    dev.args(["dev", "--plain", "--port-offset", "2500"]);
-    dev.current_dir(cluster.path(""));
-    cluster.spawn("cluster", dev);
-    until("the cluster is ready", async || {
-        fs::read_to_string(cluster.log_path("cluster")).is_ok_and(|log| log.contains("\nready"))
-    })
-    .await;
+    cluster.write("regions/local.toml", local);
+    cluster.spawn("cluster", cluster.sterna("dev --plain --port-offset 2500"));
+    cluster.wait_for_log("cluster", "\nready").await;
     let mut printed = String::new();
     for block in manual_blocks() {
         let output = shell(&cluster, "127.0.0.1:9601", &block);
-        assert!(output.status.success(), "{block}\n{}", words(&output));
-        printed += &words(&output);
+        assert!(output.status.success(), "{block}\n{}", printed_by(&output));
+        printed += &printed_by(&output);
     }
     assert_eq!(printed.matches("Bo").count(), 2, "{printed}");
     assert!(printed.contains("Lisbon"), "{printed}");
@@ -521,13 +447,13 @@ async fn the_commands_of_the_manual_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_schedule_of_the_manual_notices_a_damaged_or_deleted_backup() {
-    let (cluster, _) = one_node("schedule").await;
+    let cluster = one_node("schedule").await;
     let blocks = manual_blocks();
     let [schedule, alert] = ["backup prune", "--max-age"].map(|word| {
         let block = blocks.iter().find(|block| block.contains(word)).unwrap();
         || shell(&cluster, &cluster.endpoint("us-1"), block)
     });
-    cluster.succeed("us-1", &["put", "k", "v"]);
+    cluster.succeed("us-1", "put k v");
     let damages: [fn(&Path); 2] = [
         |full| {
             let file = full.join("default.0001.ndjson.zst");
@@ -539,7 +465,7 @@ async fn the_schedule_of_the_manual_notices_a_damaged_or_deleted_backup() {
     ];
     for damage in damages {
         for output in [schedule(), schedule(), alert()] {
-            assert!(output.status.success(), "{}", words(&output));
+            assert!(output.status.success(), "{}", printed_by(&output));
         }
         let entries = fs::read_dir(cluster.path("backups")).unwrap();
         let folders = entries.map(|entry| entry.unwrap().path());
@@ -547,7 +473,11 @@ async fn the_schedule_of_the_manual_notices_a_damaged_or_deleted_backup() {
         assert_eq!(alert().status.code(), Some(1));
         let output = schedule();
         assert_eq!(output.status.code(), Some(1));
-        assert!(words(&output).contains(": full"), "{}", words(&output));
+        assert!(
+            printed_by(&output).contains(": full"),
+            "{}",
+            printed_by(&output)
+        );
         assert!(alert().status.success());
         fs::remove_dir_all(cluster.path("backups")).unwrap();
     }
@@ -563,30 +493,9 @@ fn manual_blocks() -> Vec<String> {
 }
 
 fn shell(cluster: &ProcessCluster, endpoint: &str, script: &str) -> Output {
-    let program = sterna().get_program().to_owned();
-    let folder = Path::new(&program).parent().unwrap();
-    let mut shell = Command::new("bash");
     // If a command fails, one in the background would keep the pipes open.
-    let script = format!("trap 'jobs -p | xargs -r kill' EXIT\n{script}");
-    shell.args(["-euo", "pipefail", "-c", &script]);
-    shell.env(
-        "PATH",
-        format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()),
-    );
+    let script = format!("set -uo pipefail; trap 'jobs -p | xargs -r kill' EXIT\n{script}");
+    let mut shell = cluster.script("bash", &script);
     shell.env("STERNA_ENDPOINT", format!("http://{endpoint}"));
-    shell.current_dir(cluster.path("")).output().unwrap()
-}
-
-impl ProcessCluster {
-    /// Runs a command whose words are separated by spaces, and checks its exit code. Returns what it has printed.
-    fn expect(&self, code: i32, node: &str, command: &str) -> String {
-        let output = self.run(node, &command.split(' ').collect::<Vec<_>>());
-        assert_eq!(
-            output.status.code(),
-            Some(code),
-            "{command}: {}",
-            words(&output)
-        );
-        words(&output)
-    }
+    shell.output().unwrap()
 }

@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Connection, cluster, lines};
-use crate::harness::process::ProcessCluster;
-use crate::harness::wait::until;
+use super::{lines, start, write_redis};
+use crate::harness::{ProcessCluster, until};
 
 /// All lines of a region, without their versions.
 fn data(cluster: &ProcessCluster, node: &str) -> Vec<String> {
@@ -20,20 +19,18 @@ fn data(cluster: &ProcessCluster, node: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_of_all_types_become_as_they_were_in_all_regions_and_others_stay() {
-    let (mut cluster, redis) = cluster("undo", &[("us", 1), ("eu", 1)], 2);
-    cluster.start_all(&["us-1", "eu-1"]).await;
-    cluster.expect(0, "us-1", "upgrade finish");
-    let mut client = Connection::new(&redis);
+    let cluster = start("undo", &[("us", 1), ("eu", 1)], 2).await;
+    let mut client = cluster.redis("us-1");
     until("it is written", async || {
-        client.write("SET a:text 1", false)
+        write_redis(&mut client, "SET a:text 1")
     })
     .await;
     let mut write = |node, commands: &str, redis: &str| {
         for command in commands.split(", ") {
-            cluster.expect(0, node, command);
+            cluster.succeed(node, command);
         }
         for command in redis.split(", ") {
-            assert!(client.write(command, false), "{command}");
+            assert!(write_redis(&mut client, command), "{command}");
         }
     };
     write(
@@ -41,7 +38,7 @@ async fn keys_of_all_types_become_as_they_were_in_all_regions_and_others_stay() 
         "put a:value 1, set add a:set x, counter add a:count 5, map put a:map f 1, put a:cart milk -k carts",
         "RPUSH list a b c, SADD a:set x, ZADD a:board 1 x, XADD a:log 1-1 n 1, HSET a:hash f 1, SELECT 3, SET list 3, SELECT 0",
     );
-    cluster.expect(0, "us-1", "backup backups");
+    cluster.succeed("us-1", "backup backups");
     // These stay.
     write(
         "us-1",
@@ -63,7 +60,7 @@ async fn keys_of_all_types_become_as_they_were_in_all_regions_and_others_stay() 
         "-k redis --key list",
         "-k redis --database 3 --key list --key never",
     ] {
-        cluster.expect(0, "us-1", &format!("restore backups {options}"));
+        cluster.succeed("us-1", &format!("restore backups {options}"));
     }
     // No wait: the command ends when all regions have the data.
     assert_eq!(data(&cluster, "eu-1"), wanted);

@@ -2,64 +2,23 @@
 
 mod whole_keys;
 
-use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::ops::Range;
-use std::time::Duration;
 
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
+use crate::harness::{ProcessCluster, RedisClient, printed_by, topology_with, until, with_ports};
 
 const NODES: [&str; 2] = ["us-1", "eu-1"];
-/// What a key of [`Client::fill`] counts, in bytes.
+/// What a key of [`RedisClient::fill`] counts, in bytes.
 const KEY_BYTES: u64 = 1_000;
 const LIMIT: u64 = 1_000 * KEY_BYTES;
 const OPTIONS: &str = "max_bytes = 1000000\neviction = \"allkeys-lru\"\n";
-const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Client(BufReader<TcpStream>);
-
-impl Client {
-    fn new(address: &str) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self(BufReader::new(stream))
-    }
-
-    fn call(&mut self, command: &str) -> String {
-        write!(self.0.get_mut(), "{command}\r\n").unwrap();
-        self.receive()
-    }
-
-    /// The words of the next reply.
-    fn receive(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).unwrap();
-        let (kind, text) = line.trim_end().split_at(1);
-        match (kind, text.parse::<usize>()) {
-            ("*", Ok(count)) => {
-                let items: Vec<String> = (0..count).map(|_| self.receive()).collect();
-                items.join(" ")
-            }
-            ("$", Ok(length)) => {
-                let mut bytes = vec![0; length + 2];
-                self.0.read_exact(&mut bytes).unwrap();
-                String::from_utf8_lossy(&bytes[..length]).into_owned()
-            }
-            _ => text.to_owned(),
-        }
-    }
-
+impl RedisClient {
     /// Writes keys in one pipeline.
     fn fill(&mut self, keys: Range<u64>) {
         let value = "v".repeat(928);
-        let commands = keys.clone().map(|key| format!("SET k{key:07} {value}\r\n"));
-        let commands: String = commands.collect();
-        self.0.get_mut().write_all(commands.as_bytes()).unwrap();
-        keys.for_each(|_| assert_eq!(self.receive(), "OK"));
+        let commands = Vec::from_iter(keys.map(|key| format!("SET k{key:07} {value}")));
+        let replies = self.call(&commands.join("|"));
+        assert!(replies.split('|').all(|reply| reply == "OK"), "{replies}");
     }
 
     /// How many of these keys exist. That is a use.
@@ -70,24 +29,10 @@ impl Client {
     }
 
     fn info(&mut self, name: &str) -> u64 {
-        figure(&self.call("INFO memory stats"), &format!("{name}:"))
+        let (info, start) = (self.call("INFO memory stats"), format!("{name}:"));
+        let found = info.lines().find_map(|line| line.strip_prefix(&start));
+        found.expect(name).parse().unwrap()
     }
-
-    /// The body of a page of a node's HTTP endpoint.
-    fn get(endpoint: &str, path: &str) -> String {
-        let (Self(mut stream), mut response) = (Self::new(endpoint), String::new());
-        let request = format!("GET {path} HTTP/1.0\r\nHost: {endpoint}\r\n\r\n");
-        stream.get_mut().write_all(request.as_bytes()).unwrap();
-        stream.read_to_string(&mut response).unwrap();
-        response.split_once("\r\n\r\n").unwrap().1.to_owned()
-    }
-}
-
-/// The number on the line that begins like this.
-fn figure(text: &str, start: &str) -> u64 {
-    let found = text.lines().find_map(|line| line.strip_prefix(start));
-    let found = found.unwrap_or_else(|| panic!("no {start} in\n{text}"));
-    found.trim().parse().unwrap()
 }
 
 /// A cluster with one node in each region, and their addresses for Redis clients. `options` follow the keyspace `cache`.
@@ -97,33 +42,20 @@ async fn start<const N: usize>(
     options: &str,
     rtt_ms: u32,
 ) -> (ProcessCluster, [String; N]) {
-    let addresses = nodes.map(|_| format!("127.0.0.1:{}", free_port()));
     let keyspace =
         format!("[[keyspace]]\nname = \"cache\"\nmerge = \"redis\"\npartitions = 2\n{options}");
     let regions = nodes.map(|node| (node.trim_end_matches("-1"), 1));
-    let text = topology("cache", &regions, "", &keyspace);
+    let text = topology_with("cache", &regions, "", &keyspace);
     let text = text.replace("rtt_ms = 4", &format!("rtt_ms = {}", rtt_ms.max(4)));
-    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
-    let parts = text.split_inclusive('\n').map(|line| {
-        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
-        added.unwrap_or_default() + line
-    });
-    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
-    for node in nodes {
-        let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
-        command.args((rtt_ms > 0).then_some("--emulate-links"));
-        cluster.spawn(node, command);
-    }
-    cluster.ready_all(&nodes).await;
+    let options = if rtt_ms > 0 { "--emulate-links" } else { "" };
+    let cluster = ProcessCluster::launch_with(&with_ports(&text, &["redis"]), options).await;
+    let addresses = nodes.map(|node| cluster.redis_address(node));
     (cluster, addresses)
 }
 
 /// The metrics and the console show what `INFO` does.
-fn check_monitoring(cluster: &ProcessCluster, client: &mut Client) {
-    let endpoint = cluster.endpoint(NODES[1]);
-    let metrics = Client::get(&endpoint, "/metrics");
-    let keyspaces = Client::get(&endpoint, "/v1/cluster/keyspaces");
-    let keyspaces: serde_json::Value = serde_json::from_str(&keyspaces).unwrap();
+fn check_monitoring(cluster: &ProcessCluster, client: &mut RedisClient) {
+    let keyspaces = cluster.get(NODES[1], "cluster/keyspaces");
     let mut keyspaces = keyspaces["keyspaces"].as_array().unwrap().iter();
     let keyspace = keyspaces.find(|it| it["name"] == "cache").unwrap();
     let mut regions = keyspace["regions"].as_array().unwrap().iter();
@@ -137,7 +69,8 @@ fn check_monitoring(cluster: &ProcessCluster, client: &mut Client) {
         let value = client.info(field);
         let metric = format!("sterna_cache_{metric}{{keyspace=\"cache\"}}");
         assert!(value > 0, "{field}");
-        assert_eq!(figure(&metrics, &metric), value, "{field}");
+        let exported = cluster.metric(NODES[1], &metric);
+        assert_eq!(exported.to_string(), value.to_string(), "{field}");
         assert_eq!(in_console.as_u64(), Some(value), "{field}");
     }
 }
@@ -145,7 +78,9 @@ fn check_monitoring(cluster: &ProcessCluster, client: &mut Client) {
 #[tokio::test]
 async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options() {
     let (mut cluster, addresses) = start(NODES, OPTIONS, 0).await;
-    let [mut us, mut eu] = addresses.each_ref().map(|address| Client::new(address));
+    let [mut us, mut eu] = addresses
+        .each_ref()
+        .map(|address| RedisClient::connect(address));
     assert_eq!(us.call("CONFIG GET maxmemory"), "maxmemory 1000000");
     assert_eq!(us.call("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
     // No node has a port for cluster clients.
@@ -164,7 +99,7 @@ async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options(
     assert!(us.found(50..1_000) < 10);
     let mut size = 0;
     until("the evictions end", async || {
-        cluster.succeed(NODES[0], &["verify"]);
+        cluster.succeed(NODES[0], "verify");
         size = us.info("used_memory");
         size <= LIMIT && eu.info("used_memory") == size
     })
@@ -176,31 +111,31 @@ async fn a_cache_keeps_its_limit_and_what_any_region_uses_and_takes_new_options(
     cluster.kill(&NODES[..1]);
     cluster.start(NODES[0]);
     cluster.ready_all(&NODES).await;
-    us = Client::new(&addresses[0]);
+    us = RedisClient::connect(&addresses[0]);
     until("the size is back", async || us.info("used_memory") == size).await;
 
-    let text = fs::read_to_string(cluster.file()).unwrap();
+    let text = cluster.read("topology.toml");
     let changed = text.replace(OPTIONS, "max_bytes = 500000\nttl_s = 1000\n");
-    fs::write(cluster.file(), changed).unwrap();
-    cluster.succeed(NODES[0], &["topology", "apply", "topology.toml"]);
+    cluster.write("topology.toml", changed);
+    cluster.succeed(NODES[0], "topology apply topology.toml");
     until("writes are refused", async || {
-        us.call("SET new value").starts_with("OOM")
+        us.call("SET new value").starts_with("-OOM")
     })
     .await;
-    let refusal = words(&cluster.run(NODES[0], &["put", "--keyspace", "cache", "new", "value"]));
+    let refusal = printed_by(&cluster.run(NODES[0], "put --keyspace cache new value"));
     assert!(refusal.contains("its share of `max_bytes`"), "{refusal}");
     assert_eq!(us.found(0..50), 50);
     assert_eq!(us.call("FLUSHALL"), "OK");
     assert_eq!(us.call("SET new value"), "OK");
     let ttl: u64 = us.call("TTL new").parse().unwrap();
     assert!((900..=1_000).contains(&ttl), "{ttl}");
-    cluster.succeed(NODES[0], &["verify"]);
+    cluster.succeed(NODES[0], "verify");
 }
 
 #[tokio::test]
 async fn large_writes_neither_empty_a_full_cache_nor_hang() {
     let (_cluster, addresses) = start(NODES, OPTIONS, 0).await;
-    let mut us = Client::new(&addresses[0]);
+    let mut us = RedisClient::connect(&addresses[0]);
     (0..1_000)
         .step_by(50)
         .for_each(|first| us.fill(first..first + 50));

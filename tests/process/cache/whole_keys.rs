@@ -8,7 +8,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::Instant;
 
-use super::{Client, NODES, OPTIONS, start, until};
+use super::{NODES, OPTIONS, start};
+use crate::harness::{NIL, RedisClient, seeded_rng, setting, until};
 
 /// There are so many keys of each type. Half of the commands are for the first few.
 const KEYS: u32 = 300;
@@ -17,6 +18,8 @@ const HOT_KEYS: u32 = 2;
 const ELEMENTS: [u64; 2] = [3, 12];
 /// A counter begins with its number times this.
 const COUNTER_BASE: u64 = 1_000_000;
+/// A slow machine goes on for this many fills, so that the cache must evict.
+const FILLS_MIN: u64 = 1_000;
 /// The clocks of two nodes on one machine differ by less.
 const CLOCK_ERROR: Duration = Duration::from_millis(2);
 
@@ -44,7 +47,7 @@ fn elements(kind: char, fill: u64) -> String {
 }
 
 impl Shared {
-    fn fill(&self, client: &mut Client, kind: char, key: &str, rng: &mut Rng) {
+    fn fill(&self, client: &mut RedisClient, kind: char, key: &str, rng: &mut Rng) {
         let fill = self.last_fill.fetch_add(1, Ordering::Relaxed) + 1;
         let write = match kind {
             'h' => format!("HSET {key} {}", elements(kind, fill)),
@@ -52,16 +55,14 @@ impl Shared {
             _ => format!("INCRBY {key} {}", fill * COUNTER_BASE),
         };
         let ttl = rng.choice([100, 1_000, 100_000]).unwrap();
-        client.call(&format!(
-            "MULTI\r\nDEL {key}\r\n{write}\r\nPEXPIRE {key} {ttl}\r\nEXEC"
-        ));
-        let replies = [(); 4].map(|()| client.receive());
-        assert!(replies[3].ends_with(" 1"), "{replies:?}");
+        let transaction = format!("MULTI|DEL {key}|{write}|PEXPIRE {key} {ttl}|EXEC");
+        let replies = client.call(&transaction);
+        assert!(replies.ends_with(" 1"), "{replies}");
         self.filled.lock().unwrap().insert(fill, Instant::now());
     }
 
     /// Changes a key only if it exists, as applications do.
-    fn update(client: &mut Client, kind: char, key: &str) {
+    fn update(client: &mut RedisClient, kind: char, key: &str) {
         let write = match kind {
             'h' => "'HSET', KEYS[1], 'seen', 'updated'",
             'l' => "'RPUSH', KEYS[1], 'updated'",
@@ -73,7 +74,7 @@ impl Shared {
         assert_eq!(client.call(&format!("EVAL \"{script}\" 1 {key}")), "1");
     }
 
-    fn invalidate(&self, client: &mut Client, key: String) {
+    fn invalidate(&self, client: &mut RedisClient, key: String) {
         let sent = Instant::now();
         client.call(&format!("DEL {key}")).parse::<u8>().unwrap();
         assert_eq!(client.call("STERNA.WAIT 0"), "2");
@@ -83,14 +84,14 @@ impl Shared {
     }
 
     /// Returns whether the key was found.
-    fn read(&self, client: &mut Client, kind: char, key: &str) -> bool {
+    fn read(&self, client: &mut RedisClient, kind: char, key: &str) -> bool {
         let invalidated = self.invalidated.lock().unwrap().get(key).copied();
         let found = client.call(&match kind {
             'h' => format!("HGETALL {key}"),
             'l' => format!("LRANGE {key} 0 -1"),
             _ => format!("GET {key}"),
         });
-        if found.is_empty() || found == "-1" {
+        if found.is_empty() || found == NIL {
             return false;
         }
         let fill = if kind == 'c' {
@@ -119,8 +120,8 @@ impl Shared {
     }
 
     fn use_cache(&self, address: &str, mut rng: Rng, until: Instant) {
-        let mut client = Client::new(address);
-        while Instant::now() < until {
+        let mut client = RedisClient::connect(address);
+        while Instant::now() < until || self.last_fill.load(Ordering::Relaxed) < FILLS_MIN {
             let kind = rng.choice(['h', 'l', 'c']).unwrap();
             let keys = if rng.bool() { HOT_KEYS } else { KEYS };
             let key = format!("{kind}{}", rng.u32(..keys));
@@ -137,12 +138,10 @@ impl Shared {
 /// `STERNA_CACHE_SECONDS` makes it longer.
 #[tokio::test]
 async fn no_read_shows_a_part_or_what_was_invalidated() {
-    let seconds = std::env::var("STERNA_CACHE_SECONDS").map_or(10, |it| it.parse().unwrap());
+    let seconds = setting("STERNA_CACHE_SECONDS").unwrap_or(10);
     let options = "max_bytes = 200000\neviction = \"allkeys-lru\"\n";
     let (cluster, addresses) = start(["us-1", "eu-1", "ap-1"], options, 80).await;
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let (shared, mut rng) = (Shared::default(), Rng::with_seed(seed));
+    let (shared, mut rng) = (Shared::default(), seeded_rng());
     let end = Instant::now() + Duration::from_secs(seconds);
     std::thread::scope(|scope| {
         for address in addresses.iter().cycle().take(9) {
@@ -152,18 +151,18 @@ async fn no_read_shows_a_part_or_what_was_invalidated() {
     });
     let evicted = addresses
         .iter()
-        .map(|it| Client::new(it).info("evicted_keys"));
+        .map(|it| RedisClient::connect(it).info("evicted_keys"));
     let (evicted, fills) = (evicted.sum::<u64>(), shared.last_fill.into_inner());
     let hits = shared.hits.into_inner().unwrap();
     println!("{fills} fills, {evicted} evictions, hits: {hits:?}");
     assert!(evicted > 0 && hits.len() == 3);
     assert!(!shared.invalidated.into_inner().unwrap().is_empty());
-    cluster.succeed("us-1", &["verify", "--wait", "60s"]);
+    cluster.succeed("us-1", "verify --wait 60s");
 }
 
 /// How many of 16 hashes are whole. The others must be missing.
 #[track_caller]
-fn count_whole(client: &mut Client) -> usize {
+fn count_whole(client: &mut RedisClient) -> usize {
     let lengths = (0..16).map(|key| client.call(&format!("HLEN h{key}")));
     let lengths: Vec<String> = lengths.filter(|it| it != "0").collect();
     assert!(lengths.iter().all(|it| it == "2000"), "{lengths:?}");
@@ -176,7 +175,7 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     let volatile = plain.replace("plain", "volatile") + &OPTIONS.replace("allkeys", "volatile");
     let options = format!("{OPTIONS}{plain}{volatile}");
     let (cluster, [address]) = start([NODES[0]], &options, 0).await;
-    let mut client = Client::new(&address);
+    let mut client = RedisClient::connect(&address);
     assert_eq!(client.call("AUTH plain any"), "OK");
     for key in 0..16 {
         for first in (0..2_000).step_by(500) {
@@ -185,7 +184,7 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
         }
     }
     assert_eq!(client.call("AUTH cache any"), "OK");
-    let succeed = |command: &str| cluster.succeed(NODES[0], &Vec::from_iter(command.split(' ')));
+    let succeed = |command: &str| cluster.succeed(NODES[0], command);
     let mut whole = 0;
     for (save, load) in [
         ("backup backups", "restore backups -k plain --as cache"),
@@ -204,8 +203,12 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     assert!(whole > 0);
 
     // This cache can evict none of them, and refuses the last lines.
-    let restore = ["restore", "backups", "-k", "plain", "--as", "volatile"];
-    assert!(!cluster.run(NODES[0], &restore).status.success());
+    assert!(
+        !cluster
+            .run(NODES[0], "restore backups -k plain --as volatile")
+            .status
+            .success()
+    );
     assert_eq!(client.call("AUTH volatile any"), "OK");
     count_whole(&mut client);
     assert_eq!(client.call("AUTH cache any"), "OK");
@@ -216,7 +219,7 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     assert_eq!(client.call("FLUSHALL"), "OK");
     assert_eq!(client.call("HSET h3 f v"), "1");
     succeed("export one.ndjson -k plain");
-    cluster.run(NODES[0], &["import", "one.ndjson", "-k", "cache"]);
+    cluster.run(NODES[0], "import one.ndjson -k cache");
     assert_eq!(client.call("AUTH cache any"), "OK");
     assert_eq!(client.call("EXISTS h3"), "1");
 }

@@ -5,22 +5,11 @@ use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Stdio};
 
-use crate::harness::process::{ProcessCluster, sterna, words};
-use crate::harness::topology::topology;
+use crate::harness::{ProcessCluster, printed_by, topology};
 
 /// The directory of the cluster is the folder of each node.
 fn start(cluster: &ProcessCluster, node: &str, args: &[&str]) -> Child {
-    let mut command = sterna();
-    command.current_dir(cluster.path(""));
-    command.args([
-        "doctor",
-        "--dir",
-        ".",
-        "--node",
-        node,
-        "--data",
-        &format!("data-{node}"),
-    ]);
+    let mut command = cluster.sterna(&format!("doctor --dir . --node {node} --data data-{node}"));
     command
         .args(args)
         .stdout(Stdio::piped())
@@ -31,7 +20,7 @@ fn start(cluster: &ProcessCluster, node: &str, args: &[&str]) -> Child {
 /// Waits for a doctor. Its report must have these texts, apart from the width of the columns.
 fn expect(doctor: Child, code: i32, texts: &[&str]) {
     let output = doctor.wait_with_output().unwrap();
-    let printed = words(&output);
+    let printed = printed_by(&output);
     let plain = printed.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_eq!(output.status.code(), Some(code), "{printed}");
     for text in texts {
@@ -39,18 +28,11 @@ fn expect(doctor: Child, code: i32, texts: &[&str]) {
     }
 }
 
-fn serve(cluster: &mut ProcessCluster, node: &str) {
-    cluster.spawn(
-        node,
-        cluster.serve(node, &cluster.file(), &cluster.path("certs")),
-    );
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn doctors_and_nodes_answer_each_other_and_no_connection_is_disturbed() {
-    let mut cluster = ProcessCluster::new(&topology("doctor", &[("us", 2), ("eu", 2)], "", ""));
+    let mut cluster = ProcessCluster::new(&topology("doctor", &[("us", 2), ("eu", 2)]));
     for node in ["us-1", "eu-1"] {
-        let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
+        let mut command = cluster.serve(node);
         command.env("STERNA_LOG", "sterna::net=debug");
         cluster.spawn(node, command);
     }
@@ -64,11 +46,11 @@ async fn doctors_and_nodes_answer_each_other_and_no_connection_is_disturbed() {
     );
     assert!(!cluster.path("data-us-2").exists());
 
-    serve(&mut cluster, "us-2");
-    serve(&mut cluster, "eu-2");
+    cluster.start("us-2");
+    cluster.start("eu-2");
     cluster.ready_all(&["us-1", "us-2", "eu-1", "eu-2"]).await;
     let connections = || {
-        let log = fs::read_to_string(cluster.log_path("eu-1")).unwrap();
+        let log = cluster.log("eu-1");
         log.matches(": connected ").count()
     };
     let before = connections();
@@ -85,7 +67,7 @@ async fn doctors_and_nodes_answer_each_other_and_no_connection_is_disturbed() {
 
 #[test]
 fn faults_of_the_machine_and_missing_nodes_are_named() {
-    let cluster = ProcessCluster::new(&topology("doctor", &[("us", 2)], "", ""));
+    let cluster = ProcessCluster::new(&topology("doctor", &[("us", 2)]));
     let own = cluster.topology.node_named("us-1").unwrap();
     let key = cluster.path("certs/us-1.key");
     fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
@@ -99,7 +81,7 @@ fn faults_of_the_machine_and_missing_nodes_are_named() {
     expect(start(&cluster, "us-1", &["--wait", "1ms"]), 1, &wanted);
     drop(http);
 
-    let _stranger = UdpSocket::bind(&own.peer).unwrap();
+    let _occupied = UdpSocket::bind(&own.peer).unwrap();
     let wanted = ["does not answer as this node"];
     expect(start(&cluster, "us-1", &["--wait", "1ms"]), 1, &wanted);
 
@@ -114,8 +96,8 @@ fn faults_of_the_machine_and_missing_nodes_are_named() {
 
 #[test]
 fn both_doctors_name_a_certificate_of_another_ca() {
-    let cluster = ProcessCluster::new(&topology("doctor", &[("us", 2)], "", ""));
-    cluster.certify(&cluster.file(), &cluster.path("other"));
+    let cluster = ProcessCluster::new(&topology("doctor", &[("us", 2)]));
+    cluster.certify("topology.toml", "other");
     let first = start(&cluster, "us-1", &[]);
     let second = start(&cluster, "us-2", &["--certs", "other"]);
     for doctor in [first, second] {
@@ -129,10 +111,10 @@ fn both_doctors_name_a_certificate_of_another_ca() {
 
 #[test]
 fn a_node_that_is_not_added_yet_is_told_so() {
-    let text = topology("doctor", &[("us", 2)], "", "");
+    let text = topology("doctor", &[("us", 2)]);
     let mut cluster = ProcessCluster::new(&text);
-    serve(&mut cluster, "us-1");
-    fs::write(cluster.path("next.toml"), text.replace("us-2", "us-3")).unwrap();
+    cluster.start("us-1");
+    cluster.write("next.toml", text.replace("us-2", "us-3"));
     fs::create_dir(cluster.path("next")).unwrap();
     for file in ["ca.pem", "ca.key"] {
         fs::copy(
@@ -141,21 +123,10 @@ fn a_node_that_is_not_added_yet_is_told_so() {
         )
         .unwrap();
     }
-    cluster.certify(&cluster.path("next.toml"), &cluster.path("next"));
-    fs::write(cluster.path("node.env"), "STERNA_NODE=us-3\n").unwrap();
-    let mut command = sterna();
-    command.current_dir(cluster.path("")).stdout(Stdio::piped());
-    command.args([
-        "doctor",
-        "--dir",
-        ".",
-        "--data",
-        "new",
-        "--topology",
-        "next.toml",
-        "--certs",
-        "next",
-    ]);
+    cluster.certify("next.toml", "next");
+    cluster.write("node.env", "STERNA_NODE=us-3\n");
+    let mut command = cluster.sterna("doctor --dir . --data new --topology next.toml --certs next");
+    command.stdout(Stdio::piped());
     expect(
         command.spawn().unwrap(),
         0,

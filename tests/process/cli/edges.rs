@@ -1,53 +1,38 @@
 //! The program and its environment: limits of open files, full or closed outputs, full disks, addresses.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Read as _;
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 
-use super::{dev, dev_command};
-use crate::harness::process::{ProcessCluster, sterna, words};
-use crate::harness::topology::topology;
-use crate::harness::wait::until;
+use super::dev;
+use crate::harness::{
+    HttpClient, ProcessCluster, assert_has, expect_exit, raise_file_limit, topology, topology_with,
+    until,
+};
 
 /// Runs `sterna dev` with options of `ulimit`.
 async fn dev_under(name: &str, limits: &str) -> ProcessCluster {
     let regions = [("us", 1), ("eu", 1)];
-    let mut cluster = ProcessCluster::new(&topology(name, &regions, "", ""));
-    let mut command = Command::new("sh");
-    command
-        .args(["-c", &format!("ulimit {limits}; exec \"$0\" \"$@\"")])
-        .arg(sterna().get_program())
-        .args(dev_command(&cluster).get_args());
-    cluster.spawn("dev", command);
+    let mut cluster = ProcessCluster::new(&topology(name, &regions));
+    let script = format!("ulimit {limits}; exec sterna dev --plain --topology topology.toml");
+    cluster.spawn("dev", cluster.script("sh", &script));
     cluster.ready_all(&["us-1", "eu-1"]).await;
     cluster
-}
-
-/// Writes a value over a keep-alive connection, and returns the status line.
-fn put(connection: &mut TcpStream, value: &str) -> String {
-    let length = value.len();
-    let request = format!(
-        "PUT /v1/kv/default/k HTTP/1.1\r\nhost: t\r\ncontent-length: {length}\r\n\r\n{value}"
-    );
-    connection.write_all(request.as_bytes()).unwrap();
-    let mut response = [0; 2048];
-    let length = connection.read(&mut response).unwrap();
-    let text = String::from_utf8_lossy(&response[..length]).into_owned();
-    text.lines().next().unwrap_or_default().to_owned()
 }
 
 #[tokio::test]
 async fn clients_do_not_take_the_files_that_the_stores_need() {
     let cluster = dev_under("files", "-n 400").await;
     let address = cluster.endpoint("us-1");
-    let mut older = TcpStream::connect(&address).unwrap();
-    assert!(put(&mut older, "before").contains("204"));
+    raise_file_limit();
+    let mut older = HttpClient::connect(&address).unwrap();
+    let mut put = |value: &str| older.send("PUT /v1/kv/default/k", value).status;
+    assert_eq!(put("before"), 204);
     let mut idle: Vec<TcpStream> = (0..500)
         .map(|_| TcpStream::connect(&address).unwrap())
         .collect();
     for n in 0..200 {
-        assert!(put(&mut older, &"v".repeat(n * 100)).contains("204"), "{n}");
+        assert_eq!(put(&"v".repeat(n * 100)), 204, "{n}");
     }
     // The last connections were refused or closed.
     let mut response = String::new();
@@ -66,11 +51,8 @@ async fn clients_do_not_take_the_files_that_the_stores_need() {
             .is_ok_and(|status| status.ready)
     })
     .await;
-    let log = fs::read_to_string(cluster.log_path("dev")).unwrap();
-    assert!(
-        log.contains("open files: at most 400; 256 are reserved"),
-        "{log}"
-    );
+    let log = cluster.log("dev");
+    assert_has(&log, &["open files: at most 400; 256 are reserved"]);
 }
 
 #[tokio::test]
@@ -82,18 +64,15 @@ async fn the_soft_limit_of_open_files_is_raised_to_the_hard_one() {
 #[tokio::test]
 async fn a_node_that_refuses_writes_for_its_disk_is_not_ready_and_says_why() {
     let limits = "disk_low_bytes = 1125899906842624\n";
-    let mut cluster = ProcessCluster::new(&topology("low", &[("us", 1)], limits, ""));
-    cluster.spawn("dev", dev_command(&cluster));
+    let mut cluster = ProcessCluster::new(&topology_with("low", &[("us", 1)], limits, ""));
+    cluster.start_dev();
     let client = cluster.client("us-1");
     until("the node answers", async || client.status().await.is_ok()).await;
     let wanted = "fewer than `disk_low_bytes` = 1125899906842624";
-    for (args, code) in [(&["status"][..], 1), (&["put", "k", "v"], 2)] {
-        let output = cluster.run("us-1", args);
-        assert_eq!(output.status.code(), Some(code), "{}", words(&output));
-        assert!(words(&output).contains(wanted), "{}", words(&output));
-    }
-    let log = fs::read_to_string(cluster.log_path("dev")).unwrap();
-    assert!(log.contains(wanted), "{log}");
+    cluster.wait_for_log("dev", wanted).await;
+    assert_has(&cluster.expect(1, "us-1", "status"), &[wanted]);
+    assert_has(&cluster.expect(2, "us-1", "put k v"), &[wanted]);
+    let log = cluster.log("dev");
     assert!(!log.lines().any(|line| line == "ready"), "{log}");
 }
 
@@ -101,11 +80,8 @@ async fn a_node_that_refuses_writes_for_its_disk_is_not_ready_and_says_why() {
 async fn output_that_cannot_be_written_is_an_error_and_a_reader_who_has_enough_is_none() {
     let cluster = dev("outputs").await;
     for line in ["put k v", "counter add n 1", "set add s a", "map put m f v"] {
-        let args: Vec<&str> = line.split(' ').collect();
-        assert!(cluster.run("us-1", &args).status.success(), "{line}");
+        cluster.succeed("us-1", line);
     }
-    let [file, certs] = [cluster.file(), cluster.path("more-certs")];
-    let [file, certs] = [&file, &certs].map(|path| path.to_str().unwrap());
     for line in [
         "get k",
         "get k --json",
@@ -121,42 +97,31 @@ async fn output_that_cannot_be_written_is_an_error_and_a_reader_who_has_enough_i
         "scrub",
         "link heal",
         "conflicts default",
-        &format!("topology check {file}"),
-        &format!("topology show {file}"),
-        &format!("cert init --certs {certs} --cluster c"),
+        "topology check topology.toml",
+        "topology show topology.toml",
+        "cert init --certs more-certs --cluster c",
         "--help",
         "get --help",
         "--version",
     ] {
-        let run = |stdout: Stdio| {
-            let mut command = cluster.command("us-1", &line.split(' ').collect::<Vec<_>>());
-            command.stdout(stdout).stderr(Stdio::piped());
-            command.spawn().unwrap()
-        };
         let full = File::options().write(true).open("/dev/full").unwrap();
-        let output = run(full.into()).wait_with_output().unwrap();
-        assert_eq!(output.status.code(), Some(2), "{line}: {}", words(&output));
-        assert!(
-            words(&output).contains("No space left"),
-            "{line}: {}",
-            words(&output)
-        );
+        let printed = expect_exit(2, cluster.command("us-1", line).stdout(full));
+        assert_has(&printed, &["No space left"]);
         if line.starts_with("cert") {
-            fs::remove_dir_all(certs).unwrap();
+            fs::remove_dir_all(cluster.path("more-certs")).unwrap();
         }
 
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let output = run(writer.into()).wait_with_output().unwrap();
-        assert_eq!(output.status.code(), Some(0), "{line}: {}", words(&output));
-        assert!(output.stderr.is_empty(), "{line}: {}", words(&output));
+        let printed = expect_exit(0, cluster.command("us-1", line).stdout(writer));
+        assert_eq!(printed, "\n", "{line}");
     }
 }
 
 /// As behind a NAT, others reach the nodes at addresses that are not those where they listen.
 #[tokio::test]
 async fn nodes_may_listen_on_all_addresses_and_be_reached_at_one() {
-    let text = topology("nat", &[("us", 2)], "", "");
+    let text = topology("nat", &[("us", 2)]);
     let mut listening = String::new();
     for line in text.lines() {
         listening += &format!("{line}\n");
@@ -166,12 +131,6 @@ async fn nodes_may_listen_on_all_addresses_and_be_reached_at_one() {
             }
         }
     }
-    let mut cluster = ProcessCluster::new(&listening);
-    for node in ["us-1", "us-2"] {
-        let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
-        command.arg("--insecure");
-        cluster.spawn(node, command);
-    }
-    cluster.ready_all(&["us-1", "us-2"]).await;
-    cluster.succeed("us-1", &["put", "k", "v"]);
+    let cluster = ProcessCluster::launch_with(&listening, "--insecure").await;
+    cluster.succeed("us-1", "put k v");
 }

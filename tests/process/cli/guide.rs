@@ -2,14 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
-use std::path::Path;
-use std::process::Command;
 
-use super::dev_command;
-use crate::harness::process::{ProcessCluster, sterna};
-use crate::harness::programs::lacks;
-use crate::harness::topology::free_port;
+use crate::harness::{ProcessCluster, free_port, lacks};
 
 const PAGES: &str = concat!(
     include_str!("../../../README.md"),
@@ -56,13 +50,8 @@ async fn the_recipes_of_the_guide_print_what_it_shows() {
         return;
     }
     let [topology, guide] = with_free_ports([TOPOLOGY, PAGES]);
-    let mut cluster = ProcessCluster::new(&topology);
-    fs::create_dir(cluster.path("regions")).unwrap();
-    fs::write(cluster.path("regions/local.toml"), topology).unwrap();
-    cluster.spawn("dev", dev_command(&cluster));
-    let nodes = ["us-east", "eu-west", "ap-northeast"]
-        .map(|region| [1, 2, 3].map(|n| format!("{region}-{n}")));
-    cluster.ready_all(nodes.as_flattened()).await;
+    let cluster = ProcessCluster::launch_dev(&topology).await;
+    cluster.write("regions/local.toml", topology);
 
     let steps = steps(&guide);
     assert!(steps.len() > 40, "{steps:?}");
@@ -70,13 +59,8 @@ async fn the_recipes_of_the_guide_print_what_it_shows() {
     for (command, _) in &steps {
         writeln!(script, "{command}\necho '{END}'").unwrap();
     }
-    let binary = sterna();
-    let folder = Path::new(binary.get_program()).parent().unwrap();
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
-    let output = Command::new("bash")
-        .args(["-c", &script])
-        .current_dir(cluster.path(""))
-        .env("PATH", path)
+    let output = cluster
+        .script("bash", &script)
         .env("STERNA_ENDPOINT", cluster.endpoint("us-east-1"))
         .output()
         .unwrap();

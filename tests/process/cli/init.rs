@@ -1,29 +1,15 @@
 //! What an installation needs: `sterna init` with the commands that it prints, completions, manual pages and the version.
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::process::{ProcessCluster, sterna, words};
-use crate::harness::programs::lacks;
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
-
-/// A shell in the directory of a test, which finds the program under test.
-fn shell(cluster: &ProcessCluster, script: &str) -> Command {
-    let program = Path::new(env!("CARGO_BIN_EXE_sterna")).parent().unwrap();
-    let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
-    let mut command = Command::new("sh");
-    command.args(["-ec", script]).env("PATH", path);
-    command.current_dir(cluster.path(""));
-    command
-}
+use crate::harness::{
+    ProcessCluster, expect_exit, free_port, lacks, printed_by, skip, sterna, topology, until,
+};
 
 fn succeed(mut command: Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", words(&output));
-    words(&output)
+    expect_exit(0, &mut command)
 }
 
 /// Starts the nodes as `init` has printed it. Returns its other commands.
@@ -34,7 +20,7 @@ fn start_nodes(cluster: &mut ProcessCluster, printed: &str) -> Vec<String> {
         match command.strip_suffix(" &") {
             Some(serve) => {
                 let name = serve.split(' ').nth(4).unwrap();
-                cluster.spawn(name, shell(cluster, &format!("exec {serve}")));
+                cluster.spawn(name, cluster.script("sh", &format!("exec {serve}")));
             }
             None => others.push(command.to_owned()),
         }
@@ -42,15 +28,10 @@ fn start_nodes(cluster: &mut ProcessCluster, printed: &str) -> Vec<String> {
     others
 }
 
-/// An offset at which three nodes find their ports free on a host.
-fn free_offset(host: &str) -> u16 {
-    let is_free =
-        |port| TcpListener::bind((host, port)).is_ok() && UdpSocket::bind((host, port)).is_ok();
-    let mut offsets = std::iter::repeat_with(|| free_port() - 7101);
-    let ports = [7101, 7111, 7151, 7161].map(|first: u16| [first, first + 1, first + 2]);
-    offsets
-        .find(|offset| ports.iter().flatten().all(|port| is_free(port + offset)))
-        .unwrap()
+/// An offset at which the ports of three nodes, 7101 to 7163, are free, and given to no other test.
+fn free_offset() -> u16 {
+    let mut blocks = std::iter::repeat_with(|| [(); 63].map(|()| free_port()));
+    blocks.find(|ports| ports[0] + 62 == ports[62]).unwrap()[0] - 7101
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,12 +39,12 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
     // No other test has this address.
     const HOST: &str = "127.0.54.1";
     // Only for its directory and its processes.
-    let mut cluster = ProcessCluster::new(&topology("unused", &[("us", 1)], "", ""));
-    let offset = free_offset(HOST);
+    let mut cluster = ProcessCluster::new(&topology("unused", &[("us", 1)]));
+    let offset = free_offset();
     let init = "sterna init --dir \"ada's cluster\"";
     let regions =
         format!("--region us={HOST} --region eu={HOST} --partitions 2 --port-offset {offset}");
-    let printed = succeed(shell(&cluster, &format!("{init} {regions}")));
+    let printed = succeed(cluster.script("sh", &format!("{init} {regions}")));
     let commands = start_nodes(&mut cluster, &printed);
     let endpoint = |node: u16| format!("https://{HOST}:{}", 7101 + offset + node);
     for node in 0..2 {
@@ -73,38 +54,40 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
             endpoint(node)
         );
         until("the node is ready", async || {
-            shell(&cluster, &status).output().unwrap().status.success()
+            cluster
+                .script("sh", &status)
+                .output()
+                .unwrap()
+                .status
+                .success()
         })
         .await;
     }
-    let used = succeed(shell(&cluster, &commands.join("\n")));
+    let used = succeed(cluster.script("sh", &commands.join("\n")));
     assert!(used.contains("hello"), "{used}");
-    let stranger = format!(
+    let anonymous = format!(
         "{}; unset STERNA_CLIENT_CERT; sterna get greeting",
         commands[0]
     );
-    let refused = words(&shell(&cluster, &stranger).output().unwrap());
+    let refused = printed_by(&cluster.script("sh", &anonymous).output().unwrap());
     assert!(refused.contains("token"), "{refused}");
-    succeed(shell(
-        &cluster,
-        &format!("sterna init --dir other --region us={HOST}"),
-    ));
+    succeed(cluster.script("sh", &format!("sterna init --dir other --region us={HOST}")));
     let other = format!("{}; sterna status --ca other/certs/ca.pem", commands[0]);
-    let refused = words(&shell(&cluster, &other).output().unwrap());
+    let refused = printed_by(&cluster.script("sh", &other).output().unwrap());
     assert!(refused.contains("unknown CA"), "{refused}");
 
-    let printed = succeed(shell(&cluster, &format!("{init} --add --region eu={HOST}")));
+    let printed = succeed(cluster.script("sh", &format!("{init} --add --region eu={HOST}")));
     let commands = start_nodes(&mut cluster, &printed);
     assert!(cluster.running.contains_key("eu-2"), "{printed}");
     assert!(printed.contains("Warning: eu-2 shares"), "{printed}");
-    succeed(shell(&cluster, &commands.join("\n")));
+    succeed(cluster.script("sh", &commands.join("\n")));
     let read = format!(
         "{}; sterna get greeting --endpoint {}",
         commands[0],
         endpoint(2)
     );
     until("the new node has the value", async || {
-        words(&shell(&cluster, &read).output().unwrap()).contains("hello")
+        printed_by(&cluster.script("sh", &read).output().unwrap()).contains("hello")
     })
     .await;
 }
@@ -114,7 +97,7 @@ fn without_a_terminal_init_names_the_flag() {
     let dir = tempfile::tempdir().unwrap();
     let output = sterna().arg("init").current_dir(&dir).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
-    assert!(words(&output).contains("--region NAME="));
+    assert!(printed_by(&output).contains("--region NAME="));
 }
 
 #[test]
@@ -142,7 +125,9 @@ fn the_version_names_the_commit() {
     let rest = version.strip_prefix(concat!("sterna ", env!("CARGO_PKG_VERSION")));
     let commit = rest.unwrap().trim().trim_matches(['(', ')']);
     // Somebody may commit while the tests run, so this need not be the last commit.
-    if Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists() && !lacks("git") {
+    if !Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists() {
+        skip("a Git checkout");
+    } else if !lacks("git") {
         let mut git = Command::new("git");
         git.args(["cat-file", "-t", commit]);
         assert_eq!(succeed(git).trim(), "commit");

@@ -2,17 +2,18 @@
 
 use serde_json::{Value, json};
 
-use super::playground::{curl, get, playground, post, post_to, redis};
-use crate::harness::process::{ProcessCluster, sterna};
-use crate::harness::programs::lacks;
-use crate::harness::topology::topology;
-use crate::harness::wait::until;
+use super::access::curl;
+use super::playground::{playground, post, redis};
+use crate::harness::{ProcessCluster, REDIS_KEYSPACE, lacks, topology, until};
 
 /// Waits until the regions agree. Returns what `eu` has.
 async fn agreed(cluster: &ProcessCluster, key: &str) -> Value {
     let path = format!("keys/{key}");
-    until(key, async || get(cluster, &path)["agreement"] == "same").await;
-    get(cluster, &path)["regions"][1].take()
+    until(key, async || {
+        cluster.get("us-1", &path)["agreement"] == "same"
+    })
+    .await;
+    cluster.get("us-1", &path)["regions"][1].take()
 }
 
 /// One field of each part.
@@ -25,7 +26,7 @@ fn each(region: &Value, field: &str) -> Value {
 fn search(cluster: &ProcessCluster, query: &str) -> Vec<String> {
     let (mut found, mut cursor) = (Vec::new(), String::new());
     loop {
-        let page = get(cluster, &format!("keys/{query}&limit=2{cursor}"));
+        let page = cluster.get("us-1", &format!("keys/{query}&limit=2{cursor}"));
         let items = page["items"].as_array().unwrap().iter();
         found.extend(items.map(|it| format!("{} {}", it["key"], it["type"]).replace('"', "")));
         let Some(next) = page["next"].as_str() else {
@@ -38,15 +39,13 @@ fn search(cluster: &ProcessCluster, query: &str) -> Vec<String> {
 
 fn write(cluster: &ProcessCluster, node: &str, keyspace: &str, lines: &Value) {
     let path = format!("changes/{keyspace}");
-    let answer = post_to(cluster, node, &path, &json!({"items": lines}));
-    assert!(!answer.to_string().contains("error"), "{answer}");
+    let answer = cluster.post(node, &path, &json!({"items": lines}));
+    let answer = answer.success().body;
+    assert!(!answer.contains("error"), "{answer}");
 }
 
 #[tokio::test]
 async fn keys_differ_during_a_cut_and_agree_after_it() {
-    if lacks("curl") {
-        return;
-    }
     let cluster = playground("cut", 1).await;
     post(&cluster, "dev/links/us/eu", &json!({"cut": true}));
     for region in ["us", "eu"] {
@@ -56,7 +55,7 @@ async fn keys_differ_during_a_cut_and_agree_after_it() {
             write(&cluster, &format!("{region}-1"), keyspace, &line);
         }
     }
-    let during = get(&cluster, "keys/redis/k");
+    let during = cluster.get("us-1", "keys/redis/k");
     assert_eq!(during["agreement"], "different", "{during}");
     for number in [0, 1] {
         assert_eq!(each(&during["regions"][number], "value"), json!(["1"]));
@@ -77,9 +76,6 @@ async fn keys_differ_during_a_cut_and_agree_after_it() {
 
 #[tokio::test]
 async fn all_types_are_found_and_shown_until_they_are_deleted_or_expire() {
-    if lacks("curl") {
-        return;
-    }
     let cluster = playground("types", 1).await;
     for command in [
         r#"SET string "\xff" EX 600"#,
@@ -143,9 +139,6 @@ async fn all_types_are_found_and_shown_until_they_are_deleted_or_expire() {
 
 #[tokio::test]
 async fn large_keys_are_cut_but_compared_as_a_whole() {
-    if lacks("curl") {
-        return;
-    }
     let cluster = playground("large", 1).await;
     let fill = "for i = 1, 6000 do redis.call('SADD', KEYS[1], i) end";
     redis(&cluster, "us", &format!("EVAL \"{fill}\" 1 set"));
@@ -168,15 +161,18 @@ async fn large_keys_are_cut_but_compared_as_a_whole() {
         let last = json!([{"key": "set", "member": "z"}]);
         write(&cluster, "eu-1", keyspace, &last);
     }
-    assert_eq!(get(&cluster, "keys/default/set")["agreement"], "different");
-    assert_eq!(get(&cluster, "keys/redis/set")["agreement"], "unknown");
+    assert_eq!(
+        cluster.get("us-1", "keys/default/set")["agreement"],
+        "different"
+    );
+    assert_eq!(
+        cluster.get("us-1", "keys/redis/set")["agreement"],
+        "unknown"
+    );
 }
 
 #[tokio::test]
 async fn a_region_without_a_majority_shows_a_replica_and_a_stopped_one_says_so() {
-    if lacks("curl") {
-        return;
-    }
     let cluster = playground("outage", 3).await;
     redis(&cluster, "eu", "SET k v");
     agreed(&cluster, "redis/k").await;
@@ -188,7 +184,7 @@ async fn a_region_without_a_majority_shows_a_replica_and_a_stopped_one_says_so()
     let found = agreed(&cluster, "redis/k").await;
     assert_eq!(each(&found, "value"), json!(["v"]));
     post(&cluster, "dev/nodes/eu-3", &stop);
-    let found = get(&cluster, "keys/redis/k");
+    let found = cluster.get("us-1", "keys/redis/k");
     assert_eq!(found["agreement"], "unknown");
     assert_eq!(found["regions"][1]["state"], "no_answer");
 }
@@ -198,36 +194,18 @@ async fn separate_nodes_ask_each_other_for_the_keys_that_a_token_allows() {
     if lacks("curl") {
         return;
     }
-    let redis = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
-    let mut cluster = ProcessCluster::new(&topology("ask", &[("us", 1), ("eu", 1)], "", redis));
-    let (certs, ca) = (cluster.path("certs"), cluster.path("certs/ca.pem"));
-    let mut admin = sterna();
-    admin.args(["cert", "client", "--cluster", "ask", "--name", "ada"]);
-    assert!(admin.arg("--certs").arg(&certs).status().unwrap().success());
-    for node in ["us-1", "eu-1"] {
-        let mut command = cluster.serve(node, &cluster.file(), &certs);
-        command.args(["--secure", "--emulate-links"]);
-        cluster.spawn(node, command);
-    }
+    let text = topology("ask", &[("us", 1), ("eu", 1)]) + REDIS_KEYSPACE;
+    let cluster = ProcessCluster::launch_with(&text, "--secure --emulate-links").await;
     let ask = |node: &str, path: &str, arguments: &[&str]| {
         let url = format!("https://{}/{path}", cluster.endpoint(node));
-        let trust = ["--cacert", ca.to_str().unwrap()];
-        curl(&url, &[&trust, arguments].concat())
+        let (status, body) = curl(&cluster, &url, arguments);
+        (status, body.parse::<Value>().unwrap_or_default())
     };
-    for node in ["us-1", "eu-1"] {
-        until("it is ready", async || ask(node, "readyz", &[]).0 == 200).await;
-    }
-    let mut create = sterna();
-    create.args(["token", "create", "--name", "shop", "--read"]);
-    create.args(["--keyspace", "redis", "--prefix", "shop:", "--endpoint"]);
-    create.arg(format!("https://{}", cluster.endpoint("us-1")));
-    let (ada, ada_key) = (certs.join("ada.pem"), certs.join("ada.key"));
-    create.env("STERNA_CA", &ca).env("STERNA_CLIENT_CERT", &ada);
-    let token = String::from_utf8(create.output().unwrap().stdout).unwrap();
-    let header = format!("Authorization: Bearer {}", token.trim());
+    let token = cluster.token("--name shop --read --keyspace redis --prefix shop:");
+    let header = format!("Authorization: Bearer {token}");
     let shop = |path: &str| ask("us-1", &format!("v1/{path}"), &["-H", &header]);
     let as_admin = |path: &str, body: Value| {
-        let [cert, key] = [&ada, &ada_key].map(|file| file.to_str().unwrap());
+        let [cert, key] = ["certs/ada.pem", "certs/ada.key"];
         let arguments = ["--cert", cert, "--key", key, "-d", &body.to_string()];
         ask("us-1", &format!("v1/{path}"), &arguments).0
     };

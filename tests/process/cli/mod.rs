@@ -16,41 +16,25 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::process::{ProcessCluster, sterna, words};
-use crate::harness::programs::lacks;
-use crate::harness::topology::topology;
-use crate::harness::wait::until;
+use rustix::process::Signal;
+
+use crate::harness::{
+    ProcessCluster, assert_has, expect_exit, free_port, lacks, printed_by, send_signal, sterna,
+    topology, until,
+};
 
 const SIBLINGS: &str = "[[keyspace]]\nname = \"siblings\"\nmerge = \"siblings\"\nreplication = 1\n";
-
-fn dev_command(cluster: &ProcessCluster) -> Command {
-    let mut command = sterna();
-    command
-        .args(["dev", "--plain", "--topology"])
-        .arg(cluster.file())
-        .arg("--data")
-        .arg(cluster.path("data"));
-    command
-}
 
 /// Runs `sterna dev` with three regions.
 async fn dev(name: &str) -> ProcessCluster {
     let regions = [("us", 1), ("eu", 1), ("ap", 1)];
-    let mut cluster = ProcessCluster::new(&topology(name, &regions, "", SIBLINGS));
-    cluster.spawn("dev", dev_command(&cluster));
-    cluster.ready_all(&["us-1", "eu-1", "ap-1"]).await;
-    cluster
+    ProcessCluster::launch_dev(&(topology(name, &regions) + SIBLINGS)).await
 }
 
 #[test]
 fn a_broken_topology_file_is_refused_with_its_line_and_what_to_do() {
-    let good = topology("broken", &[("us", 1), ("eu", 1)], "", "");
-    let port = |text: &str| {
-        text.lines()
-            .find(|line| line.starts_with("http"))
-            .map(str::to_owned)
-    };
-    let http = port(&good).unwrap();
+    let good = topology("broken", &[("us", 1), ("eu", 1)]);
+    let http = good.lines().find(|line| line.starts_with("http")).unwrap();
     for (broken, words_wanted) in [
         (
             good.replace("partitions = 4", "partitions = 0"),
@@ -67,40 +51,23 @@ fn a_broken_topology_file_is_refused_with_its_line_and_what_to_do() {
             good.replace("replication = 1", "replication = 2"),
             "replication",
         ),
-        (good.replace(&http, "http = \"nowhere\""), "nowhere"),
+        (good.replace(http, "http = \"nowhere\""), "nowhere"),
         ("cluster = ".to_owned(), "1"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("broken.toml");
         fs::write(&file, broken).unwrap();
-        let mut check = sterna();
-        let output = check
-            .args(["topology", "check"])
-            .arg(&file)
-            .output()
-            .unwrap();
-        let printed = words(&output);
-        assert_eq!(output.status.code(), Some(2), "{words_wanted}: {printed}");
-        assert!(printed.contains("broken.toml:"), "{printed}");
-        assert!(printed.contains(words_wanted), "{words_wanted}: {printed}");
+        let printed = expect_exit(2, sterna().args(["topology", "check"]).arg(&file));
+        assert_has(&printed, &["broken.toml:", words_wanted]);
     }
-    let mut check = sterna();
-    let output = check
-        .args(["topology", "check", "/no/such/file"])
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(2));
-    assert!(
-        words(&output).contains("/no/such/file"),
-        "{}",
-        words(&output)
-    );
+    let printed = expect_exit(2, sterna().args(["topology", "check", "/no/such/file"]));
+    assert_has(&printed, &["/no/such/file"]);
 }
 
 /// Runs a command. Returns its exit code, its output, and everything that it has printed.
-fn run(cluster: &ProcessCluster, node: &str, args: &[&str]) -> (Option<i32>, String, String) {
-    let output = cluster.run(node, args);
-    let printed = words(&output);
+fn run(cluster: &ProcessCluster, node: &str, line: &str) -> (Option<i32>, String, String) {
+    let output = cluster.run(node, line);
+    let printed = printed_by(&output);
     let text = String::from_utf8(output.stdout).unwrap();
     (output.status.code(), text, printed)
 }
@@ -108,36 +75,28 @@ fn run(cluster: &ProcessCluster, node: &str, args: &[&str]) -> (Option<i32>, Str
 #[tokio::test]
 async fn keys_are_written_read_listed_and_deleted() {
     let cluster = dev("keys").await;
-    let run = |node: &str, args: &[&str]| run(&cluster, node, args);
-    let (code, _, printed) = run("us-1", &["get", "k"]);
+    let run = |node: &str, line: &str| run(&cluster, node, line);
+    let (code, _, printed) = run("us-1", "get k");
     assert_eq!(code, Some(1), "{printed}");
     assert!(printed.contains('k'), "{printed}");
-    let (code, _, printed) = run("us-1", &["put", "k", "v", "--consistency", "all_regions"]);
-    assert_eq!(code, Some(0), "{printed}");
-    let (code, text, printed) = run("ap-1", &["get", "k"]);
+    cluster.succeed("us-1", "put k v --consistency all_regions");
+    let (code, text, printed) = run("ap-1", "get k");
     assert_eq!((code, text.trim_end()), (Some(0), "v"), "{printed}");
-    let (code, text, printed) = run("eu-1", &["ls"]);
+    let (code, text, printed) = run("eu-1", "ls");
     assert_eq!(code, Some(0), "{printed}");
     assert!(text.lines().any(|line| line.starts_with('k')), "{printed}");
-    let (code, _, printed) = run("eu-1", &["delete", "k", "--consistency", "all_regions"]);
-    assert_eq!(code, Some(0), "{printed}");
-    assert_eq!(run("us-1", &["get", "k"]).0, Some(1));
+    cluster.succeed("eu-1", "delete k --consistency all_regions");
+    assert_eq!(run("us-1", "get k").0, Some(1));
     for command in ["status", "regions", "verify", "scrub"] {
-        let (code, text, printed) = run("us-1", &[command]);
+        let (code, text, printed) = run("us-1", command);
         assert_eq!(code, Some(0), "{command}: {printed}");
         assert!(!text.is_empty(), "{command}");
     }
-    let (code, _, printed) = run("us-1", &["link", "cut", "us", "eu"]);
-    assert_eq!(code, Some(0), "{printed}");
-    let (code, _, printed) = run("us-1", &["link", "heal", "us", "eu"]);
-    assert_eq!(code, Some(0), "{printed}");
-    let nobody = sterna()
-        .args(["get", "k", "--endpoint", "127.0.0.1:9"])
-        .output()
-        .unwrap();
-    assert_eq!(nobody.status.code(), Some(2), "{}", words(&nobody));
-    assert!(words(&nobody).contains("127.0.0.1:9"), "{}", words(&nobody));
-    assert!(words(&nobody).contains("sterna dev"), "{}", words(&nobody));
+    cluster.succeed("us-1", "link cut us eu");
+    cluster.succeed("us-1", "link heal us eu");
+    let nobody = format!("127.0.0.1:{}", free_port());
+    let printed = expect_exit(2, sterna().args(["get", "k", "--endpoint", &nobody]));
+    assert_has(&printed, &[&nobody, "sterna dev"]);
 }
 
 /// The node responds before it has received the whole value. The client must not lose that response.
@@ -148,11 +107,11 @@ async fn a_value_that_is_far_too_long_is_refused_in_words() {
     fs::write(&value, vec![b'v'; 24 << 20]).unwrap();
     for _ in 0..10 {
         let output = cluster
-            .command("us-1", &["put", "k", "-"])
+            .command("us-1", "put k -")
             .stdin(fs::File::open(&value).unwrap())
             .output()
             .unwrap();
-        let printed = words(&output);
+        let printed = printed_by(&output);
         assert!(printed.contains("longer than 8388608 bytes"), "{printed}");
     }
 }
@@ -160,7 +119,7 @@ async fn a_value_that_is_far_too_long_is_refused_in_words() {
 #[tokio::test]
 async fn siblings_counters_sets_maps_and_sessions_are_used_from_the_command_line() {
     let cluster = dev("types").await;
-    let run = |node: &str, line: &str| run(&cluster, node, &line.split(' ').collect::<Vec<_>>());
+    let run = |node: &str, line: &str| run(&cluster, node, line);
     let good = |node: &str, line: &str| {
         let (code, text, printed) = run(node, line);
         assert_eq!(code, Some(0), "{line}: {printed}");
@@ -213,7 +172,7 @@ async fn siblings_counters_sets_maps_and_sessions_are_used_from_the_command_line
 #[tokio::test]
 async fn counters_sets_and_maps_print_what_they_have() {
     let cluster = dev("collections").await;
-    let run = |line: &str| run(&cluster, "us-1", &line.split(' ').collect::<Vec<_>>());
+    let run = |line: &str| run(&cluster, "us-1", line);
     for (line, wanted) in [
         ("counter get likes", "0\n"),
         ("counter add likes 5", "5\n"),
@@ -299,7 +258,7 @@ async fn the_examples_see_what_they_should() {
             ])
             .output()
             .unwrap();
-        assert!(output.status.success(), "{name}: {}", words(&output));
+        assert!(output.status.success(), "{name}: {}", printed_by(&output));
     }
 }
 
@@ -323,15 +282,14 @@ async fn what_is_imported_in_one_region_is_exported_in_another() {
             wanted.insert((key, name.to_owned()));
         }
         let file = format!("in.{format}");
-        fs::write(cluster.path(&file), text).unwrap();
-        let args = ["import", &file, "--key", "id", "--value", "name"];
-        cluster.succeed("us-1", &args);
+        cluster.write(&file, text);
+        cluster.succeed("us-1", &format!("import {file} --key id --value name"));
     }
-    cluster.succeed("us-1", &["verify", "--wait", "60s"]);
+    cluster.succeed("us-1", "verify --wait 60s");
     for node in ["eu-1", "ap-1"] {
         let file = format!("{node}.ndjson");
-        cluster.succeed(node, &["export", &file]);
-        let text = fs::read_to_string(cluster.path(&file)).unwrap();
+        cluster.succeed(node, &format!("export {file}"));
+        let text = cluster.read(&file);
         let found: BTreeSet<(String, String)> = text
             .lines()
             .map(|line| {
@@ -360,10 +318,9 @@ async fn an_import_that_was_stopped_three_times_ends_like_one_run() {
             rows.insert(key, value);
         }
     }
-    fs::write(cluster.path("in.ndjson"), text).unwrap();
+    cluster.write("in.ndjson", text);
     let import = |more: &[&str]| {
-        let args = ["import", "in.ndjson", "--key", "id", "--value", "n"];
-        let mut command = cluster.command("us-1", &args);
+        let mut command = cluster.command("us-1", "import in.ndjson --key id --value n");
         command.arg("--json").args(more);
         command
     };
@@ -372,20 +329,16 @@ async fn an_import_that_was_stopped_three_times_ends_like_one_run() {
         let found = serde_json::from_slice::<serde_json::Value>(&text).unwrap_or_default();
         found[1]["records"].as_u64().unwrap_or(0)
     };
-    for signal in ["TERM", "INT", "KILL"] {
+    for signal in [Signal::TERM, Signal::INT, Signal::KILL] {
         let before = records();
         let slow = ["--resume", "--batch", "1", "--concurrency", "1"];
         let mut child = import(&slow).spawn().unwrap();
         until("records are written", async || records() > before).await;
-        let id = child.id().to_string();
-        let killed = Command::new("sh")
-            .args(["-c", &format!("kill -{signal} {id}")])
-            .status();
-        assert!(killed.unwrap().success());
-        assert!(!child.wait().unwrap().success(), "{signal}");
+        send_signal(&child, signal);
+        assert!(!child.wait().unwrap().success(), "{signal:?}");
     }
     let output = import(&["--resume"]).output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{}", words(&output));
+    assert_eq!(output.status.code(), Some(1), "{}", printed_by(&output));
     let reply: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(reply["errors"], errors.len(), "{reply}");
     let number = |reply: &serde_json::Value, name: &str| reply[name].as_u64().unwrap();
@@ -394,7 +347,7 @@ async fn an_import_that_was_stopped_three_times_ends_like_one_run() {
         4_000
     );
     let lines = |file: &str| -> Vec<serde_json::Value> {
-        let text = fs::read_to_string(cluster.path(file)).unwrap();
+        let text = cluster.read(file);
         text.lines()
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
@@ -404,12 +357,7 @@ async fn an_import_that_was_stopped_three_times_ends_like_one_run() {
         .map(|line| number(line, "line"))
         .collect();
     assert_eq!(listed, errors);
-    assert!(
-        cluster
-            .run("us-1", &["export", "out.ndjson"])
-            .status
-            .success()
-    );
+    cluster.succeed("us-1", "export out.ndjson");
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let found: BTreeMap<_, _> = lines("out.ndjson")
         .iter()
@@ -422,17 +370,6 @@ async fn an_import_that_was_stopped_three_times_ends_like_one_run() {
 async fn pipes_are_imported_and_exported_without_a_checkpoint() {
     let cluster = dev("pipes").await;
     let endpoint = format!("http://{}", cluster.endpoint("us-1"));
-    let shell = |line: &str| {
-        let program = env!("CARGO_BIN_EXE_sterna");
-        let mut command = Command::new("bash");
-        command.args(["-c", &line.replace("sterna ", &format!("{program} "))]);
-        let output = command
-            .env("STERNA_ENDPOINT", &endpoint)
-            .current_dir(cluster.path(""))
-            .output()
-            .unwrap();
-        (output.status.code(), words(&output))
-    };
     for (line, code, wanted) in [
         (
             r#"sterna import <(printf '{"id":"p1"}\n') --format ndjson --key id"#,
@@ -462,9 +399,9 @@ async fn pipes_are_imported_and_exported_without_a_checkpoint() {
             "only a file can be resumed",
         ),
     ] {
-        let (found, printed) = shell(line);
-        assert_eq!(found, Some(code), "{line}: {printed}");
-        assert!(printed.contains(wanted), "{line}: {printed}");
+        let mut script = cluster.script("bash", line);
+        let printed = expect_exit(code, script.env("STERNA_ENDPOINT", &endpoint));
+        assert_has(&printed, &[wanted]);
     }
     let left: Vec<_> = fs::read_dir(cluster.path(""))
         .unwrap()
@@ -488,10 +425,10 @@ fn every_command_explains_itself() {
     let top = help(&[]);
     let commands: Vec<&str> = top
         .lines()
+        .skip_while(|line| !line.starts_with("Usage:"))
         .take_while(|line| *line != "Options:")
-        .filter(|line| line.starts_with("  "))
-        .filter_map(|line| line.split_whitespace().next())
-        .filter(|name| *name != "help")
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
         .collect();
     assert!(commands.len() >= 16, "{commands:?}");
     for command in commands {

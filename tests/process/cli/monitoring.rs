@@ -1,49 +1,24 @@
 //! What the operator of a running cluster sees.
 
-use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use sterna_core::node::Stage;
 use tokio::time::Instant;
 
-use super::{SIBLINGS, dev, dev_command};
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::topology;
-use crate::harness::wait::until;
-
-/// Sends a request to a node, and returns the response with its headers.
-fn request(cluster: &ProcessCluster, node: &str, line: &str, body: &str) -> String {
-    let mut connection = TcpStream::connect(cluster.endpoint(node)).unwrap();
-    let length = body.len();
-    write!(
-        connection,
-        "{line} HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-    )
-    .unwrap();
-    let mut response = String::new();
-    connection.read_to_string(&mut response).unwrap();
-    response
-}
+use super::dev;
+use crate::harness::{ProcessCluster, printed_by, topology, until, without};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_with_wrong_clocks_is_named_and_its_changes_still_arrive() {
     let nodes = ["us-1", "eu-1"];
-    let mut cluster = ProcessCluster::new(&topology("clocks", &[("us", 1), ("eu", 1)], "", ""));
-    for node in nodes {
-        let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
-        command.arg("--emulate-links");
-        cluster.spawn(node, command);
-    }
-    cluster.ready_all(&nodes).await;
+    let text = topology("clocks", &[("us", 1), ("eu", 1)]);
+    let cluster = ProcessCluster::launch_with(&text, "--emulate-links").await;
     let put = |value: &str| {
-        cluster.succeed("us-1", &["put", "k", value, "--consistency", "all_regions"]);
+        cluster.succeed("us-1", &format!("put k {value} --consistency all_regions"));
     };
     let set_clock = |offset_ms: i64| {
         let body = format!("{{\"offset_ms\":{offset_ms}}}");
-        let response = request(&cluster, "us-1", "POST /v1/dev/clock", &body);
-        assert!(response.contains("200 OK"), "{response}");
+        cluster.http("us-1", "POST /v1/dev/clock", &body).success();
     };
     put("before");
     set_clock(120_000);
@@ -55,7 +30,7 @@ async fn a_region_with_wrong_clocks_is_named_and_its_changes_still_arrive() {
         })
         .await;
     }
-    put("while they are wrong");
+    put("meanwhile");
     set_clock(0);
     put("after");
 }
@@ -63,11 +38,8 @@ async fn a_region_with_wrong_clocks_is_named_and_its_changes_still_arrive() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stages_of_writes_add_up_to_their_latency_and_show_the_delay_of_a_link() {
     const WRITES: u32 = 40;
-    let nodes = ["us-1", "us-2", "us-3", "eu-1"];
-    let text = topology("stages", &[("us", 3), ("eu", 1)], "", "");
-    let mut cluster = ProcessCluster::new(&text.replace("rtt_ms = 4", "rtt_ms = 400"));
-    cluster.spawn("dev", dev_command(&cluster));
-    cluster.ready_all(&nodes).await;
+    let text = topology("stages", &[("us", 3), ("eu", 1)]);
+    let cluster = ProcessCluster::launch_dev(&text.replace("rtt_ms = 4", "rtt_ms = 1000")).await;
     let stages = async |node| cluster.client(node).status().await.unwrap().stages;
     let client = cluster.client("us-1");
     let mut seen = Duration::ZERO;
@@ -78,11 +50,7 @@ async fn the_stages_of_writes_add_up_to_their_latency_and_show_the_delay_of_a_li
         written.unwrap();
         seen += began.elapsed();
     }
-    let metric = |name: &str| -> f64 {
-        let metrics = request(&cluster, "us-1", "GET /metrics", "");
-        let line = metrics.lines().find_map(|line| line.strip_prefix(name));
-        line.unwrap().trim().parse().unwrap()
-    };
+    let metric = |name: &str| cluster.metric("us-1", name);
     until("the client's node has counted all writes", async || {
         metric("sterna_write_stage_seconds_count{stage=\"syncing\"}") >= f64::from(WRITES)
     })
@@ -108,31 +76,27 @@ async fn the_stages_of_writes_add_up_to_their_latency_and_show_the_delay_of_a_li
     let crossing = far.mean(Stage::Crossing).unwrap();
     println!("{far:?}");
     // A round trip would be too long.
-    assert!((150..400).contains(&crossing.as_millis()));
+    assert!((375..1000).contains(&crossing.as_millis()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_verified_while_clients_write_and_has_metrics_after_two_regions_have_left() {
     let mut cluster = dev("monitoring").await;
-    let args = ["bench", "--rate", "20", "--duration", "15s"];
-    cluster.spawn("bench", cluster.command("us-1", &args));
+    let bench = cluster.command("us-1", "bench --rate 20 --duration 15s");
+    cluster.spawn("bench", bench);
     until("clients write", async || {
-        let output = cluster.run("us-1", &["ls"]);
-        words(&output).contains("bench-")
+        let output = cluster.run("us-1", "ls");
+        printed_by(&output).contains("bench-")
     })
     .await;
-    let output = cluster.run("us-1", &["verify"]);
+    let output = cluster.run("us-1", "verify");
     // 2 if the clients write too fast for this machine.
-    assert_ne!(output.status.code(), Some(1), "{}", words(&output));
+    assert_ne!(output.status.code(), Some(1), "{}", printed_by(&output));
 
-    let all = fs::read_to_string(cluster.file()).unwrap();
-    let (us, others) = all.split_at(all.rfind("[[region]]\nname = \"eu\"").unwrap());
-    let (_, keyspace) = others.split_at(others.find("[[keyspace]]").unwrap());
-    let (keyspace, _) = keyspace.split_once("[[link]]").unwrap();
-    fs::write(cluster.path("us.toml"), [us, keyspace, SIBLINGS].concat()).unwrap();
-    cluster.succeed("us-1", &["topology", "apply", "us.toml"]);
-    let metrics = request(&cluster, "us-1", "GET /metrics", "");
-    assert!(metrics.contains("200 OK"), "{metrics}");
+    let all = cluster.read("topology.toml");
+    cluster.write("us.toml", without(&without(&all, "eu"), "ap"));
+    cluster.succeed("us-1", "topology apply us.toml");
+    let metrics = cluster.http("us-1", "GET /metrics", "").success().body;
     assert!(metrics.contains("\nsterna_ready 1\n"), "{metrics}");
     assert!(!metrics.contains("peer=\""), "{metrics}");
 }

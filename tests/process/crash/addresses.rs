@@ -1,80 +1,47 @@
 //! Nodes that move to other addresses.
 
-use std::fs;
-
 use bytes::Bytes;
 use sterna::placement::Topology;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{KEYSPACE, topology};
-use crate::harness::wait::until;
+use crate::harness::{KEYSPACE, ProcessCluster, topology, until};
 
 const NODES: [&str; 3] = ["us-1", "us-2", "us-3"];
 
 fn text() -> String {
-    topology("moving", &[("us", 3)], "", "")
-}
-
-/// Starts a node with a topology file.
-fn serve(cluster: &mut ProcessCluster, node: &str, file: &str) {
-    let serve = cluster.serve(node, &cluster.path(file), &cluster.path("certs"));
-    cluster.spawn(node, serve);
-}
-
-/// Everybody uses a new file.
-fn use_file(cluster: &mut ProcessCluster, name: &str, text: &str) {
-    fs::write(cluster.path(name), text).unwrap();
-    cluster.topology = Topology::parse(name, text).unwrap();
+    topology("moving", &[("us", 3)])
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_start_at_new_addresses() {
-    let mut cluster = ProcessCluster::new(&text());
-    for node in NODES {
-        serve(&mut cluster, node, "topology.toml");
-    }
-    cluster.ready_all(&NODES).await;
+    let mut cluster = ProcessCluster::launch(&text()).await;
     let client = cluster.client("us-1");
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
     // From now on, the nodes use the topology that the cluster has stored.
-    cluster.succeed("us-1", &["token", "create", "--name", "t", "--read"]);
+    cluster.succeed("us-1", "token create --name t --read");
     for node in NODES {
-        assert!(cluster.terminate(node).await.success());
+        cluster.stop(node).await;
     }
-    use_file(&mut cluster, "moved.toml", &text());
-    for node in NODES {
-        serve(&mut cluster, node, "moved.toml");
-    }
-    cluster.ready_all(&NODES).await;
+    cluster.set_topology(&text());
+    cluster.start_all(&NODES).await;
     let found = cluster.client("us-2").get(KEYSPACE, b"k").await.unwrap();
     assert!(found.is_some());
 
     // A file with wrong addresses does not cut off nodes that work.
-    fs::write(cluster.path("wrong.toml"), text()).unwrap();
-    for file in ["wrong.toml", "moved.toml"] {
-        cluster.succeed("us-1", &["topology", "apply", file]);
+    cluster.write("wrong.toml", text());
+    for file in ["wrong.toml", "topology.toml"] {
+        cluster.succeed("us-1", &format!("topology apply {file}"));
     }
     cluster.ready_all(&NODES).await;
     // The others know where everybody is.
-    until("all nodes are found", async || {
-        cluster
-            .run("us-1", &["verify", "--wait", "1s"])
-            .status
-            .success()
-    })
-    .await;
+    cluster.retry("us-1", "verify --wait 1s").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_move_costs_no_request() {
     let first = text();
-    let mut cluster = ProcessCluster::new(&first);
-    for node in NODES {
-        serve(&mut cluster, node, "topology.toml");
-    }
-    cluster.ready_all(&NODES).await;
+    let mut cluster = ProcessCluster::launch(&first).await;
     let stopped = CancellationToken::new();
     let mut writers = JoinSet::new();
     for node in ["us-1", "us-3"] {
@@ -92,16 +59,16 @@ async fn a_planned_move_costs_no_request() {
             written
         });
     }
-    // Only the file of the node that moves has its new addresses.
+    // Only the node that moves reads the file with its new addresses.
     let old = cluster.topology.node_named("us-2").unwrap().clone();
     let next = Topology::parse("new", &text()).unwrap();
     let new = next.node_named("us-2").unwrap();
     let moved = first
         .replace(&old.http, &new.http)
         .replace(&old.peer, &new.peer);
-    assert!(cluster.terminate("us-2").await.success());
-    use_file(&mut cluster, "moved.toml", &moved);
-    serve(&mut cluster, "us-2", "moved.toml");
+    cluster.stop("us-2").await;
+    cluster.set_topology(&moved);
+    cluster.start("us-2");
     cluster.ready("us-2", 2).await;
     until("the others know the new address", async || {
         let status = cluster.client("us-1").status().await.unwrap();

@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::topology;
-use crate::harness::wait::until;
+use crate::harness::{ProcessCluster, topology, until};
 
 const NODE: &str = "eu-1";
 const OTHER: &str = "us-1";
@@ -17,15 +15,8 @@ struct Run {
 impl Run {
     fn start(&mut self, node: &str) {
         let certs = if node == NODE { "own" } else { "certs" };
-        let (file, certs) = (self.cluster.file(), self.cluster.path(certs));
-        let command = self.cluster.serve(node, &file, &certs);
+        let command = self.cluster.serve_with(node, "topology.toml", certs);
         self.cluster.spawn(node, command);
-    }
-
-    /// Makes certificates for all nodes. A new directory gets a CA of its own.
-    fn certify(&self, certs: &str) {
-        let certs = self.cluster.path(certs);
-        self.cluster.certify(&self.cluster.file(), &certs);
     }
 
     fn copy(&self, from: &str, files: &[&str]) {
@@ -51,7 +42,7 @@ impl Run {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_keeps_its_certificate_until_all_new_files_fit() {
-    let text = topology("fit", &[("us", 1), ("eu", 1)], "", "");
+    let text = topology("fit", &[("us", 1), ("eu", 1)]);
     let mut run = Run {
         cluster: ProcessCluster::new(&text),
     };
@@ -63,7 +54,7 @@ async fn a_node_keeps_its_certificate_until_all_new_files_fit() {
     run.start(OTHER);
     run.cluster.ready(NODE, 1).await;
 
-    run.certify("certs");
+    run.cluster.certify("topology.toml", "certs");
     run.copy("certs", &pair[..1]);
     run.warned(Some("eu-1.key is not the key of eu-1.pem"))
         .await;
@@ -75,7 +66,7 @@ async fn a_node_keeps_its_certificate_until_all_new_files_fit() {
     };
     assert_eq!(renewals(&run), 1);
 
-    run.certify("other");
+    run.cluster.certify("topology.toml", "other");
     run.copy("other", &pair);
     let other_ca = "eu-1.pem is not valid under the CA in ca.pem";
     run.warned(Some(other_ca)).await;

@@ -4,24 +4,24 @@
 //! `STERNA_CHAOS_ROUNDS` sets the number of faults, `STERNA_CHAOS_FAULT` selects one kind.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::process::Command;
-use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use rustix::process::Signal;
 use sterna_client::{Client, Error, Metadata, Outcome};
-use sterna_core::{RegionId, Timestamp};
+use sterna_core::RegionId;
+use sterna_wire::parse_timestamp;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{KEYSPACE, topology};
-use crate::harness::wait::until;
 use sterna_test_support::history::{DELTA_BITS, History, Precondition, Span, Version};
+
+use crate::harness::{
+    KEYSPACE, MANY_NODES, ProcessCluster, seeded_rng, send_signal, setting, topology, until,
+};
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 const KEYS: u64 = 50;
@@ -107,11 +107,7 @@ impl Workload {
 const LEAVING_REGION: &str = "ap";
 
 fn version_of(metadata: &Metadata) -> Option<Version> {
-    let (micros, logical) = metadata.timestamp.split_once('.')?;
-    let timestamp = Timestamp {
-        micros: micros.parse().ok()?,
-        logical: logical.parse().ok()?,
-    };
+    let timestamp = parse_timestamp(&metadata.timestamp)?;
     // Nodes do not know the name of a region that has left.
     let region = match metadata.region.as_str() {
         "unknown" => LEAVING_REGION,
@@ -277,67 +273,32 @@ impl ChaosClient {
     }
 }
 
-fn signal(cluster: &ProcessCluster, node: &str, name: &str) {
-    let id = cluster.running[node].id();
-    let status = Command::new("sh")
-        .args(["-c", &format!("kill -{name} {id}")])
-        .status();
-    assert!(status.unwrap().success());
-}
-
-/// Cuts or heals the links of a region. Each node emulates its side of a link.
-fn link(cluster: &ProcessCluster, nodes: &[String], args: &[&str]) {
-    for node in nodes {
-        cluster.succeed(node, &[&["link"], args].concat());
-    }
-}
-
 async fn inject(fault: Fault, cluster: &mut ProcessCluster, nodes: &[String], clients: &Workload) {
     // The nodes of the chosen region come first.
     let killed = match fault {
         Fault::NodeFrozen => {
-            signal(cluster, &nodes[0], "STOP");
+            send_signal(&cluster.running[&nodes[0]], Signal::STOP);
             clients.wait_for_requests().await;
-            return signal(cluster, &nodes[0], "CONT");
+            return send_signal(&cluster.running[&nodes[0]], Signal::CONT);
         }
         Fault::RegionCutOff => {
             let region = nodes[0].split('-').next().unwrap();
-            link(cluster, nodes, &["cut", region]);
+            cluster.link(&format!("cut {region}"));
             clients.wait_for_requests().await;
-            return link(cluster, nodes, &["heal"]);
+            return cluster.link("heal");
         }
         Fault::NodeKilled | Fault::NodeWiped => &nodes[..1],
         Fault::RegionKilled => &nodes[..3],
         Fault::AllKilled => nodes,
     };
-    let names: Vec<&str> = killed.iter().map(String::as_str).collect();
-    cluster.kill(&names);
+    cluster.kill(killed);
     if fault == Fault::NodeWiped {
-        std::fs::remove_dir_all(cluster.path(&format!("data-{}", names[0]))).unwrap();
+        cluster.wipe(&killed[0]);
     }
     if fault != Fault::AllKilled {
         clients.wait_for_requests().await;
     }
-    for node in names {
-        start(cluster, node);
-    }
-}
-
-/// The tests with nine or more nodes take turns, so that each has the machine for itself.
-pub(crate) static MANY_NODES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
-/// Starts a node with emulated links.
-pub(crate) fn start(cluster: &mut ProcessCluster, node: &str) {
-    let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
-    command.arg("--emulate-links");
-    cluster.spawn(node, command);
-}
-
-/// Reads a setting from the environment.
-pub(crate) fn setting<T: FromStr<Err: Display>>(name: &str) -> Option<T> {
-    let text = std::env::var(name).ok()?;
-    let parsed = text.parse();
-    Some(parsed.unwrap_or_else(|error| panic!("{name}: {error}")))
+    cluster.start_each(killed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -355,18 +316,12 @@ async fn histories_are_linearizable_whatever_fails() {
     );
 
     let _turn = MANY_NODES.lock().await;
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let mut rng = Rng::with_seed(seed);
-    let mut cluster =
-        ProcessCluster::new(&topology("chaos", &REGIONS.map(|name| (name, 3)), "", ""));
-    let mut nodes: Vec<String> = REGIONS
-        .iter()
-        .flat_map(|region| (1..=3).map(move |number| format!("{region}-{number}")))
-        .collect();
-    for node in &nodes {
-        start(&mut cluster, node);
-    }
+    let mut rng = seeded_rng();
+    let text = topology("chaos", &REGIONS.map(|name| (name, 3)));
+    let mut cluster = ProcessCluster::new(&text);
+    cluster.options = "--emulate-links";
+    let mut nodes = cluster.nodes();
+    cluster.start_each(&nodes);
     let workload = Workload::new(Duration::from_secs(2));
     let mut clients = JoinSet::new();
     for node in &nodes {
@@ -401,9 +356,11 @@ pub(crate) async fn finish(
     workload.is_stopping.store(true, Ordering::Relaxed);
     clients.join_all().await;
     let first = |region: &str| format!("{region}-1");
-    cluster.succeed(&first(regions[0]), &["verify", "--wait", "60s"]);
+    cluster.succeed(&first(regions[0]), "verify --wait 60s");
     for region in regions {
         let mut client = ChaosClient::new(cluster, &first(region), workload);
+        // These requests must succeed, so they get the long timeout.
+        client.client = cluster.client(&first(region));
         for number in 0..KEYS {
             let key = Bytes::from(format!("key-{number}"));
             client.read(&key).await.unwrap();

@@ -1,15 +1,11 @@
 //! What one node tells about the whole cluster, before and during an outage.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
+use crate::harness::{ProcessCluster, free_port, topology_with, until};
 
 const NODES: [&str; 3] = ["us-1", "eu-1", "ap-1"];
 /// In one region, so that expired keys are deleted at once.
@@ -17,40 +13,11 @@ const REDIS: &str =
     "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\nregions = [\"eu\"]\nreplication = 1\n";
 
 async fn start(name: &str) -> ProcessCluster {
-    let text = topology(name, &[("us", 1), ("eu", 1), ("ap", 1)], "", REDIS);
+    let text = topology_with(name, &[("us", 1), ("eu", 1), ("ap", 1)], "", REDIS);
     let text = text.replace("name = \"eu\"\n", "name = \"eu\"\nlocation = [50.1, 8.7]\n");
     let redis = format!("id = \"eu-1\"\nredis = \"127.0.0.1:{}\"\n", free_port());
     let text = text.replace("id = \"eu-1\"\n", &redis);
-    let mut cluster = ProcessCluster::new(&text);
-    for node in NODES {
-        let mut command = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
-        command.arg("--emulate-links");
-        cluster.spawn(node, command);
-    }
-    cluster.ready_all(&NODES).await;
-    cluster
-}
-
-/// The body of the response to a request, which must succeed.
-fn request(cluster: &ProcessCluster, node: &str, line: &str, body: &str) -> String {
-    let mut connection = TcpStream::connect(cluster.endpoint(node)).unwrap();
-    let length = body.len();
-    write!(
-        connection,
-        "{line} HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-    )
-    .unwrap();
-    let mut response = String::new();
-    connection.read_to_string(&mut response).unwrap();
-    assert!(response.starts_with("HTTP/1.1 2"), "{response}");
-    response.split_once("\r\n\r\n").unwrap().1.to_owned()
-}
-
-/// The value of a counter without labels.
-pub(crate) fn metric(cluster: &ProcessCluster, node: &str, name: &str) -> u64 {
-    let metrics = request(cluster, node, "GET /metrics", "");
-    let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
-    line.rsplit(' ').next().unwrap().parse().unwrap()
+    ProcessCluster::launch_with(&text, "--emulate-links").await
 }
 
 /// Asks `us-1` until its answer satisfies a condition, and returns that answer.
@@ -62,8 +29,7 @@ async fn answer_when(
 ) -> Value {
     let mut answer = Value::Null;
     until(what, async || {
-        answer =
-            serde_json::from_str(&request(cluster, "us-1", &format!("GET {path}"), "")).unwrap();
+        answer = cluster.get("us-1", path);
         condition(&answer)
     })
     .await;
@@ -74,7 +40,7 @@ async fn answer_when(
 async fn overview_with(cluster: &ProcessCluster, kinds: &[&str]) -> Value {
     answer_when(
         cluster,
-        "/v1/cluster",
+        "cluster",
         &format!("the findings are {kinds:?}"),
         |overview| {
             let findings = overview["findings"].as_array().unwrap().iter();
@@ -97,12 +63,8 @@ async fn a_cut_link_is_bypassed_and_a_dead_region_keeps_its_last_report() {
 
     let set_cut = |cluster: &ProcessCluster, is_cut: bool| {
         for node in ["us-1", "eu-1"] {
-            request(
-                cluster,
-                node,
-                "POST /v1/dev/links/us/eu",
-                &json!({ "cut": is_cut }).to_string(),
-            );
+            let body = json!({ "cut": is_cut });
+            cluster.post(node, "dev/links/us/eu", &body).success();
         }
     };
     set_cut(&cluster, true);
@@ -122,11 +84,11 @@ async fn a_cut_link_is_bypassed_and_a_dead_region_keeps_its_last_report() {
     overview_with(&cluster, &[]).await;
     cluster.kill(&["eu-1"]);
     let asked = Instant::now();
-    request(&cluster, "ap-1", "GET /v1/cluster", "");
+    cluster.get("ap-1", "cluster");
     assert!(asked.elapsed() < Duration::from_millis(2500));
     let down = answer_when(
         &cluster,
-        "/v1/cluster",
+        "cluster",
         "the region is called down",
         |overview| overview["findings"][0]["summary"] == "Region eu is down or cut off.",
     )
@@ -147,23 +109,13 @@ async fn requests_sizes_and_busy_keys_of_another_region_are_shown() {
         "default/cold",
         "redis/a",
     ] {
-        request(&cluster, "eu-1", &format!("PUT /v1/kv/{key}"), "value");
+        let put = format!("PUT /v1/kv/{key}");
+        cluster.http("eu-1", &put, "value").success();
     }
-    cluster.succeed(
-        "eu-1",
-        &[
-            "put",
-            "--keyspace",
-            "redis",
-            "--ttl",
-            "1s",
-            "short",
-            "value",
-        ],
-    );
+    cluster.succeed("eu-1", "put --keyspace redis --ttl 1s short value");
     let all = answer_when(
         &cluster,
-        "/v1/cluster/keyspaces",
+        "cluster/keyspaces",
         "the keys are counted",
         |all| all["keyspaces"][0]["regions"][2]["keys"] == 2 && all["keyspaces"][1]["keys"] == 1,
     )
@@ -176,7 +128,7 @@ async fn requests_sizes_and_busy_keys_of_another_region_are_shown() {
     );
     answer_when(
         &cluster,
-        "/v1/cluster/history",
+        "cluster/history",
         "the writes are in the history",
         |history| {
             let rates = history["regions"][1]["http"]["requests_per_second"]
@@ -188,7 +140,7 @@ async fn requests_sizes_and_busy_keys_of_another_region_are_shown() {
     )
     .await;
     until("the expired key is counted", async || {
-        let metrics = NODES.map(|node| request(&cluster, node, "GET /metrics", ""));
+        let metrics = NODES.map(|node| cluster.http(node, "GET /metrics", "").success().body);
         metrics
             .iter()
             .any(|text| text.contains("\nsterna_expired_keys_total 1\n"))
@@ -199,14 +151,10 @@ async fn requests_sizes_and_busy_keys_of_another_region_are_shown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_key_is_shown_with_its_database() {
     let cluster = start("databases").await;
-    let address = cluster.topology.node_named("eu-1").unwrap().redis.clone();
-    let mut connection = TcpStream::connect(address.unwrap()).unwrap();
-    connection
-        .write_all(b"GET hot\r\nSELECT 1\r\nGET hot\r\nGET hot\r\nQUIT\r\n")
-        .unwrap();
-    connection.read_to_end(&mut Vec::new()).unwrap();
+    let mut client = cluster.redis("eu-1");
+    client.call("GET hot|SELECT 1|GET hot|GET hot|QUIT");
     let busiest = |all: &Value| all["keyspaces"][1]["busiest"].clone();
-    let all = answer_when(&cluster, "/v1/cluster/keyspaces", "a key is busy", |all| {
+    let all = answer_when(&cluster, "cluster/keyspaces", "a key is busy", |all| {
         busiest(all) != json!([])
     })
     .await;

@@ -9,10 +9,7 @@ use sterna_core::{Token, Wall};
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
-use super::chaos::start;
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{KEYSPACE, topology};
-use crate::harness::wait::until;
+use crate::harness::{KEYSPACE, ProcessCluster, topology, until, without};
 
 fn wall_clock() -> Wall {
     let since = UNIX_EPOCH.elapsed().unwrap();
@@ -22,15 +19,9 @@ fn wall_clock() -> Wall {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_only_a_lost_region_had_is_reported_and_can_be_exported() {
     // The regions are so far from each other that the last writes cannot have arrived.
-    let text =
-        topology("lost", &[("us", 1), ("eu", 1)], "", "").replace("rtt_ms = 4\n", "rtt_ms = 400\n");
-    let mut cluster = ProcessCluster::new(&text);
-    for node in ["us-1", "eu-1"] {
-        start(&mut cluster, node);
-    }
-    cluster.ready_all(&["us-1", "eu-1"]).await;
-    let lost =
-        |cluster: &ProcessCluster| cluster.run("eu-1", &["topology", "lost", "us", "--json"]);
+    let text = topology("lost", &[("us", 1), ("eu", 1)]).replace("rtt_ms = 4\n", "rtt_ms = 400\n");
+    let mut cluster = ProcessCluster::launch_with(&text, "--emulate-links").await;
+    let lost = |cluster: &ProcessCluster| cluster.run("eu-1", "topology lost us --json");
     until("the other region hears from it", async || {
         !lost(&cluster).status.success()
     })
@@ -73,29 +64,20 @@ async fn what_only_a_lost_region_had_is_reported_and_can_be_exported() {
     }
     assert!(missing > 0 && missing < written.len(), "{missing}");
 
-    let (head, regions) = text.split_once("[[region]]").unwrap();
-    let (_us, eu) = regions.split_once("[[region]]").unwrap();
-    let next = format!("{head}[[region]]{eu}");
-    let (next, _link) = next.split_once("[[link]]").unwrap();
-    std::fs::write(cluster.path("next.toml"), next).unwrap();
-    cluster.succeed("eu-1", &["topology", "apply", "next.toml", "--force"]);
+    cluster.write("next.toml", without(&text, "us"));
+    cluster.succeed("eu-1", "topology apply next.toml --force");
 
     // The region returns. Its node learns that it was removed, and does not start again.
-    start(&mut cluster, "us-1");
+    cluster.start("us-1");
     assert!(cluster.ended("us-1").await.success());
-    start(&mut cluster, "us-1");
+    cluster.start("us-1");
     assert_eq!(cluster.ended("us-1").await.code(), Some(4));
     let service = include_str!("../../../deploy/sterna.service");
     assert!(service.contains("\nRestartPreventExitStatus=4\n"));
-    let mut command = cluster.serve("us-1", &cluster.file(), &cluster.path("certs"));
-    command.arg("--export-only");
-    cluster.spawn("us-1", command);
-    until("it exports", async || {
-        let output = cluster.run("us-1", &["export", "rescued.ndjson"]);
-        output.status.success()
-    })
-    .await;
+    cluster.options = "--export-only";
+    cluster.start("us-1");
+    cluster.retry("us-1", "export rescued.ndjson").await;
     assert!(client.put(KEYSPACE, b"late", Bytes::new()).await.is_err());
-    let rescued = std::fs::read_to_string(cluster.path("rescued.ndjson")).unwrap();
+    let rescued = cluster.read("rescued.ndjson");
     assert_eq!(rescued.lines().count(), written.len());
 }

@@ -4,7 +4,7 @@ mod addresses;
 mod certificates;
 mod changes;
 pub(crate) mod chaos;
-pub(crate) mod cluster_state;
+mod cluster_state;
 mod listings;
 mod lost_region;
 mod redis_keys;
@@ -17,13 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_client::{Client, Error, Outcome};
 use sterna_core::Consistency;
-use sterna_test_support::history;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{KEYSPACE, topology};
-use crate::harness::wait::until;
+use crate::harness::{KEYSPACE, ProcessCluster, topology, until};
 
 const NODES: [&str; 3] = ["eu-1", "eu-2", "eu-3"];
 const WRITERS: usize = 9;
@@ -51,7 +48,6 @@ impl Writers {
         let mut tasks = JoinSet::new();
         for writer in 0..WRITERS {
             let client = cluster.client(nodes[writer % nodes.len()]);
-            let client = client.with_timeout(Some(Duration::from_secs(20)));
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
             tasks.spawn(write(
                 client,
@@ -128,13 +124,12 @@ async fn check_all(client: &Client, acknowledged: &BTreeMap<String, u64>) {
 }
 
 fn verify(cluster: &ProcessCluster) {
-    cluster.succeed(NODES[1], &["verify", "--wait", "60s"]);
+    cluster.succeed(NODES[1], "verify --wait 60s");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_death_of_one_node_costs_clients_of_the_others_one_answer_at_most() {
-    let mut cluster = ProcessCluster::new(&topology("one", &[("eu", 3)], "", ""));
-    cluster.start_all(&NODES).await;
+    let mut cluster = ProcessCluster::launch(&topology("one", &[("eu", 3)])).await;
     let writers = Writers::start(&cluster, &NODES[..2], "one");
     writers.more(100).await;
     cluster.kill(&[NODES[2]]);
@@ -163,13 +158,11 @@ async fn the_death_of_one_node_costs_clients_of_the_others_one_answer_at_most() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sigterm_loses_nothing() {
-    let mut cluster = ProcessCluster::new(&topology("term", &[("eu", 3)], "", ""));
-    cluster.start_all(&NODES).await;
+    let mut cluster = ProcessCluster::launch(&topology("term", &[("eu", 3)])).await;
     let writers = Writers::start(&cluster, &NODES, "term");
     writers.more(100).await;
     let begun = tokio::time::Instant::now();
-    let status = cluster.terminate(NODES[0]).await;
-    assert!(status.success(), "{status}");
+    cluster.stop(NODES[0]).await;
     assert!(begun.elapsed() < Duration::from_secs(15));
     writers.more(100).await;
     cluster.start(NODES[0]);
@@ -193,10 +186,8 @@ async fn sigterm_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_ready_only_with_a_quorum_of_its_region() {
-    let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3)], "", ""));
-    for node in NODES {
-        cluster.start(node);
-    }
+    let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3)]));
+    cluster.start_each(&NODES);
     let client = cluster.client(NODES[0]);
     let is_ready = async |client: &Client| client.status().await.is_ok_and(|status| status.ready);
     until("the node is ready", async || is_ready(&client).await).await;
@@ -226,15 +217,8 @@ async fn a_node_is_ready_only_with_a_quorum_of_its_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_their_ca_are_replaced_without_a_restart() {
-    let mut cluster = ProcessCluster::new(&topology("renewed", &[("eu", 3)], "", ""));
-    cluster.start_all(&NODES).await;
-    let certs = cluster.path("certs").display().to_string();
-    let rotate = |step: &[&str]| {
-        cluster.succeed(
-            NODES[0],
-            &[&["cert", "rotate", "--certs", &certs], step].concat(),
-        );
-    };
+    let mut cluster = ProcessCluster::launch(&topology("renewed", &[("eu", 3)])).await;
+    let rotate = |step| cluster.succeed(NODES[0], &format!("cert rotate --certs certs {step}"));
     let renewed = async |times: usize| {
         until("all nodes use the new certificates", async || {
             let is_renewed = |node: &&str| {
@@ -245,11 +229,11 @@ async fn certificates_and_their_ca_are_replaced_without_a_restart() {
         })
         .await;
     };
-    rotate(&["--cluster", "renewed"]);
+    rotate("--cluster renewed");
     renewed(1).await;
-    cluster.certify(&cluster.file(), &cluster.path("certs"));
+    cluster.certify("topology.toml", "certs");
     renewed(2).await;
-    rotate(&["--finish"]);
+    rotate("--finish");
     renewed(3).await;
     // The others have run all the time, and accept a node that knows only the new CA.
     cluster.kill(&NODES[..1]);

@@ -4,8 +4,7 @@
 //! `STERNA_CHAOS_ROUNDS` sets the number of faults. The seed decides commands and faults, but not their timing.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -14,17 +13,15 @@ use std::time::Duration;
 use fastrand::Rng;
 use sterna_redis_comparison::Contents;
 
-use super::chaos::{MANY_NODES, setting, start};
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
-use crate::upgrade::redis_load::call;
+use crate::harness::{
+    MANY_NODES, ProcessCluster, REDIS_KEYSPACE, RedisClient, seeded_rng, setting, topology, until,
+    with_ports,
+};
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 const NODES: [&str; 9] = [
     "eu-1", "eu-2", "eu-3", "us-1", "us-2", "us-3", "ap-1", "ap-2", "ap-3",
 ];
-const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
 const ROUNDS: usize = 2;
 /// The time between two requests of a client.
 const PACE: Duration = Duration::from_millis(10);
@@ -90,37 +87,17 @@ fn command(rng: &mut Rng) -> String {
         }
         _ => word.to_owned(),
     });
-    words.collect::<Vec<_>>().join(" ") + "\r\n"
+    words.collect::<Vec<_>>().join(" ")
 }
 
 /// A command or a transaction, in one of two databases.
 fn request(rng: &mut Rng) -> String {
-    let select = format!("SELECT {}\r\n", u8::from(rng.u8(0..4) == 0));
+    let select = format!("SELECT {}|", u8::from(rng.u8(0..4) == 0));
     if rng.u8(0..5) > 0 {
         return select + &command(rng);
     }
-    let commands: String = (0..rng.u8(2..5)).map(|_| command(rng)).collect();
-    format!("{select}MULTI\r\n{commands}EXEC\r\n")
-}
-
-/// Sends commands, and returns the last line of their replies.
-fn send(address: &str, commands: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    stream.write_all(format!("{commands}PING\r\n").as_bytes())?;
-    let mut last = String::new();
-    for line in BufReader::new(stream).lines() {
-        match line? {
-            line if line == "+PONG" => return Ok(last),
-            line => last = line,
-        }
-    }
-    Err(io::ErrorKind::UnexpectedEof.into())
-}
-
-fn address(cluster: &ProcessCluster, node: &str) -> String {
-    let node = cluster.topology.node_named(node).unwrap();
-    node.redis.clone().unwrap()
+    let commands: String = (0..rng.u8(2..5)).map(|_| command(rng) + "|").collect();
+    format!("{select}MULTI|{commands}EXEC")
 }
 
 /// One client for each node.
@@ -136,15 +113,15 @@ impl Clients {
         let is_stopping = Arc::<AtomicBool>::default();
         let members = Arc::<Mutex<Vec<String>>>::default();
         let threads = NODES.map(|node| {
-            let (address, mut rng) = (address(cluster, node), rng.fork());
+            let (address, mut rng) = (cluster.redis_address(node), rng.fork());
             let (is_stopping, members) = (Arc::clone(&is_stopping), Arc::clone(&members));
             thread::spawn(move || {
                 for number in (0_u64..).take_while(|_| !is_stopping.load(Ordering::Relaxed)) {
                     // Its node may be dead, and its keys may have any type.
-                    drop(send(&address, &request(&mut rng)));
+                    drop(RedisClient::try_call(&address, &request(&mut rng)));
                     let member = format!("{node}:{number}");
-                    let reply = send(&address, &format!("SADD members {member}\r\n"));
-                    if reply.is_ok_and(|reply| reply.starts_with(':')) {
+                    let reply = RedisClient::try_call(&address, &format!("SADD members {member}"));
+                    if reply.is_ok() {
                         members.lock().unwrap().push(member);
                     }
                     thread::park_timeout(PACE);
@@ -185,20 +162,6 @@ impl Drop for Clients {
     }
 }
 
-async fn start_nodes(cluster: &mut ProcessCluster, nodes: &[&str]) {
-    for node in nodes {
-        start(cluster, node);
-    }
-    cluster.ready_all(&NODES).await;
-}
-
-/// Each running node emulates its side of a link.
-fn link(cluster: &ProcessCluster, args: &[&str]) {
-    for node in cluster.running.keys() {
-        cluster.succeed(node, &[&["link"], args].concat());
-    }
-}
-
 /// Cuts one link or both of a region, and meanwhile kills one node or all of a region.
 async fn inject(round: usize, cluster: &mut ProcessCluster, clients: &Clients, rng: &mut Rng) {
     let mut regions = REGIONS;
@@ -214,12 +177,12 @@ async fn inject(round: usize, cluster: &mut ProcessCluster, clients: &Clients, r
         &regions[1..]
     };
     println!("round {round}: cut {cut:?}, kill {killed:?}");
-    link(cluster, &[&["cut"], &cut[..]].concat());
+    cluster.link(&format!("cut {}", cut.join(" ")));
     clients.wait_for_writes(&REGIONS).await;
     cluster.kill(&killed);
     clients.wait_for_writes(running).await;
-    link(cluster, &["heal"]);
-    start_nodes(cluster, &killed).await;
+    cluster.link("heal");
+    cluster.rejoin(&killed).await;
     clients.wait_for_writes(&REGIONS).await;
 }
 
@@ -227,12 +190,17 @@ async fn inject(round: usize, cluster: &mut ProcessCluster, clients: &Clients, r
 async fn settle(cluster: &ProcessCluster) {
     let set = format!("SET last v PX {SHORT_MAX}");
     for node in NODES.into_iter().step_by(3) {
-        until("a key is set", async || call(cluster, node, &set).is_ok()).await;
+        until("a key is set", async || {
+            cluster.try_redis(node, &set).is_ok()
+        })
+        .await;
     }
-    cluster.succeed(NODES[0], &["verify", "--wait", "60s"]);
+    cluster.succeed(NODES[0], "verify --wait 60s");
     for node in NODES {
         until("the last short time to live ends", async || {
-            call(cluster, node, "EXISTS last").is_ok_and(|reply| reply == [":0"])
+            cluster
+                .try_redis(node, "EXISTS last")
+                .is_ok_and(|reply| reply == "0")
         })
         .await;
     }
@@ -242,7 +210,7 @@ async fn settle(cluster: &ProcessCluster) {
 async fn contents(cluster: &ProcessCluster, node: &str) -> Contents {
     let mut found = None;
     until(&format!("{node} answers"), async || {
-        let read = Contents::read(&address(cluster, node));
+        let read = Contents::read(&cluster.redis_address(node));
         found = read.inspect_err(|error| println!("{node}: {error}")).ok();
         found.is_some()
     })
@@ -261,38 +229,33 @@ async fn check(cluster: &ProcessCluster, expected: &Contents, when: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_regions_answer_alike_after_faults_and_after_a_restart() {
     let _turn = MANY_NODES.lock().await;
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let mut rng = Rng::with_seed(seed);
-    let text = topology("keys", &REGIONS.map(|name| (name, 3)), "", KEYSPACE);
-    let lines = text.split_inclusive('\n').map(|line| {
-        let redis = || format!("redis = \"127.0.0.1:{}\"\n", free_port());
-        line.starts_with("peer = ").then(redis).unwrap_or_default() + line
-    });
-    let mut cluster = ProcessCluster::new(&lines.collect::<String>());
-    start_nodes(&mut cluster, &NODES).await;
-    cluster.succeed(NODES[0], &["upgrade", "finish"]);
+    let mut rng = seeded_rng();
+    let text = topology("keys", &REGIONS.map(|name| (name, 3))) + REDIS_KEYSPACE;
+    let text = with_ports(&text, &["redis"]);
+    let mut cluster = ProcessCluster::launch_with(&text, "--emulate-links").await;
+    cluster.succeed(NODES[0], "upgrade finish");
     let clients = Clients::start(&cluster, &mut rng);
     clients.wait_for_writes(&REGIONS).await;
     for round in 0..setting("STERNA_CHAOS_ROUNDS").unwrap_or(ROUNDS) {
         inject(round, &mut cluster, &clients, &mut rng).await;
     }
     // What is written during the last cut is merged, and never overwritten.
-    link(&cluster, &[&["cut"], &REGIONS[..]].concat());
+    cluster.link(&format!("cut {}", REGIONS.join(" ")));
     clients.wait_for_writes(&REGIONS).await;
     let acknowledged = clients.stop();
     println!("{} members were acknowledged", acknowledged.len());
-    link(&cluster, &["heal"]);
+    cluster.link("heal");
     cluster.ready_all(&NODES).await;
     settle(&cluster).await;
 
     let expected = contents(&cluster, NODES[0]).await;
-    let members = BTreeSet::from_iter(call(&cluster, NODES[0], "SMEMBERS members").unwrap());
+    let members = cluster.redis(NODES[0]).call("SMEMBERS members");
+    let members = BTreeSet::from_iter(members.split(' ').map(str::to_owned));
     let lost = acknowledged.iter().filter(|one| !members.contains(*one));
     let lost: Vec<_> = lost.collect();
     assert!(lost.is_empty(), "lost: {lost:?}");
     check(&cluster, &expected, "before the restart").await;
     cluster.kill(&NODES);
-    start_nodes(&mut cluster, &NODES).await;
+    cluster.rejoin(&NODES).await;
     check(&cluster, &expected, "after the restart").await;
 }

@@ -20,6 +20,7 @@ use sterna_core::{
 };
 use tempfile::TempDir;
 
+use super::raise_file_limit;
 use super::topology::KEYSPACE;
 use super::wait::until;
 
@@ -72,6 +73,7 @@ impl Cluster {
     /// Like [`Self::start`], as if an earlier release had founded the cluster with this cluster version.
     pub(crate) async fn start_at(text: &str, cluster_version: Option<u16>) -> Self {
         let topology = Arc::new(Topology::parse("test.toml", text).unwrap());
+        raise_file_limit();
         let wan = Wan::new(7);
         let ids: Vec<NodeId> = topology.nodes().map(|node| node.id).collect();
         for (index, a) in ids.iter().enumerate() {
@@ -126,14 +128,16 @@ impl Cluster {
         let nodes = self.topology.nodes();
         let link_ends = nodes.map(|node| (address(&node.peer), link_end(node.id)));
         self.wan.set_addresses(link_ends.collect());
-        // A stopped node closes its socket a little later.
-        let mut udp = None;
-        until(&format!("the port of {name} is free"), async || {
-            udp = bind(address(&spec.peer)).ok();
-            udp.is_some()
+        // A stopped node closes its socket a little later. Also, a process that another test starts holds copies of all
+        // open files, and so their locks, until it has called `exec`.
+        let mut free = None;
+        until(&format!("{name} has its port and its lock"), async || {
+            let data = DataDir::lock(&self.data_of(name)).ok();
+            free = bind(address(&spec.peer)).ok().zip(data);
+            free.is_some()
         })
         .await;
-        let udp = udp.unwrap();
+        let (udp, data) = free.unwrap();
         let stored = stored_revision(&self.data_of(name)).unwrap();
         let options = StartOptions {
             cache: sterna::storage::CacheSize::MIN,
@@ -143,7 +147,7 @@ impl Cluster {
             file: Arc::clone(&self.topology),
             port_offset: 0,
             node: spec.id,
-            data: DataDir::lock(&self.data_of(name)).unwrap(),
+            data,
             identity: Identity::from_pem(&self.ca.certificate, &pem.certificate, &pem.key).unwrap(),
             socket: self.wan.socket(udp, link_end(spec.id)).unwrap(),
         };

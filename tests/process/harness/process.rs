@@ -2,36 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use sterna::placement::Topology;
 use sterna_client::Client;
 use tempfile::TempDir;
 
 use super::wait::until;
-
-/// The program under test. `STERNA_BIN` names another build.
-pub(crate) fn sterna() -> Command {
-    let other = std::env::var_os("STERNA_BIN");
-    let mut command = Command::new(other.unwrap_or(env!("CARGO_BIN_EXE_sterna").into()));
-    command
-        .env_remove("STERNA_ENDPOINT")
-        .env_remove("STERNA_LOG");
-    command
-}
-
-/// Everything that a command has printed.
-pub(crate) fn words(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}\n{}", text(&output.stdout), text(&output.stderr))
-}
+use super::{expect_exit, sterna};
 
 /// A directory with a topology file, certificates, data and logs, and the running processes.
 pub(crate) struct ProcessCluster {
     pub(crate) topology: Topology,
     dir: TempDir,
     pub(crate) running: BTreeMap<String, Child>,
+    /// Further options of `sterna serve`, for all nodes.
+    pub(crate) options: &'static str,
 }
 
 impl ProcessCluster {
@@ -42,9 +30,10 @@ impl ProcessCluster {
             topology: Topology::parse("topology.toml", text).unwrap(),
             dir,
             running: BTreeMap::new(),
+            options: "",
         };
-        fs::write(cluster.file(), text).unwrap();
-        cluster.certify(&cluster.file(), &cluster.path("certs"));
+        cluster.write("topology.toml", text);
+        cluster.certify("topology.toml", "certs");
         cluster
     }
 
@@ -53,41 +42,52 @@ impl ProcessCluster {
         self.dir.path().join(name)
     }
 
-    /// The topology file.
-    pub(crate) fn file(&self) -> PathBuf {
-        self.path("topology.toml")
+    pub(crate) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    pub(crate) fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), contents).unwrap();
+    }
+
+    /// Replaces the topology file, but does not apply it.
+    pub(crate) fn set_topology(&mut self, text: &str) {
+        self.write("topology.toml", text);
+        self.topology = Topology::parse("topology.toml", text).unwrap();
+    }
+
+    /// The names of all nodes in the topology.
+    pub(crate) fn nodes(&self) -> Vec<String> {
+        Vec::from_iter(self.topology.nodes().map(|node| node.name.clone()))
+    }
+
+    /// A command in the directory. Spaces separate its arguments.
+    pub(crate) fn sterna(&self, line: &str) -> Command {
+        let mut command = sterna();
+        command.args(line.split_whitespace()).current_dir(&self.dir);
+        command
     }
 
     /// Makes certificates for all nodes of a topology file, and a CA if there is none.
-    pub(crate) fn certify(&self, file: &Path, certs: &Path) {
-        let mut init = sterna();
-        init.args(["cert", "init", "--cluster", &self.topology.cluster])
-            .arg("--certs")
-            .arg(certs);
-        let mut nodes = sterna();
-        nodes
-            .args(["cert", "node", "--certs"])
-            .arg(certs)
-            .arg("--topology")
-            .arg(file);
-        let is_new = !certs.join("ca.pem").exists();
-        for command in is_new.then_some(&mut init).into_iter().chain([&mut nodes]) {
-            let output = command.output().unwrap();
-            assert!(output.status.success(), "{}", words(&output));
+    pub(crate) fn certify(&self, file: &str, certs: &str) {
+        let cert = |line: &str| expect_exit(0, self.sterna(line).args(["--certs", certs]));
+        let init = format!("cert init --cluster {}", self.topology.cluster);
+        if !self.path(certs).join("ca.pem").exists() {
+            cert(&init);
         }
+        cert(&format!("cert node --topology {file}"));
     }
 
     /// The command that runs a node.
-    pub(crate) fn serve(&self, node: &str, file: &Path, certs: &Path) -> Command {
-        let mut command = sterna();
-        command
-            .args(["serve", "--node", node, "--topology"])
-            .arg(file)
-            .arg("--certs")
-            .arg(certs)
-            .arg("--data")
-            .arg(self.path(&format!("data-{node}")));
-        command
+    pub(crate) fn serve(&self, node: &str) -> Command {
+        self.serve_with(node, "topology.toml", "certs")
+    }
+
+    /// The command that runs a node with another topology file, or other certificates.
+    pub(crate) fn serve_with(&self, node: &str, file: &str, certs: &str) -> Command {
+        let files = format!("--topology {file} --certs {certs} --data data-{node}");
+        self.sterna(&format!("serve --node {node} {files} {}", self.options))
     }
 
     /// Starts a process. Its output is appended to a log.
@@ -116,8 +116,10 @@ impl ProcessCluster {
         self.topology.node_named(node).unwrap().http.clone()
     }
 
+    /// A client whose requests may take longer than by default, because the machine may be busy.
     pub(crate) fn client(&self, node: &str) -> Client {
-        Client::new(&self.endpoint(node)).unwrap()
+        let client = Client::new(&self.endpoint(node)).unwrap();
+        client.with_timeout(Some(Duration::from_secs(20)))
     }
 
     /// Waits until a node is ready and connected to this many others.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_wire::rdb::field;
 
-use super::server::{Client, leaves};
+use crate::harness::{RedisClient, leaves};
 
 /// Collections of each size get another encoding, and so do numbers and strings of each length.
 const FILL: &str = "
@@ -13,16 +13,16 @@ local values = {'', 'a', '\\0\\255\\r\\n', '0', '12', '13', '127', '128', '-1', 
 local long = {('ab'):rep(40), ('x'):rep(5000), ('y'):rep(16377), ('y'):rep(16379), ('z'):rep(70000)}
 local scores = {'inf', '-inf', '0.1', '1e300', '-5e-324', '3', '-7000000000', '0.30000000000000004'}
 local function add(name, i, value)
-    redis.call('rpush', 'list' .. name, value)
-    redis.call('sadd', 'set' .. name, value)
-    redis.call('hset', 'hash' .. name, value, i, 'f' .. i, value)
-    redis.call('zadd', 'zset' .. name, scores[i % #scores + 1], value)
-    redis.call('xadd', 'stream' .. name, math.floor(i / 3) + 1 .. '-' .. i % 3, i % 7 == 0 and 'other' or 'f', value, 'n', i)
+    redis.call_args('rpush', 'list' .. name, value)
+    redis.call_args('sadd', 'set' .. name, value)
+    redis.call_args('hset', 'hash' .. name, value, i, 'f' .. i, value)
+    redis.call_args('zadd', 'zset' .. name, scores[i % #scores + 1], value)
+    redis.call_args('xadd', 'stream' .. name, math.floor(i / 3) + 1 .. '-' .. i % 3, i % 7 == 0 and 'other' or 'f', value, 'n', i)
 end
-for i, value in ipairs(values) do redis.call('set', 'string' .. value, value) add('-small', i, value) end
-for i, value in ipairs(long) do redis.call('set', 'long' .. i, value) add('-long', i, value) end
-for i = 1, size do add('-many', i, 'v' .. i) redis.call('pfadd', 'hll-dense', i, -i) end
-for i, width in ipairs({'-5', '70000', '-5000000000'}) do redis.call('sadd', 'integers' .. i, 1, width) end
+for i, value in ipairs(values) do redis.call_args('set', 'string' .. value, value) add('-small', i, value) end
+for i, value in ipairs(long) do redis.call_args('set', 'long' .. i, value) add('-long', i, value) end
+for i = 1, size do add('-many', i, 'v' .. i) redis.call_args('pfadd', 'hll-dense', i, -i) end
+for i, width in ipairs({'-5', '70000', '-5000000000'}) do redis.call_args('sadd', 'integers' .. i, 1, width) end
 ";
 
 /// The deadlines are far away, so that nothing expires.
@@ -34,19 +34,19 @@ const DETAILS: &str = "PFADD hll-sparse a b c|GEOADD places 13.4 52.5 berlin|SET
     PEXPIREAT stringa 9000000000001|PEXPIREAT list-many 9000000000002|PEXPIREAT stream-small 9000000000003|\
     SELECT 15|SET stringa other PXAT 9000000000004|HSET hash f v|SELECT 0";
 
-pub(crate) fn fill(client: &mut Client) {
+pub(crate) fn fill(client: &mut RedisClient) {
     fill_with(client, 2_500);
 }
 
 /// The largest collections get so many elements.
-pub(crate) fn fill_with(client: &mut Client, size: usize) {
+pub(crate) fn fill_with(client: &mut RedisClient, size: usize) {
     client.script(&format!("local size = {size} {FILL}"));
     client.ok(DETAILS);
 }
 
 /// Compares all keys. Redis 6 does not tell exact deadlines.
-pub(crate) fn assert_same(theirs: &mut Client, ours: &mut Client) {
-    let is_exact = matches!(theirs.call(&["PEXPIRETIME", "k"]), Reply::Integer(_));
+pub(crate) fn assert_same(theirs: &mut RedisClient, ours: &mut RedisClient) {
+    let is_exact = matches!(theirs.call_args(&["PEXPIRETIME", "k"]), Reply::Integer(_));
     for database in (0..16).rev() {
         let [keys, our_keys] = [&mut *theirs, &mut *ours].map(|client| {
             let mut keys = client.strings(&format!("SELECT {database}|KEYS *"));
@@ -63,18 +63,8 @@ pub(crate) fn assert_same(theirs: &mut Client, ours: &mut Client) {
     }
 }
 
-fn read(client: &mut Client, key: &Bytes, is_exact: bool) -> Vec<Bytes> {
-    let mut ask = |line: &str| {
-        let words = line.split(' ');
-        let words = words.map(|word| {
-            if word == "$" {
-                &key[..]
-            } else {
-                word.as_bytes()
-            }
-        });
-        client.call(&Vec::from_iter(words))
-    };
+fn read(client: &mut RedisClient, key: &Bytes, is_exact: bool) -> Vec<Bytes> {
+    let mut ask = |line: &str| client.call_with(line, key);
     let mut all = leaves(&ask("TYPE $"));
     let sorted = |reply: Reply, width| {
         let mut elements = Vec::from_iter(leaves(&reply).chunks(width).map(<[_]>::to_vec));

@@ -4,13 +4,13 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, ChildStdout, Stdio};
 use std::thread;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use sterna_core::evaluation::Reply;
 
 use super::data::{assert_same, fill};
-use super::server::{Client, Server, programs};
-use super::{NODE, PARTITIONED, Sterna, assert_has};
-use crate::harness::wait::until;
+use super::server::{Server, programs};
+use super::{NODE, PARTITIONED, Sterna};
+use crate::harness::{RedisClient, assert_has, send_signal, until};
 
 /// A running import. It is killed when this is dropped.
 struct Import {
@@ -21,7 +21,9 @@ struct Import {
 impl Import {
     /// Starts it, and waits until it is current.
     fn start(sterna: &Sterna, url: &str) -> Self {
-        let mut command = sterna.cluster.command(NODE, &["import", url, "--flush"]);
+        let mut command = sterna
+            .cluster
+            .command(NODE, &format!("import {url} --flush"));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let out = BufReader::new(process.stdout.take().unwrap());
@@ -36,7 +38,7 @@ impl Import {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process), signal).unwrap();
+        send_signal(&self.process, signal);
     }
 
     /// Waits until it ends with this code. Returns what it has printed.
@@ -57,7 +59,7 @@ impl Drop for Import {
     }
 }
 
-fn write_round(client: &mut Client, n: usize) {
+fn write_round(client: &mut RedisClient, n: usize) {
     client.ok(&format!(
         "INCR count|RPUSH log {n}|SET key{n} v EX 9000|SETEX session 9000 {n}|INCRBYFLOAT sum 0.5|HINCRBYFLOAT sums f 0.25|\
          SADD pool {n} x{n}|SPOP pool|ZINCRBY scores 1.5 m|PFADD hll-live {n}|SET near {n} EX 170|RENAME near renamed|\
@@ -70,7 +72,7 @@ fn write_round(client: &mut Client, n: usize) {
         "HSETEX sums FIELDS 1 g 1",
         "XADD once IDMPAUTO p * n 1",
     ] {
-        client.call(&Vec::from_iter(line.split(' ')));
+        client.call(line);
     }
 }
 
@@ -84,7 +86,7 @@ async fn a_move_under_writes_loses_none() {
             let mut theirs = source.client();
             theirs.ok("AUTH p@ss|XGROUP CREATE jobs workers $ MKSTREAM");
             fill(&mut theirs);
-            let refused = sterna.run(2, &["import", &source.url(), "--flush"]);
+            let refused = sterna.run(2, &format!("import {} --flush", source.url()));
             assert_has(&refused, &["needs a password"]);
             let url = source.url().replace("//", "//:p%40ss@");
             let mut import = thread::scope(|scope| {
@@ -102,7 +104,10 @@ async fn a_move_under_writes_loses_none() {
             import.signal(Signal::INT);
             assert_has(&import.end(0), &["later writes, 0 problems"]);
             assert_same(&mut theirs, &mut sterna.client());
-            assert_has(&sterna.run(2, &["import", &url]), &["has keys", "--flush"]);
+            assert_has(
+                &sterna.run(2, &format!("import {url}")),
+                &["has keys", "--flush"],
+            );
         }
     }
 }

@@ -5,15 +5,15 @@
 pub(crate) mod data;
 mod fuzz;
 mod live;
-pub(crate) mod server;
+mod server;
 
 use std::fs;
 
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::{free_port, topology};
 use data::{assert_same, fill, fill_with};
-use server::{Client, Server, programs};
+use server::{Server, programs};
 use sterna_core::evaluation::Reply;
+
+use crate::harness::{ProcessCluster, RedisClient, assert_has, topology, with_ports};
 
 const NODE: &str = "us-1";
 const KEYSPACES: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n\
@@ -23,7 +23,6 @@ const PARTITIONED: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\npa
 /// A cluster of one node.
 struct Sterna {
     cluster: ProcessCluster,
-    port: u16,
 }
 
 impl Sterna {
@@ -32,34 +31,18 @@ impl Sterna {
     }
 
     async fn with(keyspaces: &str) -> Self {
-        let (port, cluster_port) = (free_port(), free_port());
-        let address = format!(
-            "\nredis = \"127.0.0.1:{port}\"\nredis_cluster = \"127.0.0.1:{cluster_port}\"\npeer = "
-        );
-        let text = topology("move", &[("us", 1)], "", keyspaces).replacen("\npeer = ", &address, 1);
-        let mut cluster = ProcessCluster::new(&text);
-        cluster.start_all(&[NODE]).await;
-        cluster.succeed(NODE, &["upgrade", "finish"]);
-        Self { cluster, port }
+        let text = topology("move", &[("us", 1)]) + keyspaces;
+        let cluster = ProcessCluster::launch(&with_ports(&text, &["redis", "redis_cluster"])).await;
+        Self { cluster }
     }
 
-    fn client(&self) -> Client {
-        Client::connect(self.port)
+    fn client(&self) -> RedisClient {
+        self.cluster.redis(NODE)
     }
 
     /// Runs a command that must end with this code. Returns what it has printed.
-    fn run(&self, code: i32, args: &[&str]) -> String {
-        let output = self.cluster.run(NODE, args);
-        let words = words(&output);
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {words}");
-        words
-    }
-}
-
-#[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "`{part}` is not in:\n{text}");
+    fn run(&self, code: i32, line: &str) -> String {
+        self.cluster.expect(code, NODE, line)
     }
 }
 
@@ -72,17 +55,17 @@ async fn a_snapshot_moves_in_and_back() {
         let mut theirs = source.client();
         fill(&mut theirs);
         // The servers write this length in different ways, and do not read each other's.
-        theirs.script("redis.call('xadd', 'odd', 1, 'f', ('y'):rep(16378))");
+        theirs.script("redis.call_args('xadd', 'odd', 1, 'f', ('y'):rep(16378))");
         let file = source.save();
         // The second import replaces the keys of the first.
-        sterna.run(0, &["import", &file, "--flush"]);
-        sterna.run(0, &["import", &file]);
-        let refusal = sterna.run(2, &["import", &file, "--flush", "--keyspace", "default"]);
+        sterna.run(0, &format!("import {file} --flush"));
+        sterna.run(0, &format!("import {file}"));
+        let refusal = sterna.run(2, &format!("import {file} --flush --keyspace default"));
         assert_has(&refusal, &["`default`"]);
         assert_same(&mut theirs, &mut sterna.client());
         theirs.ok("DEL odd");
         sterna.client().ok("DEL odd");
-        sterna.run(0, &["export", "back.rdb"]);
+        sterna.run(0, "export back.rdb");
         let reader = if source.major >= 7 {
             &program
         } else {
@@ -105,28 +88,16 @@ async fn a_snapshot_moves_into_several_partitions_and_back() {
     let mut theirs = source.client();
     fill_with(&mut theirs, 200);
     sterna.client().ok("MSET a 1 b 2 c 3");
-    sterna.run(0, &["import", &source.save(), "--flush"]);
-    sterna.run(0, &["export", "back.rdb"]);
+    sterna.run(0, &format!("import {} --flush", source.save()));
+    sterna.run(0, "export back.rdb");
     let again = Server::start(&program, &[], Some(&sterna.cluster.path("back.rdb")));
     assert_same(&mut theirs, &mut again.client());
 
-    let node = sterna.cluster.topology.node_named(NODE).unwrap();
-    let export = |code, address: &Option<String>| {
-        sterna.run(
-            code,
-            &[
-                "export",
-                "back.rdb",
-                "--redis-endpoint",
-                address.as_ref().unwrap(),
-            ],
-        )
-    };
-    export(0, &node.redis);
-    assert_has(
-        &export(2, &node.redis_cluster),
-        &["clients of Redis Cluster"],
-    );
+    let export = "export back.rdb --redis-endpoint";
+    let export = |code, address| sterna.run(code, &format!("{export} {address}"));
+    export(0, sterna.cluster.redis_address(NODE));
+    let refusal = export(2, sterna.cluster.redis_cluster_address(NODE));
+    assert_has(&refusal, &["clients of Redis Cluster"]);
 }
 
 #[tokio::test]
@@ -138,16 +109,16 @@ async fn keys_that_are_too_large_for_a_reply_move_in_and_back() {
     let mut theirs = source.client();
     theirs.script(
         "local long = ('x'):rep(25000) for i = 1, 620 do
-            redis.call('rpush', 'list', long .. i) redis.call('hset', 'hash', i, long)
-            redis.call('sadd', 'set', long .. i) redis.call('zadd', 'zset', i / 3, long .. i)
-            redis.call('xadd', 'stream', i, 'f', long) end
-        for i = 1, 3 do redis.call('hset', 'few', i, long:rep(200)) end",
+            redis.call_args('rpush', 'list', long .. i) redis.call_args('hset', 'hash', i, long)
+            redis.call_args('sadd', 'set', long .. i) redis.call_args('zadd', 'zset', i / 3, long .. i)
+            redis.call_args('xadd', 'stream', i, 'f', long) end
+        for i = 1, 3 do redis.call_args('hset', 'few', i, long:rep(200)) end",
     );
     theirs.ok(
         "XGROUP CREATE stream g 0|XREADGROUP GROUP g c COUNT 5 STREAMS stream >|EXPIRE list 9000",
     );
-    sterna.run(0, &["import", &source.save()]);
-    sterna.run(0, &["export", "back.rdb"]);
+    sterna.run(0, &format!("import {}", source.save()));
+    sterna.run(0, "export back.rdb");
     let again = Server::start(&program, &[], Some(&sterna.cluster.path("back.rdb")));
     assert_same(&mut theirs, &mut again.client());
 }
@@ -175,18 +146,18 @@ async fn what_does_not_fit_is_named_before_anything_is_written() {
             (&["HEXPIRE", "hash", "900", "FIELDS", "1", "a"], "\"hash\""),
             (&["ARSET", "array", "3", "a", "1", "1.5"], "\"array\""),
         ] {
-            if !matches!(theirs.call(command), Reply::Error(_)) {
+            if !matches!(theirs.call_args(command), Reply::Error(_)) {
                 named.push(name);
             }
         }
         let (file, url) = (source.save(), source.url());
-        for args in [&[&file, "--check"][..], &[&file], &[&url, "--check"]] {
-            let printed = sterna.run(1, &[&["import"], args].concat());
+        for (source, option) in [(&file, "--check"), (&file, ""), (&url, "--check")] {
+            let printed = sterna.run(1, &format!("import {source} {option}"));
             assert_has(&printed, &named);
             assert_has(&printed, &[&format!("{} problems", named.len())]);
         }
         assert_eq!(sterna.client().ok("DBSIZE"), Reply::Integer(0));
-        let printed = sterna.run(1, &["import", &file, "--partial", "-k", "strong"]);
+        let printed = sterna.run(1, &format!("import {file} --partial -k strong"));
         assert_has(&printed, &["\"three\"", "2 MiB", "2 keys written"]);
         assert_eq!(ours.ok("HLEN hash"), Reply::Integer(2));
     }
@@ -212,8 +183,8 @@ async fn a_damaged_file_is_refused_with_its_place() {
             ),
             (b"*2\r\n$6\r\nSELECT\r\n".to_vec(), "it is no RDB file"),
         ] {
-            fs::write(sterna.cluster.path("bad.rdb"), bytes).unwrap();
-            let printed = sterna.run(2, &["import", "bad.rdb"]);
+            sterna.cluster.write("bad.rdb", bytes);
+            let printed = sterna.run(2, "import bad.rdb");
             assert_has(&printed, &[message, "Nothing was written"]);
         }
         assert_eq!(sterna.client().ok("DBSIZE"), Reply::Integer(0));
@@ -230,37 +201,28 @@ async fn keys_move_by_migrate_and_back_by_dump() {
         fill(&mut theirs);
         // MIGRATE sends the time that is left, not the deadline.
         theirs.script(
-            "for _, key in ipairs(redis.call('keys', '*')) do redis.call('persist', key) end",
+            "for _, key in ipairs(redis.call_args('keys', '*')) do redis.call_args('persist', key) end",
         );
         theirs.ok("SELECT 15|FLUSHDB|SELECT 0");
         let keys = theirs.strings("KEYS *");
-        let port = sterna.port.to_string();
-        let start = [
-            "MIGRATE",
-            "127.0.0.1",
-            &port,
-            "",
-            "0",
-            "60000",
-            "COPY",
-            "REPLACE",
-            "KEYS",
-        ];
-        let mut migrate = start.map(str::as_bytes).to_vec();
+        let target = sterna.cluster.redis_address(NODE).replace(':', " ");
+        // The argument after the port is empty.
+        let start = format!("MIGRATE {target}  0 60000 COPY REPLACE KEYS");
+        let mut migrate = Vec::from_iter(start.split(' ').map(str::as_bytes));
         migrate.extend(keys.iter().map(|key| &key[..]));
         for _ in 0..2 {
-            assert_eq!(theirs.call(&migrate), Reply::OK);
+            assert_eq!(theirs.call_args(&migrate), Reply::OK);
             assert_same(&mut theirs, &mut ours);
         }
         if source.major < 7 {
             continue;
         }
         for key in &keys {
-            let Reply::Bulk(payload) = ours.call(&[b"DUMP", &key[..]]) else {
+            let Reply::Bulk(payload) = ours.call_args(&[b"DUMP", &key[..]]) else {
                 panic!("no payload of {key:?}");
             };
             let restore = [b"RESTORE", &key[..], b"0", &payload, b"REPLACE"];
-            assert_eq!(theirs.call(&restore), Reply::OK);
+            assert_eq!(theirs.call_args(&restore), Reply::OK);
         }
         assert_same(&mut theirs, &mut ours);
     }
@@ -298,24 +260,16 @@ async fn restore_has_the_options_and_errors_of_redis() {
         "RESTORE k 1 $ ABSTTL REPLACE",
         "EXISTS k",
     ] {
-        let words = line.split(' ');
-        let words = words.map(|word| {
-            if word == "$" {
-                &payload[..]
-            } else {
-                word.as_bytes()
-            }
-        });
-        let words: Vec<&[u8]> = words.collect();
-        assert_eq!(ours.call(&words), theirs.call(&words), "{line}");
+        let expected = theirs.call_with(line, &payload);
+        assert_eq!(ours.call_with(line, &payload), expected, "{line}");
     }
     // It fails after its first elements were written.
-    theirs.script("for i = 1, 3000 do redis.call('rpush', 'from', i) end redis.call('rpush', 'from', ('x'):rep(9e6))");
+    theirs.script("for i = 1, 3000 do redis.call_args('rpush', 'from', i) end redis.call_args('rpush', 'from', ('x'):rep(9e6))");
     let Reply::Bulk(payload) = theirs.ok("DUMP from") else {
         panic!("no payload");
     };
     ours.ok("SET k stays");
-    let refused = ours.call(&[b"RESTORE", &b"k"[..], b"0", &payload, b"REPLACE"]);
+    let refused = ours.call_args(&[b"RESTORE", &b"k"[..], b"0", &payload, b"REPLACE"]);
     assert_has(&format!("{refused:?}"), &["value_bytes_max"]);
     assert_eq!(ours.ok("GET k"), Reply::Bulk("stays".into()));
 }

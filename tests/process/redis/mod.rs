@@ -9,85 +9,56 @@ mod subscribers;
 mod tracking;
 mod true_replies;
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
 use std::ops::Range;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{free_port, topology};
 use sterna_evaluator::ScriptTexts;
 use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
+use crate::harness::{ProcessCluster, REDIS_KEYSPACE, RedisClient, skip, topology, with_ports};
+
 /// Enough to favour each section of `commands.txt` once. `sterna-redis-comparison` compares others.
 const SEEDS: Range<u64> = 0..22;
-
-const KEYSPACE: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
-
-/// A cluster whose nodes do not run yet, and their addresses for Redis clients.
-fn prepare<const N: usize>(regions: &[(&str, usize)]) -> (ProcessCluster, [String; N]) {
-    let addresses = [(); N].map(|()| format!("127.0.0.1:{}", free_port()));
-    let text = topology("redis", regions, "", KEYSPACE);
-    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
-    let parts = text.split_inclusive('\n').map(|line| {
-        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
-        added.unwrap_or_default() + line
-    });
-    (ProcessCluster::new(&parts.collect::<String>()), addresses)
-}
 
 /// A cluster with these nodes, and their addresses for Redis clients.
 async fn start<const N: usize>(
     regions: &[(&str, usize)],
     nodes: [&str; N],
 ) -> (ProcessCluster, [String; N]) {
-    let (mut cluster, addresses) = prepare(regions);
-    cluster.start_all(&nodes).await;
-    cluster.succeed(nodes[0], &["upgrade", "finish"]);
+    let text = topology("redis", regions) + REDIS_KEYSPACE;
+    let cluster = ProcessCluster::launch(&with_ports(&text, &["redis"])).await;
+    let addresses = nodes.map(|node| cluster.redis_address(node));
     (cluster, addresses)
-}
-
-/// Sends commands, between which stands `|`, and returns the lines of their replies in the same way.
-fn call(client: &mut BufReader<TcpStream>, commands: &str) -> String {
-    let sent = format!("{commands}|ECHO end|").replace('|', "\r\n");
-    client.get_mut().write_all(sent.as_bytes()).unwrap();
-    let mut replies = String::new();
-    while !replies.ends_with("$3\r\nend\r\n") {
-        assert_ne!(client.read_line(&mut replies).unwrap(), 0, "{replies}");
-    }
-    replies.replace("$3\r\nend\r\n", "").replace("\r\n", "|")
 }
 
 #[tokio::test]
 async fn scripts_stay_known_to_a_connection_when_the_leader_changes() {
     let nodes = ["us-1", "us-2", "us-3"];
     let (mut cluster, addresses) = start(&[("us", 3)], nodes).await;
-    let connect = |at: usize| BufReader::new(TcpStream::connect(&addresses[at]).unwrap());
+    let connect = |at: usize| RedisClient::connect(&addresses[at]);
     let [loaded, run, foreign] = ["return(1)", "return(2)", "return(3)"]
         .map(|text| ScriptTexts::default().add(text.as_bytes()));
     let [loaded, run, foreign] = [&loaded, &run, &foreign].map(|sha| str::from_utf8(sha).unwrap());
     // At most one of these two nodes leads.
     for at in 0..2 {
         let mut client = connect(at);
-        call(&mut client, "SCRIPT FLUSH");
-        call(&mut connect(2), "SCRIPT LOAD return(3)");
+        client.call_raw("SCRIPT FLUSH");
+        connect(2).call_raw("SCRIPT LOAD return(3)");
         let first = format!("SCRIPT LOAD return(1)|EVAL return(2) 0|EVALSHA {foreign} 0");
-        assert_eq!(call(&mut client, &first), format!("$40|{loaded}|:2|:3|"));
+        assert_eq!(client.call_raw(&first), format!("$40|{loaded}|:2|:3|"));
         let others = [nodes[1 - at], nodes[2]];
         cluster.kill(&others);
-        for node in others {
-            cluster.start(node);
-        }
+        cluster.start_each(&others);
         cluster.ready_all(&nodes).await;
         // Whoever leads now forgets the scripts, too.
-        assert_eq!(call(&mut connect(2), "SCRIPT FLUSH"), "+OK|");
+        assert_eq!(connect(2).call_raw("SCRIPT FLUSH"), "+OK|");
         let all = format!("MULTI|EVALSHA {loaded} 0|EVALSHA {run} 0|EVALSHA {foreign} 0|EXEC");
-        assert!(call(&mut client, &all).ends_with("*3|:1|:2|:3|"));
+        assert!(client.call_raw(&all).ends_with("*3|:1|:2|:3|"));
         let exists = format!("SCRIPT EXISTS {loaded}");
         let flush = format!("{exists}|SCRIPT FLUSH|{exists}");
-        assert_eq!(call(&mut client, &flush), "*1|:1|+OK|*1|:0|");
-        assert_eq!(call(&mut client, &exists), "*1|:0|");
+        assert_eq!(client.call_raw(&flush), "*1|:1|+OK|*1|:0|");
+        assert_eq!(client.call_raw(&exists), "*1|:0|");
     }
 }
 
@@ -95,7 +66,7 @@ async fn scripts_stay_known_to_a_connection_when_the_leader_changes() {
 #[tokio::test]
 async fn scripts_do_not_crash_the_node() {
     let (_cluster, [address]) = start(&[("us", 1)], ["us-1"]).await;
-    let mut client = BufReader::new(TcpStream::connect(address).unwrap());
+    let mut client = RedisClient::connect(&address);
     for (script, reason) in [
         ("return unpack({1}, 0, 2147483647)", "too many results"),
         (
@@ -119,9 +90,7 @@ async fn scripts_do_not_crash_the_node() {
             "stack overflow",
         ),
     ] {
-        writeln!(client.get_mut(), "EVAL \"{script}\" 0").unwrap();
-        let mut reply = String::new();
-        client.read_line(&mut reply).unwrap();
+        let reply = client.call(&format!("EVAL \"{script}\" 0"));
         assert!(reply.contains(reason), "{script}: {reply}");
     }
 }
@@ -129,8 +98,7 @@ async fn scripts_do_not_crash_the_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_endpoint_replies_as_redis_does() {
     let Some(redis) = RedisServer::start().unwrap() else {
-        println!("not tested: there is no program redis-server");
-        return;
+        return skip("the program redis-server");
     };
     let nodes = ["us-1", "eu-1"];
     let (mut cluster, [ours, second]) = start(&[("us", 1), ("eu", 1)], nodes).await;

@@ -1,15 +1,13 @@
 //! Keyspace notifications of real processes: compared with those of the real server, and in two regions.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{free_port, topology};
+use super::start;
+use crate::harness::{RedisClient, skip, until};
 use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
 
-/// `tests/redis.rs` compares earlier ones.
+/// `the_endpoint_replies_as_redis_does` compares earlier ones.
 const SEEDS: Range<u64> = 100..144;
 /// Far less than the 40 seconds for which the deletion of an expired key waits.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,69 +26,16 @@ const RARE: &str = "GET a|MGET a b|EXISTS a|TTL a|TYPE a|OBJECT ENCODING a|WATCH
     COPY l k REPLACE|MOVE k 2|RPUSH list a|LMOVE list other LEFT RIGHT|SADD set m|SMOVE set members m|SUNIONSTORE l members|\
     ZADD z XX 1 m|ZINCRBY z 1 m|HSETNX hash f v|SETEX t 99 v|SETBIT bits 0 0|SETRANGE range 0 a|INCR number";
 
-/// A cluster with a node in each of these regions, and their addresses for Redis clients.
-async fn start<const N: usize>(regions: [&str; N]) -> (ProcessCluster, [String; N]) {
-    let addresses = regions.map(|_| format!("127.0.0.1:{}", free_port()));
-    let keyspace = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
-    let text = topology("notify", &regions.map(|name| (name, 1)), "", keyspace);
-    let mut lines = addresses.iter().map(|one| format!("redis = \"{one}\"\n"));
-    let parts = text.split_inclusive('\n').map(|line| {
-        let added = line.starts_with("peer = ").then(|| lines.next().unwrap());
-        added.unwrap_or_default() + line
-    });
-    let mut cluster = ProcessCluster::new(&parts.collect::<String>());
-    let nodes = regions.map(|name| format!("{name}-1"));
-    let nodes = nodes.each_ref().map(String::as_str);
-    cluster.start_all(&nodes).await;
-    cluster.succeed(nodes[0], &["upgrade", "finish"]);
-    (cluster, addresses)
-}
-
-struct Client(BufReader<TcpStream>);
-
-impl Client {
-    fn new(address: &str) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Self(BufReader::new(stream))
-    }
-
+impl RedisClient {
     fn subscriber(address: &str, pattern: &str) -> Self {
-        let mut client = Self::new(address);
-        client.call(&format!("PSUBSCRIBE {pattern}"));
+        let mut client = Self::connect(address).with_timeout(TIMEOUT);
+        client.ok(&format!("PSUBSCRIBE {pattern}"));
         client
-    }
-
-    /// Sends commands, between which stands `|`. None may fail. Returns the words of the last reply.
-    fn call(&mut self, commands: &str) -> Vec<String> {
-        let mut reply = Vec::new();
-        for command in commands.split('|') {
-            let line = format!("{command}\r\n");
-            self.0.get_mut().write_all(line.as_bytes()).unwrap();
-            reply = self.receive();
-        }
-        reply
-    }
-
-    fn receive(&mut self) -> Vec<String> {
-        let mut line = String::new();
-        self.0.read_line(&mut line).unwrap();
-        let (kind, text) = line.trim_end().split_at(1);
-        match (kind, text.parse::<usize>()) {
-            ("-", _) => panic!("{text}"),
-            ("*", Ok(count)) => (0..count).flat_map(|_| self.receive()).collect(),
-            ("$", Ok(length)) => {
-                let mut bytes = vec![0; length + 2];
-                self.0.read_exact(&mut bytes).unwrap();
-                vec![bytes[..length].escape_ascii().to_string()]
-            }
-            _ => vec![text.to_owned()],
-        }
     }
 
     /// The channel and the text of the next message.
     fn event(&mut self) -> String {
-        self.receive()[2..].join(" ")
+        self.receive().splitn(3, ' ').last().unwrap().to_owned()
     }
 
     /// The messages before this one.
@@ -102,21 +47,21 @@ impl Client {
 
 /// A server with a subscriber of all events.
 struct Observed {
-    client: Client,
-    subscriber: Client,
+    client: RedisClient,
+    subscriber: RedisClient,
 }
 
 impl Observed {
     fn new(address: &str) -> Self {
         Self {
-            client: Client::new(address),
-            subscriber: Client::subscriber(address, "__key*"),
+            client: RedisClient::connect(address),
+            subscriber: RedisClient::subscriber(address, "__key*"),
         }
     }
 
     /// The events since the last call.
     fn events(&mut self) -> Vec<String> {
-        self.client.call("SET end 1|DEL end");
+        self.client.ok("SET end 1|DEL end");
         self.subscriber.events_until("__keyevent@0__:del end")
     }
 }
@@ -137,13 +82,18 @@ fn check_equal([ours, theirs]: &mut [Observed; 2], what: &str) {
 #[tokio::test]
 async fn commands_have_the_events_that_they_have_in_redis() {
     let Some(redis) = RedisServer::start().unwrap() else {
-        println!("not tested: there is no program redis-server");
-        return;
+        return skip("the program redis-server");
     };
-    let (_cluster, [ours]) = start(["us"]).await;
+    let (_cluster, [ours]) = start(&[("us", 1)], ["us-1"]).await;
     let mut both = [&ours, &redis.address].map(|address| Observed::new(address));
     let call = |both: &mut [Observed; 2], command: &str| {
-        both.each_mut().map(|server| server.client.call(command))
+        let replies = both
+            .each_mut()
+            .map(|server| server.client.call_raw(command));
+        for reply in &replies {
+            assert!(!format!("|{reply}").contains("|-"), "{command}: {reply}");
+        }
+        replies
     };
     for classes in ["KEAnm", "Eg$z", "KEglsht"] {
         let setting = "notify-keyspace-events";
@@ -169,20 +119,21 @@ async fn commands_have_the_events_that_they_have_in_redis() {
 
 #[tokio::test]
 async fn two_regions_share_the_setting_and_each_has_its_own_events() {
-    let (mut cluster, [us, eu]) = start(["us", "eu"]).await;
-    let [mut in_us, mut in_eu] = [&us, &eu].map(|at| Client::subscriber(at, "__keyevent@0__:*"));
-    let mut client = Client::new(&us);
-    client.call("CONFIG SET notify-keyspace-events Eghx|FLUSHALL");
+    let (mut cluster, [us, eu]) = start(&[("us", 1), ("eu", 1)], ["us-1", "eu-1"]).await;
+    let [mut in_us, mut in_eu] =
+        [&us, &eu].map(|at| RedisClient::subscriber(at, "__keyevent@0__:*"));
+    let mut client = RedisClient::connect(&us);
+    client.ok("CONFIG SET notify-keyspace-events Eghx|FLUSHALL");
     let get = "CONFIG GET notify-keyspace-events";
-    let mut remote = Client::new(&eu);
-    assert!((0..100_000).any(|_| remote.call(get)[1] == "ghxE"));
-    assert_eq!(remote.call("DBSIZE"), ["0"]);
+    let mut remote = RedisClient::connect(&eu);
+    until(get, async || remote.strings(get)[1] == "ghxE").await;
+    assert_eq!(remote.call("DBSIZE"), "0");
     for (command, local, merged) in [
         ("HSET h f v", "hset h", "set h"),
         ("DEL h", "del h", "del h"),
-        ("SET session v PX 300", "expire session", "expired session"),
+        ("SET session v EX 3", "expire session", "expired session"),
     ] {
-        client.call(command);
+        client.ok(command);
         assert_eq!(in_us.event(), format!("__keyevent@0__:{local}"));
         assert_eq!(in_eu.event(), format!("__keyevent@0__:{merged}"));
     }
@@ -190,13 +141,13 @@ async fn two_regions_share_the_setting_and_each_has_its_own_events() {
 
     // Neither the setting nor `expired` needs the other region.
     cluster.kill(&["us-1"]);
-    remote.call("SET alone v PX 50");
+    remote.ok("SET alone v PX 50");
     let events = in_eu.events_until("__keyevent@0__:expired alone");
     assert_eq!(events, ["__keyevent@0__:expire alone"]);
     cluster.start("us-1");
     cluster.ready_all(&["us-1", "eu-1"]).await;
-    let mut in_us = Client::subscriber(&us, "__keyevent@0__:*");
-    Client::new(&us).call("SET later v PX 50");
+    let mut in_us = RedisClient::subscriber(&us, "__keyevent@0__:*");
+    RedisClient::connect(&us).ok("SET later v PX 50");
     let events = in_us.events_until("__keyevent@0__:expired later");
     assert!(events.contains(&"__keyevent@0__:expire later".to_owned()));
 }

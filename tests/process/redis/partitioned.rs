@@ -2,44 +2,18 @@
 
 use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers, Slots};
 
-use super::{KEYSPACE, SEEDS};
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{free_port, topology};
+use super::SEEDS;
+use crate::harness::{ProcessCluster, REDIS_KEYSPACE, setting, skip, topology, with_ports};
 
-/// The addresses of a node.
-struct Ports {
-    ordinary: String,
-    cluster: String,
-}
-
-/// Starts one node in each region.
-async fn start<const N: usize>(regions: [&str; N]) -> (ProcessCluster, [Ports; N]) {
-    let address = || format!("127.0.0.1:{}", free_port());
-    let ports = regions.map(|_| Ports {
-        ordinary: address(),
-        cluster: address(),
-    });
-    let keyspace = format!("{KEYSPACE}partitions = 16\n");
-    let mut text = topology("redis", &regions.map(|region| (region, 1)), "", &keyspace);
-    let nodes = regions.map(|region| format!("{region}-1"));
-    for (node, Ports { ordinary, cluster }) in nodes.iter().zip(&ports) {
-        let id = format!("id = \"{node}\"\n");
-        let more = format!("{id}redis = \"{ordinary}\"\nredis_cluster = \"{cluster}\"\n");
-        text = text.replace(&id, &more);
-    }
-    let mut cluster = ProcessCluster::new(&text);
-    cluster
-        .start_all(&nodes.each_ref().map(String::as_str))
-        .await;
-    cluster.succeed(&nodes[0], &["upgrade", "finish"]);
-    cluster.ready_all(&nodes).await;
-    (cluster, ports)
+async fn start(regions: &[(&str, usize)]) -> ProcessCluster {
+    let text = topology("redis", regions) + REDIS_KEYSPACE + "partitions = 16\n";
+    ProcessCluster::launch(&with_ports(&text, &["redis", "redis_cluster"])).await
 }
 
 fn compare(servers: Servers, slots: Slots) {
     let comparison = Comparison::new(servers, &[]).unwrap().with_slots(slots);
     assert!(comparison.unknown.is_empty(), "{:?}", comparison.unknown);
-    let seeds = std::env::var("STERNA_SEEDS").map_or(SEEDS, |count| 0..count.parse().unwrap());
+    let seeds = setting("STERNA_SEEDS").map_or(SEEDS, |count| 0..count);
     let run = |seed| comparison.run(seed, COMMANDS_PER_SEED).unwrap();
     let mismatches: Vec<String> = seeds
         .filter_map(run)
@@ -52,14 +26,13 @@ fn compare(servers: Servers, slots: Slots) {
 #[tokio::test]
 async fn the_ordinary_port_replies_as_redis_does() {
     let Some(redis) = RedisServer::start().unwrap() else {
-        println!("not tested: there is no program redis-server");
-        return;
+        return skip("the program redis-server");
     };
-    let (_cluster, [us, eu]) = start(["us", "eu"]).await;
+    let cluster = start(&[("us", 1), ("eu", 1)]).await;
     let servers = Servers {
-        ours: us.ordinary,
+        ours: cluster.redis_address("us-1"),
         theirs: redis.address.clone(),
-        second_region: Some(eu.ordinary),
+        second_region: Some(cluster.redis_address("eu-1")),
     };
     compare(servers, Slots::Divided);
 }
@@ -67,12 +40,11 @@ async fn the_ordinary_port_replies_as_redis_does() {
 #[tokio::test]
 async fn the_cluster_port_replies_as_redis_cluster_does() {
     let Some(redis) = RedisServer::start_cluster().unwrap() else {
-        println!("not tested: there is no program redis-server");
-        return;
+        return skip("the program redis-server");
     };
-    let (_cluster, [us]) = start(["us"]).await;
+    let cluster = start(&[("us", 1)]).await;
     let servers = Servers {
-        ours: us.cluster,
+        ours: cluster.redis_cluster_address("us-1"),
         theirs: redis.address.clone(),
         second_region: None,
     };

@@ -1,10 +1,8 @@
 //! What Redis clients can ask about their region, and about others.
 
-use std::io::Read as _;
-
-use super::tracking::{connect, id, read_until, send};
-use super::{call, start};
-use crate::harness::wait::until;
+use super::start;
+use super::tracking::id;
+use crate::harness::{RedisClient, until};
 
 /// The text of a reply that is a string.
 fn text(reply: &str) -> &str {
@@ -15,18 +13,23 @@ fn text(reply: &str) -> &str {
 async fn clients_wait_for_regions_and_take_their_sessions_along() {
     let nodes = ["us-1", "eu-1", "ap-1"];
     let (mut cluster, addresses) = start(&[("us", 1), ("eu", 1), ("ap", 1)], nodes).await;
-    let [mut us, mut eu, mut ap] = addresses.each_ref().map(|address| connect(address));
-    assert_eq!(call(&mut us, "SET k 1|STERNA.WAIT 0"), "+OK|:2|");
-    assert_eq!(
-        call(&mut eu, "GET k") + &call(&mut ap, "GET k"),
-        "$1|1|$1|1|"
+    let [mut us, mut eu, mut ap] = addresses
+        .each_ref()
+        .map(|address| RedisClient::connect(address));
+    assert_eq!(us.call_raw("SET k 1|STERNA.WAIT 0"), "+OK|:2|");
+    assert_eq!(eu.call_raw("GET k") + &ap.call_raw("GET k"), "$1|1|$1|1|");
+    assert!(
+        us.call_raw("STERNA.WAIT 0 mars")
+            .starts_with("-ERR the keyspace is in no region")
     );
-    assert!(call(&mut us, "STERNA.WAIT 0 mars").starts_with("-ERR the keyspace is in no region"));
-    assert!(call(&mut us, "STERNA.SESSION nonsense").starts_with("-ERR the session token"));
+    assert!(
+        us.call_raw("STERNA.SESSION nonsense")
+            .starts_with("-ERR the session token")
+    );
     for number in 0..20 {
-        call(&mut us, &format!("SET k {number}"));
-        let token = call(&mut us, "STERNA.SESSION");
-        let read = call(&mut eu, &format!("STERNA.SESSION {} 0|GET k", text(&token)));
+        us.call_raw(&format!("SET k {number}"));
+        let token = us.call_raw("STERNA.SESSION");
+        let read = eu.call_raw(&format!("STERNA.SESSION {} 0|GET k", text(&token)));
         assert!(
             read.starts_with("+OK|") && read.ends_with(&format!("|{number}|")),
             "{read}"
@@ -34,74 +37,80 @@ async fn clients_wait_for_regions_and_take_their_sessions_along() {
     }
 
     // From Redis to HTTP, and back.
-    call(&mut us, "SET k redis");
-    let token = call(&mut us, "STERNA.SESSION");
-    let options = ["--keyspace", "redis", "--session", text(&token)];
-    let read = cluster.succeed("eu-1", &[&["get", "k"], &options[..]].concat());
+    us.call_raw("SET k redis");
+    let token = us.call_raw("STERNA.SESSION");
+    let options = format!("--keyspace redis --session {}", text(&token));
+    let read = cluster.succeed("eu-1", &format!("get k {options}"));
     assert!(read.starts_with("redis"), "{read}");
-    let put = [&["put", "k", "http", "--json"], &options[..]].concat();
+    let put = format!("put k http --json {options}");
     let written: serde_json::Value =
         serde_json::from_slice(&cluster.run("eu-1", &put).stdout).unwrap();
     let go_on = format!(
         "STERNA.SESSION {} 0|GET k",
         written["session"].as_str().unwrap()
     );
-    assert_eq!(call(&mut ap, &go_on), "+OK|$4|http|");
+    assert_eq!(ap.call_raw(&go_on), "+OK|$4|http|");
     until("the lag is known", async || {
-        let info = call(&mut us, "INFO regions");
+        let info = us.call_raw("INFO regions");
         info.contains("|region:us|") && info.matches("state=reachable").count() == 2
     })
     .await;
 
-    assert_eq!(call(&mut ap, "STERNA.WAIT 0"), ":2|");
-    assert_eq!(call(&mut eu, "STERNA.WAIT 0"), ":2|");
+    assert_eq!(ap.call_raw("STERNA.WAIT 0"), ":2|");
+    assert_eq!(eu.call_raw("STERNA.WAIT 0"), ":2|");
     cluster.kill(&["ap-1"]);
     let waits = "SET k last|STERNA.WAIT 0 eu|STERNA.WAIT 300 ap";
-    assert_eq!(call(&mut us, waits), "+OK|:1|:0|");
+    assert_eq!(us.call_raw(waits), "+OK|:1|:0|");
     until("the region is missed", async || {
-        call(&mut us, "INFO regions").contains("name=ap,state=unreachable")
+        us.call_raw("INFO regions")
+            .contains("name=ap,state=unreachable")
     })
     .await;
-    let token = call(&mut us, "STERNA.SESSION");
+    let token = us.call_raw("STERNA.SESSION");
     cluster.kill(&["us-1", "eu-1"]);
     cluster.start("ap-1");
     cluster.ready("ap-1", 0).await;
     let go_on = format!("STERNA.SESSION {} 300", text(&token));
-    assert!(call(&mut connect(&addresses[2]), &go_on).starts_with("-NOTYET "));
+    assert!(
+        RedisClient::connect(&addresses[2])
+            .call_raw(&go_on)
+            .starts_with("-NOTYET ")
+    );
 }
 
 #[tokio::test]
 async fn connections_are_listed_unblocked_and_ended_at_any_node() {
     let (_cluster, addresses) = start(&[("us", 3)], ["us-1", "us-2", "us-3"]).await;
-    let [mut first, mut worker, mut third] = addresses.each_ref().map(|address| connect(address));
-    call(&mut worker, "CLIENT SETNAME worker");
-    call(&mut third, "CLIENT SETNAME third");
-    let list = call(&mut first, "CLIENT LIST");
+    let [mut first, mut worker, mut third] = addresses
+        .each_ref()
+        .map(|address| RedisClient::connect(address));
+    worker.call_raw("CLIENT SETNAME worker");
+    third.call_raw("CLIENT SETNAME third");
+    let list = first.call_raw("CLIENT LIST");
     assert_eq!(list.matches("id=").count(), 3, "{list}");
     assert!(list.contains("name=worker") && list.contains("name=third"));
 
     let id = id(&mut worker);
-    assert_eq!(call(&mut first, &format!("CLIENT UNBLOCK {id}")), ":0|");
+    assert_eq!(first.call_raw(&format!("CLIENT UNBLOCK {id}")), ":0|");
     for (how, reply) in [("TIMEOUT", "*-1|"), ("ERROR", "CLIENT UNBLOCK|")] {
-        send(&mut worker, "BLPOP jobs 0");
+        worker.send("BLPOP jobs 0").unwrap();
         until("the worker waits", async || {
-            call(&mut first, &format!("CLIENT LIST ID {id}")).contains("flags=b")
+            first
+                .call_raw(&format!("CLIENT LIST ID {id}"))
+                .contains("flags=b")
         })
         .await;
-        assert_eq!(
-            call(&mut first, &format!("CLIENT UNBLOCK {id} {how}")),
-            ":1|"
-        );
-        read_until(&mut worker, reply);
+        assert_eq!(first.call_raw(&format!("CLIENT UNBLOCK {id} {how}")), ":1|");
+        worker.read_until(reply);
     }
-    assert_eq!(call(&mut first, "CLIENT KILL TYPE normal"), ":2|");
-    assert_eq!(worker.read_to_end(&mut Vec::new()).unwrap(), 0);
+    assert_eq!(first.call_raw("CLIENT KILL TYPE normal"), ":2|");
+    assert_eq!(worker.read_to_end(), "");
 }
 
 #[tokio::test]
 async fn tools_find_what_they_ask_for() {
     let (_cluster, [address]) = start(&[("us", 1)], ["us-1"]).await;
-    let mut client = connect(&address);
+    let mut client = RedisClient::connect(&address);
     for (commands, part) in [
         ("MULTI|SET k 1|INFO keyspace|GET k|EXEC", "db0:keys=1,"),
         ("MULTI|SPUBLISH c m|PUBSUB NUMPAT|EXEC", "*2|:0|:0|"),
@@ -124,7 +133,7 @@ async fn tools_find_what_they_ask_for() {
         ("GET k|GET k|GET k|SLOWLOG LEN", ":2|"),
         ("GET slow|SLOWLOG GET 1", "|*2|$3|GET|$4|slow|"),
     ] {
-        let replies = call(&mut client, commands);
+        let replies = client.call_raw(commands);
         assert!(replies.contains(part), "{commands}: {replies}");
     }
 }

@@ -7,50 +7,26 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use super::partitions::Client;
 use crate::harness::lossy_links::LossyLinks;
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
+use crate::harness::{ProcessCluster, RedisClient, seeded_rng, topology, until, with_ports};
 
 const KEYSPACES: &str = "[[keyspace]]\nname = \"ordinary\"\nmerge = \"redis\"\n\
     [[keyspace]]\nname = \"strong\"\nmerge = \"redis\"\nstrong = true\nregions = [\"us\"]\n";
 
 /// Starts nodes behind relays. Also returns the ports at which they listen.
 async fn start(regions: &[(&str, usize)]) -> (ProcessCluster, LossyLinks, BTreeMap<String, u16>) {
-    let (mut text, mut links, mut ports) = (String::new(), LossyLinks::default(), Vec::new());
-    for line in topology("replies", regions, "", KEYSPACES).split_inclusive('\n') {
-        text += line;
-        if let Some(public) = line.strip_prefix("peer = \"127.0.0.1:") {
-            let own = free_port();
-            links
-                .relay(public.trim().trim_end_matches('"').parse().unwrap(), own)
-                .await;
-            ports.push(own);
-            for (name, port) in [
-                ("peer_listen", own),
-                ("redis", free_port()),
-                ("redis_cluster", free_port()),
-            ] {
-                text += &format!("{name} = \"127.0.0.1:{port}\"\n");
-            }
-        }
-    }
+    let text = topology("replies", regions) + KEYSPACES;
+    let text = with_ports(&text, &["peer_listen", "redis", "redis_cluster"]);
     let mut cluster = ProcessCluster::new(&text);
-    let names = regions
-        .iter()
-        .flat_map(|(region, count)| (1..=*count).map(move |it| format!("{region}-{it}")));
-    let ports: BTreeMap<String, u16> = names.zip(ports).collect();
-    cluster
-        .start_all(&Vec::from_iter(ports.keys().map(String::as_str)))
-        .await;
+    let (mut links, mut ports) = (LossyLinks::default(), BTreeMap::new());
+    let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
+    for node in cluster.topology.nodes() {
+        let listening = port(node.peer_listen());
+        links.relay(port(&node.peer), listening).await;
+        ports.insert(node.name.clone(), listening);
+    }
+    cluster.rejoin(&cluster.nodes()).await;
     (cluster, links, ports)
-}
-
-fn connect(cluster: &ProcessCluster, node: &str, keyspace: &str) -> Client {
-    let mut client = Client::ordinary(cluster, node);
-    assert_eq!(client.call(&format!("AUTH {keyspace} any")), "OK");
-    client
 }
 
 /// `Some(true)` if a command was done, `Some(false)` if it never will be.
@@ -63,7 +39,7 @@ fn is_done(reply: &str) -> Option<bool> {
 
 /// A client that alone uses its database, and never repeats a command. So it knows what it may find there.
 struct Model {
-    client: Client,
+    client: RedisClient,
     /// The possible values of the keys `a` and `b`, which only transactions change.
     values: BTreeSet<Option<u64>>,
     /// Items that are perhaps in its queue; true if their push was acknowledged.
@@ -75,7 +51,7 @@ struct Model {
 
 impl Model {
     fn call(&mut self, commands: &str) -> (String, Option<bool>) {
-        let replies = self.client.call(commands);
+        let replies = self.client.call_brief(commands);
         let done = is_done(&replies);
         self.unknown += usize::from(done.is_none());
         (replies.rsplit('|').next().unwrap().to_owned(), done)
@@ -177,9 +153,7 @@ impl Model {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_are_true_while_single_links_lose_all_packets() {
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut rng = seeded_rng();
     let (cluster, links, ports) = start(&[("us", 3), ("eu", 1)]).await;
     let is_over = AtomicBool::new(false);
     let nodes = Vec::from_iter(ports.keys());
@@ -198,7 +172,7 @@ async fn replies_are_true_while_single_links_lose_all_packets() {
             for (index, node) in nodes.iter().cycle().take(3 * nodes.len()).enumerate() {
                 for keyspace in ["ordinary", "strong"] {
                     let model = Model {
-                        client: connect(&cluster, node, keyspace),
+                        client: cluster.log_in(node, keyspace),
                         values: [None].into(),
                         items: BTreeMap::new(),
                         unknown_pops: 0,
@@ -232,7 +206,7 @@ async fn replies_are_true_while_single_links_lose_all_packets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_tells_cluster_clients_to_ask_another() {
     let (cluster, links, ports) = start(&[("us", 3)]).await;
-    let mut lonely = Client::of_cluster(&cluster, "us-1");
+    let mut lonely = RedisClient::connect(&cluster.redis_cluster_address("us-1"));
     links.cut(["us-2", "us-3"].map(|other| (ports["us-1"], ports[other])));
     until("it knows", async || {
         lonely.call("CLUSTER INFO").contains("cluster_state:fail")
@@ -253,7 +227,7 @@ async fn a_node_that_is_cut_off_tells_cluster_clients_to_ask_another() {
 async fn a_strong_keyspace_without_its_disks_waits_for_an_operator_and_each_node_warns() {
     let (mut cluster, _links, _) = start(&[("us", 1), ("eu", 1)]).await;
     let count = |cluster: &ProcessCluster| {
-        block_in_place(|| connect(cluster, "us-1", "strong").call("INCR fence"))
+        block_in_place(|| cluster.log_in("us-1", "strong").call("INCR fence"))
     };
     until("it counts", async || count(&cluster) == "1").await;
     let warns = async |cluster: &ProcessCluster| {
@@ -269,16 +243,13 @@ async fn a_strong_keyspace_without_its_disks_waits_for_an_operator_and_each_node
     })
     .await;
     cluster.kill(&["us-1", "eu-1"]);
-    std::fs::remove_dir_all(cluster.path("data-us-1")).unwrap();
+    cluster.wipe("us-1");
     cluster.start("eu-1");
     cluster.start("us-1");
-    until("it says what to do", async || {
-        cluster.log("us-1").contains("lost all its disks")
-    })
-    .await;
+    cluster.wait_for_log("us-1", "lost all its disks").await;
     assert!(count(&cluster).contains("LOADING") && warns(&cluster).await);
     cluster.kill(&["us-1"]);
-    let mut command = cluster.serve("us-1", &cluster.file(), &cluster.path("certs"));
+    let mut command = cluster.serve("us-1");
     command.arg("--start-empty");
     cluster.spawn("us-1", command);
     cluster.ready("us-1", 1).await;

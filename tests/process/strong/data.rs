@@ -1,17 +1,10 @@
 //! The data of strong keyspaces in backups, and across restarts.
 
-use std::fs;
-
 use bytes::Bytes;
 use sterna_wire::header;
 
-use super::{
-    File, LOCKS, REGIONS, STRONG, all_nodes, ask, kill_nodes, log_in, start_nodes, wait_for_strong,
-};
-use crate::crash::chaos::start;
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::KEYSPACE;
-use crate::harness::wait::until;
+use super::{File, LOCKS, REGIONS, STRONG, wait_for_strong};
+use crate::harness::{KEYSPACE, ProcessCluster, printed_by, until};
 
 /// Enough to be in several partitions.
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
@@ -31,11 +24,7 @@ async fn write(cluster: &ProcessCluster, node: &str, (http, redis): Pair, word: 
     let puts = KEYS.map(|key| client.put(http, key.as_bytes(), Bytes::from(word)));
     futures_util::future::try_join_all(puts).await.unwrap();
     client.add(http, b"count", 1).await.unwrap();
-    let reply = ask(
-        &mut log_in(cluster, node, redis).await,
-        &format!("{WRITE} {word}"),
-    )
-    .await;
+    let reply = cluster.log_in(node, redis).call(&format!("{WRITE} {word}"));
     assert!(!reply.starts_with('-'), "{reply}");
 }
 
@@ -50,7 +39,7 @@ async fn check(cluster: &ProcessCluster, node: &str, (http, redis): Pair, words:
         client.add(http, b"count", 0).await.unwrap(),
         i128::try_from(count).unwrap()
     );
-    let found = ask(&mut log_in(cluster, node, redis).await, READ).await;
+    let found = cluster.log_in(node, redis).call(READ);
     assert_eq!(
         found,
         format!("{last} 1 {} {count} {count}", words.join(" "))
@@ -63,15 +52,12 @@ async fn backup_and_restore_need_only_a_majority() {
     file.others = "";
     let mut cluster = file.start().await;
     write(&cluster, "us-1", STRONG_PAIR, "one").await;
-    cluster.succeed("us-1", &["backup", "backups"]);
+    cluster.succeed("us-1", "backup backups");
     write(&cluster, "us-1", STRONG_PAIR, "two").await;
     cluster.kill(&["us-1"]);
-    cluster.succeed("eu-1", &["backup", "backups"]);
+    cluster.succeed("eu-1", "backup backups");
     write(&cluster, "eu-1", STRONG_PAIR, "mistake").await;
-    cluster.succeed(
-        "eu-1",
-        &["restore", "backups", "--replace", "--patience", "10s"],
-    );
+    cluster.succeed("eu-1", "restore backups --replace --patience 10s");
     check(&cluster, "ap-1", STRONG_PAIR, &["one", "two"]).await;
 }
 
@@ -79,11 +65,11 @@ async fn backup_and_restore_need_only_a_majority() {
 async fn a_restore_converts_keyspaces_in_both_directions() {
     let cluster = File::new(&REGIONS, 1).start().await;
     let convert = |from: Pair, to: Pair| {
-        cluster.succeed("us-1", &["backup", "backups"]);
+        cluster.succeed("us-1", "backup backups");
         for (from, to) in [(from.0, to.0), (from.1, to.1)] {
             cluster.succeed(
                 "us-1",
-                &["restore", "backups", "-k", from, "--as", to, "--replace"],
+                &format!("restore backups -k {from} --as {to} --replace"),
             );
         }
     };
@@ -104,16 +90,16 @@ async fn a_restore_says_beforehand_what_a_strong_keyspace_needs() {
         .await
         .unwrap();
     write(&cluster, "us-1", STRONG_PAIR, "one").await;
-    cluster.succeed("us-1", &["backup", "backups"]);
+    cluster.succeed("us-1", "backup backups");
     for (from, to, advice) in [
         (KEYSPACE, LOCKS, "takes at most 2097152"),
         (LOCKS, "missing", "strong = true\nregions = [\"us\"]"),
     ] {
         let output = cluster.run(
             "us-1",
-            &["restore", "backups", "-k", from, "--as", to, "--replace"],
+            &format!("restore backups -k {from} --as {to} --replace"),
         );
-        let said = words(&output);
+        let said = printed_by(&output);
         assert!(!output.status.success() && said.contains(advice), "{said}");
     }
     check(&cluster, "us-1", STRONG_PAIR, &["one"]).await;
@@ -130,23 +116,19 @@ async fn data_and_times_to_live_survive_the_death_of_all_nodes() {
     let written = client.put(LOCKS, b"short", Bytes::new()).await.unwrap();
     let found = cluster.client("us-1").get(LOCKS, b"short").await.unwrap();
     assert!(found.unwrap().metadata.expires.is_some(), "{written:?}");
-    let mut redis = log_in(&cluster, "eu-1", STRONG).await;
-    assert_eq!(ask(&mut redis, "SET short v EX 4").await, "OK");
+    let mut redis = cluster.log_in("eu-1", STRONG);
+    assert_eq!(redis.call("SET short v EX 4"), "OK");
 
-    let nodes = all_nodes(&cluster);
-    kill_nodes(&mut cluster, &nodes);
-    start_nodes(&mut cluster, &nodes).await;
+    let nodes = cluster.nodes();
+    cluster.kill(&nodes);
+    cluster.rejoin(&nodes).await;
     for node in &nodes {
         wait_for_strong(&cluster, node).await;
     }
     check(&cluster, "ap-1", STRONG_PAIR, &["one"]).await;
-    let (client, mut redis) = (
-        cluster.client("us-1"),
-        log_in(&cluster, "us-1", STRONG).await,
-    );
+    let (client, mut redis) = (cluster.client("us-1"), cluster.log_in("us-1", STRONG));
     until("the times to live end", async || {
-        client.get(LOCKS, b"short").await == Ok(None)
-            && ask(&mut redis, "EXISTS short").await == "0"
+        client.get(LOCKS, b"short").await == Ok(None) && redis.call("EXISTS short") == "0"
     })
     .await;
 }
@@ -165,8 +147,8 @@ async fn a_node_does_not_start_if_strong_was_edited_in_its_file() {
         (LOCKS, text.replacen("strong = true\n", "", 1)),
         (KEYSPACE, text.replace("name = \"default\"\n", made_strong)),
     ] {
-        fs::write(cluster.file(), edited).unwrap();
-        start(&mut cluster, "us-1");
+        cluster.write("topology.toml", edited);
+        cluster.start("us-1");
         assert!(!cluster.ended("us-1").await.success());
         let log = cluster.log("us-1");
         let refusal = format!(
@@ -174,8 +156,8 @@ async fn a_node_does_not_start_if_strong_was_edited_in_its_file() {
         );
         assert!(log.contains(&refusal), "{log}");
     }
-    file.save(&mut cluster);
-    start_nodes(&mut cluster, &["us-1".to_owned()]).await;
+    cluster.set_topology(&file.text());
+    cluster.rejoin(&["us-1"]).await;
     wait_for_strong(&cluster, "us-1").await;
     for pair in [STRONG_PAIR, ORDINARY_PAIR] {
         check(&cluster, "us-1", pair, &["one"]).await;

@@ -3,27 +3,20 @@
 //! Each region has one node. With `STERNA_STRONG_ROUNDS` it has three, each is killed so many times, and no pause may exceed 3 s.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_client::Error;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::sync::MutexGuard;
+
 use tokio::task::JoinSet;
 use tokio::time::interval;
 use tokio_util::sync::CancellationToken;
 
 use super::load::StrongLoad;
-use super::{
-    File, LOCKS, REGIONS, STRONG, all_nodes, ask, kill_nodes, log_in, nodes_of, start_nodes,
-    wait_for_strong, wait_until_alone,
-};
-use crate::crash::chaos::{MANY_NODES, setting, start};
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::KEYSPACE;
-use crate::harness::wait::until;
+use super::{File, LOCKS, REGIONS, STRONG, nodes_of, wait_for_strong, wait_until_alone};
+use crate::harness::{KEYSPACE, MANY_NODES, ProcessCluster, printed_by, setting, until};
 
 /// How large a run is.
 struct Size {
@@ -33,15 +26,17 @@ struct Size {
     /// At each node and in each keyspace, between two steps of a test.
     writes: usize,
     pause_max: Duration,
+    _turn: Option<MutexGuard<'static, ()>>,
 }
 
-fn size() -> Size {
+async fn size() -> Size {
     match setting("STERNA_STRONG_ROUNDS") {
         Some(rounds) => Size {
             rounds,
             nodes: 3,
             writes: 8,
             pause_max: Duration::from_secs(3),
+            _turn: Some(MANY_NODES.lock().await),
         },
         // Other tests run at the same time.
         None => Size {
@@ -49,6 +44,7 @@ fn size() -> Size {
             nodes: 1,
             writes: 3,
             pause_max: Duration::from_secs(15),
+            _turn: None,
         },
     }
 }
@@ -57,18 +53,11 @@ fn running(cluster: &ProcessCluster) -> Vec<String> {
     cluster.running.keys().cloned().collect()
 }
 
-/// Each running node emulates its side of a link.
-fn link(cluster: &ProcessCluster, args: &[&str]) {
-    for node in cluster.running.keys() {
-        cluster.succeed(node, &[&["link"], args].concat());
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_names_stock_and_jobs_survive_the_death_of_each_region() {
-    let (_turn, size) = (MANY_NODES.lock().await, size());
+    let size = size().await;
     let mut cluster = File::new(&REGIONS, size.nodes).start().await;
-    let all = all_nodes(&cluster);
+    let all = cluster.nodes();
     let mut load = StrongLoad::start(&cluster, &all);
     load.wait_for_writes(&all, size.writes).await;
     println!(
@@ -78,10 +67,10 @@ async fn locks_names_stock_and_jobs_survive_the_death_of_each_region() {
     let mut longest = Duration::ZERO;
     for region in REGIONS.repeat(size.rounds) {
         let nodes = nodes_of(&cluster, region);
-        kill_nodes(&mut cluster, &nodes);
+        cluster.kill(&nodes);
         load.wait_for_writes(&running(&cluster), size.writes).await;
         let death = load.take_longest_pause();
-        start_nodes(&mut cluster, &nodes).await;
+        cluster.rejoin(&nodes).await;
         load.wait_for_writes(&all, size.writes).await;
         let back = load.take_longest_pause();
         println!("longest pause: {death:.2?} when {region} dies, {back:.2?} when it returns");
@@ -93,18 +82,18 @@ async fn locks_names_stock_and_jobs_survive_the_death_of_each_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_is_added_and_a_lost_one_is_removed_under_load() {
-    let (_turn, size) = (MANY_NODES.lock().await, size());
+    let size = size().await;
     let mut file = File::new(&REGIONS, size.nodes);
     let mut cluster = file.start().await;
     let mut load = StrongLoad::start(&cluster, &running(&cluster));
     load.wait_for_writes(&running(&cluster), size.writes).await;
 
     file.add("sa", size.nodes);
-    file.save(&mut cluster);
-    cluster.certify(&cluster.file(), &cluster.path("certs"));
+    cluster.set_topology(&file.text());
+    cluster.certify("topology.toml", "certs");
     let new = nodes_of(&cluster, "sa");
-    new.iter().for_each(|node| start(&mut cluster, node));
-    cluster.succeed("eu-1", &["topology", "apply", "topology.toml"]);
+    cluster.start_each(&new);
+    cluster.succeed("eu-1", "topology apply topology.toml");
     load.add(&cluster, &new);
     load.wait_for_writes(&running(&cluster), size.writes).await;
     println!(
@@ -114,7 +103,7 @@ async fn a_region_is_added_and_a_lost_one_is_removed_under_load() {
 
     // This region leads, and is the home of the topology.
     let lost = nodes_of(&cluster, "us");
-    kill_nodes(&mut cluster, &lost);
+    cluster.kill(&lost);
     // `--force` does not give up a node to which there is still a connection.
     let client = cluster.client("eu-1");
     until("the loss is noticed", async || {
@@ -123,8 +112,8 @@ async fn a_region_is_added_and_a_lost_one_is_removed_under_load() {
     })
     .await;
     file.remove("us");
-    file.save(&mut cluster);
-    cluster.succeed("eu-1", &["topology", "apply", "topology.toml", "--force"]);
+    cluster.set_topology(&file.text());
+    cluster.succeed("eu-1", "topology apply topology.toml --force");
     load.wait_for_writes(&running(&cluster), size.writes).await;
     println!(
         "longest pause when us is lost and removed: {:.2?}",
@@ -133,7 +122,7 @@ async fn a_region_is_added_and_a_lost_one_is_removed_under_load() {
 
     // The rest has a majority only if the new region votes, and the lost one no longer counts.
     let last = nodes_of(&cluster, "ap");
-    kill_nodes(&mut cluster, &last);
+    cluster.kill(&last);
     load.wait_for_writes(&running(&cluster), size.writes).await;
     load.finish(&cluster, "sa-1").await;
 }
@@ -142,16 +131,16 @@ async fn a_region_is_added_and_a_lost_one_is_removed_under_load() {
 async fn force_is_refused_on_the_small_side_of_a_cut() {
     let mut file = File::new(&REGIONS, 1);
     let cluster = file.start().await;
-    link(&cluster, &["cut", "ap"]);
+    cluster.link("cut ap");
     wait_until_alone(&cluster, "ap").await;
     file.remove("us");
     file.remove("eu");
     let text = file
         .text()
         .replace("strong = true\n", "strong = true\nreplication = 1\n");
-    fs::write(cluster.path("alone.toml"), text).unwrap();
-    let output = cluster.run("ap-1", &["topology", "apply", "alone.toml", "--force"]);
-    let said = words(&output);
+    cluster.write("alone.toml", text);
+    let output = cluster.run("ap-1", "topology apply alone.toml --force");
+    let said = printed_by(&output);
     assert!(
         !output.status.success() && said.contains("only 1 of its 3 replicas"),
         "{said}"
@@ -162,22 +151,13 @@ async fn force_is_refused_on_the_small_side_of_a_cut() {
         .put(LOCKS, b"key", Bytes::from("value"))
         .await
         .unwrap();
-    link(&cluster, &["heal"]);
+    cluster.link("heal");
     let client = cluster.client("ap-1");
     until("the region is a member as before", async || {
         let found = client.get(LOCKS, b"key").await;
         found.is_ok_and(|found| found.unwrap().value == "value")
     })
     .await;
-}
-
-async fn is_ready(cluster: &ProcessCluster, node: &str) -> bool {
-    let mut stream = TcpStream::connect(cluster.endpoint(node)).await.unwrap();
-    let request = "GET /readyz HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n";
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    response.starts_with("HTTP/1.1 200")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,30 +199,30 @@ async fn a_region_that_is_cut_off_under_strong_load_serves_its_other_keyspaces()
         has_error(&["[overloaded]"])
     })
     .await;
-    link(&cluster, &["cut", "us"]);
-    let mut ordinary = log_in(&cluster, "us-1", "redis").await;
+    cluster.link("cut us");
+    let mut ordinary = cluster.log_in("us-1", "redis");
     let mut count = 0;
     until("strong writes name the silent regions", async || {
         count += 1;
-        assert!(is_ready(&cluster, "us-1").await);
+        cluster.http("us-1", "GET /readyz", "").success();
         client.put(KEYSPACE, b"key", Bytes::new()).await.unwrap();
-        assert_eq!(ask(&mut ordinary, "INCR count").await, count.to_string());
+        assert_eq!(ordinary.call("INCR count"), count.to_string());
         count >= 100 && has_error(&["503 ", SILENT, "[unavailable]"])
     })
     .await;
     stop.cancel();
     writers.join_all().await;
 
-    let mut strong = log_in(&cluster, "us-1", STRONG).await;
-    let reply = ask(&mut strong, "SET key small-side").await;
+    let mut strong = cluster.log_in("us-1", STRONG);
+    let reply = strong.call("SET key small-side");
     assert!(
         reply.starts_with("-LOADING") && reply.contains(SILENT),
         "{reply}"
     );
     wait_for_strong(&cluster, "eu-1").await;
-    let mut majority = log_in(&cluster, "eu-1", STRONG).await;
-    assert_eq!(ask(&mut majority, "SET key large-side NX").await, "OK");
-    link(&cluster, &["heal"]);
+    let mut majority = cluster.log_in("eu-1", STRONG);
+    assert_eq!(majority.call("SET key large-side NX"), "OK");
+    cluster.link("heal");
     wait_for_strong(&cluster, "us-1").await;
-    assert_eq!(ask(&mut strong, "GET key").await, "large-side");
+    assert_eq!(strong.call("GET key"), "large-side");
 }

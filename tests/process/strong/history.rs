@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{STRONG, ask, log_in};
-use crate::harness::process::ProcessCluster;
+use super::STRONG;
+use crate::harness::{NIL, ProcessCluster};
 use sterna_test_support::history::{History, Span};
 
 /// The counter of the fencing tokens.
@@ -23,7 +23,6 @@ pub(crate) struct Hold {
     pub(crate) until: u64,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct StrongHistory {
     /// Values of HTTP clients, the fencing counter, and how many of each item were sold.
@@ -62,20 +61,17 @@ impl StrongHistory {
         self.versions.check_values().unwrap();
         self.check_locks();
         self.check_order_of_jobs();
-        let mut redis = log_in(cluster, node, STRONG).await;
-        let fence = ask(&mut redis, &format!("GET {FENCE}"))
-            .await
-            .parse()
-            .unwrap();
+        let mut redis = cluster.log_in(node, STRONG);
+        let fence = redis.call(&format!("GET {FENCE}")).parse().unwrap();
         self.versions
             .check_counter(&Bytes::from(FENCE), fence)
             .unwrap();
         let read_all = |keys: Vec<&str>| format!("MGET {}", keys.join(" "));
         for items in Vec::from_iter(&self.items).chunks(1000) {
             let command = read_all(items.iter().map(|item| item.as_str()).collect());
-            let found = ask(&mut redis, &command).await;
+            let found = redis.call(&command);
             for (item, left) in items.iter().zip(found.split(' ')) {
-                let sold = if left.is_empty() {
+                let sold = if left == NIL {
                     0
                 } else {
                     STOCK - left.parse::<i128>().unwrap()
@@ -88,13 +84,13 @@ impl StrongHistory {
         for names in Vec::from_iter(&self.owners).chunks(1000) {
             let command = read_all(names.iter().map(|(name, _)| name.as_str()).collect());
             let owners: Vec<&str> = names.iter().map(|(_, owner)| owner.as_str()).collect();
-            assert_eq!(ask(&mut redis, &command).await, owners.join(" "));
+            assert_eq!(redis.call(&command), owners.join(" "));
             assert!(owners.iter().all(|owner| !self.failed.contains(*owner)));
         }
         let mut places = BTreeMap::new();
         for list in &self.lists {
-            for job in ask(&mut redis, &format!("LRANGE {list} 0 -1"))
-                .await
+            for job in redis
+                .call(&format!("LRANGE {list} 0 -1"))
                 .split_whitespace()
             {
                 assert!(

@@ -12,9 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::history::{FENCE, Hold, STOCK, StrongHistory};
-use super::{LOCKS, STRONG, redis_address, text_of};
-use crate::harness::process::ProcessCluster;
-use crate::harness::wait::until;
+use super::{LOCKS, STRONG};
+use crate::harness::{NIL, ProcessCluster, text_of, until};
 use sterna_test_support::history::{Span, Version};
 
 /// The least time between two steps of a client.
@@ -101,7 +100,7 @@ impl StrongLoad {
                 let client = StrongClient {
                     node: node.clone(),
                     http: cluster.client(node),
-                    address: redis_address(cluster, node),
+                    address: cluster.redis_address(node),
                     redis: None,
                     shared: Arc::clone(&self.shared),
                 };
@@ -188,7 +187,7 @@ impl StrongClient {
             .call(&format!("EVAL \"{LOCK}\" 2 lock {FENCE} {id} {LOCK_TTL_S}"))
             .await
         {
-            Ok(reply) if reply.is_empty() => return,
+            Ok(reply) if reply == NIL => return,
             Ok(reply) => Some(reply.parse::<u64>().unwrap()),
             Err(Outcome::Unknown) => None,
             Err(Outcome::Failed | Outcome::Refused) => return,
@@ -301,7 +300,7 @@ impl StrongClient {
         match self.call(&format!("SET {name} {id} NX GET")).await {
             Ok(owner) => {
                 assert_ne!(owner, id, "the claim of {name} was executed twice");
-                let owner = if owner.is_empty() { id } else { owner };
+                let owner = if owner == NIL { id } else { owner };
                 self.record(began, |history, _| history.on_owner(&name, &owner));
                 self.shared.name.fetch_max(number + 1, Ordering::Relaxed);
             }
@@ -316,7 +315,7 @@ impl StrongClient {
             .call(&format!("EVAL \"{SELL}\" 1 {item} {STOCK}"))
             .await
         {
-            Ok(left) if left.is_empty() => {
+            Ok(left) if left == NIL => {
                 self.shared.item.fetch_max(number + 1, Ordering::Relaxed);
                 (0, Some(STOCK))
             }
@@ -347,7 +346,7 @@ impl StrongClient {
         self.record(began, |history, span| history.pushed.extend([(job, span)]));
         let began = self.acknowledge(STRONG);
         let moved = self.call(&format!("BLMOVE jobs {list} LEFT RIGHT 1")).await;
-        if let Some(job) = moved.ok().filter(|job| !job.is_empty()) {
+        if let Some(job) = moved.ok().filter(|job| job != NIL) {
             self.acknowledge(STRONG);
             self.record(began, |history, span| history.on_move(&job, &list, span));
         }

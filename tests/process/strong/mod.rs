@@ -7,17 +7,8 @@ mod load;
 mod requests;
 
 use std::fmt::Write as _;
-use std::fs;
 
-use bytes::Bytes;
-use sterna::placement::Topology;
-use sterna_client::RedisConnection;
-use sterna_core::evaluation::Reply;
-
-use crate::crash::chaos::start;
-use crate::harness::process::ProcessCluster;
-use crate::harness::topology::free_port;
-use crate::harness::wait::until;
+use crate::harness::{ProcessCluster, node_entry, until, with_ports};
 
 /// In the order in which they lead.
 pub(crate) const REGIONS: [&str; 3] = ["us", "eu", "ap"];
@@ -52,7 +43,7 @@ pub(crate) struct File {
 }
 
 impl File {
-    /// Each region has so many nodes, which are named `<region>-1` and so on.
+    /// Each region has `nodes` nodes, which are named `<region>-1` and so on.
     pub(crate) fn new(regions: &[&'static str], nodes: usize) -> Self {
         let mut file = Self {
             regions: Vec::new(),
@@ -67,17 +58,8 @@ impl File {
 
     pub(crate) fn add(&mut self, region: &'static str, nodes: usize) {
         let mut text = format!("[[region]]\nname = \"{region}\"\n\n");
-        for number in 1..=nodes {
-            writeln!(
-                text,
-                "[[region.node]]\nid = \"{region}-{number}\"\nzone = \"{number}\""
-            )
-            .unwrap();
-            for protocol in ["http", "peer", "redis"] {
-                writeln!(text, "{protocol} = \"127.0.0.1:{}\"", free_port()).unwrap();
-            }
-        }
-        self.regions.push((region, text));
+        text.extend((1..=nodes).map(|number| node_entry(region, number)));
+        self.regions.push((region, with_ports(&text, &["redis"])));
         self.voters.push(region);
     }
 
@@ -114,43 +96,16 @@ impl File {
 
     /// Starts all nodes, and waits until the strong keyspaces work.
     pub(crate) async fn start(&self) -> ProcessCluster {
-        let mut cluster = ProcessCluster::new(&self.text());
-        let nodes = all_nodes(&cluster);
-        start_nodes(&mut cluster, &nodes).await;
-        wait_for_strong(&cluster, &nodes[0]).await;
+        let cluster = ProcessCluster::launch_with(&self.text(), "--emulate-links").await;
+        wait_for_strong(&cluster, &cluster.nodes()[0]).await;
         cluster
     }
-
-    /// Replaces the file of a cluster, but does not apply it.
-    pub(crate) fn save(&self, cluster: &mut ProcessCluster) {
-        let text = self.text();
-        fs::write(cluster.file(), &text).unwrap();
-        cluster.topology = Topology::parse("topology.toml", &text).unwrap();
-    }
-}
-
-pub(crate) fn all_nodes(cluster: &ProcessCluster) -> Vec<String> {
-    let regions = cluster.topology.regions.iter();
-    let nodes = regions.flat_map(|region| &region.nodes);
-    nodes.map(|node| node.name.clone()).collect()
 }
 
 pub(crate) fn nodes_of(cluster: &ProcessCluster, region: &str) -> Vec<String> {
-    let mut nodes = all_nodes(cluster);
+    let mut nodes = cluster.nodes();
     nodes.retain(|node| node.starts_with(region));
     nodes
-}
-
-/// Starts the nodes that do not run, and waits until all are connected.
-pub(crate) async fn start_nodes(cluster: &mut ProcessCluster, nodes: &[String]) {
-    for node in nodes {
-        start(cluster, node);
-    }
-    cluster.ready_all(&all_nodes(cluster)).await;
-}
-
-pub(crate) fn kill_nodes(cluster: &mut ProcessCluster, nodes: &[String]) {
-    cluster.kill(&nodes.iter().map(String::as_str).collect::<Vec<_>>());
 }
 
 /// Waits until a node serves all strong partitions. `ready` does not say that.
@@ -161,9 +116,9 @@ pub(crate) async fn wait_for_strong(cluster: &ProcessCluster, node: &str) {
         status.available == status.partitions
     })
     .await;
-    let mut redis = log_in(cluster, node, STRONG).await;
+    let mut redis = cluster.log_in(node, STRONG);
     until("the strong keyspaces answer", async || {
-        client.get(LOCKS, b"any").await.is_ok() && ask(&mut redis, "EXISTS any").await == "0"
+        client.get(LOCKS, b"any").await.is_ok() && redis.call("EXISTS any") == "0"
     })
     .await;
 }
@@ -177,46 +132,5 @@ pub(crate) async fn wait_until_alone(cluster: &ProcessCluster, region: &str) {
             peers.iter().all(|peer| peer.region == region || !peer.up)
         })
         .await;
-    }
-}
-
-pub(crate) fn redis_address(cluster: &ProcessCluster, node: &str) -> String {
-    let node = cluster.topology.node_named(node).unwrap();
-    node.redis.clone().unwrap()
-}
-
-/// A Redis connection to a keyspace.
-pub(crate) async fn log_in(
-    cluster: &ProcessCluster,
-    node: &str,
-    keyspace: &str,
-) -> RedisConnection {
-    let mut redis = RedisConnection::open(&redis_address(cluster, node))
-        .await
-        .unwrap();
-    assert_eq!(ask(&mut redis, &format!("AUTH {keyspace} any")).await, "OK");
-    redis
-}
-
-/// Sends a command, and returns its reply as [`text_of`] does.
-pub(crate) async fn ask(redis: &mut RedisConnection, command: &str) -> String {
-    text_of(&redis.call(command).await.unwrap())
-}
-
-/// The words of a reply. An error begins with `-`, and a missing value is empty.
-pub(crate) fn text_of(reply: &Reply) -> String {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    match reply {
-        Reply::Status(bytes) | Reply::Bulk(bytes) => text(bytes),
-        Reply::Error(bytes) => format!("-{}", text(bytes)),
-        Reply::Integer(number) => number.to_string(),
-        Reply::Null | Reply::NullArray => String::new(),
-        Reply::Array(items) => items.iter().map(text_of).collect::<Vec<_>>().join(" "),
-        Reply::Map(_)
-        | Reply::Set(_)
-        | Reply::Double(_)
-        | Reply::Boolean(_)
-        | Reply::BigNumber(_)
-        | Reply::Verbatim(_) => panic!("{reply:?} needs version 3 of the protocol"),
     }
 }

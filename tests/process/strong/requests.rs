@@ -4,14 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::{Consistency, Limits};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use super::{File, LOCKS, REGIONS, STRONG, ask, log_in, redis_address, wait_for_strong};
-use crate::crash::cluster_state::metric;
-use crate::harness::topology::KEYSPACE;
-use crate::harness::wait::until;
+use super::{File, LOCKS, REGIONS, STRONG, wait_for_strong};
+use crate::harness::{KEYSPACE, until};
 
 const TOO_LARGE: usize = Limits::STRONG_WRITE_BYTES_MAX + 1;
 /// Leaves room for the key.
@@ -26,7 +21,7 @@ fn set(bytes: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_that_a_keyspace_cannot_give_are_refused() {
+async fn consistency_levels_that_a_keyspace_cannot_give_are_refused() {
     let cluster = File::new(&["us"], 1).start().await;
     let with = |consistency| cluster.client("us-1").with_consistency(Some(consistency));
     let (strong, all) = (with(Consistency::Strong), with(Consistency::AllRegions));
@@ -59,7 +54,7 @@ async fn versions_that_a_keyspace_cannot_give_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_client_chooses_its_keyspace_by_its_user() {
     let cluster = File::new(&["us"], 1).start().await;
-    let mut redis = log_in(&cluster, "us-1", "default").await;
+    let mut redis = cluster.log_in("us-1", "default");
     for (command, wanted) in [
         ("SET key ordinary", "OK"),
         ("AUTH strong any", "OK"),
@@ -77,7 +72,7 @@ async fn a_redis_client_chooses_its_keyspace_by_its_user() {
         ("AUTH default any", "OK"),
         ("GET key", "ordinary"),
     ] {
-        let reply = ask(&mut redis, command).await;
+        let reply = redis.call(command);
         assert_eq!(reply.split(' ').next(), Some(wanted), "{command}: {reply}");
     }
 }
@@ -93,15 +88,15 @@ async fn a_write_above_the_limit_is_refused() {
     assert!(error.is_code("value_size"), "{error}");
     client.put(KEYSPACE, b"large", value).await.unwrap();
 
-    let mut redis = log_in(&cluster, "us-1", STRONG).await;
-    let reply = ask(&mut redis, &set(TOO_LARGE)).await;
+    let mut redis = cluster.log_in("us-1", STRONG);
+    let reply = redis.call(&set(TOO_LARGE));
     assert!(
         reply.starts_with("-ERR") && reply.contains("2 MiB"),
         "{reply}"
     );
-    assert_eq!(ask(&mut redis, "EXISTS large").await, "0");
-    let mut redis = log_in(&cluster, "us-1", "redis").await;
-    assert_eq!(ask(&mut redis, &set(TOO_LARGE)).await, "OK");
+    assert_eq!(redis.call("EXISTS large"), "0");
+    let mut redis = cluster.log_in("us-1", "redis");
+    assert_eq!(redis.call(&set(TOO_LARGE)), "OK");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,22 +115,23 @@ async fn the_largest_writes_pass_the_slowest_links() {
         client.status().await.unwrap().leading == other + STRONG_PARTITIONS
     };
     until("the first region leads", leads_all).await;
-    let mut redis = log_in(&cluster, "us-1", STRONG).await;
+    let mut redis = cluster.log_in("us-1", STRONG);
     let mut value = vec![0; LARGEST];
     fastrand::Rng::with_seed(1).fill(&mut value);
     let value = Bytes::from(value);
+    // On a busy machine, leaders also hand over because they are slow.
+    let is_strict = std::env::var_os("STERNA_STRONG_ROUNDS").is_some();
     let writes = async {
         for _ in 0..WRITES {
             let put = async || client.put(LOCKS, b"large", value.clone()).await.is_ok();
             until("a large value is written", put).await;
         }
         for _ in 0..WRITES {
-            let set = async || ask(&mut redis, &set(LARGEST)).await == "OK";
+            let set = async || redis.call(&set(LARGEST)) == "OK";
             until("a large string is written", set).await;
+            assert!(!is_strict || leads_all().await, "the leader was deposed");
         }
     };
-    // On a busy machine, leaders also hand over because they are slow.
-    let is_strict = std::env::var_os("STERNA_STRONG_ROUNDS").is_some();
     tokio::select! {
         () = writes => {}
         () = until("the writes end", async || !leads_all().await), if is_strict => panic!("the leader was deposed"),
@@ -157,64 +153,35 @@ async fn a_region_without_replicas_serves_the_keyspaces_and_their_messages() {
     assert!(eventual.get(LOCKS, b"key").await.unwrap().is_some());
 
     // The script runs in `us`, wherever its client is.
-    let mut subscriber = log_in(&cluster, "eu-1", STRONG).await;
-    assert_eq!(
-        ask(&mut subscriber, "SUBSCRIBE news").await,
-        "subscribe news 1"
-    );
+    let mut subscriber = cluster.log_in("eu-1", STRONG);
+    assert_eq!(subscriber.call("SUBSCRIBE news"), "subscribe news 1");
     for (number, node) in [(1, "us-1"), (2, "eu-1")] {
         let script = "EVAL \"local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) return n\" 0";
-        let mut redis = log_in(&cluster, node, STRONG).await;
-        assert_eq!(ask(&mut redis, script).await, number.to_string());
-        // An empty line has no reply of its own.
-        let message = timeout(Duration::from_secs(20), ask(&mut subscriber, "")).await;
-        assert_eq!(message.unwrap(), format!("message news {number}"));
+        let mut redis = cluster.log_in(node, STRONG);
+        assert_eq!(redis.call(script), number.to_string());
+        assert_eq!(subscriber.receive(), format!("message news {number}"));
     }
-}
-
-/// Sends commands, and expects exactly these replies.
-async fn exchange(stream: &mut TcpStream, commands: &str, expected: &str) {
-    let mut replies = vec![0; expected.len()];
-    stream.write_all(commands.as_bytes()).await.unwrap();
-    let read = timeout(Duration::from_secs(60), stream.read_exact(&mut replies));
-    read.await.unwrap().unwrap();
-    assert_eq!(String::from_utf8_lossy(&replies), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_takes_few_commits_and_keeps_the_order_of_its_messages() {
     let cluster = File::new(&["us"], 1).start().await;
-    let connect = async || {
-        let mut stream = TcpStream::connect(redis_address(&cluster, "us-1"))
-            .await
-            .unwrap();
-        exchange(&mut stream, "AUTH strong any\r\n", "+OK\r\n").await;
-        stream
-    };
-    let (mut writer, mut subscriber) = (connect().await, connect().await);
-    exchange(
-        &mut subscriber,
-        "SUBSCRIBE c\r\n",
-        "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n",
-    )
-    .await;
-    let commands = "SET k v\r\nPUBLISH c 1\r\nEVAL \"redis.call('publish','c',2)\" 0\r\n";
-    exchange(&mut writer, commands, "+OK\r\n:1\r\n$-1\r\n").await;
-    let messages = [1, 2].map(|it| format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{it}\r\n"));
-    exchange(&mut subscriber, "", &messages.concat()).await;
-    let large = |key| format!("{}\r\n", set(10_000).replace("large", &format!("{key:05}")));
+    let [mut writer, mut subscriber] = [(); 2].map(|()| cluster.log_in("us-1", STRONG));
+    assert_eq!(subscriber.call("SUBSCRIBE c"), "subscribe c 1");
+    let commands = "SET k v|PUBLISH c 1|EVAL \"redis.call('publish','c',2)\" 0";
+    assert_eq!(writer.call_raw(commands), "+OK|:1|$-1|");
+    assert_eq!(subscriber.receive(), "message c 1");
+    assert_eq!(subscriber.receive(), "message c 2");
+    let large = |key| format!("{}|", set(10_000).replace("large", &format!("{key:05}")));
     for (commands, replies) in [
-        (
-            "SET k v\r\nPUBLISH c m\r\n".repeat(100),
-            "+OK\r\n:1\r\n".repeat(100),
-        ),
-        ((0..500).map(large).collect(), "+OK\r\n".repeat(500)),
+        ("SET k v|PUBLISH c m|".repeat(100), "+OK|:1|".repeat(100)),
+        ((0..500).map(large).collect(), "+OK|".repeat(500)),
     ] {
-        let syncs = || metric(&cluster, "us-1", "sterna_fsyncs_total");
+        let syncs = || cluster.metric("us-1", "sterna_fsyncs_total");
         let before = syncs();
-        exchange(&mut writer, &commands, &replies).await;
+        assert_eq!(writer.call_raw(commands.trim_end_matches('|')), replies);
         // Sweeps sync, too, and TCP may deliver the commands in small pieces.
         let taken = syncs() - before;
-        assert!(taken < 25, "{taken}");
+        assert!(taken < 25.0, "{taken}");
     }
 }

@@ -1,11 +1,13 @@
 //! Data of earlier releases opens, and a cluster is upgraded while clients read and write.
 //!
-//! `tests/fixtures/cluster_version-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
+//! `tests/fixtures/level-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
+//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 6 or 7.
 
 mod cluster_versions;
-pub(crate) mod redis_load;
+mod redis_load;
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,15 +15,12 @@ use fastrand::Rng;
 use sterna_core::{CLUSTER_VERSION, Feature};
 use tokio::task::JoinSet;
 
-use crate::crash::chaos::{ChaosClient, MANY_NODES, Workload, finish};
-use crate::crash::cluster_state::metric;
-use crate::harness::process::{ProcessCluster, words};
-use crate::harness::topology::{free_port, topology};
-use crate::harness::wait::until;
-use redis_load::{RedisLoad, call};
-
-/// A program of an earlier release: 8fd2e43, which knows only cluster version 1, or 7a27bd0, which knows cluster version 6.
-const OLD_PROGRAM: &str = "STERNA_OLD_BIN";
+use crate::crash::chaos::{ChaosClient, Workload, finish};
+use crate::harness::{
+    ProcessCluster, REDIS_KEYSPACE, expect_exit, free_port, printed_by, setting, skip, topology,
+    until, with_ports,
+};
+use redis_load::RedisLoad;
 
 /// The topology of the recorded data.
 fn version_1_topology() -> String {
@@ -56,13 +55,13 @@ async fn a_file_with_a_redis_keyspace_does_not_finish_an_upgrade() {
             data = cluster.path("data/eu-1");
         }
         for is_last in [false, true] {
-            if program == "dev" {
-                let mut dev = cluster.command("eu-1", &["dev", "--plain", "--data", "data"]);
-                dev.args(["--topology", "topology.toml"]);
-                cluster.spawn("eu-1", dev);
+            let process = if program == "dev" {
+                cluster.start_dev();
+                "dev"
             } else {
                 cluster.start("eu-1");
-            }
+                "eu-1"
+            };
             cluster.ready("eu-1", 0).await;
             assert_eq!(cluster.cluster_version("eu-1").await, 1, "{program}");
             // The first release could read neither.
@@ -71,18 +70,21 @@ async fn a_file_with_a_redis_keyspace_does_not_finish_an_upgrade() {
                 !stored.contains("level") && !stored.contains("redis"),
                 "{stored}"
             );
-            let refused = call(&cluster, "eu-1", "SET k v").unwrap_err().to_string();
+            let refused = cluster
+                .try_redis("eu-1", "SET k v")
+                .unwrap_err()
+                .to_string();
             assert!(refused.contains("sterna upgrade finish"), "{refused}");
             if !is_last {
-                assert!(cluster.terminate("eu-1").await.success());
+                cluster.stop(process).await;
             }
         }
-        cluster.succeed("eu-1", &["upgrade", "finish"]);
+        cluster.succeed("eu-1", "upgrade finish");
         until("Redis clients are served", async || {
-            call(&cluster, "eu-1", "SET k v").is_ok()
+            cluster.try_redis("eu-1", "SET k v").is_ok()
         })
         .await;
-        assert!(cluster.succeed("eu-1", &["get", "text"]).contains("hello"));
+        assert!(cluster.succeed("eu-1", "get text").contains("hello"));
     }
 }
 
@@ -104,39 +106,39 @@ async fn data_of_version_1_opens() {
             ("set members cleared", "d\n"),
             ("map fields user", "visits\t3\nname\tAda\n"),
         ] {
-            let arguments: Vec<&str> = command.split(' ').collect();
-            let output = cluster.run("eu-1", &arguments);
-            assert!(output.status.success(), "{command}: {}", words(&output));
+            let output = cluster.run("eu-1", command);
+            assert!(
+                output.status.success(),
+                "{command}: {}",
+                printed_by(&output)
+            );
             assert_eq!(
                 String::from_utf8(output.stdout).unwrap(),
                 wanted,
                 "{command}"
             );
         }
-        assert_eq!(cluster.run("eu-1", &["get", "gone"]).status.code(), Some(1));
-        let cart = words(&cluster.run("eu-1", &["get", "cart", "--keyspace", "carts"]));
+        assert_eq!(cluster.run("eu-1", "get gone").status.code(), Some(1));
+        let cart = printed_by(&cluster.run("eu-1", "get cart --keyspace carts"));
         assert!(cart.contains("milk") && cart.contains("tea"), "{cart}");
-        assert!(cluster.terminate("eu-1").await.success());
+        cluster.stop("eu-1").await;
     }
 }
 
 /// Starts a node with the old program.
-fn start_old(cluster: &mut ProcessCluster, node: &str, program: &str) {
-    let new = cluster.serve(node, &cluster.file(), &cluster.path("certs"));
+fn start_old(cluster: &mut ProcessCluster, node: &str, program: &Path) {
+    let new = cluster.serve(node);
     let mut old = Command::new(program);
-    old.args(new.get_args());
+    old.args(new.get_args()).current_dir(cluster.path(""));
     cluster.spawn(node, old);
 }
 
-/// Needs a program of the earlier release, which takes long to build, so the gate leaves it out.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_node_by_node() {
-    let Ok(program) = std::env::var(OLD_PROGRAM) else {
-        println!("left out: {OLD_PROGRAM} names no program of an earlier release");
+    let Some(program) = old_program() else {
         return;
     };
-    let _turn = MANY_NODES.lock().await;
-    let mut cluster = ProcessCluster::new(&topology("upgrade", &[("eu", 3), ("us", 3)], "", ""));
+    let mut cluster = ProcessCluster::new(&topology("upgrade", &[("eu", 3), ("us", 3)]));
     let nodes = ["eu-1", "us-1", "eu-2", "us-2", "eu-3", "us-3"];
     for node in nodes {
         start_old(&mut cluster, node, &program);
@@ -159,7 +161,7 @@ async fn a_cluster_is_upgraded_node_by_node() {
         (nodes[4], true),
     ] {
         workload.wait_for_requests().await;
-        assert!(cluster.terminate(node).await.success());
+        cluster.stop(node).await;
         if is_new {
             cluster.start(node);
         } else {
@@ -167,16 +169,16 @@ async fn a_cluster_is_upgraded_node_by_node() {
         }
         cluster.ready(node, nodes.len() - 1).await;
     }
-    let early = cluster.run("eu-1", &["upgrade", "finish"]);
+    let early = cluster.run("eu-1", "upgrade finish");
     assert!(
-        !early.status.success() && words(&early).contains("us-3"),
+        !early.status.success() && printed_by(&early).contains("us-3"),
         "{}",
-        words(&early)
+        printed_by(&early)
     );
-    assert!(cluster.terminate("us-3").await.success());
+    cluster.stop("us-3").await;
     cluster.start("us-3");
     cluster.ready("us-3", nodes.len() - 1).await;
-    cluster.succeed("eu-1", &["upgrade", "finish"]);
+    cluster.succeed("eu-1", "upgrade finish");
     workload.wait_for_requests().await;
     let cluster_version = format!("\"level\":{CLUSTER_VERSION}");
     until("every node has stored the new level", async || {
@@ -188,7 +190,7 @@ async fn a_cluster_is_upgraded_node_by_node() {
     })
     .await;
     // The old program refuses the data, and leaves it whole.
-    assert!(cluster.terminate("us-2").await.success());
+    cluster.stop("us-2").await;
     start_old(&mut cluster, "us-2", &program);
     assert!(!cluster.ended("us-2").await.success());
     cluster.start("us-2");
@@ -203,32 +205,23 @@ async fn a_cluster_is_upgraded_node_by_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_with_redis_data_is_upgraded_under_load() {
-    let Some(program) = old_program_with_redis() else {
+    let Some(program) = old_program() else {
         return;
     };
-    let _turn = MANY_NODES.lock().await;
-    let text = with_redis(&topology("upgrade", &[("eu", 3), ("us", 3)], "", ""));
-    let mut cluster = ProcessCluster::new(&text);
+    let text = with_redis(&topology("upgrade", &[("eu", 3), ("us", 3)]));
+    let mut cluster = launch_old(&text, &program).await;
     let nodes = ["eu-1", "us-1", "eu-2", "us-2", "eu-3", "us-3"];
-    for node in nodes {
-        start_old(&mut cluster, node, &program);
-    }
-    cluster.ready_all(&nodes).await;
-    let mut finish = Command::new(&program);
-    finish.args(["upgrade", "finish", "--endpoint"]);
-    let finished = finish.arg(format!("http://{}", cluster.endpoint("eu-1")));
-    assert!(finished.output().unwrap().status.success());
     let old_version = cluster.cluster_version("eu-1").await;
     let load = RedisLoad::start(&cluster, &nodes);
     for node in nodes {
         load.wait_for_writes().await;
-        assert!(cluster.terminate(node).await.success());
+        cluster.stop(node).await;
         cluster.start(node);
         cluster.ready(node, nodes.len() - 1).await;
         assert_eq!(cluster.cluster_version(node).await, old_version);
     }
     load.wait_for_writes().await;
-    cluster.succeed("eu-1", &["upgrade", "finish"]);
+    cluster.succeed("eu-1", "upgrade finish");
     for node in nodes {
         until("the level rises", async || {
             cluster.cluster_version(node).await == CLUSTER_VERSION
@@ -247,17 +240,19 @@ async fn a_cluster_with_redis_data_is_upgraded_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_killed_while_it_converts_its_store_loses_nothing() {
     const DONE: &str = "have head rows";
-    let Some(program) = old_program_with_redis() else {
+    let Some(program) = old_program() else {
         return;
     };
-    let mut cluster = ProcessCluster::new(&with_redis(&topology("convert", &[("eu", 1)], "", "")));
+    let mut cluster = ProcessCluster::new(&with_redis(&topology("convert", &[("eu", 1)])));
     // Runs a statement for 20,000 values of `k`.
     let for_all = |cluster: &ProcessCluster, statement: &str| {
         for first in (0..20_000).step_by(500) {
             let script = format!(
                 "local c = redis.call for k = {first}, {first} + 499 do {statement} end return 1"
             );
-            call(cluster, "eu-1", &format!("EVAL \"{script}\" 0")).unwrap();
+            cluster
+                .try_redis("eu-1", &format!("EVAL \"{script}\" 0"))
+                .unwrap();
         }
     };
     start_old(&mut cluster, "eu-1", &program);
@@ -266,27 +261,24 @@ async fn a_node_that_is_killed_while_it_converts_its_store_loses_nothing() {
         &cluster,
         "c('hset', k, 'a', k, 'b', k, 'c', k) c('expire', k, 9000) c('rpush', 'list', k)",
     );
-    assert!(cluster.terminate("eu-1").await.success());
+    cluster.stop("eu-1").await;
     cluster.start_all(&["eu-1"]).await;
-    cluster.succeed("eu-1", &["upgrade", "finish"]);
+    cluster.succeed("eu-1", "upgrade finish");
     for is_killed in [false, true] {
         until("some rows are converted", async || {
-            metric(&cluster, "eu-1", "sterna_store_rows_written_total") > 10_000
+            cluster.metric("eu-1", "sterna_store_rows_written_total") > 10_000.0
         })
         .await;
-        call(&cluster, "eu-1", "RPUSH list more").unwrap();
+        cluster.try_redis("eu-1", "RPUSH list more").unwrap();
         if is_killed {
             cluster.kill(&["eu-1"]);
         } else {
-            assert!(cluster.terminate("eu-1").await.success());
+            cluster.stop("eu-1").await;
         }
         assert!(!cluster.log("eu-1").contains(DONE));
         cluster.start_all(&["eu-1"]).await;
     }
-    until("all rows are converted", async || {
-        cluster.log("eu-1").contains(DONE)
-    })
-    .await;
+    cluster.wait_for_log("eu-1", DONE).await;
     for_all(
         &cluster,
         "assert(c('llen', 'list') == 20002 - k and c('hlen', k) == 3 and c('ttl', k) > 0 and c('hget', k, 'b') == c('lpop', 'list'))",
@@ -295,10 +287,18 @@ async fn a_node_that_is_killed_while_it_converts_its_store_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_nodes_take_the_version_of_nodes_of_an_earlier_release() {
-    let Some(program) = old_program_with_redis() else {
+    let Some(program) = old_program() else {
         return;
     };
-    let text = with_redis(&topology("mixed", &[("eu", 1), ("us", 2)], "", ""));
+    let alone = launch_old(&topology("old", &[("eu", 1)]), &program).await;
+    let mut expected = alone.cluster_version("eu-1").await;
+    drop(alone);
+    // If the old node cannot tell its cluster version, all begin with the one that the file needs.
+    let tells_version = Feature::Founding.is_in(expected);
+    if !tells_version {
+        expected = Feature::Redis.cluster_version();
+    }
+    let text = with_redis(&topology("mixed", &[("eu", 1), ("us", 2)]));
     let mut cluster = ProcessCluster::new(&text);
     let nodes = ["eu-1", "us-1", "us-2"];
     // They found the cluster together, and the old node comes last.
@@ -309,47 +309,43 @@ async fn new_nodes_take_the_version_of_nodes_of_an_earlier_release() {
     for _ in 0..2 {
         cluster.ready_all(&nodes).await;
         for node in nodes {
-            cluster.succeed(node, &["put", node, "v", "--consistency", "all_regions"]);
-            assert_eq!(
-                cluster.cluster_version(node).await,
-                Feature::Redis.cluster_version(),
-                "{node}"
-            );
+            cluster.succeed(node, &format!("put {node} v --consistency all_regions"));
+            assert_eq!(cluster.cluster_version(node).await, expected, "{node}");
         }
-        cluster.wipe("eu-1").await;
+        cluster.stop("eu-1").await;
+        cluster.wipe("eu-1");
         cluster.start("eu-1");
     }
-    let listed = cluster.succeed("us-2", &["ls"]);
-    assert!(listed.contains("earlier release"), "{listed}");
+    let listed = cluster.succeed("us-2", "ls");
+    // Before cluster version 7, nodes listed only at `eventual`, and the command warns of that.
+    let has_warned = listed.contains("earlier release");
+    assert_eq!(has_warned, !tells_version, "{listed}");
 }
 
-/// The old program, if it is given and serves Redis clients.
-fn old_program_with_redis() -> Option<String> {
-    let program = std::env::var(OLD_PROGRAM).ok().filter(|program| {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, with_redis(&topology("old", &[("eu", 1)], "", ""))).unwrap();
-        let checked = Command::new(program)
-            .args(["topology", "check"])
-            .arg(file.path())
-            .output();
-        checked.unwrap().status.success()
-    });
+/// The program of an earlier release. Without one, the test must return.
+fn old_program() -> Option<PathBuf> {
+    let program: Option<PathBuf> = setting("STERNA_OLD_BIN");
     if program.is_none() {
-        println!("left out: {OLD_PROGRAM} names no program that serves Redis clients");
+        skip("a program of an earlier release in STERNA_OLD_BIN");
     }
-    program
+    program.map(|path| path.canonicalize().expect("STERNA_OLD_BIN"))
+}
+
+/// Starts all nodes with the old program, and lets it raise the cluster version as far as it can.
+async fn launch_old(text: &str, program: &Path) -> ProcessCluster {
+    let mut cluster = ProcessCluster::new(text);
+    for node in cluster.nodes() {
+        start_old(&mut cluster, &node, program);
+    }
+    cluster.ready_all(&cluster.nodes()).await;
+    let mut finish = Command::new(program);
+    finish.args(["upgrade", "finish", "--endpoint", &cluster.endpoint("eu-1")]);
+    expect_exit(0, &mut finish);
+    cluster
 }
 
 /// A topology file with a Redis keyspace, and an address for Redis clients at each node.
 pub(crate) fn with_redis(text: &str) -> String {
-    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    for line in lines.iter_mut().filter(|line| line.starts_with("peer = ")) {
-        *line = format!("{line}\nredis = \"127.0.0.1:{}\"", free_port());
-    }
     let replication = text.lines().find(|line| line.starts_with("replication = "));
-    format!(
-        "{}\n[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n{}\n",
-        lines.join("\n"),
-        replication.unwrap()
-    )
+    with_ports(text, &["redis"]) + REDIS_KEYSPACE + replication.unwrap() + "\n"
 }

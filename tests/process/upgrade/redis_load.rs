@@ -1,15 +1,13 @@
 //! Redis clients that write all types of data, and remember what was acknowledged.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::harness::process::ProcessCluster;
-use crate::harness::wait::until;
+use crate::harness::{ProcessCluster, RedisClient, until};
 
 /// The time between two commands of a client.
 const PACE: Duration = Duration::from_millis(5);
@@ -23,40 +21,6 @@ const COLLECTIONS: [(&str, &str); 5] = [
     ("ZADD sorted 1 *", "ZRANGE sorted 0 -1"),
     ("SET * v EX 3600", "KEYS *"),
 ];
-
-/// Sends a command to a node. Returns the lines of the reply, without those that only have a length.
-pub(crate) fn call(cluster: &ProcessCluster, node: &str, command: &str) -> io::Result<Vec<String>> {
-    call_at(&address(cluster, node), command)
-}
-
-fn address(cluster: &ProcessCluster, node: &str) -> String {
-    let node = cluster.topology.node_named(node).unwrap();
-    node.redis.clone().unwrap()
-}
-
-fn call_at(address: &str, command: &str) -> io::Result<Vec<String>> {
-    let mut stream = BufReader::new(TcpStream::connect(address)?);
-    stream
-        .get_mut()
-        .write_all(format!("{command}\r\n").as_bytes())?;
-    let (mut lines, mut left) = (Vec::new(), 1);
-    while left > 0 {
-        let mut line = String::new();
-        if stream.read_line(&mut line)? == 0 || line.starts_with('-') {
-            return Err(io::Error::other(line));
-        }
-        let line = line.trim_end();
-        left -= 1;
-        if let Some(count) = line.strip_prefix('*') {
-            left += count.parse::<usize>().unwrap();
-        } else if line.starts_with('$') {
-            left += usize::from(line != "$-1");
-        } else {
-            lines.push(line.to_owned());
-        }
-    }
-    Ok(lines)
-}
 
 /// One client for each node.
 pub(crate) struct RedisLoad {
@@ -83,7 +47,7 @@ impl RedisLoad {
     pub(crate) fn start(cluster: &ProcessCluster, nodes: &[&str]) -> Self {
         let progress = Arc::<Progress>::default();
         let clients = nodes.iter().map(|node| {
-            let (address, name) = (address(cluster, node), (*node).to_owned());
+            let (address, name) = (cluster.redis_address(node), (*node).to_owned());
             let progress = Arc::clone(&progress);
             thread::spawn(move || write(&address, &name, &progress))
         });
@@ -97,16 +61,23 @@ impl RedisLoad {
         until("Redis writes succeed", async || succeeded() >= wanted).await;
     }
 
-    pub(crate) fn stop(self) -> Written {
+    pub(crate) fn stop(mut self) -> Written {
         self.progress.is_stopping.store(true, Ordering::Relaxed);
         let mut all = Written::default();
-        for client in self.clients {
+        for client in self.clients.drain(..) {
             let written = client.join().unwrap();
             all.items.extend(written.items);
             all.increments_acknowledged += written.increments_acknowledged;
             all.increments_sent += written.increments_sent;
         }
         all
+    }
+}
+
+/// Also a test that fails must stop its clients, because other tests go on in this process.
+impl Drop for RedisLoad {
+    fn drop(&mut self) {
+        self.progress.is_stopping.store(true, Ordering::Relaxed);
     }
 }
 
@@ -117,11 +88,12 @@ fn write(address: &str, name: &str, progress: &Progress) -> Written {
             break;
         }
         let item = format!("{name}:{number}");
-        if call_at(address, &add.replace('*', &item)).is_ok() {
+        if RedisClient::try_call(address, &add.replace('*', &item)).is_ok() {
             written.items.push((read, item));
             progress.succeeded.fetch_add(1, Ordering::Relaxed);
             written.increments_sent += 1;
-            written.increments_acknowledged += u64::from(call_at(address, "INCR counter").is_ok());
+            written.increments_acknowledged +=
+                u64::from(RedisClient::try_call(address, "INCR counter").is_ok());
         }
         thread::park_timeout(PACE);
     }
@@ -135,10 +107,10 @@ impl Written {
         for node in nodes {
             for (_, read) in COLLECTIONS {
                 until(&format!("`{read}` has all items at {node}"), async || {
-                    let found = call(cluster, node, read).unwrap_or_default();
-                    let found = BTreeSet::from_iter(found);
+                    let found = cluster.try_redis(node, read).unwrap_or_default();
+                    let found = BTreeSet::from_iter(found.split(' '));
                     let mut wanted = self.items.iter().filter(|(of, _)| *of == read);
-                    wanted.all(|(_, item)| found.contains(item))
+                    wanted.all(|(_, item)| found.contains(item.as_str()))
                 })
                 .await;
             }
@@ -146,8 +118,8 @@ impl Written {
             until(
                 &format!("the counter is in {range:?} at {node}"),
                 async || {
-                    let reply = call(cluster, node, "GET counter");
-                    reply.is_ok_and(|lines| range.contains(&lines.concat().parse().unwrap()))
+                    let reply = cluster.try_redis(node, "GET counter");
+                    reply.is_ok_and(|count| range.contains(&count.parse().unwrap()))
                 },
             )
             .await;
