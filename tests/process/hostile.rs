@@ -202,7 +202,11 @@ async fn idle_connections_cost_little_and_end_somewhere() {
         skip("a limit of 15,100 open files");
     }
     let (mut idle, begun) = (Vec::new(), Instant::now());
-    for _ in 0..count {
+    for number in 0..count {
+        // Lets the node accept. If its backlog overflows, a connection is only retried a second later.
+        if number % 50 == 0 {
+            client.status().await.unwrap();
+        }
         idle.push(TcpStream::connect(cluster.endpoint("eu-1")).await.unwrap());
     }
     // On a very slow machine the first connections have already been closed.

@@ -19,7 +19,8 @@ use serde_json::Value;
 use sterna_redis_comparison::Contents;
 
 use crate::harness::{
-    HttpClient, ProcessCluster, RedisClient, printed_by, seeded_rng, topology, until, with_ports,
+    HttpClient, MANY_NODES, ProcessCluster, RedisClient, local_topology, printed_by, seeded_rng,
+    topology, until, with_ports,
 };
 
 const MORE: &str = "[[keyspace]]\nname = \"carts\"\nmerge = \"siblings\"\nreplication = 1\n\
@@ -426,10 +427,12 @@ async fn a_refused_line_is_reported_with_its_key() {
 /// Types what docs/backup.md says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_manual_work() {
-    let local = fs::read_to_string("regions/local.toml").unwrap();
+    let _turn = MANY_NODES.lock().await;
+    let local = local_topology();
     let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    cluster.spawn("cluster", cluster.sterna("dev --plain --port-offset 2500"));
+    let dev = cluster.sterna("dev --plain --topology topology.toml --port-offset 2500");
+    cluster.spawn("cluster", dev);
     cluster.wait_for_log("cluster", "\nready").await;
     let mut printed = String::new();
     for block in manual_blocks() {

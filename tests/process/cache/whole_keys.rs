@@ -203,12 +203,8 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     assert!(whole > 0);
 
     // This cache can evict none of them, and refuses the last lines.
-    assert!(
-        !cluster
-            .run(NODES[0], "restore backups -k plain --as volatile")
-            .status
-            .success()
-    );
+    let restore = "restore backups -k plain --as volatile";
+    assert!(!cluster.run(NODES[0], restore).status.success());
     assert_eq!(client.call("AUTH volatile any"), "OK");
     count_whole(&mut client);
     assert_eq!(client.call("AUTH cache any"), "OK");

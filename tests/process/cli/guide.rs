@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::harness::{ProcessCluster, free_port, lacks};
+use crate::harness::{MANY_NODES, ProcessCluster, free_port, lacks, local_topology};
 
 const PAGES: &str = concat!(
     include_str!("../../../README.md"),
     include_str!("../../../docs/guide.md")
 );
-const TOPOLOGY: &str = include_str!("../../../regions/local.toml");
 
 /// Errors count as output, and `redis-cli` prints as on a terminal.
 const PRELUDE: &str = "exec 2>&1; set -e; redis-cli() { command redis-cli --no-raw \"$@\"; }\n";
@@ -49,7 +48,10 @@ async fn the_recipes_of_the_guide_print_what_it_shows() {
     if lacks("redis-cli") || lacks("curl") {
         return;
     }
-    let [topology, guide] = with_free_ports([TOPOLOGY, PAGES]);
+    let _turn = MANY_NODES.lock().await;
+    // This cluster has 28 partitions fewer than that of the pages.
+    let pages = PAGES.replace("38 partitions, 342 replicas", "10 partitions, 90 replicas");
+    let [topology, guide] = with_free_ports([&local_topology(), &pages]);
     let cluster = ProcessCluster::launch_dev(&topology).await;
     cluster.write("regions/local.toml", topology);
 

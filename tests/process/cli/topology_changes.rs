@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{SIBLINGS, dev};
 use crate::harness::{
-    KEYSPACE, ProcessCluster, assert_has, expect_exit, node_entry, printed_by, topology,
-    topology_with, until, without,
+    KEYSPACE, MANY_NODES, ProcessCluster, assert_has, expect_exit, local_topology, node_entry,
+    printed_by, topology, topology_with, until, without,
 };
 
 /// Writes all the time. Returns the number of writes, and the errors.
@@ -91,10 +91,12 @@ async fn the_commands_of_the_runbook_work() {
     let script: String = blocks
         .map(|block| block.split("```").next().unwrap())
         .collect();
-    let local = include_str!("../../../regions/local.toml");
-    let mut cluster = ProcessCluster::new(local);
+    let _turn = MANY_NODES.lock().await;
+    let local = local_topology();
+    let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    let dev = cluster.sterna(&format!("dev --plain --port-offset {OFFSET}"));
+    let mut dev = cluster.sterna("dev --plain --topology topology.toml --port-offset");
+    dev.arg(OFFSET.to_string());
     cluster.spawn("dev", dev);
     let endpoint = format!("http://127.0.0.1:{}", 7101 + OFFSET);
     let client = Client::new(&endpoint).unwrap();
@@ -195,9 +197,9 @@ async fn unfinished_changes_are_limited_and_not_undone_together() {
         let refused = send(with(&names[..count], 900_000), "bo").unwrap_err();
         assert_has(&refused, &["too large"]);
     }
-    let next = without(&with(&names[..1], 10), "us-2");
-    cluster.write("next.toml", next);
-    cluster.succeed("us-1", "topology apply next.toml --yes");
+    // Small changes still fit, and lead out.
+    send(without(&with(&names[..1], 10), "us-2"), "bo").unwrap();
+    shows(7).await;
     cluster.succeed("us-1", "topology apply topology.toml --yes");
 }
 

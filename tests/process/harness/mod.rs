@@ -17,7 +17,8 @@ pub(crate) use process::ProcessCluster;
 pub(crate) use programs::{lacks, search_path, skip};
 pub(crate) use redis::{NIL, RedisClient, leaves, text_of};
 pub(crate) use topology::{
-    KEYSPACE, REDIS_KEYSPACE, free_port, node_entry, topology, topology_with, with_ports, without,
+    KEYSPACE, REDIS_KEYSPACE, free_port, local_topology, node_entry, topology, topology_with,
+    with_ports, without,
 };
 pub(crate) use wait::until;
 
@@ -26,7 +27,7 @@ use std::str::FromStr;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// The tests that keep nine or more nodes under load take turns.
+/// The tests that run nine or more nodes for long take turns.
 pub(crate) static MANY_NODES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Reads a setting from the environment.

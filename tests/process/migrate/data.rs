@@ -13,16 +13,16 @@ local values = {'', 'a', '\\0\\255\\r\\n', '0', '12', '13', '127', '128', '-1', 
 local long = {('ab'):rep(40), ('x'):rep(5000), ('y'):rep(16377), ('y'):rep(16379), ('z'):rep(70000)}
 local scores = {'inf', '-inf', '0.1', '1e300', '-5e-324', '3', '-7000000000', '0.30000000000000004'}
 local function add(name, i, value)
-    redis.call_args('rpush', 'list' .. name, value)
-    redis.call_args('sadd', 'set' .. name, value)
-    redis.call_args('hset', 'hash' .. name, value, i, 'f' .. i, value)
-    redis.call_args('zadd', 'zset' .. name, scores[i % #scores + 1], value)
-    redis.call_args('xadd', 'stream' .. name, math.floor(i / 3) + 1 .. '-' .. i % 3, i % 7 == 0 and 'other' or 'f', value, 'n', i)
+    redis.call('rpush', 'list' .. name, value)
+    redis.call('sadd', 'set' .. name, value)
+    redis.call('hset', 'hash' .. name, value, i, 'f' .. i, value)
+    redis.call('zadd', 'zset' .. name, scores[i % #scores + 1], value)
+    redis.call('xadd', 'stream' .. name, math.floor(i / 3) + 1 .. '-' .. i % 3, i % 7 == 0 and 'other' or 'f', value, 'n', i)
 end
-for i, value in ipairs(values) do redis.call_args('set', 'string' .. value, value) add('-small', i, value) end
-for i, value in ipairs(long) do redis.call_args('set', 'long' .. i, value) add('-long', i, value) end
-for i = 1, size do add('-many', i, 'v' .. i) redis.call_args('pfadd', 'hll-dense', i, -i) end
-for i, width in ipairs({'-5', '70000', '-5000000000'}) do redis.call_args('sadd', 'integers' .. i, 1, width) end
+for i, value in ipairs(values) do redis.call('set', 'string' .. value, value) add('-small', i, value) end
+for i, value in ipairs(long) do redis.call('set', 'long' .. i, value) add('-long', i, value) end
+for i = 1, size do add('-many', i, 'v' .. i) redis.call('pfadd', 'hll-dense', i, -i) end
+for i, width in ipairs({'-5', '70000', '-5000000000'}) do redis.call('sadd', 'integers' .. i, 1, width) end
 ";
 
 /// The deadlines are far away, so that nothing expires.

@@ -55,7 +55,7 @@ async fn a_snapshot_moves_in_and_back() {
         let mut theirs = source.client();
         fill(&mut theirs);
         // The servers write this length in different ways, and do not read each other's.
-        theirs.script("redis.call_args('xadd', 'odd', 1, 'f', ('y'):rep(16378))");
+        theirs.script("redis.call('xadd', 'odd', 1, 'f', ('y'):rep(16378))");
         let file = source.save();
         // The second import replaces the keys of the first.
         sterna.run(0, &format!("import {file} --flush"));
@@ -109,10 +109,10 @@ async fn keys_that_are_too_large_for_a_reply_move_in_and_back() {
     let mut theirs = source.client();
     theirs.script(
         "local long = ('x'):rep(25000) for i = 1, 620 do
-            redis.call_args('rpush', 'list', long .. i) redis.call_args('hset', 'hash', i, long)
-            redis.call_args('sadd', 'set', long .. i) redis.call_args('zadd', 'zset', i / 3, long .. i)
-            redis.call_args('xadd', 'stream', i, 'f', long) end
-        for i = 1, 3 do redis.call_args('hset', 'few', i, long:rep(200)) end",
+            redis.call('rpush', 'list', long .. i) redis.call('hset', 'hash', i, long)
+            redis.call('sadd', 'set', long .. i) redis.call('zadd', 'zset', i / 3, long .. i)
+            redis.call('xadd', 'stream', i, 'f', long) end
+        for i = 1, 3 do redis.call('hset', 'few', i, long:rep(200)) end",
     );
     theirs.ok(
         "XGROUP CREATE stream g 0|XREADGROUP GROUP g c COUNT 5 STREAMS stream >|EXPIRE list 9000",
@@ -201,7 +201,7 @@ async fn keys_move_by_migrate_and_back_by_dump() {
         fill(&mut theirs);
         // MIGRATE sends the time that is left, not the deadline.
         theirs.script(
-            "for _, key in ipairs(redis.call_args('keys', '*')) do redis.call_args('persist', key) end",
+            "for _, key in ipairs(redis.call('keys', '*')) do redis.call('persist', key) end",
         );
         theirs.ok("SELECT 15|FLUSHDB|SELECT 0");
         let keys = theirs.strings("KEYS *");
@@ -264,7 +264,7 @@ async fn restore_has_the_options_and_errors_of_redis() {
         assert_eq!(ours.call_with(line, &payload), expected, "{line}");
     }
     // It fails after its first elements were written.
-    theirs.script("for i = 1, 3000 do redis.call_args('rpush', 'from', i) end redis.call_args('rpush', 'from', ('x'):rep(9e6))");
+    theirs.script("for i = 1, 3000 do redis.call('rpush', 'from', i) end redis.call('rpush', 'from', ('x'):rep(9e6))");
     let Reply::Bulk(payload) = theirs.ok("DUMP from") else {
         panic!("no payload");
     };

@@ -55,10 +55,8 @@ async fn a_subscription_ends_with_its_token() {
 #[tokio::test]
 async fn a_subscriber_may_read_nothing_for_long() {
     let (_cluster, [address]) = start(&[("us", 1)], ["us-1"]).await;
-    let (mut client, mut publisher) = (
-        RedisClient::connect(&address),
-        RedisClient::connect(&address),
-    );
+    let mut client = RedisClient::connect(&address);
+    let mut publisher = RedisClient::connect(&address);
     client.call_raw("HELLO 3|SUBSCRIBE c");
     // More than the buffers of the sockets take.
     let publish = format!("PUBLISH c {}", "m".repeat(50_000));
