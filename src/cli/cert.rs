@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 
 use crate::cli::topology::file::load_topology;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::net::{Identity, IdentityError, PeerName, Pem, Subject, make_ca, make_certificate};
 use crate::placement::Topology;
 
@@ -128,7 +128,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
 }
 
 impl CertCommand {
-    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match self {
             Self::Init { certs, cluster } => init(now(), certs, cluster, out)?,
             Self::Node(args) => args.run(out)?,
@@ -155,7 +155,7 @@ impl CertCommand {
 }
 
 impl CertNodeArgs {
-    fn run(&self, out: &mut dyn Write) -> Result<(), CommandError> {
+    fn run(&self, out: &mut dyn Write) -> Result<()> {
         let mut topology = load_topology(&self.topology)?;
         if let Some(wanted) = &self.node {
             for region in &mut topology.regions {
@@ -186,7 +186,7 @@ impl NodeCertOptions {
     }
 
     /// The hosts in the arguments, and those that the directory of the certificates remembers.
-    pub(super) fn client_hosts(&self, dir: &Path) -> Result<Vec<String>, CommandError> {
+    pub(super) fn client_hosts(&self, dir: &Path) -> Result<Vec<String>> {
         let file = dir.join(CLIENT_HOSTS);
         let text = match fs::read_to_string(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -228,12 +228,7 @@ pub(super) fn node_subjects<'a>(
 }
 
 /// Makes the CA of a cluster. An existing one is never replaced.
-pub(super) fn init(
-    now: SystemTime,
-    dir: &Path,
-    cluster: &str,
-    out: &mut dyn Write,
-) -> Result<(), CommandError> {
+pub(super) fn init(now: SystemTime, dir: &Path, cluster: &str, out: &mut dyn Write) -> Result<()> {
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     for path in [&certificate, &key] {
         if path.exists() {
@@ -254,12 +249,7 @@ pub(super) fn init(
 }
 
 /// Makes a new CA for the cluster and keeps the certificate of the old one. Without `cluster`, removes the old one.
-fn rotate(
-    now: SystemTime,
-    dir: &Path,
-    cluster: Option<&str>,
-    out: &mut dyn Write,
-) -> Result<(), CommandError> {
+fn rotate(now: SystemTime, dir: &Path, cluster: Option<&str>, out: &mut dyn Write) -> Result<()> {
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     let text =
         fs::read_to_string(&certificate).map_err(CommandError::file("read", &certificate))?;
@@ -308,7 +298,7 @@ fn certify(
     subject: &Subject,
     days: u32,
     out: &mut dyn Write,
-) -> Result<(), CommandError> {
+) -> Result<()> {
     let (certificate, key) = certificate_files(dir, name)?;
     let ca = read_ca(dir)?;
     let pem = make_certificate(now, &ca, subject, days)?;
@@ -324,7 +314,7 @@ fn certify(
 }
 
 /// The CA in a directory of certificates.
-pub(super) fn read_ca(dir: &Path) -> Result<Pem, CommandError> {
+pub(super) fn read_ca(dir: &Path) -> Result<Pem> {
     let read = |file: &str| {
         let path = dir.join(file);
         if !path.exists() && dir.join("ca.pem").exists() {
@@ -349,10 +339,7 @@ pub(super) fn read_ca(dir: &Path) -> Result<Pem, CommandError> {
 }
 
 /// The files for the certificate and the key of a node or an administrator.
-pub(super) fn certificate_files(
-    dir: &Path,
-    name: &str,
-) -> Result<(PathBuf, PathBuf), CommandError> {
+pub(super) fn certificate_files(dir: &Path, name: &str) -> Result<(PathBuf, PathBuf)> {
     if name.eq_ignore_ascii_case("ca") {
         return Err(CommandError::usage(
             "ca.pem and ca.key are the files of the CA: give the node or administrator another name than `ca`",
@@ -365,12 +352,12 @@ pub(super) fn certificate_files(
 }
 
 /// Writes a file that only its owner can read.
-fn write_secret(path: &Path, text: &str) -> Result<(), CommandError> {
+fn write_secret(path: &Path, text: &str) -> Result<()> {
     write_file(path, text, 0o600)
 }
 
 /// Writes a file that has the permissions `mode` from its creation on.
-pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), CommandError> {
+pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let write = || -> io::Result<()> {
         if path.exists() {
             fs::remove_file(path)?;
@@ -405,7 +392,7 @@ mod tests {
         name: &PeerName,
         days: u32,
         out: &mut Vec<u8>,
-    ) -> Result<(), CommandError> {
+    ) -> Result<()> {
         let subject = Subject::Node(name.clone(), vec!["127.0.0.1".to_owned()]);
         super::certify(now, dir, &name.node, &subject, days, out)
     }

@@ -33,7 +33,7 @@ use crate::cli::lab::LabArgs;
 use crate::cli::serve::ServeArgs;
 use crate::cli::topology::TopologyArgs;
 use crate::cli::watch::WatchArgs;
-use crate::cli::{CommandError, Exit, manual};
+use crate::cli::{Exit, Result, manual};
 
 /// Sterna: a multi-region, geo-replicated key-value store for HTTP and Redis clients, with a console.
 ///
@@ -102,7 +102,7 @@ const GROUPS: [(&str, &str); 6] = [
     ("Other", "completions"),
 ];
 
-type RunningCommand<'a> = Pin<Box<dyn Future<Output = Result<Exit, CommandError>> + 'a>>;
+type RunningCommand<'a> = Pin<Box<dyn Future<Output = Result<Exit>> + 'a>>;
 
 impl Command {
     /// The definition of the whole command line.

@@ -8,6 +8,8 @@ use crate::net::{CertError, IdentityError};
 use crate::node::StartError;
 use crate::placement::TopologyError;
 
+pub(super) type Result<T, E = CommandError> = std::result::Result<T, E>;
+
 /// The result of a command that ran to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Exit {

@@ -23,7 +23,7 @@ use crate::cli::transfer::backoff::{Backoff, interrupted};
 use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use crate::cli::transfer::feed::{Feed, START};
 use crate::cli::transfer::format::{Fields, Format};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Values per request.
 const PAGE_ROWS: usize = 500;
@@ -123,7 +123,7 @@ struct Progress {
 }
 
 impl ExportArgs {
-    async fn run_redis(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    async fn run_redis(&self, out: &mut dyn Write) -> Result<Exit> {
         if self.records || self.resume {
             return Err(CommandError::usage(
                 "an RDB file is written as a whole: leave out --records and --resume",
@@ -146,11 +146,7 @@ impl ExportArgs {
         Ok(Exit::Success)
     }
 
-    pub(super) async fn run(
-        &self,
-        out: &mut dyn Write,
-        notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         if self.format.is_none() && self.file.extension().is_some_and(|it| it == "rdb") {
             return Box::pin(self.run_redis(out)).await;
         }
@@ -240,7 +236,7 @@ impl ExportArgs {
     }
 
     /// The progress of the export to resume, or of a new one.
-    fn progress(&self, format: Format, path: &Path) -> Result<Progress, CommandError> {
+    fn progress(&self, format: Format, path: &Path) -> Result<Progress> {
         if self.all && format != Format::Ndjson {
             let reason = "--all needs NDJSON: name the file as all.ndjson, or add --format ndjson";
             return Err(CommandError::usage(reason));
@@ -265,7 +261,7 @@ impl ExportArgs {
         listing: &mut Listing,
         feed: &mut Option<Feed>,
         progress: &mut Progress,
-    ) -> Result<Vec<u8>, CommandError> {
+    ) -> Result<Vec<u8>> {
         let Some(feed) = feed else {
             return progress.add(&self.page(listing, progress).await?);
         };
@@ -295,7 +291,7 @@ impl ExportArgs {
 
 impl Progress {
     /// Counts the values of a page, and returns them as text in the format of the file.
-    fn add(&mut self, page: &Page<Item>) -> Result<Vec<u8>, CommandError> {
+    fn add(&mut self, page: &Page<Item>) -> Result<Vec<u8>> {
         let mut table = csv::WriterBuilder::new();
         if self.job.format != Format::Csv {
             table.delimiter(b'\t').quote_style(csv::QuoteStyle::Never);
@@ -390,12 +386,7 @@ impl Progress {
         Ok((names, cells))
     }
 
-    fn report(
-        &self,
-        out: &mut dyn Write,
-        elapsed: Duration,
-        as_json: bool,
-    ) -> Result<(), CommandError> {
+    fn report(&self, out: &mut dyn Write, elapsed: Duration, as_json: bool) -> Result<()> {
         let (rows, skipped, seconds) = (self.rows, self.skipped, elapsed.as_secs_f64());
         if as_json {
             let line = json!({"rows": rows, "bytes": self.bytes, "skipped": skipped,

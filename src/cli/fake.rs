@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::cli::{Command, CommandError, Exit};
+use crate::cli::{Command, CommandError, Exit, Result};
 
 /// Partitions of the keyspace `default`.
 const PARTITIONS: u32 = 2;
@@ -195,12 +195,12 @@ impl Fake {
 }
 
 /// Runs a command against the node `eu-1`, and returns its output. Words are separated by single spaces.
-pub(super) async fn run(fake: &Fake, words: &str) -> Result<String, CommandError> {
+pub(super) async fn run(fake: &Fake, words: &str) -> Result<String> {
     run_to_exit(fake, words).await.map(|(_, text)| text)
 }
 
 /// As [`run`], with the exit code.
-pub(super) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, String), CommandError> {
+pub(super) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, String)> {
     let endpoint = fake.endpoint_option();
     let mut line: Vec<&str> = words.split(' ').collect();
     let options_end = line.iter().position(|word| *word == "--");
@@ -210,7 +210,7 @@ pub(super) async fn run_to_exit(fake: &Fake, words: &str) -> Result<(Exit, Strin
 }
 
 pub(super) struct Output {
-    pub(super) result: Result<Exit, CommandError>,
+    pub(super) result: Result<Exit>,
     pub(super) out: String,
     /// The notes, followed by the error if the command failed.
     pub(super) messages: String,

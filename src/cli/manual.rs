@@ -6,13 +6,13 @@ use std::path::Path;
 
 use clap_complete::Shell;
 
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 pub(super) fn print_completions(
     mut program: clap::Command,
     shell: Shell,
     out: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+) -> Result<Exit> {
     // The generator panics if it cannot write.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "sterna", &mut script);
@@ -20,7 +20,7 @@ pub(super) fn print_completions(
     Ok(Exit::Success)
 }
 
-pub(super) fn write_pages(program: clap::Command, dir: &Path) -> Result<Exit, CommandError> {
+pub(super) fn write_pages(program: clap::Command, dir: &Path) -> Result<Exit> {
     fs::create_dir_all(dir).map_err(CommandError::file("create", dir))?;
     clap_mangen::generate_to(program, dir).map_err(CommandError::file("write to", dir))?;
     Ok(Exit::Success)

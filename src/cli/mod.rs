@@ -48,7 +48,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use command::Command;
-use error::{CommandError, Exit};
+use error::{CommandError, Exit, Result};
 
 /// Runs the command that the arguments of the process name, and reports an error with a message and an exit code.
 pub fn main(version: &'static str) -> ExitCode {
@@ -65,7 +65,7 @@ pub fn main(version: &'static str) -> ExitCode {
     }
 }
 
-fn run(version: &'static str) -> Result<ExitCode, CommandError> {
+fn run(version: &'static str) -> Result<ExitCode> {
     let mut out = io::stdout();
     let matches = Command::definition(version).try_get_matches();
     let command = match matches.and_then(|matches| Command::from_arg_matches(&matches)) {

@@ -12,7 +12,7 @@ use sterna_client::{Client, Credentials, Error, Metadata};
 use sterna_core::Consistency;
 use sterna_wire::{header, millis};
 
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Members or fields per request.
 const PAGE_ITEMS: usize = 1000;
@@ -106,16 +106,12 @@ impl RequestArgs {
     }
 
     /// Parses a key, member or field name.
-    pub(super) fn name(&self, text: &str) -> Result<Bytes, CommandError> {
+    pub(super) fn name(&self, text: &str) -> Result<Bytes> {
         parse_name(text, self.hex)
     }
 
     /// Prints the result of a write.
-    pub(super) fn print_write(
-        &self,
-        out: &mut dyn Write,
-        metadata: &Metadata,
-    ) -> Result<Exit, CommandError> {
+    pub(super) fn print_write(&self, out: &mut dyn Write, metadata: &Metadata) -> Result<Exit> {
         if self.json {
             writeln!(out, "{}", json!(metadata))?;
         }
@@ -124,7 +120,7 @@ impl RequestArgs {
     }
 
     /// Prints the next session token, if the command belongs to a session.
-    pub(super) fn print_session(&self, metadata: &Metadata) -> Result<(), CommandError> {
+    pub(super) fn print_session(&self, metadata: &Metadata) -> Result<()> {
         if let (Some(_), Some(token)) = (&self.session, &metadata.session) {
             writeln!(std::io::stderr(), "session: {token}")?;
         }
@@ -144,7 +140,7 @@ pub(super) struct KeyArgs {
 
 impl KeyArgs {
     /// The path of the key in the API; `kind` is `kv`, `counter`, `set` or `map`.
-    pub(super) fn path(&self, kind: &str) -> Result<String, CommandError> {
+    pub(super) fn path(&self, kind: &str) -> Result<String> {
         let key = self.request.name(&self.key)?;
         Ok(key_path(kind, self.request.keyspace(), &key))
     }
@@ -156,17 +152,13 @@ impl KeyArgs {
         kind: &str,
         client: &Client,
         body: &Value,
-    ) -> Result<Exit, CommandError> {
+    ) -> Result<Exit> {
         let reply: JsonReply<()> = client.post_json(&self.path(kind)?, body).await?;
         self.request.print_write(out, &reply.metadata)
     }
 
     /// Deletes a counter, set or map.
-    pub(super) async fn clear(
-        &self,
-        out: &mut dyn Write,
-        kind: &str,
-    ) -> Result<Exit, CommandError> {
+    pub(super) async fn clear(&self, out: &mut dyn Write, kind: &str) -> Result<Exit> {
         let client = self.request.client()?;
         let metadata = client.delete_path(&self.path(kind)?).await?;
         self.request.print_write(out, &metadata)
@@ -225,7 +217,7 @@ impl ReadKeyArgs {
         &self,
         kind: &str,
         query: &str,
-    ) -> Result<JsonReply<T>, CommandError> {
+    ) -> Result<JsonReply<T>> {
         let client = self.options.apply(self.key.request.client()?)?;
         let path = self.key.path(kind)? + query;
         Ok(client.get_json(&path).await?)
@@ -236,8 +228,8 @@ impl ReadKeyArgs {
         &self,
         out: &mut dyn Write,
         kind: &str,
-        print: fn(&mut dyn Write, &T, bool) -> Result<(), CommandError>,
-    ) -> Result<Exit, CommandError> {
+        print: fn(&mut dyn Write, &T, bool) -> Result<()>,
+    ) -> Result<Exit> {
         let request = &self.key.request;
         let client = self.options.apply(request.client()?)?;
         let path = self.key.path(kind)?;
@@ -281,7 +273,7 @@ pub(super) fn warn_if_obsolete(option: &str, is_given: bool) {
 }
 
 /// Parses a key, member or field name: text, or hex digits.
-pub(super) fn parse_name(text: &str, is_hex: bool) -> Result<Bytes, CommandError> {
+pub(super) fn parse_name(text: &str, is_hex: bool) -> Result<Bytes> {
     if is_hex {
         from_hex(text).map(Bytes::from)
     } else {
@@ -289,7 +281,7 @@ pub(super) fn parse_name(text: &str, is_hex: bool) -> Result<Bytes, CommandError
     }
 }
 
-fn from_hex(text: &str) -> Result<Vec<u8>, CommandError> {
+fn from_hex(text: &str) -> Result<Vec<u8>> {
     let help = || {
         CommandError::usage(format!(
             "`{text}` is not hex: write pairs of hex digits, such as 00ff"

@@ -2,10 +2,10 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// Installs the signal handlers. The future resolves when the process is asked to stop.
-pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, CommandError> {
+pub(super) fn stop_signal() -> Result<impl Future<Output = ()>> {
     let install = |kind| signal(kind).map_err(CommandError::Runtime);
     let mut interrupt = install(SignalKind::interrupt())?;
     let mut terminate = install(SignalKind::terminate())?;

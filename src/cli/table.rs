@@ -5,14 +5,14 @@ use std::io::Write;
 use comfy_table::{Cell, CellAlignment, Table, presets};
 use sterna_wire::Blob;
 
-use crate::cli::CommandError;
+use crate::cli::Result;
 
 /// Writes rows under headers. A header that begins with `>` aligns its column to the right.
 pub(super) fn write(
     out: &mut dyn Write,
     headers: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
-) -> Result<(), CommandError> {
+) -> Result<()> {
     let side = |n: usize| match headers.get(n) {
         Some(header) if header.starts_with('>') => CellAlignment::Right,
         _ => CellAlignment::Left,

@@ -15,7 +15,7 @@ use sterna_core::Consistency;
 use crate::cli::options::NodeArgs;
 use crate::cli::transfer::checkpoint;
 use crate::cli::transfer::feed::{Feed, NOW, START};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// The long-poll time. It is shorter than the grace period that the client adds to the timeout.
 const WAIT: &str = "&wait=4s";
@@ -75,11 +75,7 @@ pub(super) struct WatchArgs {
 }
 
 impl WatchArgs {
-    pub(super) async fn run(
-        &self,
-        out: &mut dyn Write,
-        notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         let status = client.status().await?;
         let saved = (self.position_file.as_deref()).map_or(Ok(None), read_position)?;
@@ -138,7 +134,7 @@ fn sync_output() -> io::Result<()> {
     Ok(())
 }
 
-fn read_position(path: &Path) -> Result<Option<String>, CommandError> {
+fn read_position(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim().to_owned()).filter(|position| !position.is_empty())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -11,7 +11,7 @@ use sterna_wire::json::{LinkChange, LinkState};
 
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Cut, heal and shape the links between the regions of a development cluster.
 ///
@@ -72,7 +72,7 @@ enum Action {
 }
 
 impl LinkArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         let links = links(&client).await?;
         if let Some((regions, change)) = self.action.change()? {
@@ -85,7 +85,7 @@ impl LinkArgs {
         self.print(out, self::links(&client).await?)
     }
 
-    fn print(&self, out: &mut dyn Write, links: Vec<LinkState>) -> Result<Exit, CommandError> {
+    fn print(&self, out: &mut dyn Write, links: Vec<LinkState>) -> Result<Exit> {
         if self.json {
             writeln!(out, "{}", json!({ "links": links }))?;
             return Ok(Exit::Success);
@@ -115,7 +115,7 @@ impl LinkArgs {
     }
 }
 
-async fn links(client: &Client) -> Result<Vec<LinkState>, CommandError> {
+async fn links(client: &Client) -> Result<Vec<LinkState>> {
     client.links().await?.ok_or_else(|| {
         CommandError::usage(
             "this cluster's links are real: only those of a `sterna dev` cluster can be changed",
@@ -125,7 +125,7 @@ async fn links(client: &Client) -> Result<Vec<LinkState>, CommandError> {
 
 impl Action {
     /// The regions and the change to send; `None` for `show`.
-    fn change(&self) -> Result<Option<(&[String], LinkChange)>, CommandError> {
+    fn change(&self) -> Result<Option<(&[String], LinkChange)>> {
         let (regions, change) = match self {
             Self::Show => return Ok(None),
             Self::Cut { regions } | Self::Heal { regions } => {
@@ -163,10 +163,7 @@ impl Action {
 }
 
 /// The links to change: all if no region is named, all of one region, or those among several.
-fn pairs<'a>(
-    regions: &[String],
-    links: &'a [LinkState],
-) -> Result<Vec<(&'a str, &'a str)>, CommandError> {
+fn pairs<'a>(regions: &[String], links: &'a [LinkState]) -> Result<Vec<(&'a str, &'a str)>> {
     let known: BTreeSet<&str> = links.iter().flat_map(|link| [&*link.a, &*link.b]).collect();
     if let Some(name) = regions.iter().find(|name| !known.contains(name.as_str())) {
         let known = Vec::from_iter(known).join(", ");
@@ -212,7 +209,7 @@ mod tests {
         pairs.map(link).into()
     }
 
-    fn chosen(words: &str) -> Result<Vec<String>, CommandError> {
+    fn chosen(words: &str) -> Result<Vec<String>> {
         let names: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
         let links = all();
         let pairs = pairs(&names, &links)?;

@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::Args;
 
 use crate::cli::options::NodeArgs;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// Let a node read and check everything on its disk now.
 ///
@@ -23,7 +23,7 @@ pub(crate) struct ScrubArgs {
 }
 
 impl ScrubArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let before = self.node.client()?.scrub().await?;
         let action = if before.running {
             "a scrub is running already"

@@ -14,7 +14,7 @@ use super::upgrade::reminder;
 use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// Show the cluster as one node sees it; exit code 1 if that node is not ready.
 #[derive(Args, Clone, Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct RegionsArgs {
 }
 
 impl StatusArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         if self.json {
             let status: JsonReply<Value> = client.get_json("/v1/status").await?;
@@ -138,7 +138,7 @@ fn replicas(keyspace: &KeyspaceEntry, status: &Status) -> String {
 }
 
 impl RegionsArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         let status = client.status().await?;
         let (pairs, unreachable) = gather(&client, &status).await;

@@ -16,7 +16,7 @@ use sterna_wire::{Utc, hash_token};
 
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::{or_dash, write};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
 use crate::placement::{AccessToken, Permission};
 
@@ -112,7 +112,7 @@ impl NewTokenArgs {
 }
 
 impl TokenArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         match &self.action {
             TokenAction::Create(args) => {

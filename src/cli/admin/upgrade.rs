@@ -12,7 +12,7 @@ use sterna_wire::json::Status;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::topology::current::{current, user};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Finish an upgrade of all nodes to a new release.
 ///
@@ -65,7 +65,7 @@ struct NodeVersion {
 }
 
 impl Versions {
-    async fn read(client: &Client) -> Result<Self, CommandError> {
+    async fn read(client: &Client) -> Result<Self> {
         let status = client.status().await?;
         let (Some(cluster), Some(known)) = (status.level, status.level_known) else {
             return Err(CommandError::Stopped(format!(
@@ -105,7 +105,7 @@ pub(super) fn reminder(status: &Status) -> Option<String> {
 }
 
 impl UpgradeArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         let versions = Versions::read(&client).await?;
         match self.action {
@@ -116,7 +116,7 @@ impl UpgradeArgs {
 }
 
 impl Versions {
-    fn print(self, is_json: bool, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    fn print(self, is_json: bool, out: &mut dyn Write) -> Result<Exit> {
         let is_finished = self.cluster >= self.known;
         if is_json {
             let versions =
@@ -149,7 +149,7 @@ impl Versions {
         Ok(Exit::success_if(is_finished))
     }
 
-    async fn finish(self, client: &Client, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    async fn finish(self, client: &Client, out: &mut dyn Write) -> Result<Exit> {
         let cluster_version = self.known;
         if self.cluster >= cluster_version {
             writeln!(out, "the cluster version is already {cluster_version}")?;

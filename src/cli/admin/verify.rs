@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::cli::options::{NodeArgs, duration, warn_if_obsolete};
 use crate::cli::table::plural;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// The pause between comparisons. Nodes answer when they have new digests, which takes up to 0.2 s.
 const COMPARE_EVERY: Duration = Duration::from_millis(20);
@@ -120,7 +120,7 @@ struct Difference {
 }
 
 impl VerifyArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         warn_if_obsolete("--all", self.all);
         let client = self.node.client()?;
         let mut status = client.status().await?;
@@ -350,7 +350,7 @@ impl Comparison {
         format!("{}; waiting {} s more", words.join(", "), left.as_secs())
     }
 
-    fn print(&self, out: &mut dyn Write) -> Result<(), CommandError> {
+    fn print(&self, out: &mut dyn Write) -> Result<()> {
         let word = if self.is_equal() {
             "equal"
         } else if self.exit() == Exit::Unknown {

@@ -18,7 +18,7 @@ use sterna_wire::Utc;
 use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJson};
 use zstd::Decoder;
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 use crate::node::Clock;
 
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -126,7 +126,7 @@ pub(super) fn create_file(path: &Path) -> io::Result<File> {
 }
 
 /// Locks the directory against other commands that change it.
-pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
+pub(super) fn lock(dir: &Path) -> Result<File> {
     let open = || {
         if !dir.exists() {
             create_folder(dir)?;
@@ -147,7 +147,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
 }
 
 /// The names of all folders with a certain ending.
-pub(super) fn folders(dir: &Path, ending: &str) -> Result<Vec<String>, CommandError> {
+pub(super) fn folders(dir: &Path, ending: &str) -> Result<Vec<String>> {
     let read = || -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -169,7 +169,7 @@ pub(super) fn is_name(name: &str) -> bool {
 }
 
 /// Loads the manifests, the oldest first, and skips damaged ones. `notes` gets warnings.
-pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, CommandError> {
+pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>> {
     let mut by_name = BTreeMap::new();
     for name in folders(dir, "")? {
         match Manifest::read(dir, &name) {
@@ -203,10 +203,7 @@ pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>, C
 }
 
 /// Describes the problem if [`load`] has skipped a finished backup that is newer than all of `backups`.
-pub(super) fn unreadable_newest(
-    dir: &Path,
-    backups: &[Manifest],
-) -> Result<Option<String>, CommandError> {
+pub(super) fn unreadable_newest(dir: &Path, backups: &[Manifest]) -> Result<Option<String>> {
     let is_known = |name: &String| {
         let mut all = backups.iter();
         all.any(|one| one.name == *name || one.follows.contains(name))
@@ -232,7 +229,7 @@ pub(super) fn ends(backups: &[Manifest]) -> Vec<&str> {
 }
 
 /// Deletes a backup. It is renamed first, so that a crash leaves only an unfinished backup.
-pub(super) fn delete(dir: &Path, name: &str) -> Result<(), CommandError> {
+pub(super) fn delete(dir: &Path, name: &str) -> Result<()> {
     let folder = dir.join(name);
     let unfinished = dir.join(format!("{name}{UNFINISHED}"));
     let delete = || {

@@ -25,7 +25,7 @@ use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::{plural, scaled};
 use crate::cli::topology::current::current;
 use crate::cli::transfer::feed::{Feed, START, cut_off};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Compressed bytes of a file, after which the next one begins.
 const FILE_BYTES: u64 = 64 << 20;
@@ -85,7 +85,7 @@ impl CreateArgs {
         dir: &Path,
         out: &mut dyn Write,
         notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    ) -> Result<Exit> {
         let client = self.node.client()?;
         let status = client.status().await?;
         // Read the topology first: only the feeds can fail over to other nodes.
@@ -197,7 +197,7 @@ impl CreateArgs {
         folder: &Path,
         previous: Option<&Manifest>,
         notes: &mut dyn Write,
-    ) -> Result<(BackupWriter, Manifest), CommandError> {
+    ) -> Result<(BackupWriter, Manifest)> {
         create_folder(folder).map_err(CommandError::file("create", folder))?;
         let began = ago(Duration::ZERO);
         let mut writer = BackupWriter {
@@ -286,7 +286,7 @@ impl CreateArgs {
 
 impl BackupWriter {
     /// Reads the keyspaces in turn until all are current, so that no position becomes too old for the change log.
-    async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<(), CommandError> {
+    async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<()> {
         let mut is_current = false;
         while !is_current {
             is_current = true;

@@ -21,7 +21,7 @@ use sterna_wire::Utc;
 
 use crate::cli::options::duration;
 use crate::cli::table::{scaled, write};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
 use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
 use create::CreateArgs;
@@ -100,11 +100,7 @@ fn before(time: Wall, age: Duration) -> String {
 }
 
 impl BackupArgs {
-    pub(super) async fn run(
-        &self,
-        out: &mut dyn Write,
-        notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         match (&self.action, &self.dir) {
             (Some(BackupAction::List { dir, max_age }), _) => list(dir, *max_age, out, notes),
             (Some(BackupAction::Verify { dir }), _) => verify(dir, out, notes),
@@ -120,7 +116,7 @@ fn list(
     max_age: Option<Duration>,
     out: &mut dyn Write,
     notes: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+) -> Result<Exit> {
     let backups = load(dir, notes)?;
     let rows = backups.iter().map(|one| {
         let size = format!("{}B", scaled(one.bytes() as f64));
@@ -155,12 +151,7 @@ fn list(
     Ok(Exit::success_if(problem.is_none()))
 }
 
-fn prune(
-    dir: &Path,
-    keep: Duration,
-    out: &mut dyn Write,
-    notes: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+fn prune(dir: &Path, keep: Duration, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
     let _lock = lock(dir)?;
     let backups = load(dir, notes)?;
     let Some(newest) = backups.last() else {
@@ -209,11 +200,7 @@ fn prune(
 }
 
 /// The time before which backups are old. A clock that jumps ahead must not make all of them old at once.
-fn oldest_kept(
-    backups: &[Manifest],
-    keep: Duration,
-    notes: &mut dyn Write,
-) -> Result<String, CommandError> {
+fn oldest_kept(backups: &[Manifest], keep: Duration, notes: &mut dyn Write) -> Result<String> {
     let oldest = ago(keep);
     let dated = backups.iter().zip(ends(backups));
     let dated = dated.filter_map(|(one, end)| (!one.is_in_future()).then_some(end));

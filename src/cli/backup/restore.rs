@@ -28,7 +28,7 @@ use crate::cli::table::plural;
 use crate::cli::transfer::eviction_check::{EvictionCheck, describe_missing};
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;
@@ -96,11 +96,7 @@ struct Job<'a> {
 }
 
 impl RestoreArgs {
-    pub(crate) async fn run(
-        &self,
-        out: &mut dyn Write,
-        notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let (client, keys) = (self.node.client()?, self.keys.selection()?);
         let status = client.status().await?;
         // Before the backups are read, which may take long.
@@ -179,7 +175,7 @@ impl RestoreArgs {
     }
 
     /// Returns the backup to restore, and drops the later ones.
-    fn choose(&self, backups: &mut Vec<Manifest>) -> Result<Manifest, CommandError> {
+    fn choose(&self, backups: &mut Vec<Manifest>) -> Result<Manifest> {
         let dir = self.dir.display();
         if self.at.is_none()
             && let Some(problem) = unreadable_newest(&self.dir, backups)?
@@ -208,11 +204,7 @@ impl RestoreArgs {
     }
 
     /// The names of the keyspaces to restore.
-    fn keyspaces<'a>(
-        &'a self,
-        backup: &'a Manifest,
-        keys: &Selection,
-    ) -> Result<Vec<&'a str>, CommandError> {
+    fn keyspaces<'a>(&'a self, backup: &'a Manifest, keys: &Selection) -> Result<Vec<&'a str>> {
         let mut all = backup
             .keyspaces
             .keys()
@@ -231,11 +223,7 @@ impl RestoreArgs {
     }
 
     /// The backup has none of the selected keys, so a restore would only delete. That needs --keyspace, which is easily forgotten.
-    fn report_no_match(
-        &self,
-        backup: &Manifest,
-        notes: &mut dyn Write,
-    ) -> Result<(), CommandError> {
+    fn report_no_match(&self, backup: &Manifest, notes: &mut dyn Write) -> Result<()> {
         let chosen = self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
         let mut problem = format!("backup {} has no such key in `{chosen}`", backup.name);
         let others = backup.keyspaces.keys().chain(&backup.missing);
@@ -268,7 +256,7 @@ impl RestoreArgs {
         backups: &'a [Manifest],
         sources: &[(&str, &'a Manifest)],
         keys: &'a Selection,
-    ) -> Result<Vec<Job<'a>>, CommandError> {
+    ) -> Result<Vec<Job<'a>>> {
         let (mut jobs, mut missing) = (Vec::new(), String::new());
         for &(source, backup) in sources {
             let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
@@ -321,12 +309,7 @@ impl RestoreArgs {
     }
 
     /// Reads all files of a keyspace, and compares what they have with the limits of the cluster.
-    fn check(
-        &self,
-        job: &Job<'_>,
-        limits: Limits,
-        bar: &ProgressBar,
-    ) -> Result<Summary, CommandError> {
+    fn check(&self, job: &Job<'_>, limits: Limits, bar: &ProgressBar) -> Result<Summary> {
         let mut summary = Summary::default();
         for (folder, entry) in &job.chain {
             let folder = self.dir.join(folder);
@@ -375,7 +358,7 @@ impl RestoreArgs {
     }
 
     /// Deletes the selected keys. Fails instead if a whole keyspace has data and --replace is not given.
-    async fn make_empty(&self, job: &Job<'_>) -> Result<(), CommandError> {
+    async fn make_empty(&self, job: &Job<'_>) -> Result<()> {
         // Deletes wait for a full round, so that a few keys are not missing during the whole scan.
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for parameters in job.keys.feed_parameters() {
@@ -424,7 +407,7 @@ impl RestoreArgs {
         summary: &Summary,
         eviction_check: &mut EvictionCheck,
         bar: &ProgressBar,
-    ) -> Result<(u64, Vec<RecordError>), CommandError> {
+    ) -> Result<(u64, Vec<RecordError>)> {
         let entries = job.chain.iter();
         let mut all =
             entries.flat_map(|(folder, entry)| records(self.dir.join(folder), entry, bar));
@@ -461,11 +444,7 @@ impl RestoreArgs {
     }
 
     /// Waits until all regions have the data, and names those that do not. Returns whether all have it.
-    async fn await_regions(
-        &self,
-        jobs: &[Job<'_>],
-        out: &mut dyn Write,
-    ) -> Result<bool, CommandError> {
+    async fn await_regions(&self, jobs: &[Job<'_>], out: &mut dyn Write) -> Result<bool> {
         let waits = self.consistency == Consistency::AllRegions;
         let patience = if waits { self.patience } else { Duration::ZERO };
         let lacking =
@@ -491,12 +470,12 @@ impl RestoreArgs {
 }
 
 impl Job<'_> {
-    async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>, CommandError> {
+    async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>> {
         let sent = self.sender.send(rows).await;
         sent.map_err(|error| self.stopped(&error.to_string()))
     }
 
-    async fn delete(&self, rows: Vec<Row>) -> Result<(), CommandError> {
+    async fn delete(&self, rows: Vec<Row>) -> Result<()> {
         let refused = self.send(rows).await?.pop();
         refused.map_or(Ok(()), |(_, reason)| Err(self.stopped(&reason)))
     }

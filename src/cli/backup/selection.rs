@@ -5,7 +5,7 @@ use clap::Args;
 use sterna_client::internal::segment;
 use sterna_wire::change_record::ChangeRecord;
 
-use crate::cli::CommandError;
+use crate::cli::Result;
 use crate::cli::options::parse_name;
 
 /// The nodes scan the whole keyspace for each feed. So for more keys, one feed with all data is less work.
@@ -37,7 +37,7 @@ pub(super) enum Selection {
 }
 
 impl SelectionArgs {
-    pub(super) fn selection(&self) -> Result<Selection, CommandError> {
+    pub(super) fn selection(&self) -> Result<Selection> {
         let database = self.database.unwrap_or(0);
         let parse = |text: &String| parse_name(text, self.hex);
         Ok(match &self.prefix {

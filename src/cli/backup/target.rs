@@ -9,9 +9,9 @@ use sterna_core::Consistency;
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
 
-use crate::cli::CommandError;
 use crate::cli::transfer::backoff::Backoff;
 use crate::cli::transfer::feed::{Feed, NOW, cut_off, nearest, nodes, request_timeout};
+use crate::cli::{CommandError, Result};
 
 pub(super) struct Target<'a> {
     pub(super) keyspace: &'a KeyspaceEntry,
@@ -31,7 +31,7 @@ impl<'a> Target<'a> {
         status: &'a Status,
         keyspace: &'a KeyspaceEntry,
         patience: Duration,
-    ) -> Result<Self, CommandError> {
+    ) -> Result<Self> {
         let (region, client) = nearest(endpoint, status, &keyspace.name)?;
         Ok(Self {
             keyspace,
@@ -44,7 +44,7 @@ impl<'a> Target<'a> {
     }
 
     /// A feed with all that the region has acknowledged.
-    pub(super) fn feed(&self, position: &str) -> Result<Feed, CommandError> {
+    pub(super) fn feed(&self, position: &str) -> Result<Feed> {
         let name = &self.keyspace.name;
         let feed = Feed::new(self.endpoint, self.status, name, position, self.patience)?;
         let mut feed = feed.within_region();
@@ -53,7 +53,7 @@ impl<'a> Target<'a> {
     }
 
     /// Fails if the token may not read and write all keys. Other errors are left to later requests, which are retried.
-    pub(super) async fn check_token(&self) -> Result<(), CommandError> {
+    pub(super) async fn check_token(&self) -> Result<()> {
         let client = with_patience(&self.client, self.patience);
         let name = &self.keyspace.name;
         let path = keyspace_path("changes", name);
@@ -71,7 +71,7 @@ impl<'a> Target<'a> {
     }
 
     /// Fails if the region is so low on disk space that it may accept only deletes.
-    pub(super) async fn check_disks(&self) -> Result<(), CommandError> {
+    pub(super) async fn check_disks(&self) -> Result<()> {
         let mut nodes = nodes(self.endpoint, self.status, &self.keyspace.name)?;
         nodes.retain(|(region, _)| *region == self.region);
         let statuses = nodes
@@ -97,7 +97,7 @@ impl<'a> Target<'a> {
     }
 
     /// Waits until the region has all writes that other regions have acknowledged. A restore can only delete what has arrived.
-    pub(super) async fn catch_up(&self) -> Result<(), CommandError> {
+    pub(super) async fn catch_up(&self) -> Result<()> {
         let mut feed = self.feed(NOW)?;
         feed.catch_up(Consistency::AllRegions);
         let error = match feed.next().await {
@@ -118,7 +118,7 @@ impl<'a> Target<'a> {
     pub(super) async fn lacking_regions(
         &self,
         patience: Duration,
-    ) -> Result<Vec<(&'a str, Error)>, CommandError> {
+    ) -> Result<Vec<(&'a str, Error)>> {
         let Some(session) = self.feed(NOW)?.next().await?.session else {
             return Ok(Vec::new());
         };

@@ -12,14 +12,10 @@ use super::catalog::{
     load, sum, sums_text,
 };
 use crate::cli::table::plural;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// `sterna backup verify`.
-pub(super) fn verify(
-    dir: &Path,
-    out: &mut dyn Write,
-    notes: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+pub(super) fn verify(dir: &Path, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
     let (backups, names) = (load(dir, notes)?, folders(dir, "")?);
     let bar = ProgressBar::new_spinner();
     let mut wrong = 0;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::load::workload::op_of;
 use super::load::{AckedWrite, RegionNodes, read_ack_log};
 use crate::cli::table::plural;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// Keys that are read at once.
 const BATCH: usize = 500;
@@ -50,7 +50,7 @@ pub(super) async fn run(
     scope: &Scope<'_>,
     as_json: bool,
     out: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+) -> Result<Exit> {
     let acked = read_ack_log(path)?;
     let until = Instant::now() + scope.wait;
     let client = client.clone().with_consistency(Some(Consistency::Regional));

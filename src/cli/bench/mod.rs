@@ -15,7 +15,7 @@ use sterna_wire::json::Status;
 
 use crate::cli::options::{KeyspaceArgs, duration, warn_if_obsolete};
 use crate::cli::signals::stop_signal;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
 use load::workload::{Distribution, Mix, Spec};
 use load::{AckLogPlan, LagPlan, Plan, Protocol, RegionNodes, Until};
@@ -115,7 +115,7 @@ pub(super) struct BenchArgs {
 }
 
 impl BenchArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         warn_if_obsolete("--patience", self.patience.is_some());
         warn_if_obsolete("--spread", self.spread.is_some());
         let client = self.target.client()?;
@@ -142,7 +142,7 @@ impl BenchArgs {
         Ok(Exit::success_if(has_results && report.unlogged == 0))
     }
 
-    async fn plan(&self, client: &Client, status: &Status) -> Result<Plan, CommandError> {
+    async fn plan(&self, client: &Client, status: &Status) -> Result<Plan> {
         let lag = if self.lag {
             Some(self.lag_plan(client, status).await?)
         } else {
@@ -180,7 +180,7 @@ impl BenchArgs {
         })
     }
 
-    async fn lag_plan(&self, client: &Client, status: &Status) -> Result<LagPlan, CommandError> {
+    async fn lag_plan(&self, client: &Client, status: &Status) -> Result<LagPlan> {
         let name = self.target.keyspace.name();
         let mut keyspaces = status.keyspaces.iter();
         if keyspaces.any(|it| it.name == name && it.strong && it.merge == "redis") {
@@ -211,7 +211,7 @@ impl BenchArgs {
 }
 
 /// The nodes of the regions in a list separated by commas, or of `all`.
-fn region_nodes(status: &Status, names: &str) -> Result<Vec<RegionNodes>, CommandError> {
+fn region_nodes(status: &Status, names: &str) -> Result<Vec<RegionNodes>> {
     let known = status.region_names();
     let wanted: Vec<String> = match names {
         "all" => known.clone(),
@@ -242,7 +242,7 @@ fn region_nodes(status: &Status, names: &str) -> Result<Vec<RegionNodes>, Comman
 type RoundTrip = ((String, String), f64);
 
 /// Parses `a:b=70.5,a:c=150`.
-fn parse_rtt(text: &str) -> Result<Vec<RoundTrip>, CommandError> {
+fn parse_rtt(text: &str) -> Result<Vec<RoundTrip>> {
     let parse = |pair: &str| {
         let (names, rtt_ms) = pair.trim().split_once('=')?;
         let (a, b) = names.split_once(':')?;
@@ -268,7 +268,7 @@ mod tests {
     use crate::cli::Command;
     use crate::cli::fake::{Fake, run_to_exit};
 
-    async fn check(fake: &Fake, words: &str) -> Result<(Exit, Value), CommandError> {
+    async fn check(fake: &Fake, words: &str) -> Result<(Exit, Value)> {
         let words = format!("bench --json --warmup=10ms {words}");
         let (exit, text) = run_to_exit(fake, &words).await?;
         Ok((exit, serde_json::from_str(&text).unwrap()))

@@ -5,10 +5,10 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use super::load::{LagSummary, Plan, Quantiles, Report, Until};
-use crate::cli::CommandError;
+use crate::cli::Result;
 use crate::cli::table::{self, millis, plural};
 
-pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<(), CommandError> {
+pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<()> {
     let regions: Vec<String> = (plan.regions.iter())
         .map(|region| format!("{} ({})", region.region, plural(region.nodes.len(), "node")))
         .collect();
@@ -34,7 +34,7 @@ pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<(), CommandError>
     Ok(())
 }
 
-pub(super) fn json(plan: &Plan, report: &Report, out: &mut dyn Write) -> Result<(), CommandError> {
+pub(super) fn json(plan: &Plan, report: &Report, out: &mut dyn Write) -> Result<()> {
     let mut value = json!(report);
     let seconds = match plan.until {
         Until::Elapsed(duration) => json!({"seconds": duration.as_secs_f64()}),
@@ -61,7 +61,7 @@ pub(super) fn json(plan: &Plan, report: &Report, out: &mut dyn Write) -> Result<
     Ok(())
 }
 
-pub(super) fn tables(report: &Report, out: &mut dyn Write) -> Result<(), CommandError> {
+pub(super) fn tables(report: &Report, out: &mut dyn Write) -> Result<()> {
     table::write(
         out,
         &[
@@ -112,7 +112,7 @@ pub(super) fn tables(report: &Report, out: &mut dyn Write) -> Result<(), Command
     Ok(())
 }
 
-fn lags(lags: &[LagSummary], out: &mut dyn Write) -> Result<(), CommandError> {
+fn lags(lags: &[LagSummary], out: &mut dyn Write) -> Result<()> {
     let headers = [
         "from",
         "to",

@@ -11,7 +11,7 @@ use sterna_wire::parse_timestamp;
 
 use crate::cli::listing::ListingArgs;
 use crate::cli::options::{NodeArgs, parse_name};
-use crate::cli::{CommandError, Exit, table};
+use crate::cli::{CommandError, Exit, Result, table};
 
 /// Conflicts per request.
 const PAGE_CONFLICTS: usize = 1000;
@@ -51,7 +51,7 @@ pub(crate) struct ConflictsArgs {
 }
 
 impl ConflictsArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         if let Some(key) = &self.replay {
             return self.replay(out, &client, key).await;
@@ -92,8 +92,8 @@ impl ConflictsArgs {
     async fn for_each(
         &self,
         client: &Client,
-        mut action: impl FnMut(Conflict) -> Result<(), CommandError>,
-    ) -> Result<(), CommandError> {
+        mut action: impl FnMut(Conflict) -> Result<()>,
+    ) -> Result<()> {
         let path = keyspace_path("conflicts", &self.keyspace);
         let mut listing = self.listing.listing(client);
         let mut cursor = None;
@@ -109,12 +109,7 @@ impl ConflictsArgs {
         }
     }
 
-    async fn replay(
-        &self,
-        out: &mut dyn Write,
-        client: &Client,
-        key: &str,
-    ) -> Result<Exit, CommandError> {
+    async fn replay(&self, out: &mut dyn Write, client: &Client, key: &str) -> Result<Exit> {
         let key = parse_name(key, self.hex)?;
         let mut last: Option<Conflict> = None;
         let timestamp = |conflict: &Conflict| parse_timestamp(&conflict.timestamp);

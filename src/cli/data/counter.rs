@@ -10,7 +10,7 @@ use sterna_wire::header;
 use sterna_wire::json::Counter;
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// Read, add to, or reset a counter.
 ///
@@ -60,7 +60,7 @@ impl IdempotencyArgs {
 }
 
 impl CounterArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match &self.action {
             Action::Get(read) => print(out, &read.key, &read.get("counter", "").await?),
             Action::Add {
@@ -78,11 +78,7 @@ impl CounterArgs {
     }
 }
 
-fn print(
-    out: &mut dyn Write,
-    key: &KeyArgs,
-    reply: &JsonReply<Counter>,
-) -> Result<Exit, CommandError> {
+fn print(out: &mut dyn Write, key: &KeyArgs, reply: &JsonReply<Counter>) -> Result<Exit> {
     let value = reply.body.value;
     if key.request.json {
         // Formatted here, because `json!` holds at most 64 bits.

@@ -11,7 +11,7 @@ use sterna_client::{Client, Error, Metadata};
 use sterna_wire::{Blob, header};
 
 use crate::cli::options::{KeyArgs, ReadArgs, RequestArgs, TtlArgs};
-use crate::cli::{CommandError, Exit, table};
+use crate::cli::{CommandError, Exit, Result, table};
 
 /// Print the value of a key.
 ///
@@ -106,7 +106,7 @@ pub(crate) struct DeleteArgs {
 }
 
 impl GetArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let request = &self.key.request;
         let mut path = self.key.path("kv")?;
         if self.winner {
@@ -152,7 +152,7 @@ impl GetArgs {
         name: &str,
         found: Value,
         metadata: &Metadata,
-    ) -> Result<(), CommandError> {
+    ) -> Result<()> {
         let mut object = json!(metadata);
         if let Some(fields) = object.as_object_mut() {
             fields.retain(|_, value| value.as_str() != Some(""));
@@ -165,7 +165,7 @@ impl GetArgs {
     }
 
     /// Prints the context and the session token for the next request.
-    fn print_tokens(&self, metadata: &Metadata) -> Result<(), CommandError> {
+    fn print_tokens(&self, metadata: &Metadata) -> Result<()> {
         if let (Some(context), false) = (&metadata.context, self.key.request.json) {
             writeln!(io::stderr(), "context: {context}")?;
         }
@@ -173,7 +173,7 @@ impl GetArgs {
     }
 }
 
-fn print_siblings(out: &mut dyn Write, siblings: &[Sibling]) -> Result<(), CommandError> {
+fn print_siblings(out: &mut dyn Write, siblings: &[Sibling]) -> Result<()> {
     let rows = siblings.iter().map(|sibling| {
         vec![
             sibling.region.clone(),
@@ -206,7 +206,7 @@ fn write_error(error: Error) -> CommandError {
 }
 
 impl PutArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let words: Vec<&String> = self.words.iter().chain(&self.literal).collect();
         let (key, value) = match words[..] {
             [key] => (key, None),
@@ -240,7 +240,7 @@ impl PutArgs {
 }
 
 impl DeleteArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let request = &self.key.request;
         let client = self.write.apply(request.client()?)?;
         let deleted = client.delete_path(&self.key.path("kv")?).await;

@@ -10,7 +10,7 @@ use sterna_wire::json::Item;
 
 use crate::cli::listing::ListingArgs;
 use crate::cli::options::{NodeArgs, parse_name};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Keys per request.
 const PAGE_KEYS: usize = 1000;
@@ -75,7 +75,7 @@ enum Kind {
 }
 
 impl LsArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let mut listing = self.listing.listing(&self.node.client()?);
         let path = self.path()?;
         let mut cursor = self.cursor.clone();
@@ -100,7 +100,7 @@ impl LsArgs {
         Ok(Exit::Success)
     }
 
-    fn path(&self) -> Result<String, CommandError> {
+    fn path(&self) -> Result<String> {
         let kind = match self.kind {
             Kind::Value => "kv",
             Kind::Counter => "counter",
@@ -127,7 +127,7 @@ impl LsArgs {
         Ok(format!("{path}?{}", query.join("&")))
     }
 
-    fn print(&self, out: &mut dyn Write, item: &Item) -> Result<(), CommandError> {
+    fn print(&self, out: &mut dyn Write, item: &Item) -> Result<()> {
         if self.json {
             // Sorts the fields. `json!` would, too, but it holds numbers of at most 64 bits.
             let text = serde_json::to_string(item).map_err(io::Error::from)?;

@@ -11,7 +11,7 @@ use sterna_wire::json::Field;
 use super::counter::IdempotencyArgs;
 use super::set::{names, size};
 use crate::cli::options::{KeyArgs, ReadKeyArgs, TtlArgs};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Read, put, add to, or remove the fields of a map.
 ///
@@ -86,7 +86,7 @@ enum Action {
 }
 
 impl MapArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match &self.action {
             Action::Get { read, field } => get(out, read, field).await,
             Action::Put { key, ttl, pairs } => {
@@ -115,7 +115,7 @@ impl MapArgs {
     }
 }
 
-fn parse_pairs(key: &KeyArgs, words: &[String]) -> Result<Vec<(Blob, Blob)>, CommandError> {
+fn parse_pairs(key: &KeyArgs, words: &[String]) -> Result<Vec<(Blob, Blob)>> {
     let (pairs, rest) = words.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(CommandError::usage(
@@ -129,7 +129,7 @@ fn parse_pairs(key: &KeyArgs, words: &[String]) -> Result<Vec<(Blob, Blob)>, Com
     pairs.iter().map(pair).collect()
 }
 
-async fn get(out: &mut dyn Write, read: &ReadKeyArgs, field: &str) -> Result<Exit, CommandError> {
+async fn get(out: &mut dyn Write, read: &ReadKeyArgs, field: &str) -> Result<Exit> {
     let key = &read.key;
     let query = format!("?field={}", segment(&key.request.name(field)?));
     let reply: JsonReply<Field> = match read.get("map", &query).await {
@@ -153,13 +153,13 @@ async fn get(out: &mut dyn Write, read: &ReadKeyArgs, field: &str) -> Result<Exi
 }
 
 /// Serialized directly, because `json!` holds numbers of at most 64 bits.
-fn print_json(out: &mut dyn Write, field: &Field) -> Result<(), CommandError> {
+fn print_json(out: &mut dyn Write, field: &Field) -> Result<()> {
     let line = serde_json::to_string(field).map_err(std::io::Error::from)?;
     writeln!(out, "{line}")?;
     Ok(())
 }
 
-fn print(out: &mut dyn Write, field: &Field, as_json: bool) -> Result<(), CommandError> {
+fn print(out: &mut dyn Write, field: &Field, as_json: bool) -> Result<()> {
     if as_json {
         return print_json(out, field);
     }

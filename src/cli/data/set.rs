@@ -9,7 +9,7 @@ use sterna_wire::Blob;
 use sterna_wire::json::{Membership, Size};
 
 use crate::cli::options::{KeyArgs, ReadKeyArgs, RequestArgs, TtlArgs};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 
 /// Add, remove, or list the members of a set.
 ///
@@ -67,7 +67,7 @@ enum Action {
 }
 
 impl SetArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match &self.action {
             Action::Add { key, ttl, members } => {
                 let client = ttl.apply(key.request.client()?)?;
@@ -87,12 +87,12 @@ impl SetArgs {
 }
 
 /// Parses the names of members or fields.
-pub(super) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>, CommandError> {
+pub(super) fn names(request: &RequestArgs, texts: &[String]) -> Result<Vec<Blob>> {
     let names = texts.iter().map(|text| request.name(text).map(Blob));
     names.collect()
 }
 
-async fn has(out: &mut dyn Write, read: &ReadKeyArgs, member: &str) -> Result<Exit, CommandError> {
+async fn has(out: &mut dyn Write, read: &ReadKeyArgs, member: &str) -> Result<Exit> {
     let request = &read.key.request;
     let query = format!("?member={}", segment(&request.name(member)?));
     let reply: JsonReply<Membership> = read.get("set", &query).await?;
@@ -107,7 +107,7 @@ async fn has(out: &mut dyn Write, read: &ReadKeyArgs, member: &str) -> Result<Ex
     Ok(Exit::success_if(is_member))
 }
 
-fn print(out: &mut dyn Write, member: &Blob, as_json: bool) -> Result<(), CommandError> {
+fn print(out: &mut dyn Write, member: &Blob, as_json: bool) -> Result<()> {
     if as_json {
         writeln!(out, "{}", json!({ "member": member }))?;
     } else {
@@ -118,11 +118,7 @@ fn print(out: &mut dyn Write, member: &Blob, as_json: bool) -> Result<(), Comman
 }
 
 /// Prints the number of members of a set, or of fields of a map; `kind` is `set` or `map`.
-pub(super) async fn size(
-    out: &mut dyn Write,
-    kind: &str,
-    read: &ReadKeyArgs,
-) -> Result<Exit, CommandError> {
+pub(super) async fn size(out: &mut dyn Write, kind: &str, read: &ReadKeyArgs) -> Result<Exit> {
     let request = &read.key.request;
     let reply: JsonReply<Size> = read.get(kind, "?size=true").await?;
     let (size, session) = (reply.body.size, &reply.metadata.session);

@@ -8,7 +8,7 @@ use sterna_client::internal::segment;
 use sterna_wire::header;
 
 use crate::cli::options::NodeArgs;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Wait until another region has everything that a session has seen.
 ///
@@ -31,7 +31,7 @@ pub(crate) struct WaitArgs {
 }
 
 impl WaitArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let session = Some(&self.session);
         let client = self.node.client()?.with_header(header::SESSION, session)?;
         let path = format!("/v1/wait?region={}", segment(self.region.as_bytes()));

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::nodes::DevCluster;
-use crate::cli::{CommandError, table};
+use crate::cli::{Result, table};
 use crate::console::NodeCommand;
 use crate::node::{Handle, RunningNode};
 use crate::placement::{Keyspace, Region, Topology};
@@ -26,7 +26,7 @@ pub(super) async fn watch(
     nodes: &mut Vec<RunningNode>,
     mut commands: mpsc::Receiver<NodeCommand>,
     is_plain: bool,
-) -> Result<(), CommandError> {
+) -> Result<()> {
     let replaces = !is_plain && io::stdout().is_terminal();
     let interval = if replaces { TERMINAL_EVERY } else { LOG_EVERY };
     let mut drawn_at = Instant::now();
@@ -73,11 +73,7 @@ fn cut(text: &str, width: usize) -> String {
         .collect()
 }
 
-fn draw(
-    topology: &Topology,
-    handles: &[Handle],
-    interval: Duration,
-) -> Result<String, CommandError> {
+fn draw(topology: &Topology, handles: &[Handle], interval: Duration) -> Result<String> {
     let headers = [
         "region",
         ">ready",

@@ -20,7 +20,7 @@ use crate::cli::serve::nodes::{emulate_links, explain_deferred, lock, read_revis
 use crate::cli::serve::web_pages::WebPages;
 use crate::cli::signals::stop_signal;
 use crate::cli::topology::file::read_topology;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::console::Playground;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
@@ -69,7 +69,7 @@ pub(super) struct DevArgs {
 }
 
 impl DevArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let (name, text) =
             read_or_default(self.topology.as_deref(), Path::new(DEFAULT_TOPOLOGY.0))?;
         let first = Revision::first(&name, &text)?;
@@ -139,11 +139,7 @@ impl DevArgs {
         Ok(Exit::Success)
     }
 
-    fn topology_of(
-        &self,
-        revision: &Revision,
-        file: &Topology,
-    ) -> Result<Arc<Topology>, CommandError> {
+    fn topology_of(&self, revision: &Revision, file: &Topology) -> Result<Arc<Topology>> {
         let mut topology = revision.topology()?;
         for node in file.nodes() {
             topology.take_addresses(node.id, file);
@@ -164,7 +160,7 @@ fn has_nodes(data: &Path) -> io::Result<bool> {
 }
 
 /// The newest topology that any node has stored.
-fn newest(data: &Path) -> Result<Option<Revision>, CommandError> {
+fn newest(data: &Path) -> Result<Option<Revision>> {
     let mut found: Option<Revision> = None;
     for entry in std::fs::read_dir(data).map_err(CommandError::file("read", data))? {
         let path = entry.map_err(CommandError::file("read", data))?.path();
@@ -185,7 +181,7 @@ fn newest(data: &Path) -> Result<Option<Revision>, CommandError> {
 }
 
 /// Reads the given file, or `default` if it exists, or the built-in topology. Returns its name and text.
-fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, String), CommandError> {
+fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, String)> {
     match file {
         Some(file) => Ok((file.display().to_string(), read_topology(file)?)),
         None if default.exists() => Ok((default.display().to_string(), read_topology(default)?)),

@@ -12,9 +12,9 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use crate::api::Connections;
-use crate::cli::CommandError;
 use crate::cli::cert::now;
 use crate::cli::serve::nodes::{NodeOptions, lock, start};
+use crate::cli::{CommandError, Result};
 use crate::console::{NodeCommand, Playground};
 use crate::http::{AllowedHosts, Options};
 use crate::net::wan::Wan;
@@ -97,7 +97,7 @@ impl DevCluster {
         topology: &Arc<Topology>,
         revision: &Revision,
         nodes: &mut Vec<RunningNode>,
-    ) -> Result<(), CommandError> {
+    ) -> Result<()> {
         // A node may have been removed and added again since the last call. It still has the revision before its removal.
         let is_removed = |node: &mut RunningNode| {
             let handle = node.handle();
@@ -180,7 +180,7 @@ async fn await_free_port(address: &str) {
     }
 }
 
-fn identity(ca: &Pem, name: &PeerName) -> Result<Identity, CommandError> {
+fn identity(ca: &Pem, name: &PeerName) -> Result<Identity> {
     let pem = make_node(now(), ca, name, CERTIFICATE_DAYS)?;
     Ok(Identity::from_pem(
         &ca.certificate,

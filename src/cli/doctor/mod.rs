@@ -16,7 +16,7 @@ use sterna_core::{Duration, NodeId};
 use crate::cli::options::duration;
 use crate::cli::serve::nodes::read_revision;
 use crate::cli::topology::file::read_topology;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::net::{PeerInfo, PeerName, Prober};
 use crate::placement::{Region, Topology};
 use finding::{Finding, Severity};
@@ -66,7 +66,7 @@ struct Report<'a> {
 }
 
 impl DoctorArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let name = self.node_name()?;
         let path = (self.topology.clone()).unwrap_or_else(|| self.dir.join("topology.toml"));
         let file = Topology::parse(&path.display().to_string(), &read_topology(&path)?)?;
@@ -142,7 +142,7 @@ impl DoctorArgs {
         report.finish()
     }
 
-    fn node_name(&self) -> Result<String, CommandError> {
+    fn node_name(&self) -> Result<String> {
         if let Some(name) = &self.node {
             return Ok(name.clone());
         }
@@ -189,7 +189,7 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn finish(self) -> Result<Exit, CommandError> {
+    fn finish(self) -> Result<Exit> {
         let count = |wanted| self.severities.iter().filter(|it| **it == wanted).count();
         let (faults, warnings) = (count(Severity::Fault), count(Severity::Warning));
         writeln!(self.out, "faults: {faults}, warnings: {warnings}")?;

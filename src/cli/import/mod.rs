@@ -37,7 +37,7 @@ use crate::cli::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use json::IF_PLAIN;
 use layout::Layout;
 use source::{Record, Source};
@@ -149,11 +149,7 @@ struct Tracker<'a> {
 }
 
 impl ImportArgs {
-    pub(super) async fn run(
-        &self,
-        out: &mut dyn Write,
-        notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let is_url = migrate::url_of(&self.file).is_some();
         if is_url || self.layout.format.is_none() && migrate::is_redis(&self.file) {
             return Box::pin(self.run_redis(out, notes)).await;
@@ -262,11 +258,7 @@ impl ImportArgs {
         self.report(out, &tracker, written_before, start.elapsed())
     }
 
-    async fn run_redis(
-        &self,
-        out: &mut dyn Write,
-        notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    async fn run_redis(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         if !self.layout.key.is_empty() || self.resume {
             return Err(CommandError::usage(
                 "data of Redis has its own keys and times of expiry, so leave out --key and --ttl. Instead of --resume, repeat the import",
@@ -282,11 +274,7 @@ impl ImportArgs {
     }
 
     /// Loads the progress of an import to resume, and creates the files beside the input.
-    fn tracker<'a>(
-        &self,
-        bar: ProgressBar,
-        notes: &'a mut dyn Write,
-    ) -> Result<Tracker<'a>, CommandError> {
+    fn tracker<'a>(&self, bar: ProgressBar, notes: &'a mut dyn Write) -> Result<Tracker<'a>> {
         let job = Job {
             keyspace: self.target.keyspace.name().to_owned(),
             layout: self.layout.clone(),
@@ -333,7 +321,7 @@ impl ImportArgs {
         source: &mut Source,
         tracker: &mut Tracker<'_>,
         eviction_check: &mut EvictionCheck,
-    ) -> Result<(), CommandError> {
+    ) -> Result<()> {
         let has_siblings = find_keyspace(status, self.target.keyspace.name())?.merge == "siblings";
         for _ in 0..tracker.progress.records {
             let done = source
@@ -435,7 +423,7 @@ impl ImportArgs {
         tracker: &Tracker<'_>,
         written_before: u64,
         elapsed: Duration,
-    ) -> Result<Exit, CommandError> {
+    ) -> Result<Exit> {
         let Progress {
             written,
             replaced,
@@ -469,12 +457,7 @@ impl ImportArgs {
 
 impl Tracker<'_> {
     /// Records a finished round.
-    fn add(
-        &mut self,
-        records: usize,
-        written: usize,
-        mut errors: Vec<RecordError>,
-    ) -> Result<(), CommandError> {
+    fn add(&mut self, records: usize, written: usize, mut errors: Vec<RecordError>) -> Result<()> {
         errors.sort();
         let printed_max = self.files.as_ref().map_or(u64::MAX, |_| PRINTED_MAX);
         let mut text = String::new();

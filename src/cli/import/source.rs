@@ -13,9 +13,9 @@ use super::hints::{format_option, not_utf8, pairs, refuse_binary, shell_word};
 use super::json::{Form, JsonReader, is_truncated};
 use super::layout::{Content, Layout, Notes, Text, delimiter};
 use super::table::Table;
-use crate::cli::CommandError;
 use crate::cli::transfer::checkpoint::is_regular_file;
 use crate::cli::transfer::format::{Fields, Format};
+use crate::cli::{CommandError, Result};
 
 /// Bytes at the beginning of a file that are used to detect its format.
 const HEAD_BYTES: u64 = 64 << 10;
@@ -46,11 +46,7 @@ enum Records {
 
 impl Source {
     /// Opens a file, or standard input for `-`, and checks that it has the expected format.
-    pub(super) fn open(
-        path: &Path,
-        layout: Layout,
-        bar: &ProgressBar,
-    ) -> Result<Self, CommandError> {
+    pub(super) fn open(path: &Path, layout: Layout, bar: &ProgressBar) -> Result<Self> {
         let source = Self::start(path, layout.clone(), bar)?;
         let is_table = matches!(source.records, Records::Table(_));
         if !is_table || layout.escapes.is_some() || !is_regular_file(path) {
@@ -72,7 +68,7 @@ impl Source {
         Self::start(path, layout, bar)
     }
 
-    fn start(path: &Path, mut layout: Layout, bar: &ProgressBar) -> Result<Self, CommandError> {
+    fn start(path: &Path, mut layout: Layout, bar: &ProgressBar) -> Result<Self> {
         let mut file: Text = if path == Path::new("-") {
             Box::new(io::stdin())
         } else {

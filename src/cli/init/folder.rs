@@ -5,10 +5,10 @@ use std::path::{self, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use super::output::Output;
-use crate::cli::CommandError;
 use crate::cli::cert::{
     CLIENT_HOSTS, NodeCertOptions, certificate_files, host_of, node_subjects, now,
 };
+use crate::cli::{CommandError, Result};
 use crate::net::{Identity, Pem, Subject, make_certificate};
 use crate::placement::Topology;
 
@@ -67,7 +67,7 @@ impl Folder<'_> {
         topology: &Topology,
         ca: &Pem,
         options: &NodeCertOptions,
-    ) -> Result<(Output, Changes), CommandError> {
+    ) -> Result<(Output, Changes)> {
         let mut output = Output::new(self.dir);
         if !self.has_certificate("ca") {
             // Keeps the keys out of Git if the directory is inside a repository.
@@ -122,7 +122,7 @@ impl Folder<'_> {
         Ok((output, changes))
     }
 
-    fn read_pem(&self, name: &str) -> Result<Pem, CommandError> {
+    fn read_pem(&self, name: &str) -> Result<Pem> {
         let read = |path: &Path| fs::read_to_string(path).map_err(CommandError::file("read", path));
         let (certificate, key) = certificate_files(&self.certs(), name)?;
         Ok(Pem {
@@ -131,7 +131,7 @@ impl Folder<'_> {
         })
     }
 
-    fn admin_variables(&self, topology: &Topology) -> Result<String, CommandError> {
+    fn admin_variables(&self, topology: &Topology) -> Result<String> {
         let certs = path::absolute(self.certs()).map_err(CommandError::file("find", self.dir))?;
         let first = topology.nodes().next().map_or("", |node| &node.http);
         Ok(format!(
@@ -155,7 +155,7 @@ fn is_valid(pem: &Pem, ca: &Pem, subject: &Subject) -> bool {
         && hosts.iter().all(|host| identity.is_valid_for(host))
 }
 
-fn add_pem(output: &mut Output, dir: &Path, name: &str, pem: &Pem) -> Result<(), CommandError> {
+fn add_pem(output: &mut Output, dir: &Path, name: &str, pem: &Pem) -> Result<()> {
     let (certificate, key) = certificate_files(dir, name)?;
     output.add(key, &pem.key);
     output.add(certificate, &pem.certificate);

@@ -3,8 +3,8 @@
 use std::io::{BufRead, Write};
 use std::str::FromStr;
 
-use crate::cli::CommandError;
 use crate::cli::cert::parse_host;
+use crate::cli::{CommandError, Result};
 
 /// `NAME=HOST[@ZONE],...`
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,10 +35,7 @@ impl FromStr for RegionHosts {
 }
 
 /// Asks for regions until the answer is empty.
-pub(super) fn ask(
-    input: &mut dyn BufRead,
-    out: &mut dyn Write,
-) -> Result<Vec<RegionHosts>, CommandError> {
+pub(super) fn ask(input: &mut dyn BufRead, out: &mut dyn Write) -> Result<Vec<RegionHosts>> {
     let mut regions = Vec::new();
     loop {
         let question = if regions.is_empty() {
@@ -64,11 +61,7 @@ pub(super) fn ask(
     }
 }
 
-fn answer(
-    question: &str,
-    input: &mut dyn BufRead,
-    out: &mut dyn Write,
-) -> Result<String, CommandError> {
+fn answer(question: &str, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<String> {
     write!(out, "{question}: ")?;
     out.flush()?;
     let mut line = String::new();

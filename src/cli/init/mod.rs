@@ -17,7 +17,7 @@ use clap::Args;
 
 use crate::cli::cert::{NodeCertOptions, now, read_ca};
 use crate::cli::topology::file::read_topology;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::net::make_ca;
 use crate::placement::Topology;
 use folder::Folder;
@@ -61,7 +61,7 @@ pub(super) struct InitArgs {
 }
 
 impl InitArgs {
-    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let folder = Folder { dir: &self.dir };
         let (text, before) = if self.add {
             let (text, topology) = self.existing(&folder)?;
@@ -93,7 +93,7 @@ impl InitArgs {
         Ok(Exit::Success)
     }
 
-    fn existing(&self, folder: &Folder<'_>) -> Result<(String, Topology), CommandError> {
+    fn existing(&self, folder: &Folder<'_>) -> Result<(String, Topology)> {
         let file = folder.topology();
         if !file.exists() {
             return Err(CommandError::usage(format!(
@@ -106,7 +106,7 @@ impl InitArgs {
         Ok((text, topology))
     }
 
-    fn check_empty(&self) -> Result<(), CommandError> {
+    fn check_empty(&self) -> Result<()> {
         let is_empty = match fs::read_dir(&self.dir) {
             Ok(mut entries) => entries.next().is_none(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => true,
@@ -121,7 +121,7 @@ impl InitArgs {
         )))
     }
 
-    fn regions(&self, out: &mut dyn Write) -> Result<Vec<RegionHosts>, CommandError> {
+    fn regions(&self, out: &mut dyn Write) -> Result<Vec<RegionHosts>> {
         if self.add || !self.regions.is_empty() {
             return Ok(self.regions.clone());
         }

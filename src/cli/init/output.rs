@@ -4,8 +4,8 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::cli::CommandError;
 use crate::cli::cert::write_file;
+use crate::cli::{CommandError, Result};
 
 /// Files that are not yet written.
 pub(super) struct Output {
@@ -33,7 +33,7 @@ impl Output {
     }
 
     /// Writes all files under other names, and then renames them in the order in which they were added.
-    pub(super) fn write(&self) -> Result<(), CommandError> {
+    pub(super) fn write(&self) -> Result<()> {
         let mut made = Vec::new();
         let result = self.stage(&mut made).and_then(|()| {
             self.files.iter().try_for_each(|file| {
@@ -50,7 +50,7 @@ impl Output {
         result
     }
 
-    fn stage(&self, made: &mut Vec<PathBuf>) -> Result<(), CommandError> {
+    fn stage(&self, made: &mut Vec<PathBuf>) -> Result<()> {
         for file in &self.files {
             let dirs = file.path.ancestors().skip(1);
             let missing: Vec<&Path> = dirs

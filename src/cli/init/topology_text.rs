@@ -8,8 +8,8 @@ use serde::Deserialize;
 use toml::{Spanned, Value};
 
 use super::hosts::RegionHosts;
-use crate::cli::CommandError;
 use crate::cli::cert::{host_of, is_loopback};
+use crate::cli::{CommandError, Result};
 use crate::placement::{NodeDescriptor, Topology};
 
 /// The ports of the first node on a host. Each further one takes the next that are free.
@@ -77,10 +77,7 @@ pub(super) fn head(cluster: &str, partitions: u16) -> String {
 }
 
 /// Adds nodes to a file, and checks the result.
-pub(super) fn with_nodes(
-    mut text: String,
-    nodes: &[NewNode],
-) -> Result<(String, Topology), CommandError> {
+pub(super) fn with_nodes(mut text: String, nodes: &[NewNode]) -> Result<(String, Topology)> {
     for node in nodes {
         if !text.ends_with('\n') {
             text.push('\n');
@@ -121,7 +118,7 @@ impl Addressing {
         before: Option<&Topology>,
         regions: &[RegionHosts],
         was_used: impl Fn(&str) -> bool,
-    ) -> Result<Vec<NewNode>, CommandError> {
+    ) -> Result<Vec<NewNode>> {
         let old: Vec<&NodeDescriptor> = before.into_iter().flat_map(Topology::nodes).collect();
         let old_offset = (old.first()).map(|node| port_of(&node.http).saturating_sub(PORTS[0].1));
         let offset = self.port_offset.or(old_offset).unwrap_or(0);
@@ -186,7 +183,7 @@ fn free_ports(
     offset: u16,
     count: usize,
     taken: &BTreeSet<(String, u16)>,
-) -> Result<Vec<u16>, CommandError> {
+) -> Result<Vec<u16>> {
     let highest = PORTS.iter().map(|(_, port)| *port).max().unwrap_or(0);
     let is_free = |port: &u16| !taken.contains(&(host.to_owned(), *port));
     (offset..=u16::MAX - highest)

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use sterna_client::internal::Access;
 use sterna_core::Duration;
 
-use crate::cli::CommandError;
 use crate::cli::bench::load::workload::{Distribution, Mix, Spec};
 use crate::cli::bench::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
 use crate::cli::options::DEFAULT_KEYSPACE;
 use crate::cli::topology::file::read_topology;
+use crate::cli::{CommandError, Result};
 use crate::placement::{MergePolicy, NodeDescriptor, Topology};
 
 /// The experiments of `benches/experiments`, by name.
@@ -213,7 +213,7 @@ impl std::fmt::Display for Action {
 }
 
 /// A mix by name: `write`, `read`, `mixed:0.2`, `updates:0.2`, [`CHURN`], or a workload of YCSB, with its distribution.
-fn mix(name: &str) -> Result<(Mix, Distribution), CommandError> {
+fn mix(name: &str) -> Result<(Mix, Distribution)> {
     let ycsb = match name {
         "ycsb-a" => Mix::Mixed(0.5),
         "ycsb-b" => Mix::Mixed(0.05),
@@ -234,7 +234,7 @@ fn mix(name: &str) -> Result<(Mix, Distribution), CommandError> {
 }
 
 /// Where the nodes of each region listen for a protocol.
-fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>, CommandError> {
+fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>> {
     let address = |node: &NodeDescriptor| match protocol {
         Protocol::Http => Ok(node.http.clone()),
         Protocol::Redis => node.redis.clone().ok_or_else(|| {
@@ -252,7 +252,7 @@ fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>
 }
 
 /// The node with this name, or else the nodes of the region with it.
-pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>, CommandError> {
+pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>> {
     if topology.node_named(name).is_some() {
         return Ok(vec![name.to_owned()]);
     }
@@ -267,7 +267,7 @@ pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>
 
 impl Load {
     /// Checks the load's keyspace, and returns whether it has a replication lag to measure.
-    fn check_keyspace(&self, topology: &Topology) -> Result<bool, CommandError> {
+    fn check_keyspace(&self, topology: &Topology) -> Result<bool> {
         let Some(name) = &self.keyspace else {
             return Ok(true);
         };
@@ -288,7 +288,7 @@ impl Load {
 
 impl Experiment {
     /// Finds an experiment by its name, or reads a file. Returns its name, too.
-    pub(super) fn load(name: &str) -> Result<(String, Self), CommandError> {
+    pub(super) fn load(name: &str) -> Result<(String, Self)> {
         let built_in = BUILT_IN.iter().find(|(known, _)| *known == name);
         let path = Path::new(name);
         let text = match built_in {
@@ -318,7 +318,7 @@ impl Experiment {
         }
     }
 
-    pub(super) fn topology_text(&self) -> Result<String, CommandError> {
+    pub(super) fn topology_text(&self) -> Result<String> {
         let built_in = TOPOLOGIES.iter().find(|(name, _)| *name == self.topology);
         match built_in {
             Some((_, text)) => Ok((*text).to_owned()),
@@ -331,7 +331,7 @@ impl Experiment {
         &self,
         topology: &Topology,
         one_way: &BTreeMap<(String, String), Duration>,
-    ) -> Result<Vec<Plan>, CommandError> {
+    ) -> Result<Vec<Plan>> {
         let plan = |load: &Load| {
             let protocol = if load.workload == CHURN {
                 Protocol::Redis

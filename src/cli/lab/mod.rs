@@ -28,7 +28,7 @@ use crate::cli::bench::load::{self, Report};
 use crate::cli::options::DEFAULT_KEYSPACE;
 use crate::cli::signals::stop_signal;
 use crate::cli::table::{millis, or_dash, write};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
 use experiment::{Action, BUILT_IN, Experiment, Rate, nodes_named};
 use processes::Processes;
@@ -84,7 +84,7 @@ enum LabCommand {
 }
 
 impl LabArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match &self.command {
             LabCommand::List => list(out)?,
             LabCommand::Run {
@@ -122,7 +122,7 @@ impl LabArgs {
     }
 }
 
-fn list(out: &mut dyn Write) -> Result<(), CommandError> {
+fn list(out: &mut dyn Write) -> Result<()> {
     let mut rows = Vec::new();
     for (name, _) in BUILT_IN {
         let (_, experiment) = Experiment::load(name)?;
@@ -133,7 +133,7 @@ fn list(out: &mut dyn Write) -> Result<(), CommandError> {
 }
 
 /// Makes `NAME-1`, `NAME-2` and so on.
-fn new_directory(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
+fn new_directory(parent: &Path, name: &str) -> Result<PathBuf> {
     fs::create_dir_all(parent).map_err(CommandError::file("create", parent))?;
     let mut number = 1;
     loop {
@@ -146,7 +146,7 @@ fn new_directory(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
     }
 }
 
-fn read(dir: &Path) -> Result<Results, CommandError> {
+fn read(dir: &Path) -> Result<Results> {
     let file = dir.join("result.json");
     let text = fs::read_to_string(&file).map_err(CommandError::file("read", &file))?;
     let results: Results = serde_json::from_str(&text)
@@ -166,7 +166,7 @@ async fn run(
     experiment: &Experiment,
     dir: &Path,
     out: &mut dyn Write,
-) -> Result<Results, CommandError> {
+) -> Result<Results> {
     writeln!(out, "{name}: {}", experiment.title)?;
     writeln!(
         out,
@@ -293,11 +293,7 @@ fn add_keyspace_to_kinds(report: &mut Report, keyspace: &str) {
     }
 }
 
-async fn apply_action(
-    action: &Action,
-    processes: &mut Processes,
-    client: &Client,
-) -> Result<(), CommandError> {
+async fn apply_action(action: &Action, processes: &mut Processes, client: &Client) -> Result<()> {
     match action {
         Action::Kill(name) => {
             for node in nodes_named(&processes.topology, name)? {
@@ -385,7 +381,7 @@ fn warnings(results: &Results) -> Vec<String> {
     warnings
 }
 
-fn summary(results: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
+fn summary(results: &Results, out: &mut dyn Write) -> Result<()> {
     let rows = results.operations.iter().map(|line| {
         vec![
             line.region.clone(),
@@ -423,7 +419,7 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
 }
 
 /// Prints the numbers of two runs and their ratios.
-fn compare(a: &Results, b: &Results, out: &mut dyn Write) -> Result<(), CommandError> {
+fn compare(a: &Results, b: &Results, out: &mut dyn Write) -> Result<()> {
     writeln!(
         out,
         "{} ({}) and {} ({})\n",

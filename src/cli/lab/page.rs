@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::result::Results;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 const PAGE: &str = include_str!("page.html");
 const SCRIPT: &str = include_str!("page.js");
@@ -14,7 +14,7 @@ const PLOT_SCRIPT: &str = include_str!("../../console/assets/vendor/uplot.js");
 const PLOT_STYLE: &str = include_str!("../../console/assets/vendor/uplot.css");
 
 /// Writes `report.html` to a directory.
-pub(super) fn write(dir: &Path, results: &[Results]) -> Result<PathBuf, CommandError> {
+pub(super) fn write(dir: &Path, results: &[Results]) -> Result<PathBuf> {
     // Escape `</`, so that no string in the data can close the script element.
     let data = serde_json::to_string(results)
         .unwrap_or_default()

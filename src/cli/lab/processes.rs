@@ -10,7 +10,7 @@ use sterna_client::Client;
 use sterna_core::Duration;
 use tokio::time::Instant;
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 use crate::placement::Topology;
 
 /// Added to the ports of the topology, so that a cluster on the usual ports does not disturb. If they are taken, the next
@@ -28,7 +28,7 @@ pub(super) struct Processes {
 }
 
 /// Moves all ports of a topology file to free ones.
-fn with_free_ports(text: &str) -> Result<String, CommandError> {
+fn with_free_ports(text: &str) -> Result<String> {
     let topology = Topology::parse("topology", text)?;
     for step in 10..50 {
         let mut moved = topology.clone();
@@ -53,7 +53,7 @@ fn with_free_ports(text: &str) -> Result<String, CommandError> {
 }
 
 /// Runs a command of this program, in a directory.
-fn run(dir: &Path, arguments: &[&str]) -> Result<(), CommandError> {
+fn run(dir: &Path, arguments: &[&str]) -> Result<()> {
     let program = std::env::current_exe().map_err(CommandError::Runtime)?;
     let status = Command::new(&program)
         .current_dir(dir)
@@ -70,7 +70,7 @@ fn run(dir: &Path, arguments: &[&str]) -> Result<(), CommandError> {
 
 impl Processes {
     /// Starts all nodes, with their files in `dir`, and waits until they are ready.
-    pub(super) async fn start(dir: &Path, text: &str) -> Result<Self, CommandError> {
+    pub(super) async fn start(dir: &Path, text: &str) -> Result<Self> {
         let text = with_free_ports(text)?;
         let file = dir.join("topology.toml");
         fs::write(&file, &text).map_err(CommandError::file("write", &file))?;
@@ -109,7 +109,7 @@ impl Processes {
         Ok(processes)
     }
 
-    pub(super) fn start_node(&mut self, name: &str) -> Result<(), CommandError> {
+    pub(super) fn start_node(&mut self, name: &str) -> Result<()> {
         let log = self.dir.join(format!("{name}.log"));
         let opened = File::options().create(true).append(true).open(&log);
         let open = opened.map_err(CommandError::file("open", &log))?;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::text;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// A review postpones the deadlines that are nearer than this. None comes nearer than this minus [`LATE_MS`].
 const MARGIN_MS: u64 = 180_000;
@@ -75,7 +75,7 @@ impl Deadlines {
     }
 
     /// The commands that postpone near deadlines. `None` if no review is due.
-    pub(super) fn review(&mut self, now_ms: u64) -> Result<Option<Vec<Change>>, CommandError> {
+    pub(super) fn review(&mut self, now_ms: u64) -> Result<Option<Vec<Change>>> {
         let since = now_ms.saturating_sub(self.reviewed_ms);
         if since < REVIEW_EVERY_MS {
             return Ok(None);

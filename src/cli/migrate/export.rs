@@ -13,9 +13,9 @@ use sterna_wire::rdb::{self, Kind, StreamWriter, quoted};
 use super::connection::error_of;
 use super::target::{Batch, TargetClient, page_of, unexpected};
 use super::{DATABASES, Target, text};
-use crate::cli::CommandError;
 use crate::cli::signals::stop_signal;
 use crate::cli::transfer::checkpoint::with_suffix;
+use crate::cli::{CommandError, Result};
 
 /// Keys that are read at once.
 const PAGE_KEYS: usize = 499;
@@ -23,7 +23,7 @@ const PAGE_KEYS: usize = 499;
 const PAGE_ELEMENTS: usize = 4_096;
 
 /// Writes all keys to a file, which appears only when it is complete. Returns their number.
-pub(crate) async fn export(target: &Target, path: &Path) -> Result<u64, CommandError> {
+pub(crate) async fn export(target: &Target, path: &Path) -> Result<u64> {
     if path.exists() && !path.is_file() {
         return Err(CommandError::usage("a snapshot must be a regular file"));
     }
@@ -64,7 +64,7 @@ struct Exporter<'a> {
 }
 
 impl Exporter<'_> {
-    async fn run(&mut self) -> Result<(), CommandError> {
+    async fn run(&mut self) -> Result<()> {
         let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         for database in 0..DATABASES {
             self.database = database;
@@ -93,7 +93,7 @@ impl Exporter<'_> {
     }
 
     /// Writes a prefix of `keys`, and returns its length.
-    async fn put_keys(&mut self, keys: &[&Bytes]) -> Result<usize, CommandError> {
+    async fn put_keys(&mut self, keys: &[&Bytes]) -> Result<usize> {
         let mut batch = Batch::default();
         for key in keys.iter().take(PAGE_KEYS) {
             batch.push(self.database, &["PEXPIRETIME".into(), (*key).clone()]);
@@ -124,7 +124,7 @@ impl Exporter<'_> {
         Ok(pairs.len())
     }
 
-    async fn put_large(&mut self, key: &Bytes, expires: Option<u64>) -> Result<(), CommandError> {
+    async fn put_large(&mut self, key: &Bytes, expires: Option<u64>) -> Result<()> {
         let Some(kind) = Kind::of(&self.ask("TYPE", key, &[]).await?) else {
             return Ok(());
         };
@@ -148,7 +148,7 @@ impl Exporter<'_> {
         written.map_err(CommandError::file("write", self.path))
     }
 
-    async fn put_list(&mut self, key: &Bytes) -> Result<u64, CommandError> {
+    async fn put_list(&mut self, key: &Bytes) -> Result<u64> {
         let (mut count, mut size) = (0, PAGE_ELEMENTS);
         loop {
             let range = |size: usize| vec![text(count), text(count + size as u64 - 1)];
@@ -160,12 +160,7 @@ impl Exporter<'_> {
         }
     }
 
-    async fn put_scanned(
-        &mut self,
-        key: &Bytes,
-        kind: Kind,
-        name: &'static str,
-    ) -> Result<u64, CommandError> {
+    async fn put_scanned(&mut self, key: &Bytes, kind: Kind, name: &'static str) -> Result<u64> {
         let (mut count, mut size, mut cursor) = (0, PAGE_ELEMENTS, text(0));
         loop {
             let options = |size| vec![cursor.clone(), "COUNT".into(), text(size)];
@@ -179,7 +174,7 @@ impl Exporter<'_> {
         }
     }
 
-    async fn put_stream(&mut self, key: &Bytes) -> Result<u64, CommandError> {
+    async fn put_stream(&mut self, key: &Bytes) -> Result<u64> {
         let (mut writer, mut size, mut from) = (StreamWriter::default(), PAGE_ELEMENTS, text("-"));
         loop {
             let range = |size| vec![from.clone(), "+".into(), "COUNT".into(), text(size)];
@@ -224,7 +219,7 @@ impl Exporter<'_> {
         key: &Bytes,
         size: &mut usize,
         arguments: impl Fn(usize) -> Vec<Bytes>,
-    ) -> Result<Reply, CommandError> {
+    ) -> Result<Reply> {
         loop {
             let reply = self.ask(name, key, &arguments(*size)).await?;
             if *size == 1 || !is_too_large(&reply) {
@@ -234,24 +229,19 @@ impl Exporter<'_> {
         }
     }
 
-    async fn ask(
-        &mut self,
-        name: &'static str,
-        key: &Bytes,
-        arguments: &[Bytes],
-    ) -> Result<Reply, CommandError> {
+    async fn ask(&mut self, name: &'static str, key: &Bytes, arguments: &[Bytes]) -> Result<Reply> {
         let command = [&[name.into(), key.clone()], arguments].concat();
         self.client.ask(self.database, &command).await
     }
 
-    fn put_elements(&mut self, key: &Bytes, kind: Kind, page: &Reply) -> Result<u64, CommandError> {
+    fn put_elements(&mut self, key: &Bytes, kind: Kind, page: &Reply) -> Result<u64> {
         let count = kind.put_elements(page, &mut self.out);
         self.flush()?;
         count.ok_or_else(|| unreadable(key, page))
     }
 
     /// Writes the buffered bytes, and returns the length of the file.
-    fn flush(&mut self) -> Result<u64, CommandError> {
+    fn flush(&mut self) -> Result<u64> {
         let written = self.file.write_all(&std::mem::take(&mut self.out));
         let length = written.and_then(|()| self.file.stream_position());
         length.map_err(CommandError::file("write", self.path))
@@ -281,7 +271,7 @@ fn bulk(reply: &Reply) -> Option<&Bytes> {
     Some(bytes)
 }
 
-fn array<'a>(key: &Bytes, reply: &'a Reply) -> Result<&'a [Reply], CommandError> {
+fn array<'a>(key: &Bytes, reply: &'a Reply) -> Result<&'a [Reply]> {
     let Reply::Array(items) = reply else {
         return Err(unreadable(key, reply));
     };

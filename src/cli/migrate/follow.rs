@@ -22,8 +22,8 @@ use super::spool::Spool;
 use super::target::{Batch, Target, TargetClient};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
-use crate::cli::CommandError;
 use crate::cli::signals::stop_signal;
+use crate::cli::{CommandError, Result};
 
 /// How often to acknowledge the applied offset, and to ask the source for its own.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
@@ -101,19 +101,13 @@ pub(super) struct Follower<'a> {
 
 impl Follower<'_> {
     /// Follows until Sterna has all that the source had when `stop` resolved, or until an error. Then restores the true deadlines.
-    pub(super) async fn run(
-        &mut self,
-        stop: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<(), CommandError> {
+    pub(super) async fn run(&mut self, stop: Pin<&mut impl Future<Output = ()>>) -> Result<()> {
         let followed = self.follow(stop).await;
         let mut commands = self.stream.deadlines.release();
         followed.and(write_all(&mut self.client, &mut commands).await)
     }
 
-    async fn follow(
-        &mut self,
-        mut stop: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<(), CommandError> {
+    async fn follow(&mut self, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<()> {
         let link = self.link;
         let mut lag = Lag::default();
         let mut is_stopping = false;
@@ -162,7 +156,7 @@ impl Follower<'_> {
     }
 
     /// Writes the next batch. Returns whether there was nothing to do.
-    async fn apply(&mut self) -> Result<bool, CommandError> {
+    async fn apply(&mut self) -> Result<bool> {
         // A command that waits for its `EXEC` would undo a postponement.
         if self.stream.transaction.is_none()
             && let Some(postponed) = self.stream.deadlines.review(now_ms())?
@@ -219,7 +213,7 @@ impl Follower<'_> {
 async fn write_all(
     client: &mut TargetClient<'_>,
     commands: &mut impl Iterator<Item = Change>,
-) -> Result<(), CommandError> {
+) -> Result<()> {
     let mut commands = commands.peekable();
     while commands.peek().is_some() {
         let mut batch = Batch::default();
@@ -263,7 +257,7 @@ impl WriteStream {
         }
     }
 
-    fn extend(&mut self, more: &[u8]) -> Result<(), CommandError> {
+    fn extend(&mut self, more: &[u8]) -> Result<()> {
         if self.unread.len() > MESSAGE_BYTES_MAX {
             let start = self.unread.slice(..200);
             return Err(CommandError::Stopped(format!(

@@ -25,7 +25,7 @@ use super::{Target, now_ms};
 use crate::cli::signals::stop_signal;
 use crate::cli::table::plural;
 use crate::cli::transfer::checkpoint::is_regular_file;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 
 /// Options for data of Redis.
 #[derive(Args, Clone, PartialEq, Eq, Debug, Default)]
@@ -90,7 +90,7 @@ impl Import<'_> {
         path: &Path,
         out: &mut dyn Write,
         notes: &mut dyn Write,
-    ) -> Result<Exit, CommandError> {
+    ) -> Result<Exit> {
         let (start, mut report) = (Instant::now(), Report::default());
         let lines: &mut dyn Write = if self.is_json { notes } else { out };
         match url_of(path) {
@@ -121,12 +121,7 @@ impl Import<'_> {
         Ok(Exit::success_if(report.errors == 0))
     }
 
-    async fn file(
-        &self,
-        path: &Path,
-        report: &mut Report,
-        lines: &mut dyn Write,
-    ) -> Result<(), CommandError> {
+    async fn file(&self, path: &Path, report: &mut Report, lines: &mut dyn Write) -> Result<()> {
         if path.exists() && !path.is_file() {
             return Err(CommandError::usage(
                 "a snapshot is read twice, so it must be a regular file",
@@ -146,12 +141,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn server(
-        &self,
-        url: &str,
-        report: &mut Report,
-        lines: &mut dyn Write,
-    ) -> Result<(), CommandError> {
+    async fn server(&self, url: &str, report: &mut Report, lines: &mut dyn Write) -> Result<()> {
         let source = Source::parse(url, self.args.source_ca.as_deref())?;
         let failed =
             |error| CommandError::Stopped(format!("the source {}: {error}", source.address));
@@ -214,7 +204,7 @@ impl Import<'_> {
         snapshot: &Snapshot,
         report: &mut Report,
         lines: &mut dyn Write,
-    ) -> Result<CheckResult, CommandError> {
+    ) -> Result<CheckResult> {
         let (mut reader, bar) = snapshot.open("checking")?;
         let target = self.target.clone();
         let (sender, mut findings) = mpsc::channel(100);
@@ -249,7 +239,7 @@ impl Import<'_> {
         snapshot: &Snapshot,
         result: CheckResult,
         deadlines: Option<Deadlines>,
-    ) -> Result<LoadResult, CommandError> {
+    ) -> Result<LoadResult> {
         if self.args.flush {
             let mut batch = Batch::default();
             batch.push(0, &["FLUSHALL".into()]);
@@ -268,10 +258,7 @@ struct Snapshot {
 
 impl Snapshot {
     /// Opens the snapshot at its start, with a progress bar.
-    fn open(
-        &self,
-        activity: &'static str,
-    ) -> Result<(impl Read + Send + use<>, ProgressBar), CommandError> {
+    fn open(&self, activity: &'static str) -> Result<(impl Read + Send + use<>, ProgressBar)> {
         let open = || {
             let mut file = self.file.try_clone()?;
             file.rewind()?;

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::deadlines::Deadlines;
 use super::target::{BATCH_BYTES_FULL, Batch};
 use super::{Target, now_ms, text};
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// The leader evaluates the batch of one connection while it writes those of others.
 const CONNECTIONS: usize = 4;
@@ -44,7 +44,7 @@ pub(super) async fn load(
     target: &Target,
     rejected: BTreeSet<u64>,
     deadlines: Option<Deadlines>,
-) -> Result<LoadResult, CommandError> {
+) -> Result<LoadResult> {
     let (mut queues, mut writers) = (Vec::new(), Vec::new());
     for _ in 0..CONNECTIONS {
         let (sender, mut receiver) = mpsc::channel::<Batch>(1);
@@ -126,7 +126,7 @@ struct CurrentKey {
 }
 
 impl Distributor {
-    fn take(&mut self, event: Event) -> Result<(), CommandError> {
+    fn take(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Key(key) => self.begin(key),
             Event::Element(element) => self.add(element),

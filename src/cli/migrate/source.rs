@@ -13,7 +13,7 @@ use sterna_client::Credentials;
 use sterna_core::evaluation::Reply;
 
 use super::connection::{Connection, error_of};
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// The server to migrate from.
 pub(super) struct Source {
@@ -26,7 +26,7 @@ pub(super) struct Source {
 
 impl Source {
     /// Reads `redis://[[user]:password@]host[:port]`, or the same with `rediss`.
-    pub(super) fn parse(url: &str, ca: Option<&Path>) -> Result<Self, CommandError> {
+    pub(super) fn parse(url: &str, ca: Option<&Path>) -> Result<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));

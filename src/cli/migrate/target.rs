@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{Connection, encode, error_of};
 use super::{DATABASES, text};
-use crate::cli::CommandError;
 use crate::cli::options::KeyspaceName;
 use crate::cli::transfer::feed::find_keyspace;
+use crate::cli::{CommandError, Result};
 
 /// A node forwards at most this many commands, or bytes, at once.
 const BATCH_COMMANDS_FULL: usize = 1_000;
@@ -93,7 +93,7 @@ impl Target {
         named: &KeyspaceName,
         endpoint: &EndpointArgs,
         patience: Duration,
-    ) -> Result<Self, CommandError> {
+    ) -> Result<Self> {
         let status = client.status().await?;
         if let Some(cluster_version) = status
             .level
@@ -183,7 +183,7 @@ impl Target {
     }
 
     /// Opens a connection. Fails without retries if no node answers.
-    pub(super) async fn open(&self) -> Result<TargetClient<'_>, CommandError> {
+    pub(super) async fn open(&self) -> Result<TargetClient<'_>> {
         let connection = self.connect(0).await.map_err(|error| {
             CommandError::Stopped(format!("{error}\n--redis-endpoint names another address"))
         })?;
@@ -200,7 +200,7 @@ async fn addresses(
     client: &Client,
     status: &Status,
     keyspace: &KeyspaceEntry,
-) -> Result<Vec<String>, CommandError> {
+) -> Result<Vec<String>> {
     let Overview { mut regions } = client.get_json("/v1/cluster").await?.body;
     regions.retain(|region| keyspace.strong || keyspace.regions.contains(&region.name));
     regions.sort_by_key(|region| region.name != status.region);
@@ -270,28 +270,20 @@ pub(super) struct TargetClient<'a> {
 
 impl TargetClient<'_> {
     /// Sends a batch, and fails if Sterna refuses any of it.
-    pub(super) async fn write(&mut self, batch: &Batch) -> Result<(), CommandError> {
+    pub(super) async fn write(&mut self, batch: &Batch) -> Result<()> {
         let refusal = batch.refusals(&self.call(batch).await?).into_iter().next();
         refusal.map_or(Ok(()), |text| Err(CommandError::Stopped(text)))
     }
 
     /// Sends one idempotent command. The reply may be an error.
-    pub(super) async fn ask(
-        &mut self,
-        database: u64,
-        command: &[Bytes],
-    ) -> Result<Reply, CommandError> {
+    pub(super) async fn ask(&mut self, database: u64, command: &[Bytes]) -> Result<Reply> {
         let mut batch = Batch::default();
         batch.push(database, command);
         Ok(self.call(&batch).await?.pop().unwrap_or(Reply::Null))
     }
 
     /// The next keys of a database. The cursor is `0` before the first ones, and after the last.
-    pub(super) async fn scan(
-        &mut self,
-        database: u64,
-        cursor: &mut Bytes,
-    ) -> Result<Vec<Reply>, CommandError> {
+    pub(super) async fn scan(&mut self, database: u64, cursor: &mut Bytes) -> Result<Vec<Reply>> {
         // This many keys fit into a reply, even at the maximum key length.
         let command = ["SCAN".into(), cursor.clone(), "COUNT".into(), text(1_500)];
         let reply = self.ask(database, &command).await?;
@@ -300,7 +292,7 @@ impl TargetClient<'_> {
         Ok(keys.to_vec())
     }
 
-    pub(super) async fn has_keys(&mut self) -> Result<bool, CommandError> {
+    pub(super) async fn has_keys(&mut self) -> Result<bool> {
         for database in 0..DATABASES {
             let mut cursor = text(0);
             loop {
@@ -316,7 +308,7 @@ impl TargetClient<'_> {
     }
 
     /// Sends a batch, with retries. If the batch is idempotent and its replies are very large, returns only the first ones.
-    pub(super) async fn call(&mut self, batch: &Batch) -> Result<Vec<Reply>, CommandError> {
+    pub(super) async fn call(&mut self, batch: &Batch) -> Result<Vec<Reply>> {
         let until = Instant::now() + self.target.patience;
         loop {
             let mut is_sent = false;

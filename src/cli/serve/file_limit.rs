@@ -7,7 +7,7 @@ use std::fmt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::api::REFUSALS_MAX;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// Files of the process: output, timers, certificates, name look-ups, and connections that are being refused.
 const PROCESS_FILES: usize = 32 + REFUSALS_MAX;
@@ -29,7 +29,7 @@ pub(crate) struct FileLimit {
 
 impl FileLimit {
     /// Raises the soft limit to the hard limit, and reserves the files of this many nodes.
-    pub(crate) fn reserve(nodes: usize) -> Result<Self, CommandError> {
+    pub(crate) fn reserve(nodes: usize) -> Result<Self> {
         let count = |limit: Option<u64>| {
             let limit = limit.map(usize::try_from);
             limit.and_then(Result::ok).unwrap_or(usize::MAX)
@@ -42,7 +42,7 @@ impl FileLimit {
         Self::share(count(found.current), count(raised.current), nodes)
     }
 
-    fn share(before: usize, limit: usize, nodes: usize) -> Result<Self, CommandError> {
+    fn share(before: usize, limit: usize, nodes: usize) -> Result<Self> {
         let reserved = PROCESS_FILES + nodes * NODE_FILES;
         let wanted = reserved + CONNECTIONS_MIN;
         if limit < wanted {

@@ -20,7 +20,7 @@ use crate::cli::cert::{host_of, is_loopback};
 use crate::cli::options::duration;
 use crate::cli::signals::stop_signal;
 use crate::cli::topology::file::read_topology;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
 use crate::node::{RunningNode, StartMode, has_no_version, store_revision, was_removed};
@@ -111,7 +111,7 @@ impl ServeArgs {
         self.secure || (!is_local && !self.insecure)
     }
 
-    fn security(&self, tls: Option<Arc<HttpTls>>) -> Result<Option<Security>, CommandError> {
+    fn security(&self, tls: Option<Arc<HttpTls>>) -> Result<Option<Security>> {
         if tls.is_none() && self.audit_log.is_none() {
             return Ok(None);
         }
@@ -138,7 +138,7 @@ impl ServeArgs {
         }
     }
 
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let data = lock(&self.data)?;
         if was_removed(&self.data) && !self.export_only {
             return Err(CommandError::Removed(format!(
@@ -254,7 +254,7 @@ fn open_revision(
     file: &Path,
     data: &Path,
     out: &mut dyn Write,
-) -> Result<(Arc<Topology>, Revision), CommandError> {
+) -> Result<(Arc<Topology>, Revision)> {
     let first = Revision::first(&file.display().to_string(), &read_topology(file)?)?;
     let topology = Arc::new(first.topology()?);
     let revision = match read_revision(data)? {

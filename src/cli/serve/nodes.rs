@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::emulated_links::EmulatedLinks;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 use crate::http::{self, LinkControl, Options};
 use crate::net::wan::{LinkView, Wan};
 use crate::net::{Identity, bind, direct};
@@ -47,13 +47,13 @@ pub(crate) struct NodeOptions<'a> {
 }
 
 /// Locks a data directory. Call this before reading anything in it.
-pub(crate) fn lock(data: &Path) -> Result<DataDir, CommandError> {
+pub(crate) fn lock(data: &Path) -> Result<DataDir> {
     DataDir::lock(data)
         .map_err(|error| CommandError::usage(format!("open {}: {error}", data.display())))
 }
 
 /// Reads the newest topology that a node knew when it stopped.
-pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>, CommandError> {
+pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>> {
     stored_revision(data).map_err(CommandError::file("read the topology in", data))
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn start(
     region: &Region,
     node: &placement::NodeDescriptor,
     options: NodeOptions<'_>,
-) -> Result<RunningNode, CommandError> {
+) -> Result<RunningNode> {
     let topology = options.topology;
     let listen_error = |address: &str| {
         let (node, address) = (node.name.clone(), address.to_owned());
@@ -216,8 +216,8 @@ pub(crate) async fn run(
     mut nodes: Vec<RunningNode>,
     greeting: &str,
     stop: impl Future<Output = ()>,
-    view: impl AsyncFnOnce(&mut dyn Write, &mut Vec<RunningNode>) -> Result<(), CommandError>,
-) -> Result<(), CommandError> {
+    view: impl AsyncFnOnce(&mut dyn Write, &mut Vec<RunningNode>) -> Result<()>,
+) -> Result<()> {
     let printed = async {
         writeln!(out, "{greeting}")?;
         out.flush()?;

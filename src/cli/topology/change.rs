@@ -18,7 +18,7 @@ use super::lost::lost;
 use super::plan::Plan;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{plural, write};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::placement::Topology;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,7 +90,7 @@ pub(super) struct LostArgs {
 }
 
 impl ChangeCommand {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match self {
             Self::Plan(args) => {
                 let client = args.show.node.client()?;
@@ -182,11 +182,7 @@ async fn change(
     }
 }
 
-async fn apply(
-    client: &Client,
-    args: &ApplyArgs,
-    out: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result<Exit> {
     let text = read_topology(&args.file)?;
     let now = current(client).await?;
     let plan = Plan::new(client, &now, &args.file, &text).await?;
@@ -229,7 +225,7 @@ struct PendingChange {
 }
 
 impl PendingChange {
-    fn new(epoch: u64, before: &str, after: &str) -> Result<Self, CommandError> {
+    fn new(epoch: u64, before: &str, after: &str) -> Result<Self> {
         let before = Topology::parse("the cluster's topology", before)?;
         let topology = Topology::parse("the cluster's topology", after)?;
         Ok(Self {
@@ -240,7 +236,7 @@ impl PendingChange {
     }
 
     /// Fails if somebody has undone the change, or a part of it.
-    fn check(&self, now: &CurrentTopology) -> Result<(), CommandError> {
+    fn check(&self, now: &CurrentTopology) -> Result<()> {
         let present = Topology::parse("the cluster's topology", &now.text)?;
         let missing = present.describe_change(&self.topology);
         let is_mine = |line: &&String| self.changes.contains(line);
@@ -264,7 +260,7 @@ impl PendingChange {
 }
 
 /// A client of a node that stays in the cluster: the endpoint if it stays, otherwise the first that answers.
-async fn remaining_node(client: &Client) -> Result<Client, CommandError> {
+async fn remaining_node(client: &Client) -> Result<Client> {
     let next = Topology::parse("the cluster's topology", &current(client).await?.text)?;
     let status = client.status().await?;
     if next.node_named(&status.node).is_none() {
@@ -283,11 +279,7 @@ async fn remaining_node(client: &Client) -> Result<Client, CommandError> {
 }
 
 /// Waits until a change is complete. The cluster completes it by itself.
-async fn wait(
-    client: &Client,
-    pending: &PendingChange,
-    out: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+async fn wait(client: &Client, pending: &PendingChange, out: &mut dyn Write) -> Result<Exit> {
     let client = &remaining_node(client).await?;
     let bar = ProgressBar::new_spinner();
     let mut last_text = String::new();
@@ -327,7 +319,7 @@ fn progress(now: &CurrentTopology) -> String {
     format!("change {}: waiting for {}", now.epoch, parts.join(", "))
 }
 
-async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit, CommandError> {
+async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit> {
     let now = current(client).await?;
     let is_complete = now.unfinished == 0;
     if is_json {

@@ -3,17 +3,17 @@
 use std::io;
 use std::path::Path;
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 use crate::placement::{Topology, old_names};
 
 /// Reads and checks a topology file.
-pub(crate) fn load_topology(file: &Path) -> Result<Topology, CommandError> {
+pub(crate) fn load_topology(file: &Path) -> Result<Topology> {
     let text = read_topology(file)?;
     Ok(Topology::parse(&file.display().to_string(), &text)?)
 }
 
 /// Reads the text of a topology file.
-pub(crate) fn read_topology(file: &Path) -> Result<String, CommandError> {
+pub(crate) fn read_topology(file: &Path) -> Result<String> {
     let text = std::fs::read_to_string(file)
         .map_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {

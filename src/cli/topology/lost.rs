@@ -12,7 +12,7 @@ use sterna_wire::json::{RegionPartition, RegionState};
 
 use super::current::current;
 use crate::cli::table::write;
-use crate::cli::{CommandError, Exit};
+use crate::cli::{CommandError, Exit, Result};
 use crate::placement::Topology;
 
 /// Shows up to which time the other regions have the writes of a lost region.
@@ -21,7 +21,7 @@ pub(super) async fn lost(
     region: &str,
     is_json: bool,
     out: &mut dyn Write,
-) -> Result<Exit, CommandError> {
+) -> Result<Exit> {
     let status = client.status().await?;
     let path = format!("/v1/regions/{}", segment(region.as_bytes()));
     let others = status.nodes.iter().filter(|node| node.region != *region);

@@ -17,7 +17,7 @@ use indicatif::HumanBytes;
 use sterna_core::{Duration, NodeId};
 
 use crate::cli::table::{or_dash, plural};
-use crate::cli::{CommandError, Exit};
+use crate::cli::{Exit, Result};
 use crate::placement::{LinkShape, Placement, Region, Topology};
 use change::ChangeCommand;
 use file::load_topology;
@@ -47,7 +47,7 @@ enum TopologyCommand {
 }
 
 impl TopologyArgs {
-    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit, CommandError> {
+    pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match &self.command {
             TopologyCommand::Check { file } => check(file, out)?,
             TopologyCommand::Show { file } => show(file, out)?,
@@ -57,7 +57,7 @@ impl TopologyArgs {
     }
 }
 
-fn check(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
+fn check(file: &Path, out: &mut dyn Write) -> Result<()> {
     let topology = load_topology(file)?;
     writeln!(
         out,
@@ -75,7 +75,7 @@ fn check(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn show(file: &Path, out: &mut dyn Write) -> Result<(), CommandError> {
+fn show(file: &Path, out: &mut dyn Write) -> Result<()> {
     let topology = load_topology(file)?;
     let placement = Placement::new(&topology);
     writeln!(
@@ -321,10 +321,7 @@ mod tests {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("regions")
     }
 
-    fn run(
-        command: impl Fn(&Path, &mut dyn Write) -> Result<(), CommandError>,
-        file: &Path,
-    ) -> String {
+    fn run(command: impl Fn(&Path, &mut dyn Write) -> Result<()>, file: &Path) -> String {
         let mut out = Vec::new();
         command(file, &mut out).unwrap();
         String::from_utf8(out).unwrap()

@@ -12,7 +12,7 @@ use sterna_core::{Duration, NodeId};
 
 use super::current::{CurrentTopology, user};
 use super::spread::spreads;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 use crate::placement::{ChangeEntry, Placement, Topology, keep_addresses};
 
 /// What a new topology changes.
@@ -44,7 +44,7 @@ impl Plan {
         now: &CurrentTopology,
         file: &Path,
         text: &str,
-    ) -> Result<Self, CommandError> {
+    ) -> Result<Self> {
         let before = Topology::parse("the cluster's topology", &now.text)?;
         let status = client.status().await?;
         let peers = status.peers.iter().filter(|peer| peer.up);
@@ -93,7 +93,7 @@ impl Plan {
     }
 
     /// Asks whether to remove what others have added. Fails unless the answer is yes.
-    pub(super) fn confirm(&self, out: &mut dyn Write) -> Result<(), CommandError> {
+    pub(super) fn confirm(&self, out: &mut dyn Write) -> Result<()> {
         let removes = |line: &String| line.starts_with("`remove") || line.starts_with("`drop");
         if !self.undoes.iter().any(removes) {
             return Ok(());
@@ -113,7 +113,7 @@ impl Plan {
         Err(CommandError::Negative(refused.to_owned()))
     }
 
-    pub(super) fn print(&self, out: &mut dyn Write) -> Result<(), CommandError> {
+    pub(super) fn print(&self, out: &mut dyn Write) -> Result<()> {
         if self.changes.is_empty() {
             writeln!(out, "nothing to change")?;
         }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// Whether this is a regular file, or the name of a new one. Pipes, devices and standard input have no checkpoint.
 pub(crate) fn is_regular_file(path: &Path) -> bool {
@@ -25,7 +25,7 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Opens a file for writing after its first `bytes`, and removes the rest. A pipe or device is opened as it is.
-pub(crate) fn open_at(path: &Path, bytes: u64) -> Result<File, CommandError> {
+pub(crate) fn open_at(path: &Path, bytes: u64) -> Result<File> {
     let open = || {
         let mut options = OpenOptions::new();
         let mut file = options
@@ -48,16 +48,12 @@ pub(crate) fn open_at(path: &Path, bytes: u64) -> Result<File, CommandError> {
     open().map_err(CommandError::file("open", path))
 }
 
-pub(crate) fn save<J: Serialize, P: Serialize>(
-    path: &Path,
-    job: &J,
-    progress: &P,
-) -> Result<(), CommandError> {
+pub(crate) fn save<J: Serialize, P: Serialize>(path: &Path, job: &J, progress: &P) -> Result<()> {
     replace(path, json!((job, progress)).to_string().as_bytes())
 }
 
 /// Replaces a file atomically, and syncs its contents.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<()> {
     let draft = with_suffix(path, ".new");
     let write = || {
         let mut file = File::create(&draft)?;
@@ -74,7 +70,7 @@ pub(crate) fn resume<J: DeserializeOwned + PartialEq, P: DeserializeOwned>(
     file: &Path,
     is_wanted: bool,
     job: &J,
-) -> Result<Option<P>, CommandError> {
+) -> Result<Option<P>> {
     if !is_wanted {
         return Ok(None);
     }
@@ -96,6 +92,6 @@ pub(crate) fn resume<J: DeserializeOwned + PartialEq, P: DeserializeOwned>(
     }
 }
 
-pub(crate) fn remove(path: &Path) -> Result<(), CommandError> {
+pub(crate) fn remove(path: &Path) -> Result<()> {
     fs::remove_file(path).map_err(CommandError::file("delete", path))
 }

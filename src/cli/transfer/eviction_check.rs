@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::feed::Feed;
 use super::sender::{RecordError, Row, Sender};
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// Elements with longer names are not tracked, because their deletions carry only an alias.
 const NAME_BYTES_MAX: usize = 8 << 10;
@@ -106,7 +106,7 @@ impl EvictionCheck {
         mut self,
         mut feed: Feed,
         sender: &Sender,
-    ) -> Result<usize, CommandError> {
+    ) -> Result<usize> {
         self.elements
             .retain(|key, elements| !elements.is_empty() && !self.exempt_keys.contains(key));
         feed.catch_up(Consistency::Regional);

@@ -12,7 +12,7 @@ use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 
 use super::backoff::Backoff;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// The position before all data.
 pub(crate) const START: &str = "start";
@@ -79,7 +79,7 @@ impl Feed {
         keyspace: &str,
         position: &str,
         patience: Duration,
-    ) -> Result<Self, CommandError> {
+    ) -> Result<Self> {
         check_feed_version(status)?;
         let client = client.clone().or_timeout(request_timeout(patience));
         Ok(Self {
@@ -208,7 +208,7 @@ pub(crate) fn request_timeout(patience: Duration) -> Duration {
 }
 
 /// Fails if the cluster version has no change feed. The node would answer `unavailable`, and the request would be retried in vain.
-pub(crate) fn check_feed_version(status: &Status) -> Result<(), CommandError> {
+pub(crate) fn check_feed_version(status: &Status) -> Result<()> {
     // A node that is not ready may be about to learn a higher cluster version.
     match status.level.filter(|_| status.ready) {
         Some(cluster_version) if !Feature::Feed.is_in(cluster_version) => {
@@ -239,10 +239,7 @@ pub(crate) fn cut_off<'a>(
     (!down.is_empty()).then(|| format!("{} cannot reach {down}", status.region))
 }
 
-pub(crate) fn find_keyspace<'a>(
-    status: &'a Status,
-    name: &str,
-) -> Result<&'a KeyspaceEntry, CommandError> {
+pub(crate) fn find_keyspace<'a>(status: &'a Status, name: &str) -> Result<&'a KeyspaceEntry> {
     let mut keyspaces = status.keyspaces.iter();
     let found = keyspaces.find(|keyspace| keyspace.name == name);
     found.ok_or_else(|| {
@@ -257,7 +254,7 @@ pub(crate) fn nearest(
     client: &Client,
     status: &Status,
     keyspace: &str,
-) -> Result<(String, Client), CommandError> {
+) -> Result<(String, Client)> {
     let nearest = nodes(client, status, keyspace)?.pop_front();
     Ok(nearest.unwrap_or_else(|| (status.region.clone(), client.clone())))
 }
@@ -267,7 +264,7 @@ pub(crate) fn nodes(
     client: &Client,
     status: &Status,
     keyspace: &str,
-) -> Result<VecDeque<(String, Client)>, CommandError> {
+) -> Result<VecDeque<(String, Client)>> {
     let regions = &find_keyspace(status, keyspace)?.regions;
     let nodes = status.nodes.iter();
     let mut nodes: Vec<&NodeEntry> = nodes.filter(|n| regions.contains(&n.region)).collect();

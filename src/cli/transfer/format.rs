@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use sterna_wire::Blob;
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// The format of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl Format {
     }
 
     /// The given format, or the one that the name of the file suggests.
-    pub(crate) fn of(format: Option<Self>, path: &Path) -> Result<Self, CommandError> {
+    pub(crate) fn of(format: Option<Self>, path: &Path) -> Result<Self> {
         let extension = path.extension().and_then(|text| text.to_str());
         let by_name = match extension.unwrap_or_default().to_lowercase().as_str() {
             "ndjson" | "jsonl" | "json" => Some(Self::Ndjson),

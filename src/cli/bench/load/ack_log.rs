@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use sterna_core::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 #[derive(Debug)]
 pub(super) struct AckLog(Mutex<File>);
@@ -34,7 +34,7 @@ impl AckedWrite {
 }
 
 impl AckLog {
-    pub(super) fn open(path: &Path) -> Result<Self, CommandError> {
+    pub(super) fn open(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path);
         file.map(|file| Self(Mutex::new(file)))
             .map_err(CommandError::file("open", path))
@@ -55,7 +55,7 @@ impl AckLog {
 }
 
 /// Reads the last acknowledged write of every key. Ignores an incomplete last line.
-pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, AckedWrite>, CommandError> {
+pub(crate) fn read_ack_log(path: &Path) -> Result<BTreeMap<String, AckedWrite>> {
     let file = File::open(path).map_err(CommandError::file("open", path))?;
     let mut reader = BufReader::new(file);
     let mut last: BTreeMap<String, AckedWrite> = BTreeMap::new();

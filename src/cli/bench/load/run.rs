@@ -17,7 +17,7 @@ use super::report::{LagSummary, OpSummary, Point, Report};
 use super::worker::{RegionRun, Worker};
 use super::workload::{Mix, OP_ID_BYTES, Stream};
 use super::{Plan, Protocol, Until, churn, lag};
-use crate::cli::CommandError;
+use crate::cli::{CommandError, Result};
 
 /// The time that workers have to connect before the first request is due.
 const LEAD: Duration = Duration::from_millis(50);
@@ -25,10 +25,7 @@ const LEAD: Duration = Duration::from_millis(50);
 const FAR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Runs a plan. Stops early when `interrupt` resolves, and returns the results until then.
-pub(crate) async fn run(
-    plan: &Plan,
-    interrupt: impl Future<Output = ()>,
-) -> Result<Report, CommandError> {
+pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Result<Report> {
     check(plan)?;
     let start = Instant::now() + LEAD;
     let measure_from = start + plan.warmup;
@@ -133,7 +130,7 @@ fn worker_failed(error: JoinError) -> CommandError {
     CommandError::Stopped(format!("a worker of the bench broke: {error}"))
 }
 
-fn check(plan: &Plan) -> Result<(), CommandError> {
+fn check(plan: &Plan) -> Result<()> {
     let refuse = |message: &str| Err(CommandError::usage(message));
     if plan.regions.is_empty() || plan.regions.iter().any(|region| region.nodes.is_empty()) {
         return refuse("there is no node to talk to: see `sterna status`");
@@ -184,7 +181,7 @@ async fn wait(
     workers: &mut JoinSet<()>,
     interrupt: impl Future<Output = ()>,
     stop: &AtomicBool,
-) -> Result<(), CommandError> {
+) -> Result<()> {
     let mut interrupt = std::pin::pin!(interrupt);
     let mut is_interrupted = false;
     loop {
