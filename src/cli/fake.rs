@@ -232,6 +232,11 @@ pub(super) async fn capture(words: impl IntoIterator<Item = &str>) -> Output {
     }
 }
 
+#[track_caller]
+pub(super) fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in: {text}");
+}
+
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -406,7 +406,7 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::{Fake, run_to_exit};
+    use crate::cli::fake::{Fake, assert_contains, run_to_exit};
 
     async fn verify(fake: &Fake) -> (Exit, String) {
         run_to_exit(fake, "verify --wait 1ms").await.unwrap()
@@ -425,7 +425,7 @@ mod tests {
         fake.state().keyspaces.push(("lost", "redis"));
         let (exit, text) = verify(&fake).await;
         assert_eq!(exit, Exit::Negative);
-        assert!(text.contains("lost/1: 0 of 1 replicas answer"), "{text}");
+        assert_contains(&text, "lost/1: 0 of 1 replicas answer");
     }
 
     #[tokio::test]
@@ -484,10 +484,7 @@ mod tests {
         let mut out = Vec::new();
         comparison.print(&mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
-        assert!(
-            text.contains("clients write to them: 1 partition"),
-            "{text}"
-        );
+        assert_contains(&text, "clients write to them: 1 partition");
     }
 
     #[test]
@@ -534,6 +531,6 @@ mod tests {
         fake.stop("us-1");
         let (exit, text) = verify(&fake).await;
         assert_eq!(exit, Exit::Negative);
-        assert!(text.contains("us-1: nothing listens"), "{text}");
+        assert_contains(&text, "us-1: nothing listens");
     }
 }

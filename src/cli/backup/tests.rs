@@ -15,7 +15,7 @@ use super::ago;
 use super::catalog::{MANIFEST, SUMS, sum, sums_text};
 use super::selection::Selection;
 use crate::cli::Exit;
-use crate::cli::fake::{capture, run_to_exit};
+use crate::cli::fake::{assert_contains, capture, run_to_exit};
 use crate::cli::transfer::tests::{LINES, Setup};
 
 /// The folders of all backups.
@@ -33,13 +33,10 @@ async fn backed_up() -> Setup {
     setup.fake.state().keyspaces = vec![("carts", "siblings")];
     setup.fake.change("carts", LINES);
     let first = setup.run("backup @backups").await;
-    assert!(first.contains(": full, 2 keyspaces, 10 lines"), "{first}");
+    assert_contains(&first, ": full, 2 keyspaces, 10 lines");
     setup.fake.put("eu", "default", b"a", Some(b"1"));
     let second = setup.run("backup @backups").await;
-    assert!(
-        second.contains(": changes, 2 keyspaces, 1 line"),
-        "{second}"
-    );
+    assert_contains(&second, ": changes, 2 keyspaces, 1 line");
     setup
 }
 
@@ -49,10 +46,7 @@ async fn a_backup_and_its_changes_are_restored_into_another_cluster() {
     let wanted = ["default", "carts"].map(|keyspace| setup.fake.lines(keyspace));
     other.dir = setup.dir;
     let output = other.run("restore @backups").await;
-    assert!(
-        output.contains("name = \"carts\"\nmerge = \"siblings\""),
-        "{output}"
-    );
+    assert_contains(&output, "name = \"carts\"\nmerge = \"siblings\"");
     other.fake.state().keyspaces = vec![("carts", "siblings")];
     other.fake.state().faults.extend(["unavailable"; 3]);
     let output = other.run("restore @backups").await;
@@ -70,9 +64,9 @@ async fn data_is_only_replaced_on_request() {
     let wanted = setup.fake.lines("carts");
     setup.fake.change("carts", r#"{"key":"new","counter":5}"#);
     let output = setup.run("restore @backups -k carts").await;
-    assert!(output.contains("has data"), "{output}");
+    assert_contains(&output, "has data");
     let output = setup.run("restore @backups -k carts --as default").await;
-    assert!(output.contains("merges by \"lww\""), "{output}");
+    assert_contains(&output, "merges by \"lww\"");
     setup.run("restore @backups -k carts --replace").await;
     assert_eq!(setup.fake.lines("carts"), wanted);
 }
@@ -91,14 +85,14 @@ async fn the_last_backup_before_a_time_is_restored() {
     };
     let restore = "restore @backups -k default --as old --at";
     let output = setup.run(&format!("{restore} {}", time(first))).await;
-    assert!(output.contains("no backup had ended"), "{output}");
+    assert_contains(&output, "no backup had ended");
     let output = setup.run(&format!("{restore} {}", time(second))).await;
-    assert!(output.contains("old: 0 lines"), "{output}");
+    assert_contains(&output, "old: 0 lines");
     let name = first.file_name().unwrap().display();
     let output = setup.run(&format!("{restore} {name}")).await;
     assert!(output.contains(&format!("restored {name}")), "{output}");
     let output = setup.run(&format!("{restore} 9999-01-01")).await;
-    assert!(output.contains("old: 1 line"), "{output}");
+    assert_contains(&output, "old: 1 line");
     assert!(
         setup
             .run(&format!("{restore} soon"))
@@ -137,9 +131,9 @@ async fn any_flipped_byte_and_any_missing_file_is_found() {
     let first = &folders(&setup)[0];
     fs::rename(first, first.with_extension("old")).unwrap();
     let output = setup.run(verify).await;
-    assert!(output.contains("which is missing"), "{output}");
+    assert_contains(&output, "which is missing");
     let output = setup.run("backup @backups").await;
-    assert!(output.contains(": full"), "{output}");
+    assert_contains(&output, ": full");
 }
 
 #[tokio::test]
@@ -148,7 +142,7 @@ async fn a_lost_position_leads_to_a_full_backup() {
     setup.fake.put("eu", "default", b"b", Some(b"2"));
     setup.fake.state().lost_positions = 0..12;
     let notes = setup.notes("backup @backups").await;
-    assert!(notes.contains("so this is a full one"), "{notes}");
+    assert_contains(&notes, "so this is a full one");
     let list = setup.run("backup list @backups").await;
     assert_eq!(list.matches("  full ").count(), 2, "{list}");
     let unfinished = folders(&setup)[2].with_extension("999Z.unfinished");
@@ -167,7 +161,7 @@ async fn old_chains_are_deleted_but_never_the_newest() {
     assert_eq!(setup.run(prune).await.matches("deleted 2").count(), 2);
     assert_eq!(folders(&setup).len(), 1);
     let list = setup.run("backup list @backups --max-age 1h").await;
-    assert!(list.contains("  full "), "{list}");
+    assert_contains(&list, "  full ");
 }
 
 #[tokio::test]
@@ -179,7 +173,7 @@ async fn a_damaged_chain_is_not_continued_and_replaces_no_other() {
     let output = setup.run(prune).await;
     assert!(output.starts_with("nothing was deleted"), "{output}");
     let output = setup.run("backup @backups").await;
-    assert!(output.contains(": full"), "{output}");
+    assert_contains(&output, ": full");
     assert_eq!(setup.run(prune).await.matches("deleted 2").count(), 3);
 }
 
@@ -252,7 +246,7 @@ async fn a_backup_with_a_date_in_the_future_does_not_stay_the_newest() {
             notes.contains(&format!("{FUTURE} has a date in the future")),
             "{notes}"
         );
-        assert!(notes.contains("no backup is as recent"), "{notes}");
+        assert_contains(&notes, "no backup is as recent");
         for (value, options) in [(b"2", next), (b"3", "")] {
             setup.fake.put("eu", "default", b"a", Some(value));
             setup.run(&format!("backup @backups{options}")).await;
@@ -381,7 +375,7 @@ async fn a_rate_must_be_above_zero() {
     let setup = Setup::new().await;
     for rate in ["0", "-1", "NaN", "1e-300"] {
         let output = setup.run(&format!("backup @backups --rate={rate}")).await;
-        assert!(output.contains("write a number above 0"), "{output}");
+        assert_contains(&output, "write a number above 0");
     }
 }
 
@@ -512,11 +506,8 @@ async fn a_restore_says_what_its_token_lacks() {
 #[tokio::test]
 async fn a_backup_names_a_region_that_is_cut_off() {
     let messages = failing("backup", Method::GET, "not_yet").await;
-    assert!(
-        messages.contains("nothing was saved: eu cannot reach us\n")
-            && messages.contains("--consistency regional"),
-        "{messages}"
-    );
+    assert_contains(&messages, "nothing was saved: eu cannot reach us\n");
+    assert_contains(&messages, "--consistency regional");
 }
 
 #[tokio::test]

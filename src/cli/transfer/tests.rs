@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cli::fake::{Fake, capture, run};
+use crate::cli::fake::{Fake, assert_contains, capture, run};
 
 /// A cluster and a directory.
 pub(crate) struct Setup {
@@ -113,7 +113,7 @@ async fn the_last_record_of_a_key_wins_and_faults_are_tried_again() {
     let output = setup
         .run("import @a.ndjson --key id --batch 7 --concurrency 4")
         .await;
-    assert!(output.contains(" 0 errors"), "{output}");
+    assert_contains(&output, " 0 errors");
     let rows = setup.fake.values("default");
     assert_eq!(rows.len(), 900);
     assert_eq!(rows[&b"k5"[..]], "{\"id\":\"k5\",\"n\":905}");
@@ -127,9 +127,9 @@ async fn of_many_records_with_one_key_the_last_is_sent() {
     setup.write("a.csv", format!("id,v\n{rows}"));
     let output = setup.run("import @a.csv --key id --value v").await;
     assert!(output.starts_with("1 record written, 0 errors"), "{output}");
-    assert!(
-        output.contains("2999 records not written, as a later one has the same key"),
-        "{output}"
+    assert_contains(
+        &output,
+        "2999 records not written, as a later one has the same key",
     );
     assert_eq!(setup.fake.values("default")[&b"one"[..]], "2999");
 }
@@ -142,7 +142,7 @@ async fn nothing_is_sent_before_progress_can_be_kept() {
         let taken = setup.dir.path().join(format!("a.ndjson.{ending}"));
         fs::create_dir(&taken).unwrap();
         let output = setup.run("import @a.ndjson --key id").await;
-        assert!(output.contains("Copy the file to a directory"), "{output}");
+        assert_contains(&output, "Copy the file to a directory");
         fs::remove_dir(taken).unwrap();
     }
     let output = setup.run("import @a.ndjson --key id -k nowhere").await;
@@ -158,7 +158,7 @@ async fn bad_records_are_counted_listed_and_do_not_stop_the_rest() {
     let setup = Setup::new().await;
     setup.write("a.csv", "id,v\na,1\n,2\nb\nc,3\n");
     let output = setup.run("import @a.csv --key id").await;
-    assert!(output.contains("2 records written, 2 errors"), "{output}");
+    assert_contains(&output, "2 records written, 2 errors");
     let listed = setup.read("a.csv.errors.ndjson");
     let wanted = "{\"line\":3,\"error\":\"the key is empty\"}\n{\"line\":4,";
     assert!(listed.starts_with(wanted), "{listed}");
@@ -179,7 +179,7 @@ async fn a_cluster_that_takes_nothing_stops_the_import_until_it_is_resumed() {
     let checkpoint = checkpoint.replace("\"records\":0", "\"records\":6");
     setup.write("a.ndjson.sterna-import", &checkpoint);
     let output = setup.run("import @a.ndjson --key n --resume").await;
-    assert!(output.contains("other options"), "{output}");
+    assert_contains(&output, "other options");
     setup.run("import @a.ndjson --key id --resume").await;
     assert_eq!(setup.fake.values("default").len(), 4);
 }
@@ -205,7 +205,7 @@ async fn records_come_back_as_they_were_imported() {
         setup.write(file, &text);
         setup.run(&format!("import @{file} --key z")).await;
         let output = setup.run(&format!("export @back-{file} --records")).await;
-        assert!(output.contains(" 0 left out"), "{output}");
+        assert_contains(&output, " 0 left out");
         let back = setup.read(&format!("back-{file}"));
         let sorted = |text: &str| {
             let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -234,14 +234,8 @@ async fn bytes_come_back_through_ndjson_and_are_left_out_of_tables() {
         .await;
     assert_eq!(other.fake.values("default"), setup.fake.values("default"));
     let output = setup.run("export @all.tsv").await;
-    assert!(
-        output.contains("left out: key \"tab\": TSV cannot hold tabs"),
-        "{output}"
-    );
-    assert!(
-        output.contains("1 row written, 30 B, 2 left out"),
-        "{output}"
-    );
+    assert_contains(&output, "left out: key \"tab\": TSV cannot hold tabs");
+    assert_contains(&output, "1 row written, 30 B, 2 left out");
     assert_eq!(
         setup.read("all.tsv"),
         "key\tvalue\ntext\t{\"b64\":\"QUI=\"}\n"
@@ -268,10 +262,7 @@ async fn an_export_resumes_at_its_cursor_and_drops_what_came_after() {
     setup.write("a.ndjson.sterna-export", format!("[{job},{progress}]"));
     setup.write("a.ndjson", "");
     let output = setup.run("export @a.ndjson --resume").await;
-    assert!(
-        output.contains("shorter than when the transfer stopped"),
-        "{output}"
-    );
+    assert_contains(&output, "shorter than when the transfer stopped");
 }
 
 /// Runs the hinted commands, so it fails on a system without `sh`, `iconv` or `gzip`.
@@ -376,10 +367,7 @@ async fn whoever_follows_the_hints_gets_the_values() {
 async fn what_is_not_copied_is_said_on_the_error_stream() {
     let setup = Setup::new().await;
     let note = setup.notes("export @a.ndjson --json").await;
-    assert!(
-        note.contains("not the counters, sets and maps of `default`"),
-        "{note}"
-    );
+    assert_contains(&note, "not the counters, sets and maps of `default`");
     for (file, text) in [
         (
             "a.ndjson",
@@ -411,7 +399,7 @@ async fn plain_text_that_was_read_as_base64_is_noted_with_a_way_out() {
         note.starts_with("note: 1 value was read as base64"),
         "{note}"
     );
-    assert!(note.contains("put each record in a line"), "{note}");
+    assert_contains(&note, "put each record in a line");
     setup.write("a.json", record);
     let note = setup.notes(import).await;
     assert!(!note.contains("read as base64"), "{note}");
@@ -493,14 +481,14 @@ async fn without_a_key_other_files_are_refused() {
     ] {
         setup.write(file, text);
         let output = setup.run(&format!("import @{file}")).await;
-        assert!(output.contains("name the column with the key"), "{output}");
+        assert_contains(&output, "name the column with the key");
     }
     setup.write(
         "b.ndjson",
         "{\"key\":\"a\",\"value\":\"b\"}\n{\"key\":\"a\",\"counter\":\"x\"}",
     );
     let output = setup.run("import @b.ndjson").await;
-    assert!(output.contains("1 record written, 1 error"), "{output}");
+    assert_contains(&output, "1 record written, 1 error");
 }
 
 #[tokio::test]
@@ -515,7 +503,7 @@ async fn changes_are_printed_until_the_position_is_lost() {
     let watch = "watch --after start --prefix a --position-file @position";
     let (out, notes) = setup.streams(watch).await;
     assert_eq!(out, change(1) + &change(2));
-    assert!(notes.contains("add --restart"), "{notes}");
+    assert_contains(&notes, "add --restart");
     assert_eq!(setup.read("position"), "3");
     // The file says where to go on.
     setup.write("position", "2");
