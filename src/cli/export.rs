@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::cli::listing::{Listing, ListingArgs};
 use crate::cli::migrate::{self, EndpointArgs, Target};
 use crate::cli::options::{KeyspaceName, NodeArgs, duration};
-use crate::cli::table::{plural, scaled};
+use crate::cli::table::scaled;
 use crate::cli::transfer::backoff::{Backoff, interrupted};
 use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use crate::cli::transfer::feed::{Feed, START};
@@ -137,10 +137,9 @@ impl ExportArgs {
         if self.json {
             writeln!(out, "{}", json!({"keys": keys, "seconds": seconds}))?;
         } else {
-            let keys = plural(keys, "key");
             writeln!(
                 out,
-                "{keys} of the keyspace `{name}` exported, {seconds:.1} s"
+                "{keys} keys of the keyspace `{name}` exported, {seconds:.1} s"
             )?;
         }
         Ok(Exit::Success)
@@ -187,7 +186,7 @@ impl ExportArgs {
                     .map_err(CommandError::file("write", &self.file))?,
                 None => out.write_all(&text)?,
             }
-            bar.set_message(plural(progress.rows, "row"));
+            bar.set_message(format!("{} rows", progress.rows));
             let is_last = progress.cursor.is_none();
             let is_due = is_last || saved.is_none_or(|at| at.elapsed() > CHECKPOINT_EVERY);
             if let Some(file) = file.as_ref().filter(|_| has_checkpoint && is_due) {
@@ -317,7 +316,7 @@ impl Progress {
             self.rows += 1;
             let others = item.sibling_count.unwrap_or(1).saturating_sub(1);
             if others > 0 {
-                let reason = format!("{}: see `sterna get`", plural(others, "older sibling"));
+                let reason = format!("{others} older siblings: see `sterna get`");
                 self.skip(item, others, &reason);
             }
         }
@@ -397,10 +396,10 @@ impl Progress {
         for reason in &self.skipped_rows {
             writeln!(out, "  left out: {reason}")?;
         }
-        let (rows, size) = (plural(rows, "row"), scaled(self.bytes as f64));
+        let size = scaled(self.bytes as f64);
         writeln!(
             out,
-            "{rows} written, {size}B, {skipped} left out, {seconds:.1} s"
+            "{rows} rows written, {size}B, {skipped} left out, {seconds:.1} s"
         )?;
         Ok(())
     }

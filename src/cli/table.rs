@@ -1,4 +1,4 @@
-//! Formats output for a terminal: numbers, and tables without frames.
+//! Tables for a terminal: no frames, columns two spaces apart, numbers to the right.
 
 use std::io::Write;
 
@@ -31,12 +31,6 @@ pub(super) fn write(
         writeln!(out, "{}", line.trim_end())?;
     }
     Ok(())
-}
-
-/// A count with its noun: `1 backup`, `2 backups`.
-pub(super) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
-    let ending = if count.to_string() == "1" { "" } else { "s" };
-    format!("{count} {noun}{ending}")
 }
 
 /// `-` for `None`.

@@ -13,7 +13,6 @@ use sterna_wire::json::{Digests, KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
 
 use crate::cli::options::{NodeArgs, duration, warn_if_obsolete};
-use crate::cli::table::plural;
 use crate::cli::{Exit, Result};
 
 /// The pause between comparisons. Nodes answer when they have new digests, which takes up to 0.2 s.
@@ -364,14 +363,13 @@ impl Comparison {
         } else {
             "NOT equal"
         };
-        let partitions = plural(self.partitions, "partition");
-        let replicas = plural(self.replicas, "replica");
-        writeln!(out, "{word}: {partitions}, {replicas}")?;
+        let (partitions, replicas) = (self.partitions, self.replicas);
+        writeln!(out, "{word}: {partitions} partitions, {replicas} replicas")?;
         if !self.not_compared.is_empty() {
-            let count = plural(self.not_compared.len(), "partition");
+            let count = self.not_compared.len();
             writeln!(
                 out,
-                "  not compared, because clients write to them: {count}"
+                "  not compared, because clients write to them: {count} partitions"
             )?;
         }
         let unreachable = (self.unreachable.iter()).map(|(node, error)| format!("{node}: {error}"));
@@ -484,7 +482,7 @@ mod tests {
         let mut out = Vec::new();
         comparison.print(&mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
-        assert_contains(&text, "clients write to them: 1 partition");
+        assert_contains(&text, "clients write to them: 1 partitions");
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::catalog::{
 };
 use super::verify::damage;
 use crate::cli::options::{NodeArgs, duration};
-use crate::cli::table::{plural, scaled};
+use crate::cli::table::scaled;
 use crate::cli::topology::current::current;
 use crate::cli::transfer::feed::{Feed, START, cut_off};
 use crate::cli::{CommandError, Exit, Result};
@@ -168,13 +168,15 @@ impl CreateArgs {
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
         let finished = writer.finish(&manifest, topology.as_deref(), &dir.join(&name));
         finished.map_err(CommandError::file("write", &folder))?;
-        let keyspaces = plural(manifest.keyspaces.len(), "keyspace");
-        let (kind, lines) = (manifest.kind(), plural(manifest.lines(), "line"));
-        let size = scaled(manifest.bytes() as f64);
-        let seconds = start.elapsed().as_secs_f64();
+        let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
+        let lines = manifest.lines();
+        let (size, seconds) = (
+            scaled(manifest.bytes() as f64),
+            start.elapsed().as_secs_f64(),
+        );
         writeln!(
             out,
-            "{name}: {kind}, {keyspaces}, {lines}, {size}B, {seconds:.1} s"
+            "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
         )?;
         for keyspace in &manifest.missing {
             writeln!(out, "  not saved: keyspace {keyspace}")?;

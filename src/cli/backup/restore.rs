@@ -24,8 +24,7 @@ use super::selection::{Selection, SelectionArgs};
 use super::summary::Summary;
 use super::target::Target;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
-use crate::cli::table::plural;
-use crate::cli::transfer::eviction_check::{EvictionCheck, describe_missing};
+use crate::cli::transfer::eviction_check::EvictionCheck;
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::{CommandError, Exit, Result};
@@ -150,13 +149,15 @@ impl RestoreArgs {
         for (job, summary) in jobs.iter().zip(&summaries) {
             let mut eviction_check = EvictionCheck::new(job.target.keyspace.evicts);
             let (count, refused) = self.write(job, summary, &mut eviction_check, &bar).await?;
-            let count = plural(count, "line");
-            writeln!(out, "{}: {count}", job.target.keyspace.name)?;
+            writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
             let evicted = eviction_check
                 .delete_incomplete(job.target.feed(START)?, &job.sender)
                 .await?;
             if evicted > 0 {
-                writeln!(out, "  {}", describe_missing(evicted))?;
+                writeln!(
+                    out,
+                    "  {evicted} collections are missing: the cache had no room for them, or they have expired"
+                )?;
             }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
         }
@@ -165,10 +166,10 @@ impl RestoreArgs {
             writeln!(out, "  not restored: {reason}")?;
         }
         let is_everywhere = self.await_regions(&jobs, out).await?;
-        let (count, seconds) = (plural(errors.len(), "error"), start.elapsed().as_secs_f64());
+        let (count, seconds) = (errors.len(), start.elapsed().as_secs_f64());
         writeln!(
             out,
-            "restored {}, which ended at {}: {seconds:.1} s, {count}",
+            "restored {}, which ended at {}: {seconds:.1} s, {count} errors",
             backup.name, backup.ended
         )?;
         Ok(Exit::success_if(errors.is_empty() && is_everywhere))

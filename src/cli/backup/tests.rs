@@ -36,7 +36,7 @@ async fn backed_up() -> Setup {
     assert_contains(&first, ": full, 2 keyspaces, 10 lines");
     setup.fake.put("eu", "default", b"a", Some(b"1"));
     let second = setup.run("backup @backups").await;
-    assert_contains(&second, ": changes, 2 keyspaces, 1 line");
+    assert_contains(&second, ": changes, 2 keyspaces, 1 lines");
     setup
 }
 
@@ -92,7 +92,7 @@ async fn the_last_backup_before_a_time_is_restored() {
     let output = setup.run(&format!("{restore} {name}")).await;
     assert!(output.contains(&format!("restored {name}")), "{output}");
     let output = setup.run(&format!("{restore} 9999-01-01")).await;
-    assert_contains(&output, "old: 1 line");
+    assert_contains(&output, "old: 1 lines");
     assert!(
         setup
             .run(&format!("{restore} soon"))
@@ -395,7 +395,7 @@ async fn a_bare_line_of_an_earlier_release_is_skipped() {
     );
     let output = setup.run("restore @backups -k default --replace").await;
     assert!(
-        output.contains("default: 1 line") && output.ends_with(" 0 errors\n"),
+        output.contains("default: 1 lines") && output.ends_with(" 0 errors\n"),
         "{output}"
     );
 }

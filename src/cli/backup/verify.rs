@@ -11,7 +11,6 @@ use super::catalog::{
     MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ancestors, chain, check_records, folders,
     load, sum, sums_text,
 };
-use crate::cli::table::plural;
 use crate::cli::{Exit, Result};
 
 /// `sterna backup verify`.
@@ -29,9 +28,9 @@ pub(super) fn verify(dir: &Path, out: &mut dyn Write, notes: &mut dyn Write) -> 
     bar.finish_and_clear();
     match (names.len(), wrong) {
         (0, _) => writeln!(out, "there are no backups")?,
-        (count, 0) => writeln!(out, "{} can be restored", plural(count, "backup"))?,
+        (count, 0) => writeln!(out, "{count} backups can be restored")?,
         (_, count) => {
-            writeln!(out, "{}", plural(count, "problem"))?;
+            writeln!(out, "{count} problems")?;
             writeln!(
                 notes,
                 "note: the backups after a damaged one need it, up to the next full one. Bring it back from a copy, or make a new \

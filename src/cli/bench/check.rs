@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 use super::load::workload::op_of;
 use super::load::{AckedWrite, RegionNodes, read_ack_log};
-use crate::cli::table::plural;
 use crate::cli::{Exit, Result};
 
 /// Keys that are read at once.
@@ -91,9 +90,11 @@ pub(super) async fn run(
             "LOST in {region}: {key}: write {acknowledged} was acknowledged, found {found}"
         )?;
     }
-    let (keys, regions) = (plural(keys, "key"), plural(regions, "region"));
-    let (writes, lost) = (plural(writes, "acknowledged write"), lost.len());
-    writeln!(out, "{keys} with up to {writes}, in {regions}: {lost} lost")?;
+    writeln!(
+        out,
+        "{keys} keys with up to {writes} acknowledged writes, in {regions} regions: {} lost",
+        lost.len()
+    )?;
     Ok(exit)
 }
 

@@ -6,29 +6,29 @@ use serde_json::{Value, json};
 
 use super::load::{LagSummary, Plan, Quantiles, Report, Until};
 use crate::cli::Result;
-use crate::cli::table::{self, millis, plural};
+use crate::cli::table::{self, millis};
 
 pub(super) fn plan(plan: &Plan, out: &mut dyn Write) -> Result<()> {
     let regions: Vec<String> = (plan.regions.iter())
-        .map(|region| format!("{} ({})", region.region, plural(region.nodes.len(), "node")))
+        .map(|region| format!("{} ({} nodes)", region.region, region.nodes.len()))
         .collect();
     let pace = match plan.rate {
         Some(rate) => format!(
             "{rate} requests/s in each region, at most {} at the same time",
             plan.concurrency
         ),
-        None => format!("{} in each region", plural(plan.concurrency, "worker")),
+        None => format!("{} workers in each region", plan.concurrency),
     };
     let until = match plan.until {
         Until::Elapsed(duration) => format!("for {duration:?}"),
-        Until::Count(count) => format!("{} in each region", plural(count, "operation")),
+        Until::Count(count) => format!("{count} operations in each region"),
     };
     let mix = plan.workload.mix;
-    let (keys, bytes) = (plural(plan.workload.keys, "key"), plan.workload.value_bytes);
+    let (keys, bytes) = (plan.workload.keys, plan.workload.value_bytes);
     writeln!(out, "{}", regions.join(", "))?;
     writeln!(
         out,
-        "{mix}, {keys}, {bytes} bytes, {pace}, {until} after {:?}\n",
+        "{mix}, {keys} keys, {bytes} bytes, {pace}, {until} after {:?}\n",
         plan.warmup
     )?;
     Ok(())

@@ -13,7 +13,6 @@ use super::finding::{Finding, Severity};
 use crate::cli::cert::{host_of, now};
 use crate::cli::serve::file_limit::FileLimit;
 use crate::cli::serve::renewal::{expiry_warning, http_warning};
-use crate::cli::table::plural;
 use crate::net::{Identity, PeerName, small_buffers};
 use crate::placement::NodeDescriptor;
 use crate::storage::free_bytes;
@@ -74,7 +73,7 @@ pub(super) fn certificates(
             certs.display()
         ));
     }
-    let text = format!("{name}, valid for {}", plural(left_s / 86_400, "more day"));
+    let text = format!("{name}, valid for {} more days", left_s / 86_400);
     let mut findings = vec![Severity::Ok.of(subject, text)];
     findings.extend((warnings.into_iter()).map(|text| Severity::Warning.of(subject, text)));
     (findings, Some(identity))

@@ -29,10 +29,10 @@ use tokio::time::Instant;
 
 use crate::cli::migrate::{self, EndpointArgs, MigrateArgs, Target};
 use crate::cli::options::{KeyspaceArgs, duration};
-use crate::cli::table::{plural, scaled};
+use crate::cli::table::scaled;
 use crate::cli::transfer::backoff::interrupted;
 use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
-use crate::cli::transfer::eviction_check::{EvictionCheck, describe_missing};
+use crate::cli::transfer::eviction_check::EvictionCheck;
 use crate::cli::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
@@ -203,12 +203,7 @@ impl ImportArgs {
         if let Err(error) = result {
             let how = tracker.files.map_or("", |_| ": continue with --resume");
             let done = tracker.progress.records;
-            let records = if done == 1 {
-                "record is"
-            } else {
-                "records are"
-            };
-            let message = format!("{error}\n{done} {records} done{how}");
+            let message = format!("{error}\n{done} records are done{how}");
             return Err(CommandError::Stopped(message));
         }
         if evicts.is_some() {
@@ -218,7 +213,10 @@ impl ImportArgs {
                 .await
             {
                 Ok(0) => {}
-                Ok(count) => writeln!(notes, "note: {}", describe_missing(count))?,
+                Ok(count) => writeln!(
+                    notes,
+                    "note: {count} collections are missing: the cache had no room for them, or they have expired"
+                )?,
                 // A token that may only write can import, too.
                 Err(error) => writeln!(
                     notes,
@@ -241,15 +239,11 @@ impl ImportArgs {
                 "note: `{name}` in the file does not make values expire: {how}"
             )?;
         }
-        if let count @ 1.. = source.notes.base64 {
-            let values = if count == 1 {
-                "value was"
-            } else {
-                "values were"
-            };
+        if source.notes.base64 > 0 {
             writeln!(
                 notes,
-                "note: {count} {values} read as base64, as Consul writes them. {IF_PLAIN}"
+                "note: {} values were read as base64, as Consul writes them. {IF_PLAIN}",
+                source.notes.base64
             )?;
         }
         for note in source.notes.texts {
@@ -438,14 +432,15 @@ impl ImportArgs {
             writeln!(out, "{line}")?;
         } else {
             let rate = scaled(rate);
-            let (written, failed) = (plural(written, "record"), plural(errors, "error"));
             writeln!(
                 out,
-                "{written} written, {failed}, {seconds:.1} s, {rate}records/s"
+                "{written} records written, {errors} errors, {seconds:.1} s, {rate}records/s"
             )?;
             if replaced > 0 {
-                let count = plural(replaced, "record");
-                writeln!(out, "{count} not written, as a later one has the same key")?;
+                writeln!(
+                    out,
+                    "{replaced} records not written, as a later one has the same key"
+                )?;
             }
             if let Some(files) = tracker.files.as_ref().filter(|_| errors > 0) {
                 writeln!(out, "errors are listed in {}", files.errors_path.display())?;

@@ -300,7 +300,7 @@ mod tests {
 1,"a,""b""" => 2 1={"id":"1","t":"a,\"b\""}"#,
             "csv id t => id,t\n2,5\" pipe => 2 2=5\" pipe",
             "tsv id t => id\tt\n1\t\"a\n2\tb\" => 2 1=\"a => 3 2=b\"",
-            "csv id t => id,t\n1,\"a\nb\"\n2\n3,b,c\n4, => 2 1=a\nb => 4 ! 1 column where => 5 ! 3 columns => 6 4=",
+            "csv id t => id,t\n1,\"a\nb\"\n2\n3,b,c\n4, => 2 1=a\nb => 4 ! 1 columns where => 5 ! 3 columns => 6 4=",
         ]);
     }
 

@@ -10,7 +10,6 @@ use super::escapes::{Escapes, NULL, looks_escaped};
 use super::hints::{missing_column, name_columns, not_utf8};
 use super::layout::{Content, Layout, Notes, Text};
 use super::quote_check::{Dialect, QuoteCheck};
-use crate::cli::table::plural;
 use crate::cli::transfer::format::Format;
 
 /// Characters of a column that are shown in a message.
@@ -237,8 +236,7 @@ impl Table {
             } else {
                 ""
             };
-            let found = plural(found, "column");
-            return Err(format!("{found} where {place} {wanted}{hint}"));
+            return Err(format!("{found} columns where {place} {wanted}{hint}"));
         }
         let key = self.cell(self.key)?.unwrap_or_default().into();
         if let Some(value) = self.value {

@@ -23,7 +23,6 @@ use super::source::{Source, temporary_file};
 use super::target::Batch;
 use super::{Target, now_ms};
 use crate::cli::signals::stop_signal;
-use crate::cli::table::plural;
 use crate::cli::transfer::checkpoint::is_regular_file;
 use crate::cli::{CommandError, Exit, Result};
 
@@ -98,27 +97,33 @@ impl Import<'_> {
             None => self.file(path, &mut report, lines).await?,
         }
         report.seconds = start.elapsed().as_secs_f64();
-        let (keys, written) = (plural(report.keys, "key"), plural(report.written, "key"));
-        let (problems, seconds) = (plural(report.errors, "problem"), report.seconds);
+        let Report {
+            keys,
+            written,
+            expired,
+            errors,
+            followed,
+            seconds,
+        } = report;
         let name = &self.target.keyspace.name;
         if self.is_json {
             writeln!(out, "{}", json!(report))?;
         } else if self.args.check {
             writeln!(
                 out,
-                "{keys} checked for the keyspace `{name}`, {problems}; nothing was written"
+                "{keys} keys checked for the keyspace `{name}`, {errors} problems; nothing was written"
             )?;
         } else {
             let more = match url_of(path) {
-                Some(_) => plural(report.followed, "later write"),
-                None => format!("{} had expired", report.expired),
+                Some(_) => format!("{followed} later writes"),
+                None => format!("{expired} had expired"),
             };
             writeln!(
                 out,
-                "{written} written to the keyspace `{name}`, {more}, {problems}, {seconds:.1} s"
+                "{written} keys written to the keyspace `{name}`, {more}, {errors} problems, {seconds:.1} s"
             )?;
         }
-        Ok(Exit::success_if(report.errors == 0))
+        Ok(Exit::success_if(errors == 0))
     }
 
     async fn file(&self, path: &Path, report: &mut Report, lines: &mut dyn Write) -> Result<()> {
@@ -226,9 +231,8 @@ impl Import<'_> {
         (report.keys, report.errors) = (result.keys, result.losses);
         if result.losses > 0 && !self.args.check && !self.args.partial {
             return Err(CommandError::Negative(format!(
-                "{}, so nothing was written. Solve {} in the source, or accept {1} with --partial",
-                plural(result.losses, "problem"),
-                if result.losses == 1 { "it" } else { "them" }
+                "{} problems, so nothing was written. Solve them in the source, or accept them with --partial",
+                result.losses
             )));
         }
         Ok(result)

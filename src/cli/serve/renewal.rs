@@ -6,7 +6,6 @@ use std::sync::Arc;
 use sterna_core::Duration;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::table::plural;
 use crate::net::{HttpTls, Identity};
 use crate::node::{Handle, Tasks};
 
@@ -109,7 +108,7 @@ fn end(left: u64) -> String {
     match left / DAY_SECONDS {
         _ if left == 0 => "has expired".to_owned(),
         0 => "expires within a day".to_owned(),
-        days => format!("expires in {}", plural(days, "day")),
+        days => format!("expires in {days} days"),
     }
 }
 

@@ -17,7 +17,7 @@ use super::file::read_topology;
 use super::lost::lost;
 use super::plan::Plan;
 use crate::cli::options::NodeArgs;
-use crate::cli::table::{plural, write};
+use crate::cli::table::write;
 use crate::cli::{CommandError, Exit, Result};
 use crate::placement::Topology;
 
@@ -308,7 +308,7 @@ async fn wait(client: &Client, pending: &PendingChange, out: &mut dyn Write) -> 
 fn progress(now: &CurrentTopology) -> String {
     let regions = now.unsettled.iter();
     let mut parts: Vec<String> = regions
-        .map(|(region, count)| format!("{} in {region}", plural(count, "partition")))
+        .map(|(region, count)| format!("{count} partitions in {region}"))
         .collect();
     if parts.is_empty() {
         return format!("change {}: in progress", now.epoch);

@@ -16,7 +16,7 @@ use comfy_table::{CellAlignment, Table};
 use indicatif::HumanBytes;
 use sterna_core::{Duration, NodeId};
 
-use crate::cli::table::{or_dash, plural};
+use crate::cli::table::or_dash;
 use crate::cli::{Exit, Result};
 use crate::placement::{LinkShape, Placement, Region, Topology};
 use change::ChangeCommand;
@@ -64,10 +64,10 @@ fn check(file: &Path, out: &mut dyn Write) -> Result<()> {
         "{}: ok, cluster {}: {}, {}, {}, {}",
         file.display(),
         topology.cluster,
-        plural(topology.regions.len(), "region"),
-        plural(topology.nodes().count(), "node"),
-        plural(topology.keyspaces.len(), "keyspace"),
-        plural(topology.partitions, "partition"),
+        count(topology.regions.len(), "region"),
+        count(topology.nodes().count(), "node"),
+        count(topology.keyspaces.len(), "keyspace"),
+        count(usize::from(topology.partitions), "partition"),
     )?;
     for line in topology.describe_losses() {
         writeln!(out, "{line}")?;
@@ -82,7 +82,7 @@ fn show(file: &Path, out: &mut dyn Write) -> Result<()> {
         out,
         "cluster {}, {} in every HTTP keyspace without its own number",
         topology.cluster,
-        plural(topology.partitions, "partition")
+        count(usize::from(topology.partitions), "partition")
     )?;
     writeln!(out, "\nNodes\n{}", nodes(&topology, &placement))?;
     writeln!(out, "\nKeyspaces\n{}", keyspaces(&topology))?;
@@ -98,6 +98,11 @@ fn show(file: &Path, out: &mut dyn Write) -> Result<()> {
         writeln!(out, "\nLinks\n{}", links(&topology))?;
     }
     Ok(())
+}
+
+fn count(n: usize, thing: &str) -> String {
+    let plural = if n == 1 { "" } else { "s" };
+    format!("{n} {thing}{plural}")
 }
 
 fn table<const N: usize>(header: [&str; N]) -> Table {

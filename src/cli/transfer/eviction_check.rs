@@ -154,14 +154,6 @@ impl EvictionCheck {
     }
 }
 
-/// Words the result of [`EvictionCheck::delete_incomplete`] for the user.
-pub(crate) fn describe_missing(count: usize) -> String {
-    if count == 1 {
-        return "1 collection is missing: the cache had no room for it, or it has expired".into();
-    }
-    format!("{count} collections are missing: the cache had no room for them, or they have expired")
-}
-
 fn key_hash(record: &ChangeRecord) -> u64 {
     xxh3_64_with_seed(&record.key, record.database.into())
 }

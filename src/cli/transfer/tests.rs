@@ -126,7 +126,10 @@ async fn of_many_records_with_one_key_the_last_is_sent() {
     let rows: String = (0..3_000).map(|n| format!("one,{n}\n")).collect();
     setup.write("a.csv", format!("id,v\n{rows}"));
     let output = setup.run("import @a.csv --key id --value v").await;
-    assert!(output.starts_with("1 record written, 0 errors"), "{output}");
+    assert!(
+        output.starts_with("1 records written, 0 errors"),
+        "{output}"
+    );
     assert_contains(
         &output,
         "2999 records not written, as a later one has the same key",
@@ -235,7 +238,7 @@ async fn bytes_come_back_through_ndjson_and_are_left_out_of_tables() {
     assert_eq!(other.fake.values("default"), setup.fake.values("default"));
     let output = setup.run("export @all.tsv").await;
     assert_contains(&output, "left out: key \"tab\": TSV cannot hold tabs");
-    assert_contains(&output, "1 row written, 30 B, 2 left out");
+    assert_contains(&output, "1 rows written, 30 B, 2 left out");
     assert_eq!(
         setup.read("all.tsv"),
         "key\tvalue\ntext\t{\"b64\":\"QUI=\"}\n"
@@ -396,13 +399,13 @@ async fn plain_text_that_was_read_as_base64_is_noted_with_a_way_out() {
     let import = "import @a.json --key key --value value";
     let note = setup.notes(import).await;
     assert!(
-        note.starts_with("note: 1 value was read as base64"),
+        note.starts_with("note: 1 values were read as base64"),
         "{note}"
     );
     assert_contains(&note, "put each record in a line");
     setup.write("a.json", record);
     let note = setup.notes(import).await;
-    assert!(!note.contains("read as base64"), "{note}");
+    assert!(!note.contains("were read as base64"), "{note}");
     assert_eq!(setup.fake.values("default")[&b"a"[..]], "true");
 }
 
@@ -488,7 +491,7 @@ async fn without_a_key_other_files_are_refused() {
         "{\"key\":\"a\",\"value\":\"b\"}\n{\"key\":\"a\",\"counter\":\"x\"}",
     );
     let output = setup.run("import @b.ndjson").await;
-    assert_contains(&output, "1 record written, 1 error");
+    assert_contains(&output, "1 records written, 1 errors");
 }
 
 #[tokio::test]

@@ -374,17 +374,17 @@ async fn pipes_are_imported_and_exported_without_a_checkpoint() {
         (
             r#"sterna import <(printf '{"id":"p1"}\n') --format ndjson --key id"#,
             0,
-            "1 record written, 0 errors",
+            "1 records written, 0 errors",
         ),
         (
             r#"printf 'id,v\n1,a\n2\n' | sterna import - --format csv --key id --value v"#,
             1,
-            "line 3: 1 column where",
+            "line 3: 1 columns",
         ),
         (
             "mkfifo f.csv; (printf 'id,v\\n3,c\\n' > f.csv &); sterna import f.csv --key id --value v",
             0,
-            "1 record written",
+            "1 records written",
         ),
         (
             "sterna export >(cat > copy) --format csv; sterna export /dev/stdout --format csv",
