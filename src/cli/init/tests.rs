@@ -1,4 +1,4 @@
-//! What `sterna init` writes. `tests/cli/init.rs` starts nodes with it.
+//! What `sterna init` writes. `tests/process/cli/init.rs` starts nodes with it.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Findings for reports that are changed by hand. Outages of real nodes are in `tests/crash/cluster_state.rs`.
+//! Findings for reports that are changed by hand. Outages of real nodes are in `tests/process/crash/cluster_state.rs`.
 
 use std::collections::BTreeMap;
 

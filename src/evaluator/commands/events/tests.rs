@@ -1,4 +1,4 @@
-//! `tests/notifications.rs` compares the events of commands with those of Redis. Here is what needs control over time and the store.
+//! `tests/process/redis/notifications.rs` compares the events of commands with those of Redis. Here is what needs control over time and the store.
 
 use bytes::Bytes;
 use sterna_consensus::Position;
