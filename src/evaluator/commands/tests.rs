@@ -147,7 +147,7 @@ fn check_refused(access: &Access, statement: Statement, error: &str) {
     assert_eq!(effects, expected, "{shown}");
 }
 
-/// The same for a command: alone, in a transaction, and in a script.
+/// Checks that a command is refused without an effect: alone, in a transaction, and in a script.
 fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
     check_refused(access, alone(command.clone()), error);
     let mut queued = commands(if access.is_read_only {

@@ -1,14 +1,10 @@
 //! Rules for all source files and documents: layers, pure modules, names, and paths that exist.
-//! They read files as text, without comments and strings (`tidy/source.rs`).
+//! They read files as text, without comments and strings (`source.rs`).
 #![cfg(test)]
 
-#[path = "tidy/circles.rs"]
 mod circles;
-#[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/packages.rs"]
 mod packages;
-#[path = "tidy/source.rs"]
 mod source;
 
 use std::collections::BTreeSet;
