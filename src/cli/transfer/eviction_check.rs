@@ -128,7 +128,7 @@ impl EvictionCheck {
                         found.remove(&key);
                     }
                     Some(_) if element.is_some() => {
-                        drop(found.insert(key, (record.database, record.key)))
+                        drop(found.insert(key, (record.database, record.key)));
                     }
                     Some(_) | None => {}
                 }

@@ -200,7 +200,7 @@ impl BlockedClients {
         };
         for key in &waiting.keys {
             self.update_queue(key, &waiting.wanted, |queue| {
-                _ = queue.waiting.remove(&place)
+                _ = queue.waiting.remove(&place);
             });
         }
         self.resending
