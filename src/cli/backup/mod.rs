@@ -3,9 +3,9 @@
 mod catalog;
 mod create;
 pub(super) mod restore;
+mod restore_target;
 mod selection;
 mod summary;
-mod target;
 #[cfg(test)]
 mod tests;
 mod verify;

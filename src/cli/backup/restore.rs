@@ -20,9 +20,9 @@ use tokio::time::Instant;
 use super::catalog::{
     Keyspace, Manifest, chain, check_records, ends, is_name, load, records, unreadable_newest,
 };
+use super::restore_target::Target;
 use super::selection::{Selection, SelectionArgs};
 use super::summary::Summary;
-use super::target::Target;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::transfer::eviction_check::EvictionCheck;
 use crate::cli::transfer::feed::{START, check_feed_version};
