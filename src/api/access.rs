@@ -16,7 +16,7 @@ use super::error::{Error, ErrorKind};
 
 /// The permission that a request requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Need {
+pub(crate) enum Privilege {
     /// No credentials.
     Open,
     /// Any valid token or certificate.
@@ -94,20 +94,20 @@ impl Caller {
     }
 
     /// Checks a request that concerns no single key.
-    pub(crate) fn check(&self, need: Need, keyspace: Option<&str>) -> Result<(), Error> {
+    pub(crate) fn check(&self, privilege: Privilege, keyspace: Option<&str>) -> Result<(), Error> {
         let (name, token) = match self {
             Self::Anybody | Self::Admin(_) => return Ok(()),
-            _ if need == Need::Open => return Ok(()),
+            _ if privilege == Privilege::Open => return Ok(()),
             Self::Unauthenticated(why) => return Err(Error::clone(why)),
             Self::Token(name, token) => (name, token),
         };
         let has = |permission| token.permissions.contains(&permission);
         let is_allowed = has(Permission::Admin)
-            || match need {
-                Need::Open | Need::Authenticated => true,
-                Need::Read => has(Permission::Read),
-                Need::Write => has(Permission::Write),
-                Need::Admin => false,
+            || match privilege {
+                Privilege::Open | Privilege::Authenticated => true,
+                Privilege::Read => has(Permission::Read),
+                Privilege::Write => has(Permission::Write),
+                Privilege::Admin => false,
             };
         if !is_allowed {
             return Err(forbidden(format!("the token `{name}` does not allow this")));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use sterna_core::evaluation::Evaluate as _;
 use sterna_core::node::{
-    self, Applier, DiskId, Input, Node, NodeConfig, Output, Present, ProcessId, Publication,
+    self, Applier, ClockReading, DiskId, Input, Node, NodeConfig, Output, ProcessId, Publication,
     RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
 };
 use sterna_core::replicate::Settings;
@@ -84,7 +84,7 @@ impl MemoryNode {
             recovers_without_quorum: false,
         };
         let store = Memory::default();
-        let present = Present {
+        let present = ClockReading {
             time: Time(0),
             wall: Wall(1_000_000),
         };
@@ -129,7 +129,7 @@ impl MemoryNode {
                     Input::Tick
                 }
             };
-            let present = Present {
+            let present = ClockReading {
                 time: self.time,
                 wall,
             };

@@ -28,7 +28,7 @@ mod session_token;
 mod sizes;
 mod wait;
 
-pub(crate) use access::{Caller, Need};
+pub(crate) use access::{Caller, Privilege};
 pub use audit::AuditLog;
 pub(crate) use audit::Entry;
 pub(crate) use budget::Budget;

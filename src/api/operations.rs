@@ -15,7 +15,7 @@ use crate::net::AdminCertificate;
 use crate::node::{DiskShortage, NotReady};
 use crate::placement::{Keyspace, Topology};
 
-use super::access::{Caller, Need};
+use super::access::{Caller, Privilege};
 use super::audit::AuditLog;
 use super::budget::Budget;
 use super::client_write::{ClientWrite, write_label};
@@ -126,19 +126,21 @@ impl<N: NodeHandle> Api<N> {
         keyspace.partition_of(key, self.topology.partitions)
     }
 
-    /// Checks whether the caller may use the keyspace, and adds all defaults to the options. `need` is [`Need::Read`] or
-    /// [`Need::Write`].
+    /// Checks whether the caller may use the keyspace, and adds all defaults to the options. `privilege` is [`Privilege::Read`] or
+    /// [`Privilege::Write`].
     pub(crate) fn request<'a>(
         &self,
         caller: &'a Caller,
-        need: Need,
+        privilege: Privilege,
         keyspace: &'a Keyspace,
         options: RequestOptions,
     ) -> Result<RequestContext<'a>, Error> {
-        caller.check(need, Some(&keyspace.name))?;
-        check_consistency(options.consistency, need, keyspace)?;
+        caller.check(privilege, Some(&keyspace.name))?;
+        check_consistency(options.consistency, privilege, keyspace)?;
         let now = self.node.now();
-        Ok(RequestContext::new(caller, need, keyspace, options, now))
+        Ok(RequestContext::new(
+            caller, privilege, keyspace, options, now,
+        ))
     }
 
     /// The reasons why the node refuses some or all writes. Empty if it accepts all.
@@ -305,7 +307,7 @@ impl<N: NodeHandle> Api<N> {
 /// Refuses a consistency level that a keyspace cannot give.
 fn check_consistency(
     consistency: Option<Consistency>,
-    need: Need,
+    privilege: Privilege,
     keyspace: &Keyspace,
 ) -> Result<(), Error> {
     let name = &keyspace.name;
@@ -314,7 +316,7 @@ fn check_consistency(
             "keyspace `{name}` is not strong: its regions write independently, and merge. Use `regional`, or a keyspace with \
              `strong = true`"
         ),
-        (Some(Consistency::AllRegions), true) if need == Need::Write => format!(
+        (Some(Consistency::AllRegions), true) if privilege == Privilege::Write => format!(
             "a write to the strong keyspace `{name}` waits for a majority of its replicas, and all regions can read it at once: use \
              `strong`"
         ),

@@ -6,7 +6,7 @@ use sterna_core::{Consistency, Operation, Request, Session, Wall, WhenBehind};
 
 use crate::placement::Keyspace;
 
-use super::access::{Caller, Need};
+use super::access::{Caller, Privilege};
 
 /// Limit of timeouts and waits.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
@@ -66,7 +66,7 @@ pub(crate) struct RequestContext<'a> {
 impl<'a> RequestContext<'a> {
     pub(super) fn new(
         caller: &'a Caller,
-        need: Need,
+        privilege: Privilege,
         keyspace: &'a Keyspace,
         options: RequestOptions,
         now: Wall,
@@ -80,7 +80,7 @@ impl<'a> RequestContext<'a> {
         });
         let wait = match options.wait {
             Some(wait) => wait,
-            None if needs_others || need == Need::Write => timeout,
+            None if needs_others || privilege == Privilege::Write => timeout,
             None => WAIT,
         };
         // The wait for changes from other regions does not use up the timeout.

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::api::{Caller, Need, NodeHandle};
+use crate::api::{Caller, NodeHandle, Privilege};
 
 use super::Console;
 
@@ -23,21 +23,21 @@ struct Access<'a> {
 }
 
 pub(crate) fn access<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> impl Serialize {
-    let may = |need| caller.check(need, None).is_ok();
+    let may = |privilege| caller.check(privilege, None).is_ok();
     let token = match caller {
         Caller::Token(_, token) => Some(token),
         Caller::Anybody | Caller::Unauthenticated(_) | Caller::Admin(_) => None,
     };
     Access {
         controlled: console.api.is_controlled,
-        authenticated: may(Need::Authenticated),
+        authenticated: may(Privilege::Authenticated),
         name: caller.name(),
-        read: may(Need::Read),
-        write: may(Need::Write),
-        admin: may(Need::Admin),
+        read: may(Privilege::Read),
+        write: may(Privilege::Write),
+        admin: may(Privilege::Admin),
         keyspace: token.and_then(|token| token.keyspace.as_deref()),
         prefix: token.and_then(|token| token.prefix.as_deref()),
         expires_at_ms: token.and_then(|token| token.expires_ms),
-        dev: may(Need::Authenticated) && console.playground.is_some(),
+        dev: may(Privilege::Authenticated) && console.playground.is_some(),
     }
 }

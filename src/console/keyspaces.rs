@@ -10,7 +10,7 @@ use sterna_wire::Blob;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use crate::api::{Caller, Need, NodeHandle, millis, region_name};
+use crate::api::{Caller, NodeHandle, Privilege, millis, region_name};
 use crate::metrics::{CacheStats, Lookups};
 use crate::placement::{Keyspace, MergePolicy};
 
@@ -90,7 +90,7 @@ pub(crate) async fn keyspaces<N: NodeHandle>(
     let keyspaces = console.api.topology.keyspaces.iter();
     let allowed = keyspaces.filter(|keyspace| {
         caller
-            .check(Need::Authenticated, Some(&keyspace.name))
+            .check(Privilege::Authenticated, Some(&keyspace.name))
             .is_ok()
     });
     let entries = allowed.map(|keyspace| KeyspaceEntry {
@@ -153,8 +153,9 @@ impl KeyspaceSurvey {
         keyspace: &'a Keyspace,
         caller: &Caller,
     ) -> KeyspaceEntry<'a> {
-        let may_read =
-            |key: &[u8]| caller.check(Need::Read, None).is_ok() && caller.check_key(key).is_ok();
+        let may_read = |key: &[u8]| {
+            caller.check(Privilege::Read, None).is_ok() && caller.check_key(key).is_ok()
+        };
         let regions = keyspace
             .regions
             .iter()

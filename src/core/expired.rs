@@ -4,7 +4,7 @@
 //! from cluster version 2 on, the leader removes the values of expired versions. The result is merged like a repaired record, so a write
 //! that comes meanwhile wins. Every region does this by itself, with equal results.
 
-use crate::replicate::{Effect, Moment};
+use crate::replicate::{Effect, ReplicationContext};
 use crate::state::Command;
 use crate::time::micros;
 use crate::{Coverage, Duration, Record, RecordKey, Rules, Time, Wall};
@@ -51,7 +51,7 @@ impl ExpiredValues {
     /// Starts the next search if it is due. `clocks` are those of the other reachable regions; `regions` counts all regions.
     pub(crate) fn search(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         clocks: impl Iterator<Item = Wall>,
         regions: usize,
         effects: &mut Vec<Effect>,

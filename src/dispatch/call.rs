@@ -43,7 +43,7 @@ pub(crate) struct InFlightAttempt {
     /// The client's statements.
     pub(crate) batch: CommandBatch,
     /// The `SCRIPT` statements that were sent with `batch`.
-    pub(crate) added: Option<ScriptStatements>,
+    pub(crate) injected: Option<ScriptStatements>,
 }
 
 /// How a call is sent.
@@ -125,7 +125,7 @@ impl Call {
         self.in_flight.push(InFlightAttempt {
             partition,
             batch: batch.clone(),
-            added: scripts.add_statements(&mut batch),
+            injected: scripts.add_statements(&mut batch),
         });
         let operation = if Feature::Tasks.is_in(context.cluster_version) {
             let task = Task::Commands {
@@ -155,7 +155,7 @@ impl Call {
         let may_flush = batch.statements.iter();
         let may_flush = may_flush.filter(|statement| is_flush_call || statement.watched.is_some());
         TrackingHints {
-            unless: self.noloop_client.filter(|_| may_write(batch)),
+            noloop_client: self.noloop_client.filter(|_| may_write(batch)),
             is_flush: may_flush.flat_map(|it| &it.commands).any(is_flush),
         }
     }

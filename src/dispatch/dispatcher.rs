@@ -18,7 +18,7 @@ use crate::slots::{CLUSTER_DOWN, Port};
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a call is retried if its client cannot safely retry it.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long other calls are retried while the node is overloaded.
+/// How long a call that its client could safely retry is retried here, while the node is overloaded.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The dispatch state of one connection, which outlives its calls.
@@ -90,14 +90,14 @@ impl Dispatcher {
         call.partition = None;
         if self.scatter_gather.is_empty() {
             self.scatter_gather = ScatterGather::new(&call.batch.statements, call.slots);
-            // Whichever partition fails, another one may write.
-            self.note_effect(call);
+            // Even if one partition fails, the call may write to another.
+            self.mark_maybe_written(call);
         }
-        let round = self.scatter_gather.next_round(context.free_bytes);
-        if round.is_empty() {
+        let wave = self.scatter_gather.next_wave(context.free_bytes);
+        if wave.is_empty() {
             return Action::Reply(self.scatter_gather.take_replies());
         }
-        let attempts = round.into_iter().map(|(partition, statements)| {
+        let attempts = wave.into_iter().map(|(partition, statements)| {
             let sub_batch = SubBatch::of(CommandBatch {
                 statements,
                 ..call.batch.clone()
@@ -122,14 +122,16 @@ impl Dispatcher {
         else {
             return;
         };
-        let InFlightAttempt { batch, added, .. } = call.in_flight.swap_remove(index);
-        let replies = match (result, added) {
-            (Ok(replies), Some(added)) => scripts.take_replies(added, replies),
+        let InFlightAttempt {
+            batch, injected, ..
+        } = call.in_flight.swap_remove(index);
+        let replies = match (result, injected) {
+            (Ok(replies), Some(injected)) => scripts.take_replies(injected, replies),
             (Ok(replies), None) => replies,
             (Err(mut why), _) => {
                 if why.kind == FailureKind::Unknown {
                     if may_write(&batch) {
-                        self.note_effect(call);
+                        self.mark_maybe_written(call);
                     } else {
                         why.kind = FailureKind::NotYet;
                         why.message = "nobody answered in time: read again".into();
@@ -147,7 +149,7 @@ impl Dispatcher {
             CallKind::Pipeline | CallKind::Internal => replies,
         };
         if !replies.is_empty() || matches!(call.kind, CallKind::Flush { .. }) {
-            self.note_effect(call);
+            self.mark_maybe_written(call);
         }
         match call.partition {
             Some(_) => call.replies = replies,
@@ -156,7 +158,7 @@ impl Dispatcher {
     }
 
     /// Records a local side effect that must not be repeated, such as `PUBLISH`.
-    pub fn on_effect(&mut self) {
+    pub fn on_side_effect(&mut self) {
         self.has_written = true;
     }
 
@@ -181,7 +183,7 @@ impl Dispatcher {
         self.scatter_gather.buffered_bytes()
     }
 
-    /// The error reply for a failed statement. Some client libraries also retry a whole pipeline after `CLUSTERDOWN`.
+    /// The error reply for a failed statement. `CLUSTERDOWN` follows no write, because client libraries then retry the whole pipeline.
     pub fn error_reply(&self, why: &Failure, context: &DispatchContext) -> Reply {
         Reply::Error(
             if why.kind.is_retryable() && context.is_cluster_down && !self.wrote_since_idle {
@@ -201,7 +203,7 @@ impl Dispatcher {
     }
 
     /// Records that a call may have changed data.
-    fn note_effect(&mut self, call: &Call) {
+    fn mark_maybe_written(&mut self, call: &Call) {
         let is_internal = matches!(call.kind, CallKind::Internal);
         let is_first_write =
             !self.has_written || call.slots.port == Port::Cluster && !self.wrote_since_idle;
@@ -254,7 +256,7 @@ impl Dispatcher {
         }
         let is_overloaded = kind == FailureKind::Overloaded;
         let is_flush = matches!(call.kind, CallKind::Flush { .. });
-        // A client that disconnects for lack of a leader may resend its commands elsewhere. A flush is retried even then.
+        // A client that disconnects for lack of a leader may resend its commands elsewhere. A flush must not stop halfway, though.
         let timeout = if context.is_disconnected && !is_flush && !is_overloaded {
             Duration::ZERO
         } else if !self.client_may_retry(context) {

@@ -102,7 +102,7 @@ impl ScatterGather {
     }
 
     /// The statements to send next, by partition. Empty if the oldest statement has all its replies.
-    pub(crate) fn next_round(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Statement]>)> {
+    pub(crate) fn next_wave(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Statement]>)> {
         let is_due = |number: &u16| {
             let queue = self.queues.get(number);
             queue.is_some_and(|queue| queue.replies.is_empty() && !queue.statements.is_empty())
@@ -371,24 +371,23 @@ mod tests {
         ScatterGather::new(&statements, Slots::new(Some(first), Port::Standalone, 0))
     }
 
-    fn round(gather: &mut ScatterGather) -> Vec<(u16, usize)> {
-        let round = gather.next_round(1 << 30).into_iter();
-        round
-            .map(|(number, statements)| (number, statements.len()))
+    fn wave(gather: &mut ScatterGather) -> Vec<(u16, usize)> {
+        let wave = gather.next_wave(1 << 30).into_iter();
+        wave.map(|(number, statements)| (number, statements.len()))
             .collect()
     }
 
     #[test]
     fn a_partition_that_is_ahead_waits_until_its_replies_are_taken() {
         let mut gather = scatter("GET a|GET b|GET c|GET a");
-        assert_eq!(round(&mut gather), [(1, 2), (0, 2)]);
+        assert_eq!(wave(&mut gather), [(1, 2), (0, 2)]);
         gather.on_replies(0, vec![Reply::ONE]);
         assert_eq!(gather.take_replies(), []);
-        assert_eq!(round(&mut gather), [(1, 2)]);
+        assert_eq!(wave(&mut gather), [(1, 2)]);
         gather.on_replies(1, vec![Reply::ZERO, Reply::Null]);
-        assert_eq!(round(&mut gather), []);
+        assert_eq!(wave(&mut gather), []);
         assert_eq!(gather.take_replies(), [Reply::ZERO, Reply::ONE]);
-        assert_eq!(round(&mut gather), [(0, 1)]);
+        assert_eq!(wave(&mut gather), [(0, 1)]);
         gather.on_replies(0, vec![Reply::OK]);
         assert_eq!(gather.take_replies(), [Reply::OK, Reply::Null]);
         assert!(gather.is_empty() && gather.buffered_bytes == 0);
@@ -415,14 +414,14 @@ mod tests {
         let large = |bytes| vec![Reply::Bulk(vec![0; bytes].into())];
         let mut full = scatter("GET a|GET a|GET b");
         full.on_replies(0, large(BUFFERED_BYTES_FULL));
-        assert_eq!(round(&mut full), [(1, 1)]);
+        assert_eq!(wave(&mut full), [(1, 1)]);
         let mut pipeline = scatter("GET a|GET a|GET b");
         pipeline.on_replies(0, large(1 << 19));
-        assert_eq!(pipeline.next_round(1 << 19)[0].1.len(), 1);
+        assert_eq!(pipeline.next_wave(1 << 19)[0].1.len(), 1);
         assert!(pipeline.buffered_bytes() >= 1 << 19);
         let mut over = scatter("MGET a b");
         over.on_replies(0, large(BUFFERED_BYTES_MAX));
-        assert_eq!(round(&mut over), []);
+        assert_eq!(wave(&mut over), []);
         assert!(over.take_replies()[0].is_error("ERR"));
     }
 }

@@ -34,7 +34,7 @@ impl Scripts {
         let commands = batch.statements.iter().flat_map(|it| &it.commands);
         let mut uses = commands.filter_map(|one| ScriptUse::of(one)).peekable();
         uses.peek()?;
-        let mut added = ScriptStatements::default();
+        let mut injected = ScriptStatements::default();
         let mut texts = self.texts();
         let mut free_bytes = COMMAND_BYTES_MAX.saturating_sub(batch.size());
         let (mut before, mut after, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -53,7 +53,7 @@ impl Scripts {
                     continue;
                 }
                 ScriptUse::Flush => {
-                    added.has_flush = true;
+                    injected.has_flush = true;
                     seen.clear();
                     continue;
                 }
@@ -62,7 +62,7 @@ impl Scripts {
                 if before.len() + after.len() >= SCRIPTS_MAX || !seen.insert(sha.clone()) {
                     continue;
                 }
-                match texts.text(sha).filter(|_| !added.has_flush) {
+                match texts.text(sha).filter(|_| !injected.has_flush) {
                     Some(text) if sent.is_none() && text.len() <= free_bytes => {
                         free_bytes -= text.len();
                         before.push(statement("LOAD", text));
@@ -71,36 +71,36 @@ impl Scripts {
                     // Leaders of earlier releases answer `SHOW` with an error.
                     None => {
                         after.push(statement(sent.map_or("SHOW", |_| "EXISTS"), sha.clone()));
-                        added.lookups.push(sent.cloned());
+                        injected.lookups.push(sent.cloned());
                     }
                 }
             }
         }
         drop(texts);
-        (added.loads, added.statements) = (before.len(), batch.statements.len());
+        (injected.loads, injected.statements) = (before.len(), batch.statements.len());
         if before.len() + after.len() > 0 {
             before.extend_from_slice(&batch.statements);
             before.append(&mut after);
             batch.statements = Arc::from(before);
         }
-        Some(added)
+        Some(injected)
     }
 
     /// Updates the cache from the replies to the added statements, and returns the replies to the client's statements.
     pub(crate) fn take_replies(
         &self,
-        added: ScriptStatements,
+        injected: ScriptStatements,
         mut replies: Vec<Reply>,
     ) -> Vec<Reply> {
-        if added.has_flush {
+        if injected.has_flush {
             *self.texts() = ScriptTexts::default();
         }
-        replies.drain(..added.loads.min(replies.len()));
-        if added.lookups.is_empty() {
+        replies.drain(..injected.loads.min(replies.len()));
+        if injected.lookups.is_empty() {
             return replies;
         }
-        let answers = replies.split_off(added.statements.min(replies.len()));
-        for lookup in added.lookups.into_iter().zip(answers) {
+        let answers = replies.split_off(injected.statements.min(replies.len()));
+        for lookup in injected.lookups.into_iter().zip(answers) {
             match lookup {
                 (Some(text), Reply::Array(exists)) if exists == [Reply::ONE] => {
                     self.texts().add(&text);

@@ -22,7 +22,7 @@ pub(crate) enum Error {
     /// The command must be evaluated again after the awaited event.
     Deferred(Awaited),
     /// The client gets this error, and nothing that its command or transaction has changed is written.
-    Stopped(Bytes),
+    Aborted(Bytes),
     /// The data cannot be read.
     Store(StoreError),
 }
@@ -34,7 +34,7 @@ impl Error {
             "ERR the commands would change too much at once, more than {} MiB: nothing was written; use several smaller ones",
             bytes_max >> 20
         );
-        Self::Stopped(text.into())
+        Self::Aborted(text.into())
     }
 
     pub(crate) const WRONG_TYPE: Self =

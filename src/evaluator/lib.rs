@@ -51,7 +51,7 @@ pub use sterna_core::evaluation::Reply;
 
 /// The reply to a statement must fit into a message.
 const REPLY_BYTES_MAX: usize = 14 << 20;
-const REPLY_TOO_LARGE: Error = Error::Stopped(Bytes::from_static(
+const REPLY_TOO_LARGE: Error = Error::Aborted(Bytes::from_static(
     b"ERR the reply would take more than 14 MiB: nothing was written; ask for less at once",
 ));
 
@@ -168,7 +168,7 @@ impl Evaluate for Evaluator {
             let text = match abort.error {
                 Error::Store(error) => return Err(error),
                 Error::Deferred(awaited) => Err(awaited),
-                Error::Stopped(text) | Error::Refused(text) | Error::Reply(text) => Ok(text),
+                Error::Aborted(text) | Error::Refused(text) | Error::Reply(text) => Ok(text),
                 Error::Wait(..) | Error::Again => Ok(Bytes::from_static(
                     b"ERR a command cannot wait in a transaction",
                 )),

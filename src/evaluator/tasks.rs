@@ -14,7 +14,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A round takes no further tasks once its effects exceed a statement's limit divided by this.
+/// A round takes no further tasks once its effects exceed `effects_bytes_max / EFFECTS_FULL_DIVISOR`.
 const EFFECTS_FULL_DIVISOR: usize = 12;
 /// A round takes no further tasks after reading this many records.
 const RECORDS_READ_FULL: usize = 4_096;
@@ -64,21 +64,21 @@ pub(crate) fn evaluate(
     let last_aborted = aborts.last_key_value().map_or(0, |(index, _)| *index);
     let no_aborts = Aborts::default();
     for (number, task) in round.tasks.iter().enumerate() {
-        let run = Run {
+        let runner = TaskRunner {
             number,
             aborts: aborts.get(&number).unwrap_or(&no_aborts),
             full_at: began.after(ROUND_TIME_FULL),
         };
-        if has_many_effects(db) || number > last_aborted && run.has_run_long(db) {
+        if has_many_effects(db) || number > last_aborted && runner.has_run_long(db) {
             break;
         }
         db.begin_statement();
         let result = match task {
-            Task::Commands { batch, .. } => run.first_statements(db, batch)?,
-            Task::Legacy(batch) => run.all_statements(db, batch)?,
-            Task::Key(request) => run.request(db, request)?,
+            Task::Commands { batch, .. } => runner.run_prefix(db, batch)?,
+            Task::Legacy(batch) => runner.run_all_or_none(db, batch)?,
+            Task::Key(request) => runner.request(db, request)?,
         };
-        if let (Evaluated::Done(outcome), true) = (&result, db.has_left_removals()) {
+        if let (Evaluated::Done(outcome), true) = (&result, db.has_pending_removals()) {
             results.push(Evaluated::Removing(outcome.clone()));
             break;
         }
@@ -88,14 +88,14 @@ pub(crate) fn evaluate(
 }
 
 /// The evaluation of one task.
-struct Run<'a> {
+struct TaskRunner<'a> {
     /// The index of the task in its round.
     number: usize,
     aborts: &'a Aborts,
     full_at: Time,
 }
 
-impl Run<'_> {
+impl TaskRunner<'_> {
     /// Whether other clients have waited long enough for this round.
     fn has_run_long(&self, db: &Db<'_>) -> bool {
         db.records_read() > RECORDS_READ_FULL || db.scripts.now() > self.full_at
@@ -110,7 +110,7 @@ impl Run<'_> {
     }
 
     /// Evaluates statements until the round is full, or one is deferred.
-    fn first_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
+    fn run_prefix(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
         db.begin(batch);
         let (mut replies, mut bytes) = (Vec::with_capacity(batch.statements.len()), 0);
         let (unchanged, mut has_used_keys) = (db.changes(), false);
@@ -118,7 +118,7 @@ impl Run<'_> {
         for (index, statement) in batch.statements.iter().enumerate() {
             let is_full = has_many_effects(db) && db.is_pipeline_full() || bytes > REPLY_BYTES_FULL;
             let has_run_long = || index > last_aborted.unwrap_or(0) && self.has_run_long(db);
-            if is_full || db.has_left_removals() || has_run_long() {
+            if is_full || db.has_pending_removals() || has_run_long() {
                 break;
             }
             db.begin_statement();
@@ -129,7 +129,7 @@ impl Run<'_> {
                     has_used_keys |= db.has_statement_used_keys();
                 }
                 Err(unfinished) if index == 0 => return Ok(unfinished),
-                // The earlier statements may only have loaded scripts. After a partial reply, their node would resend them at once.
+                // If only scripts were loaded so far, defer the whole batch: after a partial reply, the dispatcher would resend it in a loop.
                 Err(deferred @ Evaluated::Deferred(_))
                     if db.changes() == unchanged && !has_used_keys && last_aborted.is_none() =>
                 {
@@ -142,7 +142,7 @@ impl Run<'_> {
     }
 
     /// Evaluates all statements or none, and replies in RESP.
-    fn all_statements(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
+    fn run_all_or_none(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
         if let Some((_, awaited)) = self.aborts.deferred {
             return Ok(Evaluated::Deferred(awaited));
         }
@@ -163,13 +163,13 @@ impl Run<'_> {
         Ok(Evaluated::Done(TaskOutcome::Resp(out.freeze())))
     }
 
-    /// The reply to a statement, or why it has none yet. A deferral needs an undo unless [`Db::changes`] still equals `kept`.
+    /// The reply to a statement, or why it has none yet. Deferring it aborts the task if any object has changed since `savepoint`.
     fn statement(
         &self,
         db: &mut Db<'_>,
         index: usize,
         statement: &Statement,
-        kept: usize,
+        savepoint: usize,
     ) -> Result<Result<Reply, Evaluated>, Abort> {
         let Aborts {
             statements,
@@ -192,12 +192,12 @@ impl Run<'_> {
             Ok(reply) => Ok(reply),
             Err(Error::Reply(text) | Error::Refused(text)) => Ok(Reply::Error(text)),
             // There is nothing to undo.
-            Err(Error::Stopped(text)) if db.changes() == changes => Ok(Reply::Error(text)),
-            Err(Error::Deferred(awaited)) if db.changes() == kept => {
+            Err(Error::Aborted(text)) if db.changes() == changes => Ok(Reply::Error(text)),
+            Err(Error::Deferred(awaited)) if db.changes() == savepoint => {
                 Err(Evaluated::Deferred(awaited))
             }
             Err(Error::Wait(keys, wanted)) if statement.watched.is_none() => {
-                Err(Evaluated::Waits(keys, wanted))
+                Err(Evaluated::Blocked(keys, wanted))
             }
             Err(Error::Again) if statement.watched.is_none() => {
                 Err(Evaluated::Done(TaskOutcome::SendAgain))

@@ -44,7 +44,7 @@ pub(crate) fn round_of(tasks: Vec<Task>) -> EvalRound {
         cancelled: Vec::new(),
         first_deadline: Wall(0),
         sweep: None,
-        is_alone: false,
+        is_single_region: false,
         is_space_low: false,
         cache: EvictionWork::default(),
         key_bytes_max: 100,

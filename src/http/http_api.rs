@@ -12,7 +12,7 @@ use sterna_core::{Etag, RegionId, Session, Timestamp};
 use sterna_wire::header as names;
 
 use crate::api::{
-    Api, Caller, ErrorKind, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
+    Api, Caller, ErrorKind, NodeHandle, OptionNames, Privilege, RequestContext, RequestOptions,
     SessionTokens,
 };
 use crate::console::Console;
@@ -102,12 +102,12 @@ impl<N: NodeHandle> HttpApi<N> {
             names: &OPTION_NAMES,
         };
         // Only reads may say how long they wait for changes from other regions.
-        let need = if allowed.contains(&OptionHeader::Wait) {
-            Need::Read
+        let privilege = if allowed.contains(&OptionHeader::Wait) {
+            Privilege::Read
         } else {
-            Need::Write
+            Privilege::Write
         };
-        Ok(self.api.request(caller, need, keyspace, options)?)
+        Ok(self.api.request(caller, privilege, keyspace, options)?)
     }
 
     /// Decodes `Sterna-Session` and joins its tokens; without the header the session is empty.

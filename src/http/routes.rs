@@ -10,7 +10,7 @@ use axum::routing::{MethodFilter, on};
 use bytes::Bytes;
 use sterna_core::{Collection, Listed};
 
-use crate::api::{Caller, ErrorKind, Need, NodeHandle};
+use crate::api::{Caller, ErrorKind, NodeHandle, Privilege};
 use crate::console;
 
 use super::admin::{status, tokens, topology};
@@ -199,10 +199,10 @@ pub(super) fn router<N: NodeHandle>(http: &Arc<HttpApi<N>>) -> Router {
 
 impl Endpoint {
     /// The permission that an endpoint requires. The service checks requests for keys itself.
-    fn need<N: NodeHandle>(self, http: &HttpApi<N>) -> Need {
+    fn privilege<N: NodeHandle>(self, http: &HttpApi<N>) -> Privilege {
         match self {
-            Self::Health | Self::Ready | Self::OpenApi | Self::Access => Need::Open,
-            Self::Metrics | Self::Status if http.settings.has_open_metrics => Need::Open,
+            Self::Health | Self::Ready | Self::OpenApi | Self::Access => Privilege::Open,
+            Self::Metrics | Self::Status if http.settings.has_open_metrics => Privilege::Open,
             Self::Metrics
             | Self::Status
             | Self::Cluster
@@ -212,11 +212,11 @@ impl Endpoint {
             | Self::Region
             | Self::Digests
             | Self::Leaders
-            | Self::Wait => Need::Authenticated,
+            | Self::Wait => Privilege::Authenticated,
             Self::Key | Self::List(_) | Self::Compare | Self::BatchGet | Self::Changes => {
-                Need::Read
+                Privilege::Read
             }
-            Self::BatchPut | Self::WriteChanges => Need::Write,
+            Self::BatchPut | Self::WriteChanges => Privilege::Write,
             Self::Topology
             | Self::ChangeTopology
             | Self::Tokens
@@ -226,7 +226,7 @@ impl Endpoint {
             | Self::Links
             | Self::ChangeLink
             | Self::Playground(_)
-            | Self::Clock => Need::Admin,
+            | Self::Clock => Privilege::Admin,
         }
     }
 }
@@ -257,7 +257,7 @@ impl Route {
         let parameter = |name| self.parameter(name, uri).unwrap_or_default();
         let keyspace = self.parameter("{keyspace}", uri);
         let name = keyspace.map(decode_name).transpose()?;
-        caller.check(endpoint.need(http), name.as_deref())?;
+        caller.check(endpoint.privilege(http), name.as_deref())?;
         if !matches!(
             endpoint,
             Endpoint::List(_) | Endpoint::Compare | Endpoint::Wait | Endpoint::Changes

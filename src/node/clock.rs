@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use sterna_core::node::Present;
+use sterna_core::node::ClockReading;
 use sterna_core::{Duration, Time, Wall};
 
 /// Microseconds that are added to the wall clock, for the whole process.
@@ -37,12 +37,12 @@ impl Clock {
     }
 
     /// The current time of both clocks.
-    pub fn now(&self) -> Present {
+    pub fn now(&self) -> ClockReading {
         // Read the wall clock first: if the thread is preempted in between, `wall` is too old, which does no harm. If it were too new,
         // other regions would believe that they have all changes up to a time for which some are still in flight.
         let wall = Self::wall();
         let time = self.time();
-        Present { time, wall }
+        ClockReading { time, wall }
     }
 
     /// Monotonic time.

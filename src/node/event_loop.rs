@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sterna_core::node::{
-    ClockDifferences, DiskSpace, Input, Layout, METADATA, Message, Node, Output, Present, Report,
-    RequestId, TICK,
+    ClockDifferences, ClockReading, DiskSpace, Input, Layout, METADATA, Message, Node, Output,
+    Report, RequestId, TICK,
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use tokio::sync::{mpsc, oneshot};
@@ -169,7 +169,7 @@ impl EventLoop {
         }
     }
 
-    fn on_event(&mut self, now: Present, event: Event) {
+    fn on_event(&mut self, now: ClockReading, event: Event) {
         match event {
             Event::Store(input) => self.node.step(now, input),
             Event::Net(NetEvent::Connected { peer }) => {
@@ -219,7 +219,7 @@ impl EventLoop {
         _ = self.pubsub_events.send(event);
     }
 
-    fn on_request(&mut self, now: Present, call: Call) {
+    fn on_request(&mut self, now: ClockReading, call: Call) {
         self.state.last_request += 1;
         let id = RequestId(self.state.last_request);
         let pending = PendingRequest {
@@ -238,11 +238,11 @@ impl EventLoop {
         self.node.step(now, input);
     }
 
-    fn now(&self) -> Present {
+    fn now(&self) -> ClockReading {
         self.shared.clock.now()
     }
 
-    fn execute_outputs(&mut self, now: Present) {
+    fn execute_outputs(&mut self, now: ClockReading) {
         let (mut writes, mut work, mut queries) = (Vec::new(), Vec::new(), Vec::new());
         for output in self.node.flush(now) {
             match output {
@@ -301,7 +301,7 @@ impl EventLoop {
     }
 
     /// Tells the node which keyspaces have `CLIENT TRACKING`, if that has changed.
-    fn check_trackers(&mut self, now: Present) {
+    fn check_trackers(&mut self, now: ClockReading) {
         let tracked = self.shared.trackers.keyspaces(now.time);
         if tracked != self.state.tracked {
             self.state.tracked.clone_from(&tracked);
@@ -345,7 +345,7 @@ impl EventLoop {
         self.node.step(now, Input::Disk(space));
     }
 
-    fn publish(&self, now: Present) {
+    fn publish(&self, now: ClockReading) {
         let shared = &self.shared;
         shared.view.store(Arc::new(self.node.view(now)));
         if shared.digests.receiver_count() == 0 {

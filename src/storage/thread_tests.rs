@@ -168,7 +168,7 @@ fn increment_round(key: String) -> Box<EvalRound> {
         cancelled: Vec::new(),
         first_deadline: sterna_core::Wall(0),
         sweep: None,
-        is_alone: false,
+        is_single_region: false,
         is_space_low: false,
         key_bytes_max: 100,
         value_bytes_max: 100,

@@ -81,7 +81,7 @@ impl Task {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TrackingHints {
     /// The client that wants no invalidations for these effects (`NOLOOP`). The batch gets a round of its own, to keep its effects apart.
-    pub unless: Option<ClientId>,
+    pub noloop_client: Option<ClientId>,
     /// The command batch deletes all keys, so everything is invalidated.
     pub is_flush: bool,
 }
@@ -187,7 +187,7 @@ pub struct EvalRound {
     /// Delete these expired keys.
     pub sweep: Option<Sweepable>,
     /// Whether no other region has the partition.
-    pub is_alone: bool,
+    pub is_single_region: bool,
     /// Only accept what frees disk space.
     pub is_space_low: bool,
     /// The longest key or member, in bytes.
@@ -250,7 +250,7 @@ pub enum Evaluated {
     /// The task had no effect, and must be evaluated again.
     Deferred(Awaited),
     /// The task blocks until one of these keys has data.
-    Waits(Vec<Bytes>, Wanted),
+    Blocked(Vec<Bytes>, Wanted),
 }
 
 /// What a blocked client waits for in a key. Clients that want the same thing compete for it.

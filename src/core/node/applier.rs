@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::codec::{self, CodingError};
-use crate::replicate::Local;
+use crate::replicate::LocalState;
 use crate::state::{Command, HEAD_BYTES_MAX, Records, Reply, State, StateMachine, SweepProgress};
 use crate::store::{ColumnFamily, Disk, Read, Store, StoreError};
 use crate::{PartitionId, Wall};
@@ -111,8 +111,8 @@ impl Applied {
     }
 
     /// The view that the replication between regions needs.
-    pub(super) fn local(&self) -> Local<'_> {
-        Local {
+    pub(super) fn local(&self) -> LocalState<'_> {
+        LocalState {
             state: &self.state,
             root: self.root,
             garbage_at: self.garbage_at,

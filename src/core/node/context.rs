@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_consensus::{Config, ReplicaId};
 
 use crate::node::clock::RegionClock;
-use crate::node::event::{DiskSpace, Present};
+use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::ProcessId;
 use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::NodeReport;
@@ -124,9 +124,9 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(present: Present, config: NodeConfig) -> Self {
+    pub(super) fn new(clocks: ClockReading, config: NodeConfig) -> Self {
         let mut context = Self {
-            clock: RegionClock::new(present.time, present.wall),
+            clock: RegionClock::new(clocks.time, clocks.wall),
             neighbours: BTreeMap::new(),
             connected: BTreeSet::new(),
             disk_space: DiskSpace::Enough,
@@ -135,21 +135,21 @@ impl Context {
             ticks: 0,
             config,
         };
-        context.read_own_clock(present);
+        context.read_own_clock(clocks);
         context
     }
 
-    pub(super) fn read_own_clock(&mut self, present: Present) {
+    pub(super) fn read_own_clock(&mut self, clocks: ClockReading) {
         let layout = &self.config.layout;
         self.clock
-            .on_node(present.time, layout.me, present.wall, layout);
+            .on_node(clocks.time, layout.me, clocks.wall, layout);
     }
 
     /// Replaces the wall clock by the time of the region, so that a wrong clock does no harm.
-    pub(super) fn with_region_time(&self, present: Present) -> Present {
-        Present {
-            wall: self.clock.region_time(present.time),
-            ..present
+    pub(super) fn with_region_time(&self, clocks: ClockReading) -> ClockReading {
+        ClockReading {
+            wall: self.clock.region_time(clocks.time),
+            ..clocks
         }
     }
 

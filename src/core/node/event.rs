@@ -21,7 +21,7 @@ pub struct RequestId(pub u64);
 
 /// The current time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Present {
+pub struct ClockReading {
     /// For timeouts.
     pub time: Time,
     /// For timestamps.

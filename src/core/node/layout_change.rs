@@ -2,16 +2,16 @@
 
 use crate::node::Node;
 use crate::node::applier::Applied;
-use crate::node::event::{Output, Present};
+use crate::node::event::{ClockReading, Output};
 use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::Message;
 use crate::node::replica::Replica;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::node::settled::SettledReport;
 use crate::{NodeId, PartitionId};
 
 impl Node {
-    pub(super) fn on_layout(&mut self, present: Present, layout: Layout) {
+    pub(super) fn on_layout(&mut self, clocks: ClockReading, layout: Layout) {
         self.services.settled = SettledReport::new(layout.epoch);
         let context = &mut self.context;
         let before = std::mem::replace(&mut context.config.layout, layout);
@@ -35,22 +35,22 @@ impl Node {
         context.neighbours.retain(|node, _| layout.greets(*node));
         context.clock.follow_layout(layout);
         self.leaders.clear();
-        self.add_replicas(present);
+        self.add_replicas(clocks);
         for replica in self.replicas.values_mut() {
             replica.on_layout(&self.context);
         }
         self.dirty.extend(self.replicas.keys());
         if before.cluster_version != self.context.config.layout.cluster_version {
-            self.send_hello(present.time, true);
+            self.send_hello(clocks.time, true);
         }
     }
 
     /// Adds the replicas that the layout wants here.
-    fn add_replicas(&mut self, present: Present) {
-        let turn = &mut Turn::new(present, &self.context, &mut self.services);
+    fn add_replicas(&mut self, clocks: ClockReading) {
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for partition in self.context.config.layout.own_partitions() {
             let replica = self.replicas.entry(partition);
-            replica.or_insert_with(|| Replica::new(None, Applied::empty(partition), turn));
+            replica.or_insert_with(|| Replica::new(None, Applied::empty(partition), step));
         }
     }
 
@@ -64,16 +64,16 @@ impl Node {
     }
 
     /// Deletes the data of replicas that were removed long ago.
-    pub(super) fn delete_removed(&mut self, present: Present) {
-        let turn = &mut Turn::new(present, &self.context, &mut self.services);
+    pub(super) fn delete_removed(&mut self, clocks: ClockReading) {
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for replica in self.replicas.values_mut() {
-            replica.delete_if_removed(turn);
+            replica.delete_if_removed(step);
         }
         let replicas = &mut self.replicas;
         let deleted = replicas.extract_if(.., |_, replica| replica.is_deleted());
         if deleted.count() > 0 {
             // The layout may have changed meanwhile.
-            self.add_replicas(present);
+            self.add_replicas(clocks);
         }
     }
 }

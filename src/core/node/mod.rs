@@ -47,7 +47,7 @@ pub use applier::{
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use clock::ClockDifferences;
 pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
-pub use event::{DiskSpace, Input, Output, Present, Report, RequestId};
+pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Fence, Fenced, ProcessId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use message::{
@@ -68,7 +68,7 @@ use outbox::Outbox;
 use pending::{Pending, ReplyTo};
 use replica::{Replica, SnapshotChunk};
 use requests::Requests;
-use services::{Services, Turn};
+use services::{Services, StepContext};
 use tracking::Tracking;
 use tuning::GroupTuning;
 
@@ -110,7 +110,7 @@ pub struct Node {
 impl Node {
     /// Opens a node and its applier from what is stored.
     pub fn open(
-        present: Present,
+        clocks: ClockReading,
         config: NodeConfig,
         store: &impl Disk,
     ) -> Result<(Self, Applier), StoreError> {
@@ -125,42 +125,42 @@ impl Node {
         let own: Vec<PartitionId> = own.into_iter().collect();
         let (applier, stored) = Applier::open(config.layout.partitions, &own, store)?;
         let layout = &config.layout;
-        let services = Services::new(present.time, layout.epoch, layout.limits.max_offset);
+        let services = Services::new(clocks.time, layout.epoch, layout.limits.max_offset);
         let mut node = Self {
             fences: OwnFences::new(layout.me, config.process),
-            context: Context::new(present, config),
+            context: Context::new(clocks, config),
             services,
             replicas: BTreeMap::new(),
             dirty: BTreeSet::new(),
-            group_commit: GroupCommit::new(present.time),
-            requests: Requests::new(present),
+            group_commit: GroupCommit::new(clocks.time),
+            requests: Requests::new(clocks),
             leaders: BTreeMap::new(),
             leader_hints: LeaderHints::default(),
             without_quorum: 0,
-            ticked_at: present.time,
-            retried_at: present.time,
+            ticked_at: clocks.time,
+            retried_at: clocks.time,
             isolated_ticks: 0,
         };
         for StoredPartition { saved, applied } in stored {
             // Timestamps must not repeat if the clock was set back. One that is far ahead is ignored.
             let closed_timestamp = applied.state.closed_timestamp;
-            node.services.see_timestamp(present, closed_timestamp);
+            node.services.see_timestamp(clocks, closed_timestamp);
             let partition = applied.partition;
-            let turn = &mut Turn::new(present, &node.context, &mut node.services);
-            let replica = Replica::new(saved, applied, turn);
+            let step = &mut StepContext::new(clocks, &node.context, &mut node.services);
+            let replica = Replica::new(saved, applied, step);
             node.replicas.insert(partition, replica);
         }
         Ok((node, applier))
     }
 
     /// Processes an event.
-    pub fn step(&mut self, present: Present, input: Input) {
+    pub fn step(&mut self, clocks: ClockReading, input: Input) {
         if matches!(input, Input::Tick) {
-            self.context.read_own_clock(present);
+            self.context.read_own_clock(clocks);
         }
-        let present = self.context.with_region_time(present);
+        let clocks = self.context.with_region_time(clocks);
         match input {
-            Input::Tick => self.on_tick(present),
+            Input::Tick => self.on_tick(clocks),
             Input::Request {
                 id,
                 request,
@@ -170,48 +170,48 @@ impl Node {
                 let region = request.region.unwrap_or(self.context.config.layout.region);
                 let pending =
                     Pending::new(ReplyTo::Client(id), *request, arrived..deadline, region);
-                self.on_client_request(present, pending);
+                self.on_client_request(clocks, pending);
             }
-            Input::Connected(peer) => self.on_connected(present.time, peer),
+            Input::Connected(peer) => self.on_connected(clocks.time, peer),
             Input::Disconnected(peer) => {
                 self.context.connected.remove(&peer);
                 let outputs = &mut self.services.outputs;
                 self.services.tracking.on_disconnected(peer, outputs);
-                self.on_disconnected(present, peer);
+                self.on_disconnected(clocks, peer);
             }
-            Input::Message(from, message) => self.on_message(present, from, message),
+            Input::Message(from, message) => self.on_message(clocks, from, message),
             Input::Applied(all) => {
                 for applied in all {
-                    let retried = self.with_replica(applied.partition, present, |replica, turn| {
-                        replica.on_applied(applied, turn)
+                    let retried = self.with_replica(applied.partition, clocks, |replica, step| {
+                        replica.on_applied(applied, step)
                     });
                     for pending in retried.into_iter().flatten() {
-                        self.on_request(present, pending);
+                        self.on_request(clocks, pending);
                     }
                 }
             }
             Input::LogSynced(writes) => {
                 for (partition, write) in writes {
-                    self.update_raft(partition, present, |replica, turn| {
-                        replica.on_log_synced(write, turn);
+                    self.update_raft(partition, clocks, |replica, step| {
+                        replica.on_log_synced(write, step);
                     });
                 }
             }
             Input::StoreSynced(syncs) => {
                 for sync in syncs {
-                    self.with_replica(sync.partition, present, |replica, turn| {
-                        replica.on_store_synced(sync.number, turn);
+                    self.with_replica(sync.partition, clocks, |replica, step| {
+                        replica.on_store_synced(sync.number, step);
                     });
                 }
             }
             Input::Answered(query, partition, answer) => {
-                self.with_replica(partition, present, |replica, turn| {
-                    replica.on_query_answer(query, answer, turn);
+                self.with_replica(partition, clocks, |replica, step| {
+                    replica.on_query_answer(query, answer, step);
                 });
             }
             Input::Evaluated(number, partition, evaluation) => {
-                self.with_replica(partition, present, |replica, turn| {
-                    replica.on_evaluated(number, evaluation, turn);
+                self.with_replica(partition, clocks, |replica, step| {
+                    replica.on_evaluated(number, evaluation, step);
                 });
             }
             Input::SnapshotRead {
@@ -222,36 +222,36 @@ impl Node {
                 applied,
                 is_last,
             } => {
-                self.with_replica(partition, present, |replica, turn| {
-                    replica.on_snapshot_read(to, chunk, items, applied, is_last, turn);
+                self.with_replica(partition, clocks, |replica, step| {
+                    replica.on_snapshot_read(to, chunk, items, applied, is_last, step);
                 });
             }
             Input::Disk(space) => {
                 self.context.disk_space = space;
-                self.transfer_leaderships(present.time);
+                self.transfer_leaderships(clocks.time);
             }
-            Input::Layout(layout) => self.on_layout(present, *layout),
+            Input::Layout(layout) => self.on_layout(clocks, *layout),
             Input::DiskSlow(is_slow) => {
                 self.context.is_disk_slow = is_slow;
-                self.transfer_leaderships(present.time);
+                self.transfer_leaderships(clocks.time);
             }
             Input::Tracked(keyspaces) => {
-                Turn::new(present, &self.context, &mut self.services)
+                StepContext::new(clocks, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.set_own(keyspaces, node));
                 self.dirty.extend(self.replicas.keys());
             }
             Input::Stopping => {
                 self.context.is_stopping = true;
-                self.transfer_leaderships(present.time);
+                self.transfer_leaderships(clocks.time);
             }
         }
-        self.route_returned(present);
+        self.route_returned(clocks);
     }
 
     /// Routes the requests that replicas have given back.
-    fn route_returned(&mut self, present: Present) {
+    fn route_returned(&mut self, clocks: ClockReading) {
         for pending in std::mem::take(&mut self.services.to_route) {
-            self.route(present, pending);
+            self.route(clocks, pending);
         }
     }
 
@@ -259,28 +259,28 @@ impl Node {
     fn with_replica<T>(
         &mut self,
         partition: PartitionId,
-        present: Present,
-        update: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T,
+        clocks: ClockReading,
+        update: impl FnOnce(&mut Replica, &mut StepContext<'_>) -> T,
     ) -> Option<T> {
         self.dirty.insert(partition);
         let replica = self.replicas.get_mut(&partition)?;
-        let turn = &mut Turn::new(present, &self.context, &mut self.services);
-        Some(update(replica, turn))
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        Some(update(replica, step))
     }
 
     /// Passes an event to a partition's Raft replica. If that finds a new leader, routes the requests that wait for it.
     fn update_raft(
         &mut self,
         partition: PartitionId,
-        present: Present,
-        update: impl FnOnce(&mut Replica, &mut Turn<'_>),
+        clocks: ClockReading,
+        update: impl FnOnce(&mut Replica, &mut StepContext<'_>),
     ) {
-        let has_new_leader = self.with_replica(partition, present, |replica, turn| {
+        let has_new_leader = self.with_replica(partition, clocks, |replica, step| {
             let last_leader = replica.leader();
-            update(replica, turn);
+            update(replica, step);
             let has_new_leader = replica.leader().is_some() && replica.leader() != last_leader;
             if has_new_leader {
-                turn.services.to_route.extend(replica.take_unserved());
+                step.services.to_route.extend(replica.take_unserved());
             }
             has_new_leader
         });
@@ -301,35 +301,35 @@ impl Node {
     }
 
     /// Returns what has to be done now.
-    pub fn flush(&mut self, present: Present) -> Vec<Output> {
-        let present = self.context.with_region_time(present);
+    pub fn flush(&mut self, clocks: ClockReading) -> Vec<Output> {
+        let clocks = self.context.with_region_time(clocks);
         let is_committing = |partition: &PartitionId| {
             let replica = self.replicas.get(partition);
             replica.is_some_and(|replica| replica.is_in_group_commit(&self.context))
         };
-        let waiting = self.group_commit.begin(present.time, is_committing);
+        let waiting = self.group_commit.begin(clocks.time, is_committing);
         let may_propose = waiting.is_some();
         self.dirty.extend(waiting.into_iter().flatten());
-        self.propose_merges(present.time);
+        self.propose_merges(clocks.time);
         let mut outbox = Outbox::default();
         for partition in std::mem::take(&mut self.dirty) {
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
             };
-            let turn = &mut Turn::new(present, &self.context, &mut self.services);
-            replica.follow_leadership(present, turn.context);
+            let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+            replica.follow_leadership(clocks, step.context);
             if !may_propose && replica.has_queued_writes() {
                 self.group_commit.wait(partition);
-            } else if may_propose && replica.propose_writes(turn) {
+            } else if may_propose && replica.propose_writes(step) {
                 self.group_commit.on_proposed(partition);
             }
-            let tuning = GroupTuning::of(&turn.context.config.layout, partition);
-            for (to, message) in replica.flush(turn) {
+            let tuning = GroupTuning::of(&step.context.config.layout, partition);
+            for (to, message) in replica.flush(step) {
                 outbox.push(to, partition, message, tuning.frame_bytes_full);
             }
         }
-        self.route_returned(present);
-        let clock = self.services.timestamp(present);
+        self.route_returned(clocks);
+        let clock = self.services.timestamp(clocks);
         let sends = outbox.into_batches().map(|(to, messages)| {
             let messages = ConsensusMessages { clock, messages };
             Output::Send(to, Message::Consensus(messages))
@@ -364,19 +364,15 @@ impl Node {
         self.services.outputs.extend(goodbyes);
     }
 
-    fn on_tick(&mut self, present: Present) {
+    fn on_tick(&mut self, clocks: ClockReading) {
         let next = self.ticked_at.next_multiple_of(TICK);
-        if present.time < next {
+        if clocks.time < next {
             return;
         }
-        self.ticked_at = present.time;
+        self.ticked_at = clocks.time;
         self.dirty.extend(self.replicas.keys());
         // After a pause of this process, at most two ticks count: enough for a heartbeat, but the others were not silent.
-        let count = if present.time < next.after(TICK) {
-            1
-        } else {
-            2
-        };
+        let count = if clocks.time < next.after(TICK) { 1 } else { 2 };
         let (mut is_hello_due, mut is_report_due, mut is_clock_due) = (false, false, false);
         for _ in 0..count {
             self.context.ticks += 1;
@@ -387,15 +383,15 @@ impl Node {
             is_clock_due |= self.context.ticks.is_multiple_of(CLOCK_TICKS);
         }
         if is_clock_due {
-            self.compare_clocks(present);
+            self.compare_clocks(clocks);
         }
         if is_report_due {
-            self.report_missing(present.time);
+            self.report_missing(clocks.time);
         }
         if is_hello_due {
             let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
-            self.send_hello(present.time, is_far_due || !self.only_follows());
-            self.send_leader_hints(present.time);
+            self.send_hello(clocks.time, is_far_due || !self.only_follows());
+            self.send_leader_hints(clocks.time);
         }
         let replicators = self.replicas.values().filter_map(Replica::replicator);
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);
@@ -404,21 +400,21 @@ impl Node {
         let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
         self.services.far_chunks = fetching.filter(is_far).count();
-        self.delete_removed(present);
+        self.delete_removed(clocks);
         self.services.allow_transfers(1 + self.replicas.len() / 64);
-        let turn = &mut Turn::new(present, &self.context, &mut self.services);
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for replica in self.replicas.values_mut() {
-            replica.maintain(turn);
+            replica.maintain(step);
         }
-        turn.with_tracking(Tracking::on_tick);
-        self.give_up_silent_nodes(present);
-        self.count_isolation(present.time);
-        self.retry(present);
+        step.with_tracking(Tracking::on_tick);
+        self.give_up_silent_nodes(clocks);
+        self.count_isolation(clocks.time);
+        self.retry(clocks);
     }
 
-    fn on_message(&mut self, present: Present, from: NodeId, message: Message) {
+    fn on_message(&mut self, clocks: ClockReading, from: NodeId, message: Message) {
         if let Some(neighbour) = self.context.neighbours.get_mut(&from) {
-            neighbour.heard_at = present.time;
+            neighbour.heard_at = clocks.time;
         }
         match message {
             Message::Hello {
@@ -437,22 +433,22 @@ impl Node {
                     initialized,
                     leaderless,
                     may_lead,
-                    stable_since: present.time,
-                    heard_at: present.time,
+                    stable_since: clocks.time,
+                    heard_at: clocks.time,
                     report: None,
                 };
-                self.on_hello(present, from, neighbour, wall);
+                self.on_hello(clocks, from, neighbour, wall);
             }
             Message::Consensus(_) if self.context.disk_space == DiskSpace::Full => {}
             Message::Consensus(ConsensusMessages { clock, messages }) => {
                 let layout = &self.context.config.layout;
-                if !self.context.clock.admits(present.time, from, clock, layout) {
+                if !self.context.clock.admits(clocks.time, from, clock, layout) {
                     return;
                 }
-                self.services.see_timestamp(present, clock);
+                self.services.see_timestamp(clocks, clock);
                 for (partition, message) in messages {
-                    self.update_raft(partition, present, |replica, turn| {
-                        replica.on_raft_message(from, message, turn);
+                    self.update_raft(partition, clocks, |replica, step| {
+                        replica.on_raft_message(from, message, step);
                     });
                 }
             }
@@ -460,7 +456,7 @@ impl Node {
                 partition,
                 from: region,
                 message,
-            } => self.on_region_message(present, region, from, partition, message),
+            } => self.on_region_message(clocks, region, from, partition, message),
             Message::Request {
                 id,
                 may_forward,
@@ -475,19 +471,19 @@ impl Node {
                     timeout_micros,
                     request: *request,
                 };
-                self.on_forward(present, from, forward);
+                self.on_forward(clocks, from, forward);
             }
-            Message::Forward(forward) => self.on_forward(present, from, *forward),
-            Message::Response { id, answer } => self.on_response(present, from, id, *answer),
-            Message::Goodbye { last } => self.on_goodbye(present, from, None, last),
+            Message::Forward(forward) => self.on_forward(clocks, from, *forward),
+            Message::Response { id, answer } => self.on_response(clocks, from, id, *answer),
+            Message::Goodbye { last } => self.on_goodbye(clocks, from, None, last),
             Message::ProcessEnds { process, last } => {
-                self.on_goodbye(present, from, Some(process), last);
+                self.on_goodbye(clocks, from, Some(process), last);
             }
             Message::Report(report) => self.on_report(from, report),
             Message::IsMember { partition, disk } => self.on_is_member(from, partition, disk),
             Message::Removed(partition) => {
                 if let Some(replica) = self.replicas.get_mut(&partition) {
-                    replica.on_removed(present.time);
+                    replica.on_removed(clocks.time);
                 }
             }
             Message::FetchSnapshot { partition, chunk } => {
@@ -509,8 +505,8 @@ impl Node {
                     items,
                     end,
                 };
-                self.with_replica(partition, present, |replica, turn| {
-                    replica.on_snapshot(chunk, turn);
+                self.with_replica(partition, clocks, |replica, step| {
+                    replica.on_snapshot(chunk, step);
                 });
             }
             Message::Tracking(message) => {
@@ -519,10 +515,10 @@ impl Node {
                     let own = self.replicas.keys();
                     self.dirty.extend(own.filter(|it| it.keyspace == keyspace));
                 }
-                Turn::new(present, &self.context, &mut self.services)
+                StepContext::new(clocks, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
-            Message::Leading(led) => self.on_leader_hints(present.time, from, led),
+            Message::Leading(led) => self.on_leader_hints(clocks.time, from, led),
             // The caller handles these, for example with `Subscriptions`.
             Message::Published(_)
             | Message::Subscribers(_)
@@ -534,21 +530,21 @@ impl Node {
     /// Passes a message of another region to the leader of the partition.
     fn on_region_message(
         &mut self,
-        present: Present,
+        clocks: ClockReading,
         region: RegionId,
         from: NodeId,
         partition: PartitionId,
         message: Box<RegionMessage>,
     ) {
         if let RegionMessage::Status(status) = &*message {
-            self.on_region_clock(present.time, region, from, partition, status);
+            self.on_region_clock(clocks.time, region, from, partition, status);
         }
         let layout = &self.context.config.layout;
         let (me, is_direct) = (layout.me, layout.nodes.get(&from) == Some(&region));
         let leader = self.replicas.get(&partition).and_then(Replica::leader);
         if leader == Some(me) {
-            self.with_replica(partition, present, |replica, turn| {
-                replica.on_region_message(region, from, *message, turn);
+            self.with_replica(partition, clocks, |replica, step| {
+                replica.on_region_message(region, from, *message, step);
             });
         } else if let Some(leader) = leader.filter(|_| is_direct) {
             // The sender does not know who leads here. Messages are forwarded only once.

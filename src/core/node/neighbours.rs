@@ -7,11 +7,11 @@ use sterna_consensus::Term;
 
 use crate::node::Node;
 use crate::node::context::{Neighbour, NodeConfig};
-use crate::node::event::{Output, Present, Report};
+use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::replica_id;
 use crate::node::message::{Message, NodeReport};
 use crate::node::replica::Replica;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::replicate::{RegionMessage, Status};
 use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 
@@ -147,7 +147,7 @@ impl Node {
 
     pub(super) fn on_hello(
         &mut self,
-        present: Present,
+        clocks: ClockReading,
         from: NodeId,
         mut neighbour: Neighbour,
         wall: Wall,
@@ -157,7 +157,7 @@ impl Node {
             return;
         }
         if layout.is_near(from) {
-            self.context.clock.on_node(present.time, from, wall, layout);
+            self.context.clock.on_node(clocks.time, from, wall, layout);
         }
         if let Some(known) = self.context.neighbours.get_mut(&from)
             && known.disk == neighbour.disk
@@ -168,12 +168,12 @@ impl Node {
             }
         }
         if self.context.neighbours.insert(from, neighbour).is_none() {
-            let answer = self.hello(present.time, from);
+            let answer = self.hello(clocks.time, from);
             self.services.outputs.push(Output::Send(from, answer));
         }
-        let turn = &mut Turn::new(present, &self.context, &mut self.services);
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for (partition, replica) in &mut self.replicas {
-            if replica.bootstrap(turn) {
+            if replica.bootstrap(step) {
                 self.dirty.insert(*partition);
             }
         }
@@ -197,7 +197,7 @@ impl Node {
         neighbour.report = Some(report);
     }
 
-    pub(super) fn on_disconnected(&mut self, present: Present, peer: NodeId) {
+    pub(super) fn on_disconnected(&mut self, clocks: ClockReading, peer: NodeId) {
         if let Some(neighbour) = self.context.neighbours.remove(&peer) {
             let id = replica_id(peer, neighbour.disk);
             self.dirty.extend(self.replicas.keys());
@@ -205,7 +205,7 @@ impl Node {
                 replica.on_disconnected(id);
             }
         }
-        self.on_node_lost(present, peer);
+        self.on_node_lost(clocks, peer);
     }
 
     pub(super) fn count_isolation(&mut self, now: Time) {
@@ -219,15 +219,15 @@ impl Node {
         };
     }
 
-    pub(super) fn give_up_silent_nodes(&mut self, present: Present) {
+    pub(super) fn give_up_silent_nodes(&mut self, clocks: ClockReading) {
         let neighbours = self.context.neighbours.keys().copied();
-        let silent = neighbours.filter(|node| !self.context.is_alive(*node, present.time));
+        let silent = neighbours.filter(|node| !self.context.is_alive(*node, clocks.time));
         for node in silent.collect::<Vec<_>>() {
             if let Some(neighbour) = self.context.neighbours.get_mut(&node) {
                 // It must be up for a while before it leads again.
-                neighbour.stable_since = present.time;
+                neighbour.stable_since = clocks.time;
             }
-            self.on_node_lost(present, node);
+            self.on_node_lost(clocks, node);
         }
     }
 
@@ -263,10 +263,10 @@ impl Node {
         }
     }
 
-    pub(super) fn compare_clocks(&mut self, present: Present) {
+    pub(super) fn compare_clocks(&mut self, clocks: ClockReading) {
         let mut waiting: BTreeMap<RegionId, i64> = BTreeMap::new();
         for replicator in self.replicas.values().filter_map(Replica::replicator) {
-            for (region, wait) in replicator.refused(present.time, present.wall) {
+            for (region, wait) in replicator.refused(clocks.time, clocks.wall) {
                 let longest = waiting.entry(region).or_default();
                 *longest = wait.max(*longest);
             }

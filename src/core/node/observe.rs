@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::Node;
 use crate::node::applier::Applied;
-use crate::node::event::{Output, Present, Report};
+use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::METADATA;
 use crate::node::replica::Replica;
 use crate::node::view::View;
-use crate::replicate::Moment;
+use crate::replicate::ReplicationContext;
 use crate::state::LiveSize;
 use crate::{Feature, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
@@ -24,9 +24,9 @@ impl Node {
     }
 
     /// The current view.
-    pub fn view(&self, present: Present) -> View {
+    pub fn view(&self, clocks: ClockReading) -> View {
         let me = self.context.config.layout.me;
-        let present = self.context.with_region_time(present);
+        let clocks = self.context.with_region_time(clocks);
         let mut view = self.services.view.clone();
         let own = self.replicas.values();
         let is_counted =
@@ -37,7 +37,7 @@ impl Node {
         view.settled = self.services.settled.clone();
         let layout = &self.context.config.layout;
         let greeted = layout.nodes.keys().filter(|node| layout.greets(**node));
-        let silent = greeted.filter(|node| !self.context.is_alive(**node, present.time));
+        let silent = greeted.filter(|node| !self.context.is_alive(**node, clocks.time));
         view.silent = silent.copied().collect();
         view.is_isolated = self.isolated_ticks >= ISOLATED_TICKS;
         view.strong_elsewhere = self.context.config.lost.clone();
@@ -64,10 +64,10 @@ impl Node {
         view.leaders = known
             .map(|((_, partition), leader)| (*partition, *leader))
             .collect();
-        let now = Moment {
-            time: present.time,
-            wall: present.wall,
-            median: present.wall,
+        let now = ReplicationContext {
+            time: clocks.time,
+            wall: clocks.wall,
+            median: clocks.wall,
             clock: Timestamp::ZERO,
             is_send_window_full: false,
         };
@@ -125,7 +125,7 @@ impl Node {
         }
         let steady = self
             .leader_hints
-            .steady(present.time)
+            .steady(clocks.time)
             .filter(|(partition, node)| {
                 view.leaders.get(partition) == Some(node) && !view.silent.contains(node)
             });

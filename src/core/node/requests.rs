@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::node::context::{Context, NodeConfig};
-use crate::node::event::{Output, Present};
+use crate::node::event::{ClockReading, Output};
 use crate::node::fence::ProcessId;
 use crate::node::message::{Forward, Message};
 use crate::node::pending::Pending;
@@ -38,9 +38,9 @@ pub(super) struct Requests {
 
 impl Requests {
     /// Numbers start from the clock, so that a late answer from before a restart fits no new request.
-    pub(super) fn new(present: Present) -> Self {
+    pub(super) fn new(clocks: ClockReading) -> Self {
         Self {
-            last_id: present.wall.0,
+            last_id: clocks.wall.0,
             ..Self::default()
         }
     }

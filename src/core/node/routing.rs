@@ -1,14 +1,14 @@
 //! Client requests: validating them, and passing them to the leader of their partition.
 
 use crate::node::Node;
-use crate::node::event::{DiskSpace, Present};
+use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::{Fenced, ProcessId};
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Forward};
 use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo, SEND_AGAIN};
 use crate::node::replica::Replica;
 use crate::node::requests::Forwarded;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::request::{
     Consistency, Operation, Outcome, Refusal, Request, Seen, Unavailable, WriteOp,
 };
@@ -20,23 +20,23 @@ const RELAY_AFTER: Duration = Duration::from_millis(500);
 
 impl Node {
     /// A client of this node has sent a request.
-    pub(super) fn on_client_request(&mut self, present: Present, pending: Pending) {
+    pub(super) fn on_client_request(&mut self, clocks: ClockReading, pending: Pending) {
         // During a pause, callers give up by themselves. What they have given up must be fenced before their next request is stamped.
-        if present.time.since(self.retried_at) > PAUSED_AFTER {
-            self.retry(present);
+        if clocks.time.since(self.retried_at) > PAUSED_AFTER {
+            self.retry(clocks);
         }
-        self.on_request(present, pending);
+        self.on_request(clocks, pending);
     }
 
     /// Another node has forwarded a request.
-    pub(super) fn on_forward(&mut self, present: Present, from: NodeId, forward: Forward) {
+    pub(super) fn on_forward(&mut self, clocks: ClockReading, from: NodeId, forward: Forward) {
         self.requests.on_received(from, forward.id);
-        let deadline = present
+        let deadline = clocks
             .time
             .after(Duration::from_micros(forward.timeout_micros));
         let reply_to = ReplyTo::Node(from, forward.id);
         let region = self.context.config.layout.region;
-        let mut pending = Pending::new(reply_to, forward.request, present.time..deadline, region);
+        let mut pending = Pending::new(reply_to, forward.request, clocks.time..deadline, region);
         (pending.may_forward, pending.fence) = (forward.may_forward, forward.fence);
         // The request is for an earlier process. Its sender retries it elsewhere when it learns that this process has ended.
         if forward
@@ -45,13 +45,13 @@ impl Node {
         {
             return pending.send(Answer::NotLeader(None), &mut self.services.outputs);
         }
-        self.on_request(present, pending);
+        self.on_request(clocks, pending);
     }
 
     /// A process stops, and has received no request of this node after number `last`. Below cluster version 8, it does not say which it is.
     pub(super) fn on_goodbye(
         &mut self,
-        present: Present,
+        clocks: ClockReading,
         from: NodeId,
         process: Option<ProcessId>,
         last: u64,
@@ -66,29 +66,29 @@ impl Node {
             .zip(current)
             .is_none_or(|(ended, current)| ended == current)
         {
-            self.on_disconnected(present, from);
+            self.on_disconnected(clocks, from);
         }
         for pending in unhandled {
-            self.route(present, pending);
+            self.route(clocks, pending);
         }
     }
 
     /// Validates a new request and routes it.
-    pub(super) fn on_request(&mut self, present: Present, pending: Pending) {
-        if let Err(refusal) = self.validate(present, &pending) {
+    pub(super) fn on_request(&mut self, clocks: ClockReading, pending: Pending) {
+        if let Err(refusal) = self.validate(clocks, &pending) {
             return pending.reply(Outcome::Refused(refusal), &mut self.services.outputs);
         }
         if self.requests.len() >= self.context.config.layout.limits.requests_max {
             return pending.fail(Unavailable::Overloaded, &mut self.services.outputs);
         }
-        self.route(present, pending);
+        self.route(clocks, pending);
     }
 
-    fn validate(&self, present: Present, pending: &Pending) -> Result<(), Refusal> {
+    fn validate(&self, clocks: ClockReading, pending: &Pending) -> Result<(), Refusal> {
         let request = &pending.request;
         let layout = &self.context.config.layout;
         let limits = &layout.limits;
-        if is_too_far_in_future(request, present.wall, layout) {
+        if is_too_far_in_future(request, clocks.wall, layout) {
             return Err(Refusal::SessionAhead);
         }
         if !layout.keyspaces.contains_key(&request.keyspace) {
@@ -153,20 +153,20 @@ impl Node {
     }
 
     /// Passes a request to this node's replica if that can serve it. Otherwise forwards it to another node.
-    pub(super) fn route(&mut self, present: Present, mut pending: Pending) {
+    pub(super) fn route(&mut self, clocks: ClockReading, mut pending: Pending) {
         let partition = self.context.config.layout.partition_of(&pending.request);
         let Layout { me, region, .. } = self.context.config.layout;
-        if pending.is_abandoned(present.time) {
+        if pending.is_abandoned(clocks.time) {
             return pending.time_out(region, &mut self.services.outputs);
         }
         if pending.region != region {
-            return self.forward_to_region(present, partition, pending);
+            return self.forward_to_region(clocks, partition, pending);
         }
         self.dirty.insert(partition);
         self.stamp(partition, &mut pending);
         let replica = self.replicas.get_mut(&partition).zip(pending.fence);
         if let Some(Err(fenced)) = replica.map(|(replica, fence)| replica.admit(fence)) {
-            return self.on_fenced(present, pending, fenced);
+            return self.on_fenced(clocks, pending, fenced);
         }
         // Only the leader knows what other regions have.
         let needs_leader = pending.is_write()
@@ -176,20 +176,20 @@ impl Node {
         let consistency = self.context.config.layout.consistency(&pending.request);
         let is_eventual = !needs_leader && consistency == Consistency::Eventual;
         if let Some(replica) = self.replicas.get_mut(&partition) {
-            let turn = &mut Turn::new(present, &self.context, &mut self.services);
+            let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
             let request = &pending.request;
             if is_eventual && replica.can_answer(request, &self.context) {
-                let now = Wall(turn.timestamp().micros);
-                return replica.read_local(now, pending, turn);
+                let now = Wall(step.timestamp().micros);
+                return replica.read_local(now, pending, step);
             }
             // The cluster's metadata is small, and a change of the topology may bring space.
             let needs_space = request.keyspace != METADATA
                 && (request.operation.write()).is_some_and(|write| !write.op.frees_space());
             let is_space_low = self.context.disk_space > DiskSpace::Enough;
             if is_space_low && needs_space && replica.leader() == Some(me) {
-                return pending.fail(Unavailable::DiskFull, &mut turn.services.outputs);
+                return pending.fail(Unavailable::DiskFull, &mut step.services.outputs);
             }
-            match replica.submit(pending, turn) {
+            match replica.submit(pending, step) {
                 None => return,
                 Some(returned) => pending = returned,
             }
@@ -199,25 +199,25 @@ impl Node {
             None => self.leaders.get(&(region, partition)).copied(),
         };
         let leader = leader.filter(|leader| *leader != me);
-        let is_alive = |node: &NodeId| self.context.is_alive(*node, present.time);
+        let is_alive = |node: &NodeId| self.context.is_alive(*node, clocks.time);
         if let ReplyTo::Node(..) = pending.reply_to {
             return match leader.filter(|leader| pending.may_forward && is_alive(leader)) {
-                Some(leader) => self.forward(present.time, leader, false, pending),
+                Some(leader) => self.forward(clocks.time, leader, false, pending),
                 None => pending.send(Answer::NotLeader(leader), &mut self.services.outputs),
             };
         }
-        let near = is_eventual.then(|| self.near_replica(present, partition));
-        let relay = || self.find_relay(present, partition, leader);
+        let near = is_eventual.then(|| self.near_replica(clocks, partition));
+        let relay = || self.find_relay(clocks, partition, leader);
         if let Some(relay) = near.flatten().or_else(relay) {
-            return self.forward(present.time, relay, true, pending);
+            return self.forward(clocks.time, relay, true, pending);
         }
         // A node without a replica asks any replica, and learns from it who leads.
         let any_replica = || {
             let has_none = self.own_replica(partition).is_none();
-            has_none.then(|| self.replica_with_leader(present, partition))?
+            has_none.then(|| self.replica_with_leader(clocks, partition))?
         };
         match leader.filter(is_alive).or_else(any_replica) {
-            Some(node) => self.forward(present.time, node, false, pending),
+            Some(node) => self.forward(clocks.time, node, false, pending),
             None => self.requests.park(pending),
         }
     }
@@ -236,7 +236,7 @@ impl Node {
     }
 
     /// A leader has refused the fence of a request, which had no effect.
-    fn on_fenced(&mut self, present: Present, mut pending: Pending, fenced: Fenced) {
+    fn on_fenced(&mut self, clocks: ClockReading, mut pending: Pending, fenced: Fenced) {
         if let ReplyTo::Node(..) = pending.reply_to {
             return pending.send(Answer::Fenced(fenced), &mut self.services.outputs);
         }
@@ -245,16 +245,16 @@ impl Node {
         let refused = pending.fence;
         self.stamp(partition, &mut pending);
         // The same fence would be refused again at once, in a loop.
-        if pending.fence == refused || pending.deadline_at_leader() <= present.time {
+        if pending.fence == refused || pending.deadline_at_leader() <= clocks.time {
             self.requests.park(pending);
         } else {
-            self.route(present, pending);
+            self.route(clocks, pending);
         }
     }
 
     fn forward_to_region(
         &mut self,
-        present: Present,
+        clocks: ClockReading,
         partition: PartitionId,
         mut pending: Pending,
     ) {
@@ -274,7 +274,7 @@ impl Node {
         let leader = self.leaders.get(&(pending.region, partition)).copied();
         let leader = leader.filter(is_connected);
         match leader.or_else(|| self.requests.alternate(&connected)) {
-            Some(node) => self.forward(present.time, node, false, pending),
+            Some(node) => self.forward(clocks.time, node, false, pending),
             None => self.requests.park(pending),
         }
     }
@@ -286,10 +286,10 @@ impl Node {
     }
 
     /// If this node has no replica of a strong partition: one in its region. The leader may be far away.
-    fn near_replica(&self, present: Present, partition: PartitionId) -> Option<NodeId> {
+    fn near_replica(&self, clocks: ClockReading, partition: PartitionId) -> Option<NodeId> {
         let layout = &self.context.config.layout;
         let is_near =
-            |node: &NodeId| layout.is_near(*node) && self.context.is_alive(*node, present.time);
+            |node: &NodeId| layout.is_near(*node) && self.context.is_alive(*node, clocks.time);
         let mut replicas = layout.replicas(partition, RegionId::ALL).iter().copied();
         replicas.find(is_near).filter(|_| !layout.is_own(partition))
     }
@@ -297,23 +297,23 @@ impl Node {
     /// If this node cannot reach a partition's leader, finds another replica that can.
     fn find_relay(
         &self,
-        present: Present,
+        clocks: ClockReading,
         partition: PartitionId,
         leader: Option<NodeId>,
     ) -> Option<NodeId> {
         let is_cut_off = match self.own_replica(partition) {
-            Some(replica) => present.time.since(replica.leaderless_since()) > RELAY_AFTER,
-            None => leader.is_some_and(|leader| !self.context.is_alive(leader, present.time)),
+            Some(replica) => clocks.time.since(replica.leaderless_since()) > RELAY_AFTER,
+            None => leader.is_some_and(|leader| !self.context.is_alive(leader, clocks.time)),
         };
-        is_cut_off.then(|| self.replica_with_leader(present, partition))?
+        is_cut_off.then(|| self.replica_with_leader(clocks, partition))?
     }
 
     /// Another node whose replica knows a leader.
-    fn replica_with_leader(&self, present: Present, partition: PartitionId) -> Option<NodeId> {
+    fn replica_with_leader(&self, clocks: ClockReading, partition: PartitionId) -> Option<NodeId> {
         let layout = &self.context.config.layout;
         let has_leader = |node: &NodeId| {
             let neighbour = self.context.neighbours.get(node);
-            self.context.is_alive(*node, present.time)
+            self.context.is_alive(*node, clocks.time)
                 && neighbour.is_some_and(|neighbour| !neighbour.leaderless.contains(&partition))
         };
         layout.members(partition).iter().copied().find(has_leader)
@@ -326,7 +326,13 @@ impl Node {
         self.services.outputs.push(message);
     }
 
-    pub(super) fn on_response(&mut self, present: Present, from: NodeId, id: u64, answer: Answer) {
+    pub(super) fn on_response(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        id: u64,
+        answer: Answer,
+    ) {
         if answer == Answer::Waiting {
             if let Some(pending) = self.requests.on_waiting(id) {
                 pending.announce_waiting(&mut self.services.outputs);
@@ -342,7 +348,7 @@ impl Node {
         match answer {
             // A relay has abandoned the request.
             Answer::Done(Outcome::Unknown) => self.give_up(pending),
-            Answer::Fenced(fenced) => self.on_fenced(present, pending, fenced),
+            Answer::Fenced(fenced) => self.on_fenced(clocks, pending, fenced),
             Answer::Waiting => {}
             Answer::Done(outcome) => {
                 if let (ReplyTo::IncomingWait(partition, wait), Outcome::Replicated(applied)) =
@@ -355,9 +361,9 @@ impl Node {
                 pending.reply(outcome, &mut self.services.outputs);
             }
             Answer::Timed(outcome, times) => {
-                let times = times.with_forwarding(pending.arrived, forwarded.at, present.time);
-                let turn = &mut Turn::new(present, &self.context, &mut self.services);
-                turn.reply_timed(pending, outcome, times);
+                let times = times.with_forwarding(pending.arrived, forwarded.at, clocks.time);
+                let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+                step.reply_timed(pending, outcome, times);
             }
             // Nothing was appended, so it is safe to try again.
             Answer::NotLeader(leader) => {
@@ -369,17 +375,17 @@ impl Node {
                 let is_here = pending.region == layout.region;
                 let own_replica = self.own_replica(partition).filter(|_| is_here);
                 if own_replica.is_some_and(Replica::is_leader) {
-                    return self.route(present, pending);
+                    return self.route(clocks, pending);
                 }
                 // Do not use a relay here: it could refuse the request at once, and the two nodes would repeat this in a loop.
                 let next = own_replica.and_then(Replica::leader).or(leader);
                 let is_reachable = |next: &NodeId| {
-                    *next != from && (!is_here || self.context.is_alive(*next, present.time))
+                    *next != from && (!is_here || self.context.is_alive(*next, clocks.time))
                 };
                 let next = next.filter(is_reachable);
                 self.stamp(partition, &mut pending);
                 match next {
-                    Some(next) => self.forward(present.time, next, false, pending),
+                    Some(next) => self.forward(clocks.time, next, false, pending),
                     None => self.requests.park(pending),
                 }
             }
@@ -387,14 +393,14 @@ impl Node {
     }
 
     /// A node is gone or does not answer. It may have carried out the writes that were forwarded to it.
-    pub(super) fn on_node_lost(&mut self, present: Present, node: NodeId) {
+    pub(super) fn on_node_lost(&mut self, clocks: ClockReading, node: NodeId) {
         // In this region, requests may still reach it through another node.
         let own_region = self.context.config.layout.region;
         self.leaders
             .retain(|(region, _), leader| *region == own_region || *leader != node);
         let lost = self.requests.take_all_to(node).into_iter();
         for pending in Vec::from_iter(lost.filter_map(|it| self.on_unanswered(it))) {
-            self.route(present, pending);
+            self.route(clocks, pending);
         }
     }
 
@@ -429,23 +435,23 @@ impl Node {
     }
 
     /// Retries the requests for which no leader was known, and answers those whose deadline has passed.
-    pub(super) fn retry(&mut self, present: Present) {
-        self.retried_at = present.time;
+    pub(super) fn retry(&mut self, clocks: ClockReading) {
+        self.retried_at = clocks.time;
         let own = self.context.config.layout.region;
         let mut retried = self.requests.take_parked(|_| true);
         for replica in self.replicas.values_mut() {
-            replica.expire(present.time, &mut self.services.outputs);
+            replica.expire(clocks.time, &mut self.services.outputs);
             retried.extend(replica.take_unserved());
         }
         for pending in retried {
-            if pending.deadline <= present.time {
+            if pending.deadline <= clocks.time {
                 pending.time_out(own, &mut self.services.outputs);
             } else {
-                self.route(present, pending);
+                self.route(clocks, pending);
             }
         }
-        let is_alive = |node| self.context.is_alive(node, present.time);
-        for late in self.requests.take_late(present.time, own, is_alive) {
+        let is_alive = |node| self.context.is_alive(node, clocks.time);
+        for late in self.requests.take_late(clocks.time, own, is_alive) {
             if let Some(read) = self.on_unanswered(late) {
                 read.time_out(own, &mut self.services.outputs);
             }

@@ -7,7 +7,7 @@ use sterna_consensus::Term;
 use crate::hlc::Hlc;
 use crate::node::changed_keys::Changed;
 use crate::node::context::Context;
-use crate::node::event::{Output, Present, Report};
+use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::Layout;
 use crate::node::merges::Merges;
 use crate::node::message::{Answer, Message};
@@ -73,13 +73,13 @@ impl Services {
         }
     }
 
-    pub(super) fn timestamp(&mut self, present: Present) -> Timestamp {
-        self.hlc.stamp(present.wall)
+    pub(super) fn timestamp(&mut self, clocks: ClockReading) -> Timestamp {
+        self.hlc.stamp(clocks.wall)
     }
 
     /// Later timestamps are greater than this one, unless it is far ahead.
-    pub(super) fn see_timestamp(&mut self, present: Present, seen: Timestamp) {
-        self.hlc.update(present.wall, seen);
+    pub(super) fn see_timestamp(&mut self, clocks: ClockReading, seen: Timestamp) {
+        self.hlc.update(clocks.wall, seen);
     }
 
     /// A unique number for a query or a sync.
@@ -132,16 +132,20 @@ impl Services {
 
 /// What a replica may use while the node handles an event, or flushes.
 #[derive(Debug)]
-pub(super) struct Turn<'a> {
-    pub(super) present: Present,
+pub(super) struct StepContext<'a> {
+    pub(super) clocks: ClockReading,
     pub(super) context: &'a Context,
     pub(super) services: &'a mut Services,
 }
 
-impl<'a> Turn<'a> {
-    pub(super) fn new(present: Present, context: &'a Context, services: &'a mut Services) -> Self {
+impl<'a> StepContext<'a> {
+    pub(super) fn new(
+        clocks: ClockReading,
+        context: &'a Context,
+        services: &'a mut Services,
+    ) -> Self {
         Self {
-            present,
+            clocks,
             context,
             services,
         }
@@ -152,7 +156,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn timestamp(&mut self) -> Timestamp {
-        self.services.timestamp(self.present)
+        self.services.timestamp(self.clocks)
     }
 
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
@@ -166,7 +170,7 @@ impl<'a> Turn<'a> {
         outcome: Outcome,
         entry: Option<EntryTimes>,
     ) {
-        match pending.times(entry, self.present.time) {
+        match pending.times(entry, self.clocks.time) {
             Some(times) => self.reply_timed(pending, outcome, times),
             None => pending.reply(outcome, &mut self.services.outputs),
         }
@@ -192,7 +196,7 @@ impl<'a> Turn<'a> {
         act: impl FnOnce(&mut Tracking, &mut TrackingContext<'_>),
     ) {
         let mut node = TrackingContext {
-            now: self.present.time,
+            now: self.clocks.time,
             layout: &self.context.config.layout,
             outputs: &mut self.services.outputs,
         };

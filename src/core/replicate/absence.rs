@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::state::{Command, State};
 use crate::{Duration, Feature, RegionId};
 
-use super::{Effect, Moment, RegionMessage, Replicator};
+use super::{Effect, RegionMessage, ReplicationContext, Replicator};
 
 /// A region must be silent for this long before it is given up.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ impl Replicator {
     /// Gives up the silent regions once tombstones exceed their limit. Only the reachable region with the lowest id does this.
     pub(super) fn give_up_regions(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
@@ -67,7 +67,7 @@ impl Replicator {
     /// Whether a message must be dropped because this region was given up. If so, proposes to empty the partition.
     pub(super) fn is_given_up(
         &self,
-        moment: Moment,
+        moment: ReplicationContext,
         message: &RegionMessage,
         state: &State,
         effects: &mut Vec<Effect>,
@@ -93,7 +93,7 @@ impl Replicator {
     /// Resets the replicator when the partition of a cache gets a new origin.
     pub(super) fn follow_origin(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {

@@ -3,7 +3,7 @@
 use crate::compare::{Comparison, DigestResponse};
 use crate::{RegionId, Time};
 
-use super::{Effect, Local, Peer, Replicator, Status};
+use super::{Effect, LocalState, Peer, Replicator, Status};
 
 impl Replicator {
     /// Handles the result of [`Effect::ReadOwn`].
@@ -28,7 +28,7 @@ impl Replicator {
 
     /// Runs anti-entropy with a region whose digest differs for a while although it has the same changes. If the changes
     /// differ, too, as they do while clients write, it runs less often.
-    pub(super) fn compare(&mut self, now: Time, local: &Local<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn compare(&mut self, now: Time, local: &LocalState<'_>, effects: &mut Vec<Effect>) {
         let comparing = self.comparing_with();
         let silence_max = self.settings.silence_max;
         for (region, peer) in &mut self.peers {

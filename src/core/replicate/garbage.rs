@@ -8,7 +8,7 @@ use crate::state::{Command, SWEEP_BUDGET, State, SweepProgress, Sweepable};
 use crate::time::micros;
 use crate::{Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
-use super::{Effect, Local, Moment, Replicator, STEPS_MAX};
+use super::{Effect, LocalState, ReplicationContext, Replicator, STEPS_MAX};
 
 /// The interval between sweeps, unless the last one left garbage that is due.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
@@ -79,7 +79,7 @@ impl Replicator {
 
     /// The expired keys that can be deleted, if there may be any: all regions have everything that any of them wrote before their
     /// deadlines, so none has given such a key more time. A region may apply a command long after it has evaluated it.
-    pub fn sweepable(&self, now: Wall, local: &Local<'_>) -> Option<Sweepable> {
+    pub fn sweepable(&self, now: Wall, local: &LocalState<'_>) -> Option<Sweepable> {
         let coverage = &local.state.coverage;
         let (until, stable) = if self.peers.is_empty() {
             (now.0, &coverage.applied)
@@ -120,7 +120,7 @@ impl Replicator {
         &mut self,
         now: Time,
         is_due: bool,
-        local: &Local<'_>,
+        local: &LocalState<'_>,
         effects: &mut Vec<Effect>,
     ) {
         let sweeps = self.sweeps.next(now, is_due, local.sweeps);
@@ -128,7 +128,12 @@ impl Replicator {
     }
 
     /// Collects garbage in two steps, if there is any; see `state/collect.rs`.
-    pub(super) fn collect(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn collect(
+        &mut self,
+        moment: ReplicationContext,
+        local: &LocalState<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
         let own = &local.state.coverage;
         let garbage_at = local.garbage_at.unwrap_or(Wall(u64::MAX));
         let is_due = garbage_at.0 <= own.collected_at.micros;

@@ -3,7 +3,7 @@
 use crate::state::State;
 use crate::{Duration, RegionId, Time, Wall};
 
-use super::{Moment, Peer, Replicator, Status};
+use super::{Peer, ReplicationContext, Replicator, Status};
 
 /// Whether a region has all data that it should have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +44,12 @@ impl Replicator {
     /// everything. `None` while this leader is too new to know.
     ///
     /// If this leader has never heard of the region, the lag counts from `last_change`, the last change of it that is here.
-    pub fn lag(&self, moment: Moment, region: RegionId, last_change: Wall) -> Option<Duration> {
+    pub fn lag(
+        &self,
+        moment: ReplicationContext,
+        region: RegionId,
+        last_change: Wall,
+    ) -> Option<Duration> {
         let peer = self.peers.get(&region)?;
         if peer.as_of.0 == 0 {
             let since_start = moment.time.since(self.began_at);

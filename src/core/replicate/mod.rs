@@ -95,7 +95,7 @@ impl Default for Settings {
 
 /// The clocks and the send window of the leader's node, at the time of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Moment {
+pub struct ReplicationContext {
     /// For timeouts.
     pub time: Time,
     /// The region's agreed time.
@@ -110,7 +110,7 @@ pub struct Moment {
 
 /// The leader's own state.
 #[derive(Clone, Copy, Debug)]
-pub struct Local<'a> {
+pub struct LocalState<'a> {
     /// The applied state.
     pub state: &'a State,
     /// The root of the digest over all records.
@@ -296,7 +296,12 @@ impl Replicator {
     }
 
     /// Does all work that is due. Call it when time has passed, or the state has changed.
-    pub fn on_state(&mut self, moment: Moment, local: &Local<'_>, effects: &mut Vec<Effect>) {
+    pub fn on_state(
+        &mut self,
+        moment: ReplicationContext,
+        local: &LocalState<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
         let state = local.state;
         self.follow_origin(moment, state, effects);
         if state.cache.is_emptying() {

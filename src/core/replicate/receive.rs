@@ -5,13 +5,13 @@ use crate::state::{Command, ReplicationBatch, State};
 use crate::time::micros;
 use crate::{Duration, Origin, RegionId, Time};
 
-use super::{Effect, Moment, RegionMessage, Replicator};
+use super::{Effect, RegionMessage, ReplicationContext, Replicator};
 
 impl Replicator {
     /// Handles a message from the leader of another region.
     pub fn on_message(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         from: RegionId,
         message: RegionMessage,
         state: &State,
@@ -51,7 +51,7 @@ impl Replicator {
 
     pub(super) fn handle(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         from: RegionId,
         message: RegionMessage,
         state: &State,
@@ -120,13 +120,17 @@ impl Replicator {
     }
 
     /// The latest timestamp that is accepted from other regions now, in microseconds.
-    pub(super) fn timestamp_limit(&self, moment: Moment) -> u64 {
+    pub(super) fn timestamp_limit(&self, moment: ReplicationContext) -> u64 {
         let half = micros(self.settings.max_offset / 2);
         moment.wall.0.saturating_add(half)
     }
 
     /// The next message of a region that no longer has to wait for this region's clock.
-    pub(super) fn pop_due(&mut self, moment: Moment, region: RegionId) -> Option<RegionMessage> {
+    pub(super) fn pop_due(
+        &mut self,
+        moment: ReplicationContext,
+        region: RegionId,
+    ) -> Option<RegionMessage> {
         let limit = self.timestamp_limit(moment);
         let early = &mut self.peers.get_mut(&region)?.early;
         let latest = early.front()?.0;

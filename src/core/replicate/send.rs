@@ -3,7 +3,7 @@
 use crate::state::{PageQuery, ReplicationBatch, State};
 use crate::{Dot, Origin, RegionId, Time};
 
-use super::{Effect, Local, Moment, RegionMessage, Replicator, Status};
+use super::{Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Status};
 
 /// The size of the first page, in bytes. Each further one is as large as all that are in flight, as in TCP's slow start.
 const FIRST_PAGE: usize = 16 << 10;
@@ -33,7 +33,7 @@ impl Replicator {
     /// Handles the result of [`Effect::ReadPage`]; `None` if the next change was truncated, or does not fit into a message.
     pub fn on_page(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         to: RegionId,
         query: PageQuery,
         page: Option<ReplicationBatch>,
@@ -80,8 +80,8 @@ impl Replicator {
 
     pub(super) fn send_status(
         &mut self,
-        moment: Moment,
-        local: &Local<'_>,
+        moment: ReplicationContext,
+        local: &LocalState<'_>,
         effects: &mut Vec<Effect>,
     ) {
         let state = local.state;
@@ -153,7 +153,7 @@ impl Replicator {
     /// Reads the next page for another region from the change log, if its window is open.
     pub(super) fn send_changes(
         &mut self,
-        moment: Moment,
+        moment: ReplicationContext,
         to: RegionId,
         state: &State,
         effects: &mut Vec<Effect>,

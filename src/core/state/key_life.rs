@@ -100,14 +100,14 @@ impl StateMachine {
         }
         match life.end {
             End::Deleted if life.is_cache => floor = change.timestamp,
-            End::Deleted if !life.is_alone => self.write_tombstone(change, store)?,
+            End::Deleted if !life.is_single_region => self.write_tombstone(change, store)?,
             End::Evicted(birth) => {
                 floor = floor.max(birth.next());
                 self.remove_expired(Element::Value, change, store)?;
             }
             End::Deleted | End::None => {}
         }
-        if floor > Timestamp::ZERO && !life.is_alone {
+        if floor > Timestamp::ZERO && !life.is_single_region {
             self.raise_floor(floor, change, store)?;
         }
         match update.keep {

@@ -71,7 +71,7 @@ pub struct Life {
     /// Whether the keyspace evicts.
     pub is_cache: bool,
     /// Whether no other region has the partition. Then nothing arrives that a floor would have to hide.
-    pub is_alone: bool,
+    pub is_single_region: bool,
     /// Whether the store may have a deadline for the key.
     pub has_expiry: bool,
     /// Whether the old key is deleted or evicted before the update.

@@ -30,14 +30,14 @@ impl Leader {
 
     fn proposals(&mut self) -> Vec<Command> {
         let micros = 10_000_000;
-        let moment = Moment {
+        let moment = ReplicationContext {
             time: Time(micros),
             wall: Wall(micros),
             median: Wall(micros),
             clock: Timestamp { micros, logical: 0 },
             is_send_window_full: false,
         };
-        let local = Local {
+        let local = LocalState {
             state: &self.state,
             root: 0,
             garbage_at: self.garbage_at,

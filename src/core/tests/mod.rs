@@ -21,7 +21,9 @@ use sterna_consensus::Position;
 
 use crate::compare::{DigestRequest, DigestResponse};
 use crate::node::{Query, QueryAnswer, answer};
-use crate::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
+use crate::replicate::{
+    Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Settings,
+};
 use crate::state::{expired_values, read_record, value};
 use crate::{
     ColumnFamily, Command, DIGEST_LEAVES, Denied, Element, KeyspaceId, Memory, Origin, PartitionId,
@@ -188,9 +190,9 @@ impl Cluster {
         }
     }
 
-    fn present(&self, id: RegionId) -> Moment {
+    fn present(&self, id: RegionId) -> ReplicationContext {
         let clock = self.clock(id);
-        Moment {
+        ReplicationContext {
             time: Time(self.now),
             wall: Wall(clock.micros),
             median: Wall(clock.micros),
@@ -374,7 +376,7 @@ impl Cluster {
         let now = self.present(id);
         let mut effects = Vec::new();
         let region = self.region(id);
-        let local = Local {
+        let local = LocalState {
             state: region.machine.state(),
             root: region.machine.digest().root(),
             garbage_at: region.machine.garbage_at(),

@@ -113,7 +113,7 @@ fn restore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             let (Error::Reply(text) | Error::Refused(text)) = error else {
                 return Err(error);
             };
-            return Err(Error::Stopped(text));
+            return Err(Error::Aborted(text));
         }
     }
     db.discard_events();

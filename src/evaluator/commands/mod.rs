@@ -381,7 +381,7 @@ fn run(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<Reply> {
     match reply {
         // This refusal depends on the data, such as a key that is too large to load. The command may already have changed another key.
         Err(Error::Refused(text)) if found.is_write() && found.keys.of(command).count() > 1 => {
-            Err(Error::Stopped(text))
+            Err(Error::Aborted(text))
         }
         reply => reply,
     }

@@ -66,8 +66,8 @@ fn call_all(db: &mut Db<'_>, commands: &[Vec<Bytes>]) -> Result<Reply> {
         let reply = match call(db, command) {
             Ok(reply) => reply,
             Err(Error::Reply(text)) => Reply::Error(text),
-            Err(Error::Refused(text) | Error::Stopped(text)) => {
-                return Err(Error::Stopped(aborted(&text)));
+            Err(Error::Refused(text) | Error::Aborted(text)) => {
+                return Err(Error::Aborted(aborted(&text)));
             }
             Err(error) => return Err(error),
         };

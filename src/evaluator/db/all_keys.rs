@@ -100,7 +100,7 @@ impl Db<'_> {
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
         // Outside caches, a flush spares what it has not seen.
         let ends_unseen = self.life.is_cache
-            && !self.life.is_alone
+            && !self.life.is_single_region
             && Feature::Floors.is_in(self.cluster_version);
         if ends_unseen && next.is_none() {
             self.flushed.push(database);

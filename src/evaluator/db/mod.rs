@@ -115,7 +115,7 @@ impl<'a> Db<'a> {
             cluster_version: round.cluster_version,
             life: Life {
                 is_cache: round.cache.eviction != Eviction::Never,
-                is_alone: round.is_alone,
+                is_single_region: round.is_single_region,
                 ..Life::default()
             },
             region: round.region,
@@ -205,7 +205,7 @@ impl<'a> Db<'a> {
     }
 
     /// Whether a command has left elements to be removed by a job. Its reply must wait for that.
-    pub(crate) fn has_left_removals(&self) -> bool {
+    pub(crate) fn has_pending_removals(&self) -> bool {
         self.cache.jobs.has_new_removals()
     }
 
@@ -409,14 +409,16 @@ impl<'a> Db<'a> {
         if elements.is_empty() {
             return Ok(());
         }
-        let is_alone = self.waiting != Waiting::Never;
+        let is_standalone = self.waiting != Waiting::Never;
         // Up to cluster version 6, the client would not wait for the slices.
         let is_bulk =
             Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
         let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
         let object = self.object_mut(key, Need::TYPE)?;
         object.shorten_removed(&mut elements);
-        if is_alone && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > bytes_left) {
+        if is_standalone
+            && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > bytes_left)
+        {
             self.cache
                 .jobs
                 .add_removal(self.cache.number, self.stored(key), elements);

@@ -303,7 +303,7 @@ impl Object {
         let mut end = std::mem::take(&mut self.end);
         let has_floors = Feature::Floors.is_in(cluster_version);
         // A key that is missing here may exist elsewhere.
-        let ends_unseen = end == End::Deleted && has_floors && !life.is_alone;
+        let ends_unseen = end == End::Deleted && has_floors && !life.is_single_region;
         if !is_changed && elements.is_empty() && trimmed.is_empty() && !ends_unseen {
             return None;
         }

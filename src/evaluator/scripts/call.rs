@@ -39,7 +39,7 @@ impl Caller<'_, '_> {
         match (reply, &self.refusal) {
             (Reply::Error(text), Some(refusal)) if text.starts_with(refusal) => {
                 Err(if self.has_written {
-                    Error::Stopped(text)
+                    Error::Aborted(text)
                 } else {
                     Error::Refused(text)
                 })
@@ -92,9 +92,9 @@ impl Caller<'_, '_> {
                     "ERR '{}' has too much to do for a script: nothing was written; call it without one",
                     found.name
                 );
-                return Err(self.guard.stop(Error::Stopped(text.into())));
+                return Err(self.guard.stop(Error::Aborted(text.into())));
             }
-            Err(error @ (Error::Stopped(_) | Error::Deferred(_) | Error::Store(_))) => {
+            Err(error @ (Error::Aborted(_) | Error::Deferred(_) | Error::Store(_))) => {
                 return Err(self.guard.stop(error));
             }
         };

@@ -26,7 +26,7 @@ pub(super) enum ScriptError {
     /// A table with the field `err`, for a function that got wrong arguments.
     Refused(&'static str),
     /// The script is stopped. See [`Guard::stop`].
-    Stopped,
+    Aborted,
 }
 
 impl fmt::Display for ScriptError {
@@ -35,7 +35,7 @@ impl fmt::Display for ScriptError {
             Self::Text(text) => out.write_str(text),
             Self::Reply(text) => out.write_str(&String::from_utf8_lossy(text)),
             Self::Refused(text) => out.write_str(text),
-            Self::Stopped => out.write_str("the script was stopped"),
+            Self::Aborted => out.write_str("the script was stopped"),
         }
     }
 }
@@ -112,13 +112,13 @@ impl Guard {
     pub(super) fn stop(&self, reason: Error) -> mlua::Error {
         let mut stopped = self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
         stopped.get_or_insert(reason);
-        ScriptError::Stopped.into()
+        ScriptError::Aborted.into()
     }
 
     /// Stops a script that takes too much memory.
     pub(super) fn stop_for_memory(&self) -> mlua::Error {
         let text = "ERR the script took more than 64 MiB of memory and was stopped: nothing that it changed was written";
-        self.stop(Error::Stopped(Bytes::from_static(text.as_bytes())))
+        self.stop(Error::Aborted(Bytes::from_static(text.as_bytes())))
     }
 
     /// Why the script was stopped, if it was.
@@ -142,7 +142,7 @@ impl Guard {
         }
         let text =
             "ERR the script ran for too long and was stopped: nothing that it changed was written";
-        Err(self.stop(Error::Stopped(Bytes::from_static(text.as_bytes()))))
+        Err(self.stop(Error::Aborted(Bytes::from_static(text.as_bytes()))))
     }
 
     /// Counts the call of a function, which may read all the memory of the Lua state. Fails only once, so that the functions that handle
@@ -160,7 +160,7 @@ impl Guard {
     /// What a script gets when it has caught an error. Fails if the script was stopped.
     pub(super) fn caught(&self, lua: &Lua, value: Value) -> mlua::Result<Value> {
         if self.is_stopped() {
-            return Err(ScriptError::Stopped.into());
+            return Err(ScriptError::Aborted.into());
         }
         let is_out_of_memory = match &value {
             Value::String(text) => *text.as_bytes() == *b"not enough memory",
@@ -180,7 +180,7 @@ impl Guard {
                 error_table(lua, text.as_bytes(), false).map(Value::Table)
             }
             Some(ScriptError::Text(text)) => lua.create_string(text).map(Value::String),
-            Some(ScriptError::Stopped) => Err(ScriptError::Stopped.into()),
+            Some(ScriptError::Aborted) => Err(ScriptError::Aborted.into()),
             None => lua.create_string(error.to_string()).map(Value::String),
         }
     }

@@ -50,6 +50,6 @@ impl<'a> Meter<'a> {
 
     fn guard(&self) -> mlua::Result<Arc<Guard>> {
         let guard = self.lua.app_data_ref::<Arc<Guard>>();
-        Ok(Arc::clone(&*guard.ok_or(ScriptError::Stopped)?))
+        Ok(Arc::clone(&*guard.ok_or(ScriptError::Aborted)?))
     }
 }

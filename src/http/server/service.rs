@@ -18,7 +18,7 @@ use sterna_core::Collection;
 use sterna_wire::Utc;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Caller, Client, Entry, Error, ErrorKind, Need, NodeHandle};
+use crate::api::{Caller, Client, Entry, Error, ErrorKind, NodeHandle, Privilege};
 use crate::http::console::serve_page;
 use crate::http::data::key_request::KeyRequest;
 use crate::http::data::{collection, counter, key};
@@ -206,8 +206,12 @@ impl<N: NodeHandle> Dispatcher<N> {
         if let Some(path) = KeyPath::parse(parts.uri.path()) {
             if !matches!(caller, Caller::Anybody) {
                 let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
-                let need = if is_read { Need::Read } else { Need::Write };
-                caller.check(need, Some(&decode_name(path.keyspace)?))?;
+                let privilege = if is_read {
+                    Privilege::Read
+                } else {
+                    Privilege::Write
+                };
+                caller.check(privilege, Some(&decode_name(path.keyspace)?))?;
                 caller.check_key(&path.key()?)?;
             }
             let key_request = KeyRequest {

@@ -6,15 +6,15 @@ use sterna_wire::hash_token;
 use super::super::routes::{ROUTES, Route, Verb};
 use super::super::{Options, Security};
 use super::client::Server;
-use crate::api::{Need, NodeHandle as _};
+use crate::api::{NodeHandle as _, Privilege};
 use crate::node::MetadataChange;
 use crate::placement::{AccessToken, Permission};
 
 /// What each route must need. A new route has to be added here.
-fn need(route: &Route) -> Need {
+fn privilege(route: &Route) -> Privilege {
     let is_read = matches!(route.verb, Verb::Get | Verb::Head);
     match route.path {
-        "/healthz" | "/readyz" | "/openapi.json" | "/v1/access" => Need::Open,
+        "/healthz" | "/readyz" | "/openapi.json" | "/v1/access" => Privilege::Open,
         "/metrics"
         | "/v1/status"
         | "/v1/cluster"
@@ -24,7 +24,7 @@ fn need(route: &Route) -> Need {
         | "/v1/regions/{region}"
         | "/v1/digests"
         | "/v1/leaders/{keyspace}"
-        | "/v1/wait" => Need::Authenticated,
+        | "/v1/wait" => Privilege::Authenticated,
         "/v1/kv/{keyspace}"
         | "/v1/counter/{keyspace}"
         | "/v1/set/{keyspace}"
@@ -32,17 +32,17 @@ fn need(route: &Route) -> Need {
         | "/v1/conflicts/{keyspace}"
         | "/v1/keys/{keyspace}"
         | "/v1/keys/{keyspace}/{key}"
-        | "/v1/batch/{keyspace}/get" => Need::Read,
-        "/v1/batch/{keyspace}/put" => Need::Write,
+        | "/v1/batch/{keyspace}/get" => Privilege::Read,
+        "/v1/batch/{keyspace}/put" => Privilege::Write,
         "/v1/kv/{keyspace}/{key}"
         | "/v1/counter/{keyspace}/{key}"
         | "/v1/set/{keyspace}/{key}"
         | "/v1/map/{keyspace}/{key}"
         | "/v1/changes/{keyspace}" => {
             if is_read {
-                Need::Read
+                Privilege::Read
             } else {
-                Need::Write
+                Privilege::Write
             }
         }
         "/v1/topology"
@@ -56,7 +56,7 @@ fn need(route: &Route) -> Need {
         | "/v1/dev/regions/{region}"
         | "/v1/dev/load"
         | "/v1/dev/redis/{region}"
-        | "/v1/dev/clock" => Need::Admin,
+        | "/v1/dev/clock" => Privilege::Admin,
         other => panic!("who may use {other}? Add it to this list"),
     }
 }
@@ -106,22 +106,24 @@ async fn every_route_needs_its_permission() {
     };
     add(&server, "prefixed", prefixed).await;
     for route in &ROUTES {
-        let need = need(route);
+        let privilege = privilege(route);
         let has_keyspace = route.path.contains("{keyspace}");
         for name in ["", "reader", "writer", "admin", "elsewhere", "prefixed"] {
-            let is_allowed = match (need, name) {
-                (Need::Open, _) | (_, "admin") => true,
-                (_, "") | (Need::Admin, _) => false,
-                (Need::Read | Need::Write | Need::Authenticated, "elsewhere") => !has_keyspace,
+            let is_allowed = match (privilege, name) {
+                (Privilege::Open, _) | (_, "admin") => true,
+                (_, "") | (Privilege::Admin, _) => false,
+                (Privilege::Read | Privilege::Write | Privilege::Authenticated, "elsewhere") => {
+                    !has_keyspace
+                }
                 // A batch answers for each key, and a search keeps to the prefix.
-                (Need::Read | Need::Write, "prefixed") => {
+                (Privilege::Read | Privilege::Write, "prefixed") => {
                     route.path.starts_with("/v1/batch")
                         || route.path == "/v1/keys/{keyspace}"
-                        || route.path.starts_with("/v1/changes") && need == Need::Write
+                        || route.path.starts_with("/v1/changes") && privilege == Privilege::Write
                 }
-                (Need::Authenticated, _) => true,
-                (Need::Read, _) => name == "reader",
-                (Need::Write, _) => name == "writer",
+                (Privilege::Authenticated, _) => true,
+                (Privilege::Read, _) => name == "reader",
+                (Privilege::Write, _) => name == "writer",
             };
             let path = route
                 .path

@@ -5,7 +5,7 @@ use sterna_core::KeyspaceId;
 use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Caller, Error, ErrorKind, Need, NodeHandle};
+use crate::api::{Api, Caller, Error, ErrorKind, NodeHandle, Privilege};
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{api_error, error};
 
@@ -115,12 +115,12 @@ impl ClientState {
     /// The client's keyspace, if the client has this permission in it.
     pub(super) fn keyspace_for<N: NodeHandle>(
         &self,
-        need: Need,
+        privilege: Privilege,
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
         let refusal = |why| api_error(&why);
         let keyspace = api.redis_keyspace(&self.caller).map_err(refusal)?;
-        let checked = self.caller.check(need, Some(&keyspace.name));
+        let checked = self.caller.check(privilege, Some(&keyspace.name));
         checked.map(|()| keyspace.id).map_err(refusal)
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sterna_core::{Capacity, Eviction, glob};
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Caller, Need, NodeHandle};
+use crate::api::{Api, Caller, NodeHandle, Privilege};
 use crate::redis::RedisServer;
 use crate::redis::reply::{api_error, error, unknown_subcommand, wrong_arity};
 
@@ -164,11 +164,11 @@ pub(super) fn changes<N: NodeHandle>(
     caller: &Caller,
     api: &Api<N>,
 ) -> Result<Vec<(&'static str, Bytes)>, Reply> {
-    let needs = |need| {
-        let checked = caller.check(need, None);
+    let needs = |privilege| {
+        let checked = caller.check(privilege, None);
         checked.map_err(|why| api_error(&why))
     };
-    needs(Need::Write)?;
+    needs(Privilege::Write)?;
     let (pairs @ [_, ..], []) = arguments.get(1..).unwrap_or_default().as_chunks() else {
         return Err(error(wrong_arity("config|set")));
     };
@@ -183,7 +183,7 @@ pub(super) fn changes<N: NodeHandle>(
             )));
         };
         if known == TRACKED_KEYS_MAX {
-            needs(Need::Admin)?;
+            needs(Privilege::Admin)?;
         }
         if let Some(why) = refusal(known, value, capacity(caller, api)) {
             return Err(error(format!(

@@ -5,7 +5,7 @@ use sterna_core::KeyspaceId;
 use sterna_core::node::{Publication, Topic, TopicKind};
 use sterna_evaluator::Reply;
 
-use crate::api::{Api, Error, Need, NodeHandle};
+use crate::api::{Api, Error, NodeHandle, Privilege};
 use crate::node::{Delivery, Subscriber};
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{api_error, encoded, error, push, unknown_subcommand, wrong_arity};
@@ -83,7 +83,7 @@ impl ClientState {
         api: &Api<N>,
     ) -> Bytes {
         let (kind, word) = kind(name);
-        let keyspace = match self.may_use(kind, topics, Need::Read, api) {
+        let keyspace = match self.may_use(kind, topics, Privilege::Read, api) {
             Ok(keyspace) => keyspace,
             Err(reply) => return encoded(&reply, self.protocol),
         };
@@ -154,7 +154,7 @@ impl ClientState {
             return Err(error(wrong_arity("publish")));
         };
         Ok(Publication {
-            keyspace: self.may_use(TopicKind::Channel, [channel], Need::Write, api)?,
+            keyspace: self.may_use(TopicKind::Channel, [channel], Privilege::Write, api)?,
             is_sharded: name == b"spublish",
             channel: channel.clone(),
             message: message.clone(),
@@ -167,12 +167,12 @@ impl ClientState {
             return error(wrong_arity("pubsub"));
         };
         let name = subcommand.to_ascii_lowercase();
-        let (need, counted) = if name.ends_with(b"numsub") {
-            (Need::Authenticated, rest)
+        let (privilege, counted) = if name.ends_with(b"numsub") {
+            (Privilege::Authenticated, rest)
         } else {
-            (Need::Read, &[][..])
+            (Privilege::Read, &[][..])
         };
-        let keyspace = match self.may_use(TopicKind::Channel, counted, need, api) {
+        let keyspace = match self.may_use(TopicKind::Channel, counted, privilege, api) {
             Ok(keyspace) => keyspace,
             Err(reply) => return reply,
         };
@@ -214,7 +214,7 @@ impl ClientState {
         names.retain(|name| subscriber.count(kind(name).0) > 0);
         let is_allowed = names.iter().all(|name| {
             let (kind, _) = kind(name);
-            let found = self.may_use(kind, subscriber.names(kind), Need::Read, api);
+            let found = self.may_use(kind, subscriber.names(kind), Privilege::Read, api);
             found.is_ok_and(|keyspace| keyspace == subscriber.keyspace())
         });
         if is_allowed {
@@ -231,16 +231,16 @@ impl ClientState {
         &self,
         kind: TopicKind,
         topics: impl IntoIterator<Item = &'a Bytes>,
-        need: Need,
+        privilege: Privilege,
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
-        let keyspace = self.keyspace_for(need, api)?;
+        let keyspace = self.keyspace_for(privilege, api)?;
         // On these channels, each message is checked by the key that it is about.
         let is_about_keys =
             |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;
         topics
             .into_iter()
-            .filter(|topic| need != Need::Read || !is_about_keys(topic))
+            .filter(|topic| privilege != Privilege::Read || !is_about_keys(topic))
             .try_for_each(|topic| self.check_topic(kind, topic))
             .map_err(|why| api_error(&why))?;
         Ok(keyspace)

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use sterna_core::NodeId;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Need, NodeHandle};
+use crate::api::{Api, NodeHandle, Privilege};
 use crate::redis::RedisServer;
 use crate::redis::clients::{ClientFilter, ClientKind, Page, Unblock};
 use crate::redis::connection::client_state::ClientState;
@@ -111,7 +111,7 @@ impl ClientState {
 
     /// The connections that the client may list and kill: all for an administrator, otherwise those of its token.
     fn visible_clients(&self) -> ClientFilter {
-        let is_admin = self.caller.check(Need::Admin, None).is_ok();
+        let is_admin = self.caller.check(Privilege::Admin, None).is_ok();
         ClientFilter {
             owner: (!is_admin).then(|| self.user().to_owned()),
             ..ClientFilter::default()

@@ -10,7 +10,7 @@ use sterna_core::KeyspaceId;
 use sterna_core::evaluation::Statement;
 use sterna_evaluator::{Reply, parse_integer};
 
-use crate::api::{Api, Need, NodeHandle};
+use crate::api::{Api, NodeHandle, Privilege};
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{error, unknown_subcommand, wrong_arity};
 
@@ -142,8 +142,8 @@ impl SlowLog {
             return error(wrong_arity("slowlog"));
         };
         let (reader, caller) = (Issuer::of(state, api), &state.caller);
-        let may = |need| caller.check(need, None).is_ok();
-        let (may_read, is_admin) = (may(Need::Read), may(Need::Admin));
+        let may = |privilege| caller.check(privilege, None).is_ok();
+        let (may_read, is_admin) = (may(Privilege::Read), may(Privilege::Admin));
         let is_visible = |Entry { issuer, .. }: &Entry| {
             may_read
                 && (is_admin || issuer.user == reader.user)

@@ -7,7 +7,7 @@ use sterna_core::Feature;
 use sterna_evaluator::{Reply, ScriptUse, find, keys, parse_integer};
 use tokio::time::timeout;
 
-use crate::api::{Api, Need, NodeHandle};
+use crate::api::{Api, NodeHandle, Privilege};
 use crate::node::{StaleKeys, Tracker};
 use crate::redis::RedisServer;
 use crate::redis::connection::client_state::ClientState;
@@ -81,7 +81,7 @@ impl ClientState {
                 "ERR CLIENT TRACKING is available after `sterna upgrade finish`",
             ));
         }
-        let keyspace = self.keyspace_for(Need::Read, api)?;
+        let keyspace = self.keyspace_for(Privilege::Read, api)?;
         check_change(self.tracking.as_ref(), options.mode, &prefixes)?;
         if options.mode == Mode::Broadcast && prefixes.is_empty() {
             prefixes.push(&[]);
@@ -166,7 +166,7 @@ impl ClientState {
             let reads = statement.commands.iter().filter(|command| is_read(command));
             let read = reads.flat_map(|command| keys(command));
             let allowed = read.filter(|key| self.caller.check_key(key).is_ok());
-            pipeline.cached.extend(allowed.cloned());
+            pipeline.tracked_keys.extend(allowed.cloned());
         }
     }
 

@@ -27,7 +27,7 @@ use super::pipeline::{NextAction, Pipeline, StatementKind, size};
 
 /// The maximum number of keys that a client may watch.
 const WATCHED_MAX: usize = 1 << 16;
-/// The maximum number of [`Pipeline::postponed`] commands in a transaction. Their replies may be long.
+/// The maximum number of [`Pipeline::after_exec`] commands in a transaction. Their replies may be long.
 const POSTPONED_MAX: usize = 16;
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 
@@ -68,8 +68,8 @@ pub(crate) enum ReplyMode {
 #[derive(Debug, Default)]
 struct Transaction {
     commands: Vec<Vec<Bytes>>,
-    /// Becomes [`Pipeline::postponed`].
-    postponed: Vec<(usize, Vec<Bytes>)>,
+    /// Becomes [`Pipeline::after_exec`].
+    after_exec: Vec<(usize, Vec<Bytes>)>,
     bytes: usize,
     arguments: usize,
     /// A command was refused, so `EXEC` will fail.
@@ -374,7 +374,7 @@ impl ClientState {
         let Some(transaction) = &mut self.transaction else {
             return;
         };
-        if transaction.postponed.len() == POSTPONED_MAX {
+        if transaction.after_exec.len() == POSTPONED_MAX {
             let text = format!(
                 "ERR a transaction may have at most {POSTPONED_MAX} of INFO, PUBSUB, SLOWLOG and SPUBLISH"
             );
@@ -382,7 +382,7 @@ impl ClientState {
         }
         transaction.bytes += size(command.iter());
         transaction
-            .postponed
+            .after_exec
             .push((transaction.commands.len(), command));
         self.queue(vec!["PING".into()], pipeline);
     }
@@ -411,7 +411,7 @@ impl ClientState {
         {
             pipeline.last_kind = StatementKind::Select(database);
         }
-        pipeline.postponed = transaction.postponed;
+        pipeline.after_exec = transaction.after_exec;
         pipeline.push(statement);
     }
 

@@ -11,7 +11,7 @@ use sterna_evaluator::Reply;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
-use crate::api::{Api, Need, NodeHandle};
+use crate::api::{Api, NodeHandle, Privilege};
 use crate::node::{InvalidationQueue, StaleKeys};
 use crate::redis::commands::pubsub::INVALIDATIONS;
 use crate::redis::reply::push;
@@ -61,7 +61,8 @@ impl ClientState {
             keys.retain(|key| self.caller.check_key(key).is_ok());
             let keyspace = api.topology.keyspace(*keyspace);
             !keys.is_empty()
-                && keyspace.is_some_and(|it| self.caller.check(Need::Read, Some(&it.name)).is_ok())
+                && keyspace
+                    .is_some_and(|it| self.caller.check(Privilege::Read, Some(&it.name)).is_ok())
         });
     }
 

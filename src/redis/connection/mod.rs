@@ -148,7 +148,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 continue;
             }
             let pushes = pipeline.pushes.split().freeze();
-            let replies = self.evaluate(&mut pipeline, &api).await;
+            let replies = self.run_pipeline(&mut pipeline, &api).await;
             let replies = if pipeline.suppresses_replies {
                 pushes
             } else {
@@ -164,7 +164,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 self.unfinished = Some(pipeline);
                 continue;
             }
-            // A client that has given up waiting for a leader may have sent its commands elsewhere.
+            // A client that has given up waiting for a leader may have resent its commands to another node: they must not run twice.
             if pipeline.next == NextAction::Close
                 || self.input.is_disconnected && self.dispatcher.is_retrying()
             {
@@ -297,10 +297,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     }
 
     /// Runs a prefix of a pipeline's statements, removes it from the pipeline, and returns the encoded replies.
-    async fn evaluate(&mut self, pipeline: &mut Pipeline, api: &Api<N>) -> Bytes {
+    async fn run_pipeline(&mut self, pipeline: &mut Pipeline, api: &Api<N>) -> Bytes {
         let publish = |publication| api.node.publish(publication);
         if pipeline.has_published {
-            self.dispatcher.on_effect();
+            self.dispatcher.on_side_effect();
         }
         if pipeline.statements.is_empty() {
             return pipeline.join(&[], self.state.protocol, publish);
@@ -312,7 +312,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             && !is_blocking
             && !matches!(pipeline.last_kind, StatementKind::Distributed(_))
         {
-            tracking.tracker.on_read(&pipeline.cached);
+            tracking.tracker.on_read(&pipeline.tracked_keys);
         }
         let began = Instant::now();
         let mut replies = match &pipeline.last_kind {
@@ -331,7 +331,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         };
         if let Some(tracking) = self.state.tracking.as_ref().filter(|_| is_blocking) {
             // Invalidations may have overtaken the reply to a blocking command, so the client must not cache it.
-            tracking.tracker.invalidate(&pipeline.cached);
+            tracking.tracker.invalidate(&pipeline.tracked_keys);
         }
         let time = began.elapsed();
         self.observe(&statements, &replies, &pipeline.last_kind, time, api);
@@ -346,25 +346,25 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
                 _ => {}
             }
-            for (index, command) in &pipeline.postponed {
+            for (index, command) in &pipeline.after_exec {
                 if let Reply::Array(results) = last
                     && let Some(result) = results.get_mut(*index)
                 {
-                    *result = Box::pin(self.run_postponed(command, api)).await;
+                    *result = Box::pin(self.run_after_exec(command, api)).await;
                 }
             }
         }
         pipeline.join(&replies, self.state.protocol, publish)
     }
 
-    /// Runs one of the [`Pipeline::postponed`] commands.
-    async fn run_postponed(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
+    /// Runs one of the [`Pipeline::after_exec`] commands.
+    async fn run_after_exec(&mut self, command: &[Bytes], api: &Api<N>) -> Reply {
         let arguments = command.get(1..).unwrap_or_default();
         match command.first().and_then(|name| commands::known_name(name)) {
             Some("pubsub") => self.state.pubsub(arguments, api),
             Some("slowlog") => self.server.slow_log.command(arguments, &self.state, api),
             Some("spublish") => {
-                self.dispatcher.on_effect();
+                self.dispatcher.on_side_effect();
                 self.state.publish(b"spublish", arguments, api)
             }
             _ => {

@@ -67,9 +67,9 @@ pub(crate) struct Pipeline {
     bytes: usize,
     pub(super) last_kind: StatementKind,
     /// The local commands, such as `INFO`, in the transaction that ends the pipeline, with their positions. They run after the transaction.
-    pub(super) postponed: Vec<(usize, Vec<Bytes>)>,
+    pub(super) after_exec: Vec<(usize, Vec<Bytes>)>,
     /// The keys that the statements read and the client caches.
-    pub(crate) cached: Vec<Bytes>,
+    pub(crate) tracked_keys: Vec<Bytes>,
     pub(super) next: NextAction,
     /// Whether any command publishes a message from this node.
     pub(super) has_published: bool,
@@ -96,7 +96,7 @@ impl Pipeline {
         self.statements.len() + self.replies.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_FULL
             || self.last_kind != StatementKind::Plain
-            || !self.postponed.is_empty()
+            || !self.after_exec.is_empty()
             || self.next != NextAction::Continue
     }
 

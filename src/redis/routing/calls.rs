@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::api::{
-    Api, Caller, Error, Need, NodeHandle, OptionNames, RequestContext, RequestOptions,
+    Api, Caller, Error, NodeHandle, OptionNames, Privilege, RequestContext, RequestOptions,
 };
 use crate::redis::Port;
 use crate::redis::clients::{Blocking, ClientRecord, Unblock};
@@ -77,7 +77,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
     ) -> Vec<Reply> {
         let scripts = &self.server.scripts;
-        // Also false once reading ahead has stopped, because a disconnect would then go unnoticed.
+        // A client whose input buffer is full counts as disconnected, because a real disconnect would go unnoticed.
         let mut is_connected = !self.input.is_disconnected;
         loop {
             let context = DispatchContext {
@@ -202,7 +202,7 @@ pub(crate) fn request_context<'a, N: NodeHandle>(
         names: &OPTION_NAMES,
     };
     let keyspace = api.redis_keyspace(caller)?;
-    api.request(caller, Need::Authenticated, keyspace, options)
+    api.request(caller, Privilege::Authenticated, keyspace, options)
 }
 
 /// Marks a client as blocked in `INFO` and `CLIENT LIST`, until dropped.

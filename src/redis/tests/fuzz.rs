@@ -196,7 +196,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         cancelled: Vec::new(),
         first_deadline: sterna_core::Wall(0),
         sweep: None,
-        is_alone: false,
+        is_single_region: false,
         is_space_low: false,
         cache: sterna_core::evaluation::EvictionWork::default(),
         key_bytes_max: 1000,

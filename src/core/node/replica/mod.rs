@@ -26,7 +26,7 @@ use crate::node::fence::{Fence, Fenced, SeenFences};
 use crate::node::layout::{node_of, replica_id};
 use crate::node::pending::{Pending, SEND_AGAIN};
 use crate::node::query::Query;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::node::tuning::GroupTuning;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, Written};
@@ -111,7 +111,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new(saved: Option<Saved>, applied: Applied, turn: &mut Turn<'_>) -> Self {
+    pub(super) fn new(saved: Option<Saved>, applied: Applied, step: &mut StepContext<'_>) -> Self {
         let partition = applied.partition;
         let last_index =
             |saved: &Saved| saved.log_start.position.index + saved.entries.len() as u64;
@@ -130,7 +130,7 @@ impl Replica {
             replicator: None,
             change_times: ChangeTimes::default(),
             region_leaders: BTreeMap::new(),
-            readiness: Readiness::new(turn.layout().is_joining(partition)),
+            readiness: Readiness::new(step.layout().is_joining(partition)),
             fences: SeenFences::default(),
             writes: Writes::default(),
             reads: Reads::default(),
@@ -146,12 +146,12 @@ impl Replica {
         };
         // Without a log, the store may have half a snapshot, or what is left of a deleted replica.
         if saved.as_ref().is_none_or(Saved::has_no_log) {
-            replica.clear(None, turn);
+            replica.clear(None, step);
         }
         if let Some(saved) = saved {
-            replica.start_raft(saved, turn);
+            replica.start_raft(saved, step);
         }
-        replica.bootstrap(turn);
+        replica.bootstrap(step);
         replica
     }
 
@@ -173,10 +173,10 @@ impl Replica {
         }
     }
 
-    fn start_raft(&mut self, saved: Saved, turn: &mut Turn<'_>) {
-        let config = &turn.context.config;
+    fn start_raft(&mut self, saved: Saved, step: &mut StepContext<'_>) {
+        let config = &step.context.config;
         let me = replica_id(config.layout.me, config.disk);
-        match Raft::new(me, self.raft_config(turn.context), saved) {
+        match Raft::new(me, self.raft_config(step.context), saved) {
             Ok(mut raft) => {
                 // Another leader would hand over to the preferred one soon, which delays the changes for other regions.
                 if config.layout.members(self.partition).first() == Some(&config.layout.me) {
@@ -184,21 +184,21 @@ impl Replica {
                 }
                 self.raft = Some(raft);
             }
-            Err(error) => self.report_diverged(&error, turn),
+            Err(error) => self.report_diverged(&error, step),
         }
     }
 
-    fn report_diverged(&self, error: &Error, turn: &mut Turn<'_>) {
-        turn.report(Report::Diverged(self.partition, error.to_string()));
+    fn report_diverged(&self, error: &Error, step: &mut StepContext<'_>) {
+        step.report(Report::Diverged(self.partition, error.to_string()));
     }
 
     /// Bootstraps the Raft group once every node of the region has answered that it never had the partition. If one has it,
     /// this replica joins the existing group. Returns whether it did either.
     ///
     /// For a strong partition, every node of the cluster must answer: the keyspace may have been in other regions before.
-    pub(super) fn bootstrap(&mut self, turn: &mut Turn<'_>) -> bool {
+    pub(super) fn bootstrap(&mut self, step: &mut StepContext<'_>) -> bool {
         let has_begun = |raft: &Raft| raft.term() > 0 || raft.last().index > 0;
-        let layout = turn.layout();
+        let layout = step.layout();
         if !self.is_uninitialized
             || self.leaving == Leaving::Deleting
             || self.raft.as_ref().is_some_and(has_begun)
@@ -208,21 +208,21 @@ impl Replica {
         }
         let has_partition =
             |neighbour: &Neighbour| neighbour.initialized.get(&self.partition).copied();
-        let mut neighbours = turn.context.neighbours.values();
+        let mut neighbours = step.context.neighbours.values();
         if neighbours.any(|neighbour| has_partition(neighbour) == Some(true)) {
-            self.start_raft(Saved::default(), turn);
+            self.start_raft(Saved::default(), step);
             return true;
         }
-        if turn.context.config.lost.contains(&self.partition) {
+        if step.context.config.lost.contains(&self.partition) {
             return false;
         }
-        let mut voters = vec![replica_id(layout.me, turn.context.config.disk)];
+        let mut voters = vec![replica_id(layout.me, step.context.config.disk)];
         let replicas = layout.members(self.partition);
         for node in layout.peers(self.partition.keyspace) {
-            let Some(neighbour) = turn.context.neighbours.get(&node) else {
+            let Some(neighbour) = step.context.neighbours.get(&node) else {
                 return false;
             };
-            let is_overruled = turn.context.config.starts_empty
+            let is_overruled = step.context.config.starts_empty
                 && layout.is_strong(self.partition.keyspace)
                 && !replicas.contains(&node);
             // A node with another layout may create the group with other members.
@@ -248,7 +248,7 @@ impl Replica {
             log_start: None,
             log: Some(log),
         });
-        self.start_raft(saved, turn);
+        self.start_raft(saved, step);
         self.readiness.begin_anew();
         true
     }
@@ -330,9 +330,9 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_log_synced(&mut self, write: WriteId, turn: &mut Turn<'_>) {
+    pub(super) fn on_log_synced(&mut self, write: WriteId, step: &mut StepContext<'_>) {
         if self.disk.may_clear_after(write) {
-            self.disk.clear(turn.services);
+            self.disk.clear(step.services);
         }
         if let Some(raft) = &mut self.raft {
             raft.on_synced(write);
@@ -342,7 +342,7 @@ impl Replica {
     }
 
     /// The writer has done a sync.
-    pub(super) fn on_store_synced(&mut self, number: u64, turn: &mut Turn<'_>) {
+    pub(super) fn on_store_synced(&mut self, number: u64, step: &mut StepContext<'_>) {
         match self.disk.on_store_synced(number) {
             Some(AfterSync::CompactLog(to)) => {
                 if let Some(raft) = &mut self.raft {
@@ -354,21 +354,21 @@ impl Replica {
                     fetch.on_cleared();
                 }
             }
-            Some(AfterSync::BeginLog(start)) => self.begin_log(start, turn),
+            Some(AfterSync::BeginLog(start)) => self.begin_log(start, step),
             None => {}
         }
     }
 
     /// Clears the store, after the Raft log if there is one.
-    fn clear(&mut self, log_deletion: Option<Persist>, turn: &mut Turn<'_>) {
+    fn clear(&mut self, log_deletion: Option<Persist>, step: &mut StepContext<'_>) {
         self.applied = Applied::empty(self.partition);
         self.given_to_applier = 0;
         match log_deletion {
             Some(deletion) => {
-                let outputs = &mut turn.services.outputs;
+                let outputs = &mut step.services.outputs;
                 self.disk.clear_with_log(deletion, outputs);
             }
-            None => self.disk.clear(turn.services),
+            None => self.disk.clear(step.services),
         }
     }
 
@@ -389,9 +389,9 @@ impl Replica {
         &mut self,
         from: NodeId,
         message: sterna_consensus::Message,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
-        let Some(neighbour) = turn.context.neighbours.get(&from) else {
+        let Some(neighbour) = step.context.neighbours.get(&from) else {
             return;
         };
         let Some(raft) = &mut self.raft else { return };
@@ -400,22 +400,26 @@ impl Replica {
                 Error::Diverged { .. } | Error::Damaged(_) => {
                     // A replica that has lost log entries must not vote.
                     self.raft = None;
-                    self.report_diverged(&error, turn);
+                    self.report_diverged(&error, step);
                 }
                 Error::TwoLeaders { .. } | Error::Invalid(_) => {
                     let report = Report::InvalidMessage(self.partition, from, error.to_string());
-                    turn.report(report);
+                    step.report(report);
                 }
             }
         }
     }
 
     /// Accepts a client request. Returns it if this replica does not lead, or cannot serve it yet.
-    pub(super) fn submit(&mut self, pending: Pending, turn: &mut Turn<'_>) -> Option<Pending> {
+    pub(super) fn submit(
+        &mut self,
+        pending: Pending,
+        step: &mut StepContext<'_>,
+    ) -> Option<Pending> {
         if !self.is_leader() || self.applied.state.cache.is_emptying() {
             return Some(pending);
         }
-        self.follow_leadership(turn.present, turn.context);
+        self.follow_leadership(step.clocks, step.context);
         let Some(replicator) = &self.replicator else {
             return Some(pending);
         };
@@ -424,46 +428,46 @@ impl Replica {
             pending.request.operation,
             Operation::AwaitReplication { .. }
         );
-        match self.readiness.admit(turn.present.time) {
+        match self.readiness.admit(step.clocks.time) {
             _ if is_for_region => {}
             Admission::Serve => {}
             Admission::Refuse => {
-                pending.reply(Outcome::NotYet, &mut turn.services.outputs);
+                pending.reply(Outcome::NotYet, &mut step.services.outputs);
                 return None;
             }
             Admission::Wait => return Some(pending),
         }
-        if pending.request.operation.may_write() && self.awaits_version(turn.context) {
+        if pending.request.operation.may_write() && self.awaits_version(step.context) {
             return Some(pending);
         }
-        let may_be_reachable = |region| replicator.may_be_reachable(turn.present.time, region);
+        let may_be_reachable = |region| replicator.may_be_reachable(step.clocks.time, region);
         if pending.is_write()
-            && turn.layout().consistency(&pending.request) == Consistency::AllRegions
+            && step.layout().consistency(&pending.request) == Consistency::AllRegions
             && !replicator.regions().copied().all(may_be_reachable)
         {
-            pending.fail(Unavailable::Region, &mut turn.services.outputs);
+            pending.fail(Unavailable::Region, &mut step.services.outputs);
             return None;
         }
         let applied = &self.applied.state.coverage.applied;
         let waits = &mut self.region_waits;
-        let pending = waits.admit(pending, replicator, applied, turn)?;
-        self.execute(pending, turn)
+        let pending = waits.admit(pending, replicator, applied, step)?;
+        self.execute(pending, step)
     }
 
     /// Queues a write, or starts a linearizable read. Returns the request if this replica does not lead.
-    fn execute(&mut self, mut pending: Pending, turn: &mut Turn<'_>) -> Option<Pending> {
+    fn execute(&mut self, mut pending: Pending, step: &mut StepContext<'_>) -> Option<Pending> {
         let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
             return Some(pending);
         };
-        if pending.is_write() && turn.layout().is_closing(self.partition) {
+        if pending.is_write() && step.layout().is_closing(self.partition) {
             // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
             let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
-            pending.reply(refusal, &mut turn.services.outputs);
+            pending.reply(refusal, &mut step.services.outputs);
             return None;
         }
         if let Operation::StopWaiting(_, since) = pending.request.operation {
-            self.evaluations.on_left(since, turn);
-            pending.reply(SEND_AGAIN, &mut turn.services.outputs);
+            self.evaluations.on_client_gone(since, step);
+            pending.reply(SEND_AGAIN, &mut step.services.outputs);
             return None;
         }
         if pending.request.operation.is_task() {
@@ -471,11 +475,11 @@ impl Replica {
             return None;
         }
         if pending.is_write() {
-            let layout = turn.layout();
+            let layout = step.layout();
             // The clocks of the client's region may be behind.
             if layout.is_strong(self.partition.keyspace) {
                 let window = u64::try_from(layout.limits.operation_window.as_micros()).unwrap_or(0);
-                pending.remember_until(Wall(turn.present.wall.0.saturating_add(window)));
+                pending.remember_until(Wall(step.clocks.wall.0.saturating_add(window)));
             }
             self.writes.push(pending);
             return None;
@@ -483,17 +487,17 @@ impl Replica {
         let Ok(read) = raft.read() else {
             return Some(pending);
         };
-        let now = Wall(turn.timestamp().micros);
+        let now = Wall(step.timestamp().micros);
         self.reads.push(read, now, pending);
         None
     }
 
     /// Reads this replica's applied state. If the read is linearizable, ReadIndex must have confirmed it.
-    pub(super) fn read_local(&mut self, at: Wall, pending: Pending, turn: &mut Turn<'_>) {
+    pub(super) fn read_local(&mut self, at: Wall, pending: Pending, step: &mut StepContext<'_>) {
         if let Operation::AwaitReplication { regions, .. } = &pending.request.operation {
             // Until the cache is emptied, the version vector lacks the floors that take the place of lost writes.
             if self.applied.state.cache.is_emptying() {
-                return turn.services.to_route.push(pending);
+                return step.services.to_route.push(pending);
             }
             let applied = self.applied.state.coverage.applied.clone();
             let outcome = Outcome::Replicated(applied.clone());
@@ -505,7 +509,7 @@ impl Replica {
         let operation = pending.request.operation.clone();
         let query = Query::Client(self.partition.records(), operation, at);
         self.queries
-            .send(QueryPurpose::Client(Box::new(pending)), query, turn);
+            .send(QueryPurpose::Client(Box::new(pending)), query, step);
     }
 
     /// Whether this replica can answer an `eventual` read without its leader.
@@ -555,25 +559,25 @@ impl Replica {
     /// Serves reads, writes new entries to the Raft log, passes committed ones to the applier, and returns the Raft messages to send.
     pub(super) fn flush(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) -> Vec<(NodeId, sterna_consensus::Message)> {
-        self.serve_reads(turn);
+        self.serve_reads(step);
         if !self.region_waits.is_empty() {
-            self.check_region_waits(turn);
+            self.check_region_waits(step);
         }
-        self.drop_needless_snapshot(turn);
-        self.evaluate(turn);
+        self.drop_needless_snapshot(step);
+        self.evaluate(step);
         let Some(raft) = &mut self.raft else {
             return Vec::new();
         };
-        self.writes.follow_log(raft, turn.present.time);
-        self.evaluations.follow_log(raft, turn.present.time);
+        self.writes.follow_log(raft, step.clocks.time);
+        self.evaluations.follow_log(raft, step.clocks.time);
         let ready = raft.take_ready();
         if let Some(write) = ready.persist {
             self.disk.write_log(write);
         }
-        if turn.services.unapplied < turn.context.config.unapplied_bytes_max {
-            self.disk.flush(&mut turn.services.outputs);
+        if step.services.unapplied < step.context.config.unapplied_bytes_max {
+            self.disk.flush(&mut step.services.outputs);
         }
         let has_state = self.snapshot_fetch.is_none() && !self.disk.is_clearing();
         if ready.committed > self.given_to_applier && has_state {
@@ -584,17 +588,17 @@ impl Replica {
             );
             let entries = (first..=ready.committed).map_while(|index| raft.entry(index).cloned());
             let entries: Vec<_> = entries.collect();
-            turn.services.unapplied += raft.bytes_between(first - 1, ready.committed);
+            step.services.unapplied += raft.bytes_between(first - 1, ready.committed);
             self.given_to_applier += entries.len() as u64;
             let apply = StoreOp::Apply(self.partition, first, entries);
-            turn.services.outputs.push(Output::Store(apply));
+            step.services.outputs.push(Output::Store(apply));
         }
         if let Some(from) = ready.snapshot_from.filter(|_| has_state) {
-            self.fetch_snapshot(node_of(from), turn);
+            self.fetch_snapshot(node_of(from), step);
         }
         // A message for a replica on a replaced disk must not reach its successor on the same node.
         let is_current = |node, to| {
-            let neighbour = turn.context.neighbours.get(&node);
+            let neighbour = step.context.neighbours.get(&node);
             neighbour.is_some_and(|neighbour| replica_id(node, neighbour.disk) == to)
         };
         let messages = ready.messages.into_iter();
@@ -650,22 +654,22 @@ impl Replica {
     }
 
     /// Proposes the queued writes. Returns whether there were any.
-    pub(super) fn propose_writes(&mut self, turn: &mut Turn<'_>) -> bool {
+    pub(super) fn propose_writes(&mut self, step: &mut StepContext<'_>) -> bool {
         let rules = self
-            .rules(turn.context)
+            .rules(step.context)
             .filter(|_| self.replicator.is_some());
         let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
             return false;
         };
-        let tuning = GroupTuning::of(turn.layout(), self.partition);
-        let now = turn.present.time;
+        let tuning = GroupTuning::of(step.layout(), self.partition);
+        let now = step.clocks.time;
         let is_fenced = |pending: &Pending| {
             pending.is_abandoned(now) || !self.fences.allows(pending.fence, raft.term())
         };
-        turn.services
+        step.services
             .to_route
             .extend(self.writes.take_queued_if(is_fenced));
-        self.writes.propose(raft, rules, tuning, turn)
+        self.writes.propose(raft, rules, tuning, step)
     }
 
     /// If this replica no longer leads: takes back the requests that had no effect, for another leader.
@@ -674,7 +678,7 @@ impl Replica {
             return Vec::new();
         }
         let writes = self.writes.take_queued().into_iter();
-        let tasks = if self.keeps_commands() {
+        let tasks = if self.is_serving_commands() {
             Vec::new()
         } else {
             self.evaluations.take_unserved()
@@ -685,33 +689,38 @@ impl Replica {
     }
 
     /// Answers confirmed rounds, and starts the next one.
-    fn evaluate(&mut self, turn: &mut Turn<'_>) {
+    fn evaluate(&mut self, step: &mut StepContext<'_>) {
         if !self.partition.is_evaluated() {
             return;
         }
-        self.serve_trackers(turn);
+        self.serve_trackers(step);
         if let (Some(raft), Some(_)) = (&self.raft, &self.replicator) {
             self.evaluations
-                .answer_confirmed(raft, &self.applied.state, turn);
+                .answer_confirmed(raft, &self.applied.state, step);
         }
-        self.enforce_capacity(turn);
+        self.enforce_capacity(step);
         if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
             let (local, evictions) = (&self.applied.local(), &mut self.evictions);
             self.evaluations
-                .begin(raft, local, replicator, evictions, &self.fences, turn);
+                .begin(raft, local, replicator, evictions, &self.fences, step);
         }
     }
 
     /// The evaluator has finished a round.
-    pub(super) fn on_evaluated(&mut self, number: u64, found: RoundOutcome, turn: &mut Turn<'_>) {
+    pub(super) fn on_evaluated(
+        &mut self,
+        number: u64,
+        found: RoundOutcome,
+        step: &mut StepContext<'_>,
+    ) {
         if let RoundOutcome::Evaluated(evaluation) = &found {
             self.evictions
-                .on_used(turn.present.time, &evaluation.cache.used);
+                .on_used(step.clocks.time, &evaluation.cache.used);
         }
-        let rules = self.rules(turn.context);
+        let rules = self.rules(step.context);
         if let (Some(raft), Some(rules)) = (&mut self.raft, rules) {
             self.evaluations
-                .on_evaluated(number, found, raft, rules, turn);
+                .on_evaluated(number, found, raft, rules, step);
         }
     }
 
@@ -730,22 +739,22 @@ impl Replica {
     }
 
     /// Answers the reads that ReadIndex has confirmed.
-    fn serve_reads(&mut self, turn: &mut Turn<'_>) {
+    fn serve_reads(&mut self, step: &mut StepContext<'_>) {
         if self.reads.is_empty() {
             return;
         }
-        self.raise_closed_timestamp(turn);
+        self.raise_closed_timestamp(step);
         let Some(raft) = &self.raft else { return };
         for (started_at, pending) in self.reads.take_confirmed(raft, &self.applied.state) {
-            self.read_local(started_at, pending, turn);
+            self.read_local(started_at, pending, step);
         }
     }
 
     /// A request may require that all later writes get greater timestamps than a given one ([`Operation::AwaitReplication`]). An
     /// empty write ensures that.
-    fn raise_closed_timestamp(&mut self, turn: &mut Turn<'_>) {
+    fn raise_closed_timestamp(&mut self, step: &mut StepContext<'_>) {
         let wanted = self.reads.wanted_timestamp();
-        let rules = self.rules(turn.context);
+        let rules = self.rules(step.context);
         let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
             return;
         };
@@ -753,7 +762,7 @@ impl Replica {
             return;
         }
         let command = Command::Write {
-            clock: turn.timestamp().max(wanted),
+            clock: step.timestamp().max(wanted),
             rules,
             writes: Vec::new(),
         };
@@ -764,7 +773,11 @@ impl Replica {
 
     /// The writer has applied log entries. Returns the requests whose entries were replaced in the log: they had no
     /// effect.
-    pub(super) fn on_applied(&mut self, mut applied: Applied, turn: &mut Turn<'_>) -> Vec<Pending> {
+    pub(super) fn on_applied(
+        &mut self,
+        mut applied: Applied,
+        step: &mut StepContext<'_>,
+    ) -> Vec<Pending> {
         let mut replaced = Vec::new();
         for (position, reply) in std::mem::take(&mut applied.replies) {
             let writes = self.writes.on_applied(position, &reply);
@@ -772,81 +785,84 @@ impl Replica {
             for (pending, result) in writes.done {
                 let outcome = result.map_or_else(Outcome::Denied, Outcome::Written);
                 if let Ok(written) = result
-                    && turn.layout().consistency(&pending.request) == Consistency::AllRegions
+                    && step.layout().consistency(&pending.request) == Consistency::AllRegions
                 {
                     // The later stages show how long it waits for the other regions.
-                    if let Some(times) = pending.times(writes.times, turn.present.time) {
-                        turn.services.view.stages.record_write(times);
+                    if let Some(times) = pending.times(writes.times, step.clocks.time) {
+                        step.services.view.stages.record_write(times);
                     }
                     let needed = changes_of(&written, &applied.state);
-                    self.reply_when_replicated(needed, outcome, pending, turn);
+                    self.reply_when_replicated(needed, outcome, pending, step);
                 } else {
-                    turn.reply_after(pending, outcome, writes.times);
+                    step.reply_after(pending, outcome, writes.times);
                 }
             }
-            self.invalidate_merged(&reply, turn);
+            self.invalidate_merged(&reply, step);
             self.evaluations
-                .on_applied(position, &reply, &applied.state, turn);
-            self.on_merged(&reply, turn);
+                .on_applied(position, &reply, &applied.state, step);
+            self.on_merged(&reply, step);
         }
         if let Some(fetch) = &mut self.snapshot_fetch {
             fetch.on_applied();
         }
         // The clock follows what is applied, so that the next leader assigns no earlier timestamps.
-        turn.services
-            .see_timestamp(turn.present, applied.state.closed_timestamp);
+        step.services
+            .see_timestamp(step.clocks, applied.state.closed_timestamp);
         if !self.disk.is_clearing() {
             self.applied = applied;
         }
-        self.advance(turn);
+        self.advance(step);
         replaced
     }
 
     /// Does what the applied state and the time allow.
-    fn advance(&mut self, turn: &mut Turn<'_>) {
-        self.continue_snapshot(turn);
-        self.compact_log(turn);
-        self.replicate(turn);
+    fn advance(&mut self, step: &mut StepContext<'_>) {
+        self.continue_snapshot(step);
+        self.compact_log(step);
+        self.replicate(step);
     }
 
     /// Begins to delete old log entries: first the changes that they made in the store must be synced.
-    fn compact_log(&mut self, turn: &mut Turn<'_>) {
+    fn compact_log(&mut self, step: &mut StepContext<'_>) {
         let Some(raft) = &self.raft else { return };
         let applied = self.applied.state.last_applied.index;
-        let end = self.log_compaction.end(self.partition, raft, applied, turn);
+        let end = self.log_compaction.end(self.partition, raft, applied, step);
         if let Some(end) = end.filter(|_| !self.disk.is_compacting()) {
             self.disk
-                .sync_store(AfterSync::CompactLog(end), turn.services);
+                .sync_store(AfterSync::CompactLog(end), step.services);
         }
     }
 
     /// Periodic work.
-    pub(super) fn maintain(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn maintain(&mut self, step: &mut StepContext<'_>) {
         if self.leader().is_some() {
-            self.leaderless_since = turn.present.time;
+            self.leaderless_since = step.clocks.time;
         }
-        self.advance(turn);
-        self.leave(turn);
-        if !turn.services.settled.partitions.contains(&self.partition)
-            && self.is_settled(turn.context)
+        self.advance(step);
+        self.leave(step);
+        if !step.services.settled.partitions.contains(&self.partition)
+            && self.is_settled(step.context)
         {
-            turn.services.settled.partitions.insert(self.partition);
+            step.services.settled.partitions.insert(self.partition);
         }
-        self.raise_version(turn.context);
+        self.raise_version(step.context);
         if let Some(raft) = &self.raft {
-            self.log_marks.follow(turn.present.time, raft.last().index);
+            self.log_marks.follow(step.clocks.time, raft.last().index);
         }
-        self.update_membership(turn);
-        self.transfer_to_preferred_leader(turn);
-        self.recover_without_quorum(turn);
+        self.update_membership(step);
+        self.transfer_to_preferred_leader(step);
+        self.recover_without_quorum(step);
     }
 
     /// Answers the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
         let writes = self.writes.expire(now, outputs).into_iter();
-        let tasks =
-            self.evaluations
-                .expire(now, self.keeps_commands(), self.given_to_applier, outputs);
+        let tasks = self.evaluations.expire(
+            now,
+            self.is_serving_commands(),
+            self.given_to_applier,
+            outputs,
+        );
         for pending in writes.chain(self.reads.expire(now)).chain(tasks) {
             pending.fail(Unavailable::NoLeader, outputs);
         }

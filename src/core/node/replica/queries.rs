@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::node::event::Output;
 use crate::node::pending::Pending;
 use crate::node::query::Query;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::{PageQuery, PartitionId, RegionId, Wall};
 
 /// What the answer to a query is for.
@@ -35,11 +35,11 @@ impl Queries {
         }
     }
 
-    pub(super) fn send(&mut self, purpose: QueryPurpose, query: Query, turn: &mut Turn<'_>) {
-        let number = turn.services.next_number();
+    pub(super) fn send(&mut self, purpose: QueryPurpose, query: Query, step: &mut StepContext<'_>) {
+        let number = step.services.next_number();
         self.purposes.insert(number, purpose);
         let query = Output::Query(number, self.partition, query);
-        turn.services.outputs.push(query);
+        step.services.outputs.push(query);
     }
 
     pub(super) fn on_answer(&mut self, number: u64) -> Option<QueryPurpose> {

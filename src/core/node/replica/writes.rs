@@ -8,7 +8,7 @@ use crate::Time;
 use crate::node::applier::encode;
 use crate::node::event::Output;
 use crate::node::pending::Pending;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::node::stages::EntryTimes;
 use crate::node::tuning::GroupTuning;
 use crate::request::{Denied, Written};
@@ -74,10 +74,10 @@ impl Writes {
         raft: &mut Raft,
         rules: Rules,
         tuning: &GroupTuning,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) -> bool {
         let mut has_proposed = false;
-        let max_offset = turn.layout().limits.max_offset;
+        let max_offset = step.layout().limits.max_offset;
         while !self.queue.is_empty() {
             let mut bytes = 0;
             let fits = |pending: &&Pending| {
@@ -87,7 +87,7 @@ impl Writes {
             };
             let count = self.queue.iter().take(BATCH_MAX).take_while(fits).count();
             let batch = self.queue.iter().take(count);
-            let clock = turn.timestamp();
+            let clock = step.timestamp();
             let command = Command::Write {
                 clock,
                 rules,
@@ -99,7 +99,7 @@ impl Writes {
             };
             has_proposed = true;
             let writes = self.queue.drain(..count).map(Some).collect();
-            let times = EntryTimes::begin(turn.present.time);
+            let times = EntryTimes::begin(step.clocks.time);
             let before = self
                 .proposed
                 .insert((index, term), Proposed { writes, times });

@@ -52,7 +52,7 @@ pub(super) fn reads(count: usize) -> Evaluation {
 }
 
 pub(super) fn blocks_on(key: Bytes) -> Evaluation {
-    with_results(vec![Evaluated::Waits(vec![key], Wanted::Element)])
+    with_results(vec![Evaluated::Blocked(vec![key], Wanted::Element)])
 }
 
 pub(super) fn with_results(results: Vec<Evaluated>) -> Evaluation {

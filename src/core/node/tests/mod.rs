@@ -96,9 +96,9 @@ struct Cluster {
     lost: BTreeSet<PartitionId>,
 }
 
-fn present(now: u64, skew: i64) -> Present {
+fn present(now: u64, skew: i64) -> ClockReading {
     let (time, wall) = (Time(now), Wall(now.saturating_add_signed(skew)));
-    Present { time, wall }
+    ClockReading { time, wall }
 }
 
 fn get(key: &str) -> Operation {

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use sterna_consensus::Config;
 use sterna_core::evaluation::{CommandBatch, Evaluate as _, Reply, Task, TaskOutcome};
 use sterna_core::node::{
-    Applier, DiskId, Input, Invalidation, Keyspace, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout,
-    Message, Node, NodeConfig, Output, Present, Publication, Report, RequestId, RequestLimits,
+    Applier, ClockReading, DiskId, Input, Invalidation, Keyspace, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
+    Layout, Message, Node, NodeConfig, Output, Publication, Report, RequestId, RequestLimits,
     StoreOp, UNAPPLIED_BYTES_MAX, answer,
 };
 use sterna_core::replicate::Settings;
@@ -128,8 +128,8 @@ impl Nodes {
         nodes
     }
 
-    fn present(&self) -> Present {
-        Present {
+    fn present(&self) -> ClockReading {
+        ClockReading {
             time: Time(self.now),
             wall: Wall(self.now),
         }

@@ -279,7 +279,7 @@ impl Region {
                 deadlines: Wall(0)..=Wall(now),
                 stable: self.machine.state().coverage.applied.clone(),
             }),
-            is_alone: false,
+            is_single_region: false,
             is_space_low: false,
             cache: EvictionWork {
                 eviction: self.eviction,

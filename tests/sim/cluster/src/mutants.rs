@@ -18,7 +18,7 @@ const RULES: &[Rule] = &[
     rule(
         "log entries are deleted when the records that they have changed are synced",
         "node/replica/mod.rs",
-        ".sync_store(AfterSync::CompactLog(end), turn.services);",
+        ".sync_store(AfterSync::CompactLog(end), step.services);",
         ".is_clearing(); if let Some(raft) = &mut self.raft { raft.compact(end); }",
     ),
     rule(
@@ -162,7 +162,7 @@ const RULES: &[Rule] = &[
     rule(
         "replies: a transaction leaves nothing to be removed later",
         "../evaluator/db/mod.rs",
-        "if is_alone && (",
+        "if is_standalone\n            && (",
         "if (",
     ),
     rule(

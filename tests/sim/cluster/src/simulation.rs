@@ -8,8 +8,9 @@ use sterna_consensus::{Config, WriteId};
 use sterna_core::codec;
 use sterna_core::evaluation::{EvalRound, Evaluate as _};
 use sterna_core::node::{
-    self, Applied, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node, NodeConfig, Output,
-    Present, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId, TICK,
+    self, Applied, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node,
+    NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId,
+    TICK,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
@@ -285,9 +286,9 @@ impl Simulation {
         self.strong.as_ref().map_or(region, |_| RegionId::ALL)
     }
 
-    pub(crate) fn present(&self, id: NodeId) -> Present {
+    pub(crate) fn present(&self, id: NodeId) -> ClockReading {
         let machine = self.machines.get(&id);
-        Present {
+        ClockReading {
             time: Time(self.now - BEGIN),
             wall: Wall(machine.map_or(0, |machine| machine.wall(self.now))),
         }

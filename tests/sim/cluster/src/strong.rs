@@ -138,11 +138,11 @@ impl Simulation {
             return true;
         };
         let has_three = |partition| self.layout.members(partition).len() > 2;
-        let is_alone = strong.regions == 1 && partitions(&self.layout).all(has_three);
+        let is_single_region = strong.regions == 1 && partitions(&self.layout).all(has_three);
         let may_lose = !strong.has_loss
             && self.regions.are_complete()
             && !strong.has_wrong_clocks
-            && (is_spare || is_alone);
+            && (is_spare || is_single_region);
         strong.has_loss |= may_lose;
         may_lose
     }

@@ -109,7 +109,7 @@ const RULES: &[Rule] = &[
     rule(
         "4: DEL of a missing key writes",
         "evaluator/object/mod.rs",
-        "end == End::Deleted && has_floors && !life.is_alone",
+        "end == End::Deleted && has_floors && !life.is_single_region",
         "false",
     ),
     rule(

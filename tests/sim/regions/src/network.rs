@@ -7,7 +7,9 @@ use fastrand::Rng;
 use sterna_consensus::Position;
 use sterna_core::compare::{DigestData, DigestRequest, DigestResponse};
 use sterna_core::node::encode;
-use sterna_core::replicate::{Effect, Local, Moment, RegionMessage, Replicator, Settings};
+use sterna_core::replicate::{
+    Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Settings,
+};
 use sterna_core::state::{
     HEAD_BYTES_MAX, Records, expired_values, leaf_records, read_record, read_to_send,
 };
@@ -232,9 +234,9 @@ impl Network {
         Ok(Some(reply))
     }
 
-    fn time_at(&mut self, id: RegionId) -> SimResult<Moment> {
+    fn time_at(&mut self, id: RegionId) -> SimResult<ReplicationContext> {
         let clock = self.clock(id)?;
-        Ok(Moment {
+        Ok(ReplicationContext {
             time: Time(self.now),
             wall: Wall(clock.micros),
             median: Wall(clock.micros),
@@ -387,8 +389,8 @@ pub(crate) fn load_record(store: &impl Read, key: &RecordKey) -> SimResult<Optio
     read_record(KEYSPACE, key, store).map_err(text)
 }
 
-fn local(machine: &StateMachine) -> Local<'_> {
-    Local {
+fn local(machine: &StateMachine) -> LocalState<'_> {
+    LocalState {
         state: machine.state(),
         root: machine.digest().root(),
         garbage_at: machine.garbage_at(),
@@ -432,11 +434,11 @@ impl Region {
         )
     }
 
-    pub(crate) fn local(&self) -> Local<'_> {
+    pub(crate) fn local(&self) -> LocalState<'_> {
         local(&self.machine)
     }
 
-    fn on_state(&mut self, now: Moment, effects: &mut Vec<Effect>) {
+    fn on_state(&mut self, now: ReplicationContext, effects: &mut Vec<Effect>) {
         self.replicator
             .on_state(now, &local(&self.machine), effects);
     }

@@ -133,7 +133,7 @@ impl BlockedClients {
     }
 
     /// Forgets the client that blocked at `since`, and passes its wake-up on.
-    pub(super) fn on_left(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn on_client_gone(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
         self.resending.remove(&since);
         self.on_evaluated(since, |_| false, now, outputs);
     }

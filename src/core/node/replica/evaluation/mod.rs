@@ -1,7 +1,7 @@
 //! The command batches of clients on the leader of a partition, until they are answered.
 //!
-//! One round at a time is evaluated. Until its effects are proposed, nothing else that changes the data is. So they follow what was
-//! read directly, and need no condition. The next round need not wait until these effects are applied, because the evaluator
+//! One round at a time is evaluated. The leader proposes no other change of the data before the round's effects, so what
+//! the round has read is still current. The next round need not wait until these effects are applied, because the evaluator
 //! remembers them. If they are lost, so are those of all later rounds. See [`crate::evaluation`].
 
 mod blocked_clients;
@@ -19,14 +19,14 @@ use crate::evaluation::{
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
-use crate::node::event::{DiskSpace, Output, Present};
+use crate::node::event::{ClockReading, DiskSpace, Output};
 use crate::node::fence::SeenFences;
 use crate::node::pending::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::pubsub::Publication;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::node::stages::EntryTimes;
 use crate::node::tuning::GroupTuning;
-use crate::replicate::{Local, Replicator};
+use crate::replicate::{LocalState, Replicator};
 use crate::request::{Outcome, Unavailable, Write, WriteOp};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl};
 use crate::{Duration, Element, PartitionId, RecordKey, Time, Wall};
@@ -65,7 +65,7 @@ struct OpenRound {
     /// The log entry with the round's effects, if it has any.
     position: Option<Position>,
     /// Whether the round may continue the removal that an earlier one began.
-    has_slice: bool,
+    continues_removal: bool,
     has_victims: bool,
     times: EntryTimes,
 }
@@ -73,8 +73,12 @@ struct OpenRound {
 impl OpenRound {
     /// Answers the blocking commands that consumed an element after their deadline, and returns whether there were any. This happens only
     /// below cluster version 8: a node of an earlier release has resent them, so nobody would get the element.
-    fn dismiss_late_blocking(&mut self, evaluation: &Evaluation, turn: &mut Turn<'_>) -> bool {
-        let now = turn.present.time;
+    fn dismiss_late_blocking(
+        &mut self,
+        evaluation: &Evaluation,
+        step: &mut StepContext<'_>,
+    ) -> bool {
+        let now = step.clocks.time;
         let is_late = |pending: &mut Pending| {
             let is_forwarded = matches!(pending.reply_to, ReplyTo::Node(..));
             is_forwarded
@@ -87,7 +91,7 @@ impl OpenRound {
             if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
                 && let Some(late) = pending.take_if(is_late)
             {
-                late.reply(SEND_AGAIN, &mut turn.services.outputs);
+                late.reply(SEND_AGAIN, &mut step.services.outputs);
                 has_dismissed = true;
             }
         }
@@ -108,10 +112,10 @@ impl OpenRound {
         };
         let writes = self.evaluation.iter().flat_map(|it| &it.writes);
         let keys = writes.filter(|it| !is_swept(it)).map(|write| &write.key);
-        let writer = hints.next().and_then(|hints| hints.unless);
+        let writer = hints.next().and_then(|hints| hints.noloop_client);
         Changed::of(
             keys,
-            writer.filter(|_| !self.has_slice && !self.has_victims),
+            writer.filter(|_| !self.continues_removal && !self.has_victims),
         )
     }
 }
@@ -128,7 +132,7 @@ pub(super) struct Evaluations {
     /// The jobs that the last evaluated round left unfinished.
     jobs: Jobs,
     /// The last round at which the evaluator dropped its cache, and with it all unfinished removals.
-    first_remembered: u64,
+    cache_reset_round: u64,
     /// What other regions have changed since the last round. `None` if the evaluator has to read everything again.
     changed: Option<Vec<RecordKey>>,
     /// The term of the last round.
@@ -140,7 +144,7 @@ pub(super) struct Evaluations {
     /// The entry before the latest run of cleanup commands, and the last entry of that run. Rounds do not wait for cleanups.
     cleanups: Option<(Position, Position)>,
     swept_at: Time,
-    /// Keys with later deadlines are not swept yet.
+    /// Keys that expire after this time are not swept yet.
     sweep_limit: Option<Wall>,
     /// Merges since the last round began.
     merges: usize,
@@ -155,7 +159,7 @@ impl Evaluations {
             blocked: BlockedClients::default(),
             parked: Parked::default(),
             jobs: Jobs::default(),
-            first_remembered: 0,
+            cache_reset_round: 0,
             changed: None,
             term: 0,
             last: None,
@@ -178,8 +182,8 @@ impl Evaluations {
 
     /// Whether a [`Job::Removal`] is under way. Only this leader can finish it.
     pub(super) fn is_removing(&self) -> bool {
-        let has_slice = self.running.iter().any(|running| running.has_slice);
-        self.jobs.has_removal() || has_slice || self.parked.has_removals()
+        let continues_removal = self.running.iter().any(|running| running.continues_removal);
+        self.jobs.has_removal() || continues_removal || self.parked.has_removals()
     }
 
     fn is_evaluating(&self) -> bool {
@@ -216,8 +220,8 @@ impl Evaluations {
         changed.is_some_and(|changed| changed.len() >= CHANGED_FULL)
     }
 
-    /// Whether a command that is older than [`COMMAND_MICROS_MAX`] may still be applied. Then the leader must send no status. A new
-    /// leader sends none before it has applied the commands of earlier ones.
+    /// Whether a command that is older than [`COMMAND_MICROS_MAX`] may still be applied. Then the leader must not report its
+    /// progress to other regions. A new leader reports none before it has applied the commands of earlier leaders.
     pub(super) fn is_overdue(&self, now: Wall) -> bool {
         let is_old =
             |running: &OpenRound| now.0.saturating_sub(running.now.0) >= COMMAND_MICROS_MAX;
@@ -229,15 +233,15 @@ impl Evaluations {
         self.running.front().map(|running| running.now)
     }
 
-    /// Keeps the keys with later deadlines from being swept.
+    /// Keeps the keys that expire after `limit` from being swept.
     pub(super) fn limit_sweep(&mut self, limit: Option<Wall>) {
         self.sweep_limit = limit;
     }
 
     /// Forgets the client that blocked at `since`.
-    pub(super) fn on_left(&mut self, since: Wall, turn: &mut Turn<'_>) {
+    pub(super) fn on_client_gone(&mut self, since: Wall, step: &mut StepContext<'_>) {
         self.blocked
-            .on_left(since, turn.present.time, &mut turn.services.outputs);
+            .on_client_gone(since, step.clocks.time, &mut step.services.outputs);
     }
 
     pub(super) fn on_merge_proposed(&mut self) {
@@ -256,18 +260,18 @@ impl Evaluations {
     }
 
     /// Whether a round without command batches would find nothing to do, and the last was not long ago.
-    fn may_idle(&self, term: Term, local: &Local<'_>, present: Present) -> bool {
-        present.time.since(self.swept_at) < IDLE_ROUND_EVERY
+    fn may_idle(&self, term: Term, local: &LocalState<'_>, clocks: ClockReading) -> bool {
+        clocks.time.since(self.swept_at) < IDLE_ROUND_EVERY
             && self.term == term
             && self.changed.as_ref().is_some_and(Vec::is_empty)
-            && local.first_deadline.is_none_or(|at| at > present.wall)
+            && local.first_deadline.is_none_or(|at| at > clocks.wall)
     }
 
     /// How many of the queued command batches the next round takes, and whether it gains by waiting for more.
     fn next_round(&self, tuning: &GroupTuning) -> (usize, bool) {
         let (mut count, mut statements, mut bytes) = (0, 0, 0);
         for pending in self.queue.iter().take(ROUND_TASKS_MAX) {
-            if pending.tracking_hints().unless.is_some() {
+            if pending.tracking_hints().noloop_client.is_some() {
                 // A `NOLOOP` client needs a round of its own.
                 return (count.max(1), false);
             }
@@ -287,36 +291,37 @@ impl Evaluations {
     pub(super) fn begin(
         &mut self,
         raft: &mut Raft,
-        local: &Local<'_>,
+        local: &LocalState<'_>,
         replicator: &Replicator,
         evictions: &mut Evictions,
         fences: &SeenFences,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         let applied = local.state;
-        let now = turn.present.time;
+        let now = step.clocks.time;
         self.queue.extend(self.blocked.take_due(now));
         let write_budget = evictions.write_budget(self.unapplied_bytes());
         if write_budget != WriteBudget::Bytes(0) {
             self.release(|awaited| awaited == Awaited::WriteBudget);
         }
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
-        // The other jobs write, so their next slice follows when the last is applied.
-        let has_slice = self.jobs.has_load() || !self.jobs.0.is_empty() && self.running.is_empty();
-        let is_idle = self.may_idle(raft.term(), local, turn.present);
+        // Unlike loads, removals and sweeps write, so their next slice waits until the previous one is applied.
+        let is_job_runnable =
+            self.jobs.has_load() || !self.jobs.0.is_empty() && self.running.is_empty();
+        let is_idle = self.may_idle(raft.term(), local, step.clocks);
         let has_work = !self.queue.is_empty()
             || is_sweep_due && !is_idle
-            || has_slice
+            || is_job_runnable
             || evictions.has_victims()
             || self.has_many_changes();
-        let layout = turn.layout();
+        let layout = step.layout();
         let tuning = GroupTuning::of(layout, self.partition);
         let is_busy = self.is_evaluating() || self.running.len() >= tuning.running_max;
         let is_cache_valid = self.changed.is_some() && self.term == raft.term();
         let last = self.without_cleanups(raft.last());
         let store_has_log =
             applied.last_applied.index >= last.index && applied.last_applied.term == raft.term();
-        // After any other entry, no round begins until that is applied. So all unapplied entries are rounds or cleanups.
+        // The evaluator knows the unapplied effects of its own rounds, but must wait until a merge or other entry is applied.
         let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
         if is_busy || !has_work || !is_current || applied.cache.is_emptying() {
@@ -333,12 +338,12 @@ impl Evaluations {
         let is_fenced = |batch: &mut Pending| {
             batch.is_abandoned(now) || !fences.allows(batch.fence, raft.term())
         };
-        turn.services
+        step.services
             .to_route
             .extend(tasks.extract_if(.., is_fenced));
         self.merges = 0;
-        let max_offset = turn.layout().limits.max_offset;
-        let time = KeyTime::new(turn.timestamp(), applied, max_offset);
+        let max_offset = step.layout().limits.max_offset;
+        let time = KeyTime::new(step.timestamp(), applied, max_offset);
         if is_sweep_due {
             self.swept_at = now;
         }
@@ -367,17 +372,17 @@ impl Evaluations {
             sweep: replicator
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep)),
-            is_alone: replicator.regions().next().is_none(),
-            is_space_low: turn.context.disk_space > DiskSpace::Enough,
+            is_single_region: replicator.regions().next().is_none(),
+            is_space_low: step.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
             effects_bytes_max: tuning.effects_bytes_max,
             cache,
         };
         assert_eq!(round.tasks.len(), tasks.len(), "only tasks are queued");
-        let number = turn.services.next_number();
+        let number = step.services.next_number();
         if round.changed.is_none() {
-            self.first_remembered = number;
+            self.cache_reset_round = number;
         }
         self.running.push_back(OpenRound {
             number,
@@ -386,12 +391,12 @@ impl Evaluations {
             read,
             evaluation: None,
             position: None,
-            has_slice: self.jobs.has_removal(),
+            continues_removal: self.jobs.has_removal(),
             has_victims: !round.cache.victims.is_empty(),
             times: EntryTimes::begin(now),
         });
         let output = Output::Evaluate(number, self.partition, Box::new(round));
-        turn.services.outputs.push(output);
+        step.services.outputs.push(output);
     }
 
     /// The evaluator has finished a round. Proposes its effects.
@@ -401,18 +406,18 @@ impl Evaluations {
         outcome: RoundOutcome,
         raft: &mut Raft,
         rules: Rules,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         let running = self.running.back_mut();
         let Some(running) = running.filter(|running| running.number == number) else {
             return;
         };
         if raft.term() != self.term {
-            return self.take_back_running();
+            return self.abort_unproposed();
         }
         let mut evaluation = match outcome {
             RoundOutcome::Evaluated(evaluation) => evaluation,
-            RoundOutcome::Outdated => return self.take_back_running(),
+            RoundOutcome::Outdated => return self.abort_unproposed(),
             RoundOutcome::Postponed => {
                 let tasks = std::mem::take(&mut running.tasks);
                 self.running.pop_back();
@@ -422,19 +427,19 @@ impl Evaluations {
         };
         assert!(
             evaluation.results.len() <= running.tasks.len(),
-            "each result is that of a program"
+            "each result is that of a task"
         );
-        assert!(running.evaluation.is_none(), "a batch is evaluated once");
+        assert!(running.evaluation.is_none(), "a round is evaluated once");
         if evaluation.jobs.has_removal() && raft.is_transferring() {
             // During a leadership transfer, Raft would refuse the slices of the removal.
-            return self.take_back_running();
+            return self.abort_unproposed();
         }
         if !evaluation.writes.is_empty() {
-            if running.dismiss_late_blocking(&evaluation, turn) {
-                return self.take_back_running();
+            if running.dismiss_late_blocking(&evaluation, step) {
+                return self.abort_unproposed();
             }
             let command = Command::Write {
-                clock: turn.timestamp(),
+                clock: step.timestamp(),
                 rules,
                 writes: std::mem::take(&mut evaluation.writes),
             };
@@ -444,19 +449,19 @@ impl Evaluations {
             }
             if entry.len() > ENTRY_BYTES_MAX {
                 for batch in running.tasks.iter_mut().filter_map(Option::take) {
-                    batch.fail(Unavailable::Overloaded, &mut turn.services.outputs);
+                    batch.fail(Unavailable::Overloaded, &mut step.services.outputs);
                 }
-                return self.take_back_running();
+                return self.abort_unproposed();
             }
             // If this fails, nothing was appended, and the command batches can be evaluated again.
             let Ok(position) = raft.propose(entry) else {
-                return self.take_back_running();
+                return self.abort_unproposed();
             };
             running.position = Some(position);
-            running.times.on_proposed(turn.present.time);
+            running.times.on_proposed(step.clocks.time);
             self.last = Some(position);
         }
-        let (now, outputs) = (turn.present.time, &mut turn.services.outputs);
+        let (now, outputs) = (step.clocks.time, &mut step.services.outputs);
         for (result, batch) in evaluation.results.iter().zip(&mut running.tasks) {
             if let Evaluated::Deferred(awaited) = *result
                 && let Some(batch) = batch.take()
@@ -464,15 +469,15 @@ impl Evaluations {
                 self.parked.push(Reason::Deferred(awaited), batch);
             }
             if let Some(since) = batch.as_ref().and_then(since) {
-                // If the batch has changed the key, the evaluator says whether more is left.
+                // If the batch has changed the key, the evaluator says whether it still has elements for other blocked clients.
                 let is_changed =
                     |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
                 let is_used =
-                    |key: &Bytes| matches!(result, Evaluated::Waits(..)) || is_changed(key);
+                    |key: &Bytes| matches!(result, Evaluated::Blocked(..)) || is_changed(key);
                 self.blocked.on_evaluated(since, is_used, now, outputs);
             }
             // The batch waits from now on, so that it misses no merge while its round is being confirmed.
-            if let Evaluated::Waits(keys, wanted) = result
+            if let Evaluated::Blocked(keys, wanted) = result
                 && let Some(batch) = batch.take()
             {
                 batch.announce_waiting(outputs);
@@ -513,17 +518,22 @@ impl Evaluations {
     }
 
     /// Answers rounds without effects once ReadIndex has confirmed them, in order.
-    pub(super) fn answer_confirmed(&mut self, raft: &Raft, state: &State, turn: &mut Turn<'_>) {
+    pub(super) fn answer_confirmed(
+        &mut self,
+        raft: &Raft,
+        state: &State,
+        step: &mut StepContext<'_>,
+    ) {
         while let Some(first) = self.running.front()
             && first.position.is_none()
             && first.evaluation.is_some()
         {
             match raft.read_state(&first.read) {
                 ReadState::Waiting if !first.tasks.is_empty() => return,
-                ReadState::Lost => return self.take_back_running(),
+                ReadState::Lost => return self.abort_unproposed(),
                 ReadState::Waiting | ReadState::ReadAt(_) => {
                     if let Some(first) = self.running.pop_front() {
-                        self.answer(first, state, turn);
+                        self.answer(first, state, step);
                     }
                 }
             }
@@ -536,10 +546,10 @@ impl Evaluations {
         position: Position,
         reply: &Reply,
         state: &State,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply {
-            self.on_changed(changed, turn);
+            self.on_changed(changed, step);
         } else if *reply == Reply::Revealed {
             self.changed = None;
             self.blocked.wake_all();
@@ -554,22 +564,19 @@ impl Evaluations {
         if self.running.get(found).and_then(|running| running.position) != Some(position) {
             // Another entry was committed at this index, so all that follow are lost, too.
             let lost = self.running.split_off(found);
-            return self.take_back(lost);
+            return self.abort_rounds(lost);
         }
         // Earlier rounds have read the same state, or an earlier one.
         let rest = self.running.split_off(found + 1);
         for running in std::mem::replace(&mut self.running, rest) {
-            assert!(
-                running.number > self.applied,
-                "batches are applied in order"
-            );
+            assert!(running.number > self.applied, "rounds are applied in order");
             self.applied = running.number;
-            self.answer(running, state, turn);
+            self.answer(running, state, step);
         }
     }
 
     /// Another region has changed these records.
-    fn on_changed(&mut self, records: &[RecordKey], turn: &mut Turn<'_>) {
+    fn on_changed(&mut self, records: &[RecordKey], step: &mut StepContext<'_>) {
         if let Some(changed) = &mut self.changed {
             changed.extend_from_slice(records);
         }
@@ -579,20 +586,20 @@ impl Evaluations {
             let added = records.iter().filter(is_element).count();
             if let Some(RecordKey { key, .. }) = records.first() {
                 self.blocked
-                    .wake(key, added, turn.present.time, &mut turn.services.outputs);
+                    .wake(key, added, step.clocks.time, &mut step.services.outputs);
             }
         }
     }
 
-    fn answer(&mut self, running: OpenRound, state: &State, turn: &mut Turn<'_>) {
-        if turn.services.tracking.is_wanted(self.partition.keyspace) {
-            turn.invalidate(self.partition, self.term, &running.changed());
+    fn answer(&mut self, running: OpenRound, state: &State, step: &mut StepContext<'_>) {
+        if step.services.tracking.is_wanted(self.partition.keyspace) {
+            step.invalidate(self.partition, self.term, &running.changed());
         }
         let Some(evaluation) = running.evaluation else {
             return;
         };
         if evaluation.cache.evicted > 0 {
-            let evicted = &mut turn.services.view.evicted;
+            let evicted = &mut step.services.view.evicted;
             *evicted.entry(self.partition.keyspace).or_default() += evaluation.cache.evicted;
         }
         let times = running.position.map(|_| running.times);
@@ -603,18 +610,18 @@ impl Evaluations {
                     if let TaskOutcome::Key(_, latest) = &mut outcome {
                         latest.clone_from(&state.coverage.latest);
                     }
-                    turn.reply_after(batch, Outcome::Evaluated(outcome), times);
+                    step.reply_after(batch, Outcome::Evaluated(outcome), times);
                 }
                 Evaluated::Removing(reply) => {
                     let round = running.number;
                     self.parked.push(Reason::Removing { round, reply }, batch);
                 }
                 // These tasks were parked or blocked when the round was evaluated.
-                Evaluated::Deferred(_) | Evaluated::Waits(..) => {}
+                Evaluated::Deferred(_) | Evaluated::Blocked(..) => {}
             }
         }
-        let outputs = &mut turn.services.outputs;
-        self.parked.forget_removals(self.first_remembered, outputs);
+        let outputs = &mut step.services.outputs;
+        self.parked.forget_removals(self.cache_reset_round, outputs);
         self.parked.finish_removals(&evaluation.jobs, outputs);
         let plain = evaluation.published.into_iter().zip(repeat(false));
         let sharded = evaluation.shard_published.into_iter().zip(repeat(true));
@@ -625,23 +632,23 @@ impl Evaluations {
                 channel,
                 message,
             };
-            turn.services.outputs.push(Output::Publish(publication));
+            step.services.outputs.push(Output::Publish(publication));
         }
         for (key, count) in evaluation.ready {
-            let outputs = &mut turn.services.outputs;
-            self.blocked.wake(&key, count, turn.present.time, outputs);
+            let outputs = &mut step.services.outputs;
+            self.blocked.wake(&key, count, step.clocks.time, outputs);
         }
     }
 
-    /// Takes back the rounds after the last one that is in the log.
-    fn take_back_running(&mut self) {
+    /// Aborts the rounds that are not in the log, and queues their tasks again.
+    fn abort_unproposed(&mut self) {
         let is_proposed = |running: &OpenRound| running.position.is_some();
         let last = self.running.iter().rposition(is_proposed);
         let lost = self.running.split_off(last.map_or(0, |last| last + 1));
-        self.take_back(lost);
+        self.abort_rounds(lost);
     }
 
-    fn take_back(&mut self, lost: VecDeque<OpenRound>) {
+    fn abort_rounds(&mut self, lost: VecDeque<OpenRound>) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
         self.blocked.wake_all();
@@ -651,9 +658,9 @@ impl Evaluations {
         self.release(|_| true);
     }
 
-    /// Takes back the command batches that had no effect, and never will.
+    /// Removes and returns the command batches that had no effect, and never will.
     pub(super) fn take_unserved(&mut self) -> Vec<Pending> {
-        self.take_back_running();
+        self.abort_unproposed();
         let queue = std::mem::take(&mut self.queue).into_iter();
         queue.chain(self.blocked.take_all()).collect()
     }
@@ -662,14 +669,14 @@ impl Evaluations {
     pub(super) fn expire(
         &mut self,
         now: Time,
-        keeps_commands: bool,
+        is_serving_commands: bool,
         committed: LogIndex,
         outputs: &mut Vec<Output>,
     ) -> Vec<Pending> {
         self.blocked.expire(now, outputs);
         self.queue.extend(self.blocked.take_due(now));
         let is_late = |batch: &Pending| {
-            batch.deadline <= now && (!keeps_commands || batch.deadline_at_leader() <= now)
+            batch.deadline <= now && (!is_serving_commands || batch.deadline_at_leader() <= now)
         };
         for running in self.running.iter_mut().filter(|it| it.evaluation.is_some()) {
             // A large change takes long to apply, and its leader may have passed on its leadership because of that.
@@ -697,7 +704,7 @@ impl Evaluations {
     /// Answers all proposed rounds as unknown, because this replica will not learn whether they commit.
     pub(super) fn forget_proposed(&mut self, outputs: &mut Vec<Output>) {
         self.changed = None;
-        self.take_back_running();
+        self.abort_unproposed();
         for running in std::mem::take(&mut self.running) {
             for batch in running.tasks.into_iter().flatten() {
                 batch.reply_unknown(outputs);

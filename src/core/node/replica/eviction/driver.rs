@@ -3,7 +3,7 @@
 use crate::node::query::Query;
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
 use crate::{Feature, RegionId, Wall};
@@ -12,8 +12,8 @@ use super::{Action, EvictionInput, Evictions};
 
 impl Replica {
     /// Advances the eviction. Call it before each evaluation.
-    pub(crate) fn enforce_capacity(&mut self, turn: &mut Turn<'_>) {
-        let (layout, state) = (turn.layout(), &self.applied.state);
+    pub(crate) fn enforce_capacity(&mut self, step: &mut StepContext<'_>) {
+        let (layout, state) = (step.layout(), &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
         let may_write = Feature::Partitions.is_in(state.cluster_version)
             && !layout.is_closing(self.partition)
@@ -26,7 +26,7 @@ impl Replica {
             self.evictions = Evictions::default();
             return;
         };
-        let now = turn.present.time;
+        let now = step.clocks.time;
         let regions = replicator.regions().copied();
         // After an election or a change of the layout, no region has been heard yet.
         let reachable: Vec<RegionId> = regions
@@ -39,7 +39,7 @@ impl Replica {
         let max_offset = layout.limits.max_offset;
         let situation = EvictionInput {
             now,
-            time: KeyTime::new(turn.timestamp(), state, max_offset),
+            time: KeyTime::new(step.timestamp(), state, max_offset),
             capacity,
             live: state.live,
             waiting_bytes: self.evaluations.bytes_awaiting_budget(),
@@ -53,12 +53,12 @@ impl Replica {
         match self.evictions.advance(&situation) {
             Some(Action::Read(query)) => {
                 let query = Query::Candidates(query);
-                self.queries.send(QueryPurpose::Candidates, query, turn);
+                self.queries.send(QueryPurpose::Candidates, query, step);
             }
             Some(Action::Ask(id, tokens)) => {
                 for region in reachable {
                     let tokens = tokens.clone();
-                    self.send_to_region(region, RegionMessage::IdleRequest { id, tokens }, turn);
+                    self.send_to_region(region, RegionMessage::IdleRequest { id, tokens }, step);
                 }
             }
             None => {}

@@ -7,7 +7,7 @@ use sterna_consensus::{Raft, ReplicaId};
 use crate::node::context::Context;
 use crate::node::layout::{node_of, replica_id};
 use crate::node::replica::Replica;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::{Duration, NodeId, RegionId, Time};
 
 /// A node must be up for this long before it is given leaderships. And the leader of a strong partition leads for this long before it
@@ -32,7 +32,7 @@ pub(crate) struct Handover {
 impl Replica {
     /// Whether this replica leads, or its chosen successor is being elected. A command may have waited here beyond its deadline, and
     /// would fail if it were given back while there is no leader.
-    pub(crate) fn keeps_commands(&self) -> bool {
+    pub(crate) fn is_serving_commands(&self) -> bool {
         self.is_leader() || self.handover.began_at.is_some() && self.leader().is_none()
     }
 
@@ -58,8 +58,8 @@ impl Replica {
     }
 
     /// Hands over if a replica that the layout prefers is fit.
-    pub(crate) fn transfer_to_preferred_leader(&mut self, turn: &mut Turn<'_>) {
-        let (now, context, leader) = (turn.present.time, turn.context, self.leader());
+    pub(crate) fn transfer_to_preferred_leader(&mut self, step: &mut StepContext<'_>) {
+        let (now, context, leader) = (step.clocks.time, step.context, self.leader());
         let layout = &context.config.layout;
         let region_of = |node: NodeId| layout.nodes.get(&node).copied();
         // This node's own region may have failed, too.
@@ -79,7 +79,7 @@ impl Replica {
         let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
         // Only this leader knows that data is missing, or what is left of a large removal.
         let must_stay = self.readiness.is_new() || self.evaluations.is_removing();
-        if is_fresh || must_stay || !turn.services.may_transfer() {
+        if is_fresh || must_stay || !step.services.may_transfer() {
             return;
         }
         let is_stable = |node: &NodeId| {
@@ -100,7 +100,7 @@ impl Replica {
         if let (Some(raft), Some(successor)) = (&mut self.raft, successor)
             && raft.transfer_leadership(Some(successor)).is_ok()
         {
-            turn.services.count_transfer();
+            step.services.count_transfer();
             self.handover.began_at = Some(now);
             if is_strong {
                 self.handover

@@ -14,7 +14,7 @@ use crate::node::event::Report;
 use crate::node::layout::{node_of, replica_id};
 use crate::node::message::Message;
 use crate::node::replica::Replica;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::state::Command;
 use crate::{Duration, Feature, Time};
 
@@ -39,12 +39,12 @@ impl Replica {
 
     /// Changes the members to the replicas that the layout names. New ones, also those on a replaced disk, are learners
     /// until all of them have caught up.
-    pub(crate) fn update_membership(&mut self, turn: &mut Turn<'_>) {
-        turn.services.end_move(self.partition);
+    pub(crate) fn update_membership(&mut self, step: &mut StepContext<'_>) {
+        step.services.end_move(self.partition);
         let Some(raft) = self.leading_raft() else {
             return;
         };
-        let layout = turn.layout();
+        let layout = step.layout();
         let wanted = layout.members(self.partition);
         // The keyspace is no longer in this region: the data is deleted later, and nobody gets it.
         if wanted.is_empty() {
@@ -56,7 +56,7 @@ impl Replica {
         }
         let mut target = BTreeSet::new();
         for &node in wanted {
-            if let Some(id) = turn.context.replica_on(node) {
+            if let Some(id) = step.context.replica_on(node) {
                 target.insert(id);
             } else if let Some(known) =
                 (members.voters.iter()).find(|replica| node_of(**replica) == node)
@@ -75,15 +75,15 @@ impl Replica {
             voters, learners, ..
         } = members.clone();
         let is_ready =
-            |id: &ReplicaId| voters.contains(id) || self.has_caught_up(*id, turn.context);
+            |id: &ReplicaId| voters.contains(id) || self.has_caught_up(*id, step.context);
         let (ready, behind): (BTreeSet<_>, BTreeSet<_>) =
             target.iter().copied().partition(is_ready);
         // Without a majority of the new members, the group could neither complete the change nor undo it.
-        let is_up = |node| node == layout.me || turn.context.is_alive(node, turn.present.time);
+        let is_up = |node| node == layout.me || step.context.is_alive(node, step.clocks.time);
         if target.iter().filter(|id| is_up(node_of(**id))).count() * 2 <= target.len() {
             return;
         }
-        if !turn.services.begin_move(self.partition, layout) {
+        if !step.services.begin_move(self.partition, layout) {
             return;
         }
         let Some(raft) = &mut self.raft else { return };
@@ -94,7 +94,7 @@ impl Replica {
             return;
         } else {
             for id in joining.difference(&learners) {
-                turn.report(Report::Replaced(self.partition, node_of(*id)));
+                step.report(Report::Replaced(self.partition, node_of(*id)));
             }
             // Those that have caught up stay learners until all have.
             raft.change_membership(voters, joining)
@@ -177,12 +177,12 @@ impl Replica {
     /// Recovers a group that has lost its quorum for good, if the operator has allowed it: this replica becomes its
     /// only member, and the others join anew. Log entries that only the lost replicas had are gone, unless other
     /// regions have the changes.
-    pub(crate) fn recover_without_quorum(&mut self, turn: &mut Turn<'_>) {
-        let config = &turn.context.config;
+    pub(crate) fn recover_without_quorum(&mut self, step: &mut StepContext<'_>) {
+        let config = &step.context.config;
         let me = replica_id(config.layout.me, config.disk);
         let Some(raft) = &self.raft else { return };
         if !config.recovers_without_quorum
-            || self.best_survivor(turn.present.time, turn.context) != Some(me)
+            || self.best_survivor(step.clocks.time, step.context) != Some(me)
         {
             return;
         }
@@ -200,7 +200,7 @@ impl Replica {
             payload: Payload::Membership(Membership::of([me])),
         };
         let coverage = &self.applied.state.coverage;
-        let origin = coverage.new_origin(config.layout.group(self.partition), turn.present.wall);
+        let origin = coverage.new_origin(config.layout.group(self.partition), step.clocks.wall);
         let new_incarnation = Entry {
             term,
             payload: Payload::Command(encode(&Command::StartIncarnation { origin })),
@@ -227,13 +227,13 @@ impl Replica {
             entries,
             applied: self.given_to_applier,
         };
-        match Raft::new(me, self.raft_config(turn.context), saved) {
+        match Raft::new(me, self.raft_config(step.context), saved) {
             Ok(raft) => {
                 self.raft = Some(raft);
                 self.disk.write_log(persist);
-                turn.report(Report::Recovered(self.partition));
+                step.report(Report::Recovered(self.partition));
             }
-            Err(error) => self.report_diverged(&error, turn),
+            Err(error) => self.report_diverged(&error, step),
         }
     }
 
@@ -266,18 +266,18 @@ impl Replica {
     }
 
     /// Follows the layout: a replica that should not be here asks the others whether it was removed from the group.
-    pub(crate) fn leave(&mut self, turn: &mut Turn<'_>) {
-        let layout = turn.layout();
+    pub(crate) fn leave(&mut self, step: &mut StepContext<'_>) {
+        let layout = step.layout();
         if self
             .leaving
-            .follow(turn.present.time, layout, self.partition)
+            .follow(step.clocks.time, layout, self.partition)
         {
             for &node in layout.members(self.partition) {
                 let message = Message::IsMember {
                     partition: self.partition,
-                    disk: turn.context.config.disk,
+                    disk: step.context.config.disk,
                 };
-                turn.send(node, message);
+                step.send(node, message);
             }
         }
     }
@@ -291,8 +291,8 @@ impl Replica {
     }
 
     /// Deletes the data if this replica was removed from its group long ago.
-    pub(in crate::node) fn delete_if_removed(&mut self, turn: &mut Turn<'_>) {
-        if self.disk.is_clearing() || !self.leaving.is_over(turn.present.time) {
+    pub(in crate::node) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
+        if self.disk.is_clearing() || !self.leaving.is_over(step.clocks.time) {
             return;
         }
         let deletion = match &mut self.raft {
@@ -303,7 +303,7 @@ impl Replica {
         };
         self.leaving = Leaving::Deleting;
         self.raft = None;
-        self.clear(deletion, turn);
+        self.clear(deletion, step);
     }
 
     pub(in crate::node) fn is_deleted(&self) -> bool {

@@ -3,7 +3,7 @@
 use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
 use crate::node::event::DiskSpace;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::{Duration, NodeId, PartitionId, Time};
 
 /// `NodeConfig::log_bytes_max` when the disk is nearly full.
@@ -27,9 +27,9 @@ impl LogCompaction {
         partition: PartitionId,
         raft: &Raft,
         applied: LogIndex,
-        turn: &Turn<'_>,
+        step: &StepContext<'_>,
     ) -> Option<LogIndex> {
-        let (now, context) = (turn.present.time, turn.context);
+        let (now, context) = (step.clocks.time, step.context);
         if self.applied != applied {
             (self.applied, self.applied_at) = (applied, now);
         }

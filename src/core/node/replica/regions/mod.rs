@@ -11,12 +11,12 @@ use sterna_consensus::LogIndex;
 
 use crate::node::applier::encode;
 use crate::node::context::Context;
-use crate::node::event::{Present, Report};
+use crate::node::event::{ClockReading, Report};
 use crate::node::message::Message;
 use crate::node::pending::Pending;
 use crate::node::query::{Query, QueryAnswer};
-use crate::node::services::Turn;
-use crate::replicate::{Effect, Moment, RegionMessage, Replicator};
+use crate::node::services::StepContext;
+use crate::replicate::{Effect, RegionMessage, ReplicationContext, Replicator};
 use crate::request::{Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply};
 use crate::{NodeId, RegionId, Time, Timestamp, VersionVector};
@@ -25,20 +25,20 @@ use super::Replica;
 use super::queries::QueryPurpose;
 use change_times::ChangeTimes;
 
-fn moment(turn: &mut Turn<'_>) -> Moment {
-    Moment {
-        time: turn.present.time,
-        wall: turn.present.wall,
-        median: turn.context.clock.median(turn.present.time),
-        clock: turn.timestamp(),
-        is_send_window_full: turn.services.unacknowledged
-            >= turn.context.config.regions.send_window,
+fn moment(step: &mut StepContext<'_>) -> ReplicationContext {
+    ReplicationContext {
+        time: step.clocks.time,
+        wall: step.clocks.wall,
+        median: step.context.clock.median(step.clocks.time),
+        clock: step.timestamp(),
+        is_send_window_full: step.services.unacknowledged
+            >= step.context.config.regions.send_window,
     }
 }
 
 impl Replica {
     /// Starts replicating to other regions when this replica becomes the leader, and stops when it no longer is.
-    pub(in crate::node) fn follow_leadership(&mut self, present: Present, context: &Context) {
+    pub(in crate::node) fn follow_leadership(&mut self, clocks: ClockReading, context: &Context) {
         let rules = self.rules(context);
         let Some(raft) = &mut self.raft else { return };
         if !raft.is_leader() {
@@ -58,7 +58,7 @@ impl Replica {
         // The first write needs an origin, so this must be in the log before it.
         let state = &self.applied.state;
         let group = layout.group(self.partition);
-        let origin = state.coverage.new_origin(group, present.wall);
+        let origin = state.coverage.new_origin(group, clocks.wall);
         let command = Command::StartIncarnation { origin };
         if state.origin.is_none() && raft.propose(encode(&command)).is_err() {
             return;
@@ -66,7 +66,7 @@ impl Replica {
         let regions = layout.regions(self.partition).into_iter();
         let others = regions.flat_map(BTreeMap::keys).copied();
         let replicator = Replicator::new(
-            present.time,
+            clocks.time,
             group,
             raft.term(),
             others.filter(|region| *region != group),
@@ -77,7 +77,7 @@ impl Replica {
         self.change_times = ChangeTimes::default();
         // The other leaders may have changed while this replica did not lead.
         self.region_leaders.clear();
-        self.update_readiness(present.time, context);
+        self.update_readiness(clocks.time, context);
         self.raised_to = Timestamp::ZERO;
     }
 
@@ -107,20 +107,20 @@ impl Replica {
     }
 
     /// Changes or repairs of another region may have been merged.
-    pub(super) fn on_merged(&mut self, reply: &Reply, turn: &mut Turn<'_>) {
+    pub(super) fn on_merged(&mut self, reply: &Reply, step: &mut StepContext<'_>) {
         let Some(replicator) = &mut self.replicator else {
             return;
         };
         match reply {
             Reply::Merged { lost, .. } => {
                 for (winner, count) in lost {
-                    *turn.services.view.lost.entry(*winner).or_default() += count;
+                    *step.services.view.lost.entry(*winner).or_default() += count;
                 }
             }
             Reply::Repaired { records, .. } => {
                 replicator.on_repaired();
                 if let Some(region) = replicator.comparing_with() {
-                    let region = turn.services.view.regions.entry(region).or_default();
+                    let region = step.services.view.regions.entry(region).or_default();
                     region.repaired += *records as u64;
                 }
             }
@@ -130,13 +130,13 @@ impl Replica {
     }
 
     /// Sends what other regions need. Call it when time has passed or the state has changed.
-    pub(super) fn replicate(&mut self, turn: &mut Turn<'_>) {
-        self.update_readiness(turn.present.time, turn.context);
+    pub(super) fn replicate(&mut self, step: &mut StepContext<'_>) {
+        self.update_readiness(step.clocks.time, step.context);
         let Some(replicator) = &mut self.replicator else {
             return;
         };
-        let moment = moment(turn);
-        let (state, stages) = (&self.applied.state, &mut turn.services.view.stages);
+        let moment = moment(step);
+        let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
         self.change_times
             .on_state(moment.time, state, replicator.regions(), stages);
         if self.evaluations.is_overdue(moment.median) {
@@ -146,8 +146,8 @@ impl Replica {
         let mut effects = Vec::new();
         replicator.on_state(moment, &local, &mut effects);
         self.region_leaders
-            .retain(|region, _| replicator.is_reachable(turn.present.time, *region));
-        self.run_effects(effects, turn);
+            .retain(|region, _| replicator.is_reachable(step.clocks.time, *region));
+        self.run_effects(effects, step);
     }
 
     pub(in crate::node) fn on_region_message(
@@ -155,21 +155,21 @@ impl Replica {
         region: RegionId,
         from: NodeId,
         message: RegionMessage,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         let Some(replicator) = &mut self.replicator else {
             return;
         };
         // A follower here may have forwarded the message.
-        let replicas = turn.layout().replicas(self.partition, region);
+        let replicas = step.layout().replicas(self.partition, region);
         if replicas.contains(&from) && self.region_leaders.insert(region, from) != Some(from) {
             replicator.on_new_leader(region);
         }
         match message {
             RegionMessage::IdleRequest { id, tokens } => {
-                let idle_ms = self.evictions.on_request(turn.present.time, &tokens);
+                let idle_ms = self.evictions.on_request(step.clocks.time, &tokens);
                 let response = RegionMessage::IdleResponse { id, idle_ms };
-                return self.send_to_region(region, response, turn);
+                return self.send_to_region(region, response, step);
             }
             RegionMessage::IdleResponse { id, idle_ms } => {
                 return self.evictions.on_response(region, id, &idle_ms);
@@ -180,23 +180,23 @@ impl Replica {
             | RegionMessage::DigestRequest(_)
             | RegionMessage::DigestResponse(_) => {}
         }
-        let moment = moment(turn);
+        let moment = moment(step);
         if let (RegionMessage::Page(page), Some(delay)) = (&message, replicator.delay(region)) {
-            let (state, stages) = (&self.applied.state, &mut turn.services.view.stages);
+            let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
             self.change_times
                 .on_arrived(moment.time, page, delay, state, stages);
         }
         let mut effects = Vec::new();
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
-        self.run_effects(effects, turn);
+        self.run_effects(effects, step);
     }
 
-    fn run_effects(&mut self, effects: Vec<Effect>, turn: &mut Turn<'_>) {
+    fn run_effects(&mut self, effects: Vec<Effect>, step: &mut StepContext<'_>) {
         for effect in effects {
             match effect {
-                Effect::Send(region, message) => self.send_to_region(region, message, turn),
+                Effect::Send(region, message) => self.send_to_region(region, message, step),
                 Effect::Propose(merge @ Command::Merge { .. }) => {
-                    if !turn.services.merges.push(self.partition, merge)
+                    if !step.services.merges.push(self.partition, merge)
                         && let Some(replicator) = &mut self.replicator
                     {
                         replicator.on_merge_dropped();
@@ -206,7 +206,7 @@ impl Replica {
                 Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
                     if self.partition.is_evaluated() =>
                 {
-                    if !turn.services.merges.push(self.partition, repair)
+                    if !step.services.merges.push(self.partition, repair)
                         && let Some(replicator) = &mut self.replicator
                     {
                         replicator.on_proposal_rejected();
@@ -217,20 +217,20 @@ impl Replica {
                 }
                 Effect::ReadPage(region, query) => {
                     let purpose = QueryPurpose::SendPage(region, query);
-                    self.queries.send(purpose, Query::Page(query), turn);
+                    self.queries.send(purpose, Query::Page(query), step);
                 }
                 Effect::ReadAnswer(region, request) => {
                     let purpose = QueryPurpose::AnswerRegion(region);
-                    self.queries.send(purpose, Query::Compare(request), turn);
+                    self.queries.send(purpose, Query::Compare(request), step);
                 }
                 Effect::ReadOwn(request) => {
                     let query = Query::Compare(request);
-                    self.queries.send(QueryPurpose::Compare, query, turn);
+                    self.queries.send(QueryPurpose::Compare, query, step);
                 }
-                Effect::GivenUp(region) => turn.report(Report::GivenUp(self.partition, region)),
+                Effect::GivenUp(region) => step.report(Report::GivenUp(self.partition, region)),
                 Effect::ReadExpired(query) => {
                     let query = Query::Expired(query);
-                    self.queries.send(QueryPurpose::Expired, query, turn);
+                    self.queries.send(QueryPurpose::Expired, query, step);
                 }
             }
         }
@@ -240,15 +240,15 @@ impl Replica {
         &mut self,
         region: RegionId,
         message: RegionMessage,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         if let RegionMessage::Page(page) = &message {
-            turn.services.unacknowledged += page.size();
-            let stages = &mut turn.services.view.stages;
+            step.services.unacknowledged += page.size();
+            let stages = &mut step.services.view.stages;
             self.change_times
-                .on_sent(turn.present.time, region, page, stages);
+                .on_sent(step.clocks.time, region, page, stages);
         }
-        let layout = turn.layout();
+        let layout = step.layout();
         let replicas = layout.replicas(self.partition, region);
         let wrap = |message| Message::Region {
             partition: self.partition,
@@ -256,17 +256,17 @@ impl Replica {
             message: Box::new(message),
         };
         if let Some(&leader) = self.region_leaders.get(&region) {
-            turn.send(leader, wrap(message));
+            step.send(leader, wrap(message));
         } else if matches!(message, RegionMessage::Status(_)) {
             // A leader learns who leads here only from a message that nobody has forwarded. Then it answers at once.
             for &to in replicas {
-                turn.send(to, wrap(message.clone()));
+                step.send(to, wrap(message.clone()));
             }
         } else {
             // Any replica forwards it. Try another one each second, because some may be down.
-            let seconds = usize::try_from(turn.present.time.0 / 1_000_000).unwrap_or(0);
+            let seconds = usize::try_from(step.clocks.time.0 / 1_000_000).unwrap_or(0);
             if let Some(&to) = replicas.get(seconds % replicas.len().max(1)) {
-                turn.send(to, wrap(message));
+                step.send(to, wrap(message));
             }
         }
     }
@@ -305,7 +305,7 @@ impl Replica {
         &mut self,
         number: u64,
         answer: QueryAnswer,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         let Some(purpose) = self.queries.on_answer(number) else {
             return;
@@ -314,32 +314,32 @@ impl Replica {
         let state = &self.applied.state;
         match (purpose, answer, &mut self.replicator) {
             (QueryPurpose::Client(pending), QueryAnswer::Client(outcome), _) => {
-                pending.reply(outcome, &mut turn.services.outputs);
+                pending.reply(outcome, &mut step.services.outputs);
             }
             (QueryPurpose::Client(pending), _, _) => {
-                pending.fail(Unavailable::Damaged, &mut turn.services.outputs);
+                pending.fail(Unavailable::Damaged, &mut step.services.outputs);
             }
             (QueryPurpose::SendPage(region, query), QueryAnswer::Page(page), Some(replicator)) => {
-                let moment = moment(turn);
+                let moment = moment(step);
                 replicator.on_page(moment, region, query, page, state, &mut effects);
             }
             (QueryPurpose::AnswerRegion(region), QueryAnswer::Compare(answer), Some(_)) => {
                 effects.push(Effect::Send(region, RegionMessage::DigestResponse(answer)));
             }
             (QueryPurpose::Compare, QueryAnswer::Compare(answer), Some(replicator)) => {
-                replicator.on_own_answer(turn.present.time, answer, &mut effects);
+                replicator.on_own_answer(step.clocks.time, answer, &mut effects);
             }
             (QueryPurpose::Expired, QueryAnswer::Expired(page), Some(replicator)) => {
-                replicator.on_expired(turn.present.time, page, state, &mut effects);
+                replicator.on_expired(step.clocks.time, page, state, &mut effects);
             }
             (QueryPurpose::Deadlines(end), QueryAnswer::Deadlines(page), _) => {
-                self.on_deadlines(end, Some(&page), turn);
+                self.on_deadlines(end, Some(&page), step);
             }
-            (QueryPurpose::Deadlines(end), _, _) => self.on_deadlines(end, None, turn),
+            (QueryPurpose::Deadlines(end), _, _) => self.on_deadlines(end, None, step),
             (QueryPurpose::Candidates, QueryAnswer::Candidates(page), _) => {
                 self.evictions.on_page(page);
             }
-            (QueryPurpose::Candidates, _, _) => self.evictions.on_page_failed(turn.present.time),
+            (QueryPurpose::Candidates, _, _) => self.evictions.on_page_failed(step.clocks.time),
             // The replica no longer leads, or its data is damaged.
             (
                 QueryPurpose::SendPage(..)
@@ -350,7 +350,7 @@ impl Replica {
                 _,
             ) => {}
         }
-        self.run_effects(effects, turn);
+        self.run_effects(effects, step);
     }
 
     /// Another region has answered which changes it has.
@@ -364,47 +364,47 @@ impl Replica {
     }
 
     /// Executes the requests whose changes have arrived, and gives up on late ones.
-    pub(super) fn check_region_waits(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn check_region_waits(&mut self, step: &mut StepContext<'_>) {
         let applied = &self.applied.state.coverage.applied;
         for pending in self.region_waits.take_arrived(applied) {
-            let returned = self.execute(pending, turn);
-            turn.services.to_route.extend(returned);
+            let returned = self.execute(pending, step);
+            step.services.to_route.extend(returned);
         }
-        for pending in self.region_waits.take_late(turn.present.time) {
-            self.give_up_waiting(pending, turn);
+        for pending in self.region_waits.take_late(step.clocks.time) {
+            self.give_up_waiting(pending, step);
         }
         if let Some(replicator) = &mut self.replicator
             && self.region_waits.has_outgoing()
         {
             replicator.end_catch_up_delay();
         }
-        let (replicator, outputs) = (self.replicator.as_ref(), &mut turn.services.outputs);
+        let (replicator, outputs) = (self.replicator.as_ref(), &mut step.services.outputs);
         self.region_waits
-            .answer_replicated(turn.present.time, replicator, outputs);
+            .answer_replicated(step.clocks.time, replicator, outputs);
     }
 
     /// Forwards a read to the region that made the latest change in its session, if the client allows that. Otherwise
     /// the request fails.
-    fn give_up_waiting(&self, mut pending: Pending, turn: &mut Turn<'_>) {
-        let own = turn.layout().region;
+    fn give_up_waiting(&self, mut pending: Pending, step: &mut StepContext<'_>) {
+        let own = step.layout().region;
         let seen = pending.request.session.0.iter();
         let others = seen.filter(|(region, _)| ![own, RegionId::ALL].contains(region));
         let latest = others.max_by_key(|(_, seen)| seen.timestamp);
         let is_reachable = |region: &RegionId| {
             let replicator = self.replicator.as_ref();
-            replicator.is_some_and(|replicator| replicator.is_reachable(turn.present.time, *region))
+            replicator.is_some_and(|replicator| replicator.is_reachable(step.clocks.time, *region))
         };
         match latest.map(|(region, _)| *region).filter(is_reachable) {
             Some(region)
                 if pending.request.when_behind == WhenBehind::Forward
                     && !pending.is_write()
-                    && pending.deadline > turn.present.time =>
+                    && pending.deadline > step.clocks.time =>
             {
                 pending.region = region;
                 pending.request.when_behind = WhenBehind::Refuse;
-                turn.services.to_route.push(pending);
+                step.services.to_route.push(pending);
             }
-            Some(_) | None => pending.reply(Outcome::NotYet, &mut turn.services.outputs),
+            Some(_) | None => pending.reply(Outcome::NotYet, &mut step.services.outputs),
         }
     }
 
@@ -414,7 +414,7 @@ impl Replica {
         needed: VersionVector,
         outcome: Outcome,
         pending: Pending,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         match &self.replicator {
             Some(replicator) => {
@@ -423,7 +423,7 @@ impl Replica {
                     .reply_when_replicated(needed, regions, outcome, pending);
             }
             // This replica has lost its leadership, and does not learn what the other regions have.
-            None => pending.reply(Outcome::Unknown, &mut turn.services.outputs),
+            None => pending.reply(Outcome::Unknown, &mut step.services.outputs),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::node::event::Output;
 use crate::node::pending::{Pending, ReplyTo};
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Request, Session, WhenBehind};
 use crate::{Duration, PartitionId, RegionId, Time, Timestamp, VersionVector};
@@ -66,10 +66,10 @@ impl RegionWaits {
         pending: Pending,
         replicator: &Replicator,
         applied: &VersionVector,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) -> Option<Pending> {
         let request = &pending.request;
-        let (layout, now) = (turn.layout(), turn.present.time);
+        let (layout, now) = (step.layout(), step.clocks.time);
         let reads_all =
             !pending.is_write() && layout.consistency(request) == Consistency::AllRegions;
         let mut needed = VersionVector::default();
@@ -120,7 +120,7 @@ impl RegionWaits {
             };
             let reply_to = ReplyTo::IncomingWait(self.partition, self.last_id);
             let question = Pending::new(reply_to, question, now..pending.deadline, region);
-            turn.services.to_route.push(question);
+            step.services.to_route.push(question);
         }
         self.incoming.push(IncomingWait {
             id: self.last_id,

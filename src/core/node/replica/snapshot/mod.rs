@@ -8,7 +8,7 @@ use crate::NodeId;
 use crate::node::applier::{SnapshotItem, StoreOp};
 use crate::node::event::{Output, Report};
 use crate::node::message::Message;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::node::tuning::GroupTuning;
 
 use super::Replica;
@@ -26,41 +26,41 @@ impl Replica {
     }
 
     /// Deletes this replica's state, and fetches that of another.
-    pub(super) fn fetch_snapshot(&mut self, from: NodeId, turn: &mut Turn<'_>) {
+    pub(super) fn fetch_snapshot(&mut self, from: NodeId, step: &mut StepContext<'_>) {
         let Some(raft) = &mut self.raft else { return };
         let deletion = raft.forget_log();
-        self.clear(Some(deletion), turn);
+        self.clear(Some(deletion), step);
         self.snapshot_fetch = Some(SnapshotFetch::new(from));
-        turn.report(Report::FetchingSnapshot(self.partition, from));
+        step.report(Report::FetchingSnapshot(self.partition, from));
     }
 
     /// A new leader may still have the whole log, and send it. Then no snapshot is needed.
-    pub(super) fn drop_needless_snapshot(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn drop_needless_snapshot(&mut self, step: &mut StepContext<'_>) {
         let has_log = self.raft.as_ref().is_some_and(|raft| raft.last().index > 0);
         if has_log && self.snapshot_fetch.take().is_some() && !self.disk.is_clearing() {
-            self.clear(None, turn);
+            self.clear(None, step);
         }
     }
 
     /// Requests the next chunk when the limit for copies allows it. Starts again if a chunk is late.
-    pub(super) fn continue_snapshot(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn continue_snapshot(&mut self, step: &mut StepContext<'_>) {
         let leader = self.leader();
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        let tuning = GroupTuning::of(turn.layout(), self.partition);
-        let is_far = !turn.layout().is_near(fetch.sender());
-        if fetch.has_stopped(turn.present.time, tuning.chunk_timeout) {
+        let tuning = GroupTuning::of(step.layout(), self.partition);
+        let is_far = !step.layout().is_near(fetch.sender());
+        if fetch.has_stopped(step.clocks.time, tuning.chunk_timeout) {
             fetch.restart(leader);
-            self.clear(None, turn);
-        } else if turn.services.may_copy(turn.present.time)
-            && (!is_far || turn.services.far_chunks < FAR_CHUNKS_MAX)
-            && let Some((from, chunk)) = fetch.request(turn.present.time)
+            self.clear(None, step);
+        } else if step.services.may_copy(step.clocks.time)
+            && (!is_far || step.services.far_chunks < FAR_CHUNKS_MAX)
+            && let Some((from, chunk)) = fetch.request(step.clocks.time)
         {
-            turn.services.far_chunks += usize::from(is_far);
+            step.services.far_chunks += usize::from(is_far);
             let partition = self.partition;
             let request = Message::FetchSnapshot { partition, chunk };
-            turn.send(from, request);
+            step.send(from, request);
         }
     }
 
@@ -72,7 +72,7 @@ impl Replica {
         items: Vec<SnapshotItem>,
         applied: LogIndex,
         is_last: bool,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         // A snapshot is useless if the log no longer reaches back to it.
         let start = self
@@ -87,44 +87,48 @@ impl Replica {
             items,
             end: is_last.then_some(start),
         };
-        turn.send(to, message);
+        step.send(to, message);
     }
 
     /// Installs a chunk.
-    pub(in crate::node) fn on_snapshot(&mut self, chunk: SnapshotChunk, turn: &mut Turn<'_>) {
+    pub(in crate::node) fn on_snapshot(
+        &mut self,
+        chunk: SnapshotChunk,
+        step: &mut StepContext<'_>,
+    ) {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
         if !fetch.accept(&chunk) {
             return;
         }
-        if !turn.layout().is_near(chunk.from) {
-            turn.services.far_chunks = turn.services.far_chunks.saturating_sub(1);
+        if !step.layout().is_near(chunk.from) {
+            step.services.far_chunks = step.services.far_chunks.saturating_sub(1);
         }
         let sizes = chunk
             .items
             .iter()
             .map(|(_, name, value)| name.len() + value.len());
-        let rate = turn.layout().limits.copy_bytes_per_second;
-        turn.services
-            .count_copied(turn.present.time, sizes.sum(), rate);
+        let rate = step.layout().limits.copy_bytes_per_second;
+        step.services
+            .count_copied(step.clocks.time, sizes.sum(), rate);
         let install = StoreOp::Install(self.partition, chunk.items);
-        turn.services.outputs.push(Output::Store(install));
+        step.services.outputs.push(Output::Store(install));
         if let Some(start) = chunk.end {
             self.disk
-                .sync_store(AfterSync::BeginLog(start), turn.services);
+                .sync_store(AfterSync::BeginLog(start), step.services);
         }
     }
 
     /// The whole snapshot is on disk.
-    pub(super) fn begin_log(&mut self, start: LogStart, turn: &mut Turn<'_>) {
+    pub(super) fn begin_log(&mut self, start: LogStart, step: &mut StepContext<'_>) {
         let Some(raft) = &mut self.raft else { return };
         self.snapshot_fetch = None;
         self.given_to_applier = start.position.index;
         let term = start.position.term;
         raft.install_snapshot(start, term);
         // The snapshot may contain these writes, or not.
-        self.writes.forget_proposed(&mut turn.services.outputs);
-        self.evaluations.forget_proposed(&mut turn.services.outputs);
+        self.writes.forget_proposed(&mut step.services.outputs);
+        self.evaluations.forget_proposed(&mut step.services.outputs);
     }
 }

@@ -4,7 +4,7 @@ pub(super) mod expiries;
 
 use crate::Wall;
 use crate::node::changed_keys::Changed;
-use crate::node::services::Turn;
+use crate::node::services::StepContext;
 use crate::state::{Deadline, KeyTime, Reply};
 
 use super::Replica;
@@ -13,13 +13,13 @@ use expiries::Expiries;
 
 impl Replica {
     /// Sends heartbeats, and looks for expired keys. It must precede each evaluation.
-    pub(super) fn serve_trackers(&mut self, turn: &mut Turn<'_>) {
-        let Some(term) = self.tracked_term(turn) else {
+    pub(super) fn serve_trackers(&mut self, step: &mut StepContext<'_>) {
+        let Some(term) = self.tracked_term(step) else {
             self.expiries = None;
             return self.evaluations.limit_sweep(None);
         };
-        let max_offset = turn.layout().limits.max_offset;
-        let now = KeyTime::new(turn.timestamp(), &self.applied.state, max_offset).now;
+        let max_offset = step.layout().limits.max_offset;
+        let now = KeyTime::new(step.timestamp(), &self.applied.state, max_offset).now;
         // The deadlines that a round sets are not in the store yet.
         let now = self.evaluations.oldest_time().map_or(now, |it| it.min(now));
         self.expiries.take_if(|(since, _)| *since != term);
@@ -27,16 +27,16 @@ impl Replica {
             .expiries
             .get_or_insert_with(|| (term, Expiries::new(now)));
         if let Some(query) = expiries.next_query(now, self.applied.first_deadline) {
-            self.queries.send(QueryPurpose::Deadlines(now), query, turn);
+            self.queries.send(QueryPurpose::Deadlines(now), query, step);
         }
         self.evaluations
             .limit_sweep(Some(expiries.reported_until()));
-        turn.invalidate(self.partition, term, &Changed::Keys(Vec::new(), None));
+        step.invalidate(self.partition, term, &Changed::Keys(Vec::new(), None));
     }
 
     /// Reports the keys that another region has changed.
-    pub(super) fn invalidate_merged(&self, reply: &Reply, turn: &mut Turn<'_>) {
-        let Some(term) = self.tracked_term(turn) else {
+    pub(super) fn invalidate_merged(&self, reply: &Reply, step: &mut StepContext<'_>) {
+        let Some(term) = self.tracked_term(step) else {
             return;
         };
         let changed = match reply {
@@ -46,7 +46,7 @@ impl Replica {
             Reply::Revealed => Changed::All,
             Reply::Written(_) | Reply::Ignored | Reply::Done => return,
         };
-        turn.invalidate(self.partition, term, &changed);
+        step.invalidate(self.partition, term, &changed);
     }
 
     /// Reports the keys that have expired by `end`. `None` if the store has failed.
@@ -54,20 +54,20 @@ impl Replica {
         &mut self,
         end: Wall,
         page: Option<&[Deadline]>,
-        turn: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
     ) {
         if let Some((_, expiries)) = &mut self.expiries {
             expiries.on_answer(end, page);
         }
-        if let Some((term, page)) = self.tracked_term(turn).zip(page) {
+        if let Some((term, page)) = self.tracked_term(step).zip(page) {
             let changed = Changed::of(page.iter().map(|deadline| &deadline.key), None);
-            turn.invalidate(self.partition, term, &changed);
+            step.invalidate(self.partition, term, &changed);
         }
     }
 
     /// The term, if this replica leads and any node wants to know what changes.
-    fn tracked_term(&self, turn: &Turn<'_>) -> Option<sterna_consensus::Term> {
-        let is_wanted = turn.services.tracking.is_wanted(self.partition.keyspace);
+    fn tracked_term(&self, step: &StepContext<'_>) -> Option<sterna_consensus::Term> {
+        let is_wanted = step.services.tracking.is_wanted(self.partition.keyspace);
         Some(self.leading_raft().filter(|_| is_wanted)?.term())
     }
 }

@@ -122,7 +122,7 @@ impl Simulation {
             cancelled: Vec::new(),
             first_deadline: sterna_core::Wall(0),
             sweep: None,
-            is_alone: false,
+            is_single_region: false,
             is_space_low: false,
             key_bytes_max: usize::MAX,
             value_bytes_max: usize::MAX,

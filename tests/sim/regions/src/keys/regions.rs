@@ -217,7 +217,7 @@ impl Regions {
         }
         self.rounds += 1;
         let (number, time, began) = (self.rounds, self.time(id)?, self.network.now);
-        let is_alone = self.leaders.len() == 1;
+        let is_single_region = self.leaders.len() == 1;
         let leader = self.leaders.get_mut(&id).ok_or("no such region")?;
         // An eviction comes some time after the choice.
         let evicts = commands.is_empty() || self.network.rng.bool();
@@ -235,7 +235,7 @@ impl Regions {
             applied: leader.applied,
             cluster_version: state.cluster_version,
             sweep: region.replicator.sweepable(time.now, &region.local()),
-            is_alone,
+            is_single_region,
             cache: EvictionWork {
                 eviction: self.eviction,
                 victims,
