@@ -2,7 +2,7 @@
 # Compares Sterna with etcd and Redis on this machine, in turns: requests a second, latency, and processor time.
 #
 # Sterna and etcd run three nodes, which sync each write. Redis runs one node, which does, too. One client loads Sterna and etcd.
-# Needs Go, Debian's packages redis-server and redis-tools, and `cargo build --profile dist`.
+# Needs Go, Debian's packages redis-server and redis-tools, and `cargo build --profile dist --workspace`.
 # Usage: benches/compare/run.sh [rounds]
 source "$(dirname "$0")/../common.sh"
 
