@@ -75,8 +75,7 @@ pub enum Error {
         /// What is wrong and what to do.
         message: String,
     },
-    /// The response is not what the request expects of a Sterna node. Its outcome counts as [`Outcome::Refused`], but if a proxy
-    /// sent the response, a write may still have reached the node.
+    /// The response is not what the request expects of a Sterna node.
     #[error("{authority} does not answer like a Sterna node ({what}): check --endpoint")]
     InvalidResponse {
         /// `host:port` of the node.

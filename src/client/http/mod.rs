@@ -288,8 +288,17 @@ impl Client {
         if response.status.is_success() {
             return Ok(response);
         }
-        let body: ErrorBody = serde_json::from_slice(&response.body)
-            .map_err(|error| self.invalid(&format!("status {}: {error}", response.status)))?;
+        let body: ErrorBody = serde_json::from_slice(&response.body).map_err(|error| {
+            if response.status.is_server_error() {
+                // A proxy may have passed the request on before it lost the node.
+                Error::ConnectionLost {
+                    authority: self.authority.clone(),
+                    cause: format!("a proxy answered {}", response.status),
+                }
+            } else {
+                self.invalid(&format!("status {}: {error}", response.status))
+            }
+        })?;
         Err(Error::Server {
             status: response.status.as_u16(),
             code: body.error.code,
@@ -365,6 +374,23 @@ mod tests {
         for bad in ["", "a", "ftp://a:1", "http://a:1/x", "a:b"] {
             assert!(parse_endpoint(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_server_error_of_a_proxy_leaves_the_outcome_unknown() {
+        let client = Client::new("a:1").unwrap();
+        let outcomes = [StatusCode::GATEWAY_TIMEOUT, StatusCode::FORBIDDEN].map(|status| {
+            let (headers, body) = (HeaderMap::new(), Bytes::from("<html>"));
+            let error = client
+                .checked(Response {
+                    status,
+                    headers,
+                    body,
+                })
+                .err();
+            error.unwrap().outcome()
+        });
+        assert_eq!(outcomes, [Outcome::Unknown, Outcome::Refused]);
     }
 
     #[test]
