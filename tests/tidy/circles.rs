@@ -1,6 +1,7 @@
 //! Finds circles: files of which each imports the next, and the last the first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use crate::source::{Source, sources};
 
@@ -12,8 +13,13 @@ pub(crate) fn find(folder: &str) -> BTreeSet<String> {
     let mut left: BTreeMap<&String, BTreeSet<&String>> = files
         .iter()
         .map(|(name, file)| {
-            let uses = uses(file);
-            let is_used = |other: &&String| *other != name && uses.iter().any(|of| has(of, other));
+            let imported: BTreeSet<String> = uses(file)
+                .into_iter()
+                .map(|path| resolve(name, path))
+                .collect();
+            // A file may extend a type of the modules that contain it.
+            let is_used =
+                |other: &&String| imported.contains(*other) && !Path::new(name).starts_with(other);
             (name, files.keys().filter(is_used).collect())
         })
         .collect();
@@ -26,10 +32,11 @@ pub(crate) fn find(folder: &str) -> BTreeSet<String> {
     left.into_keys().cloned().collect()
 }
 
-/// The name of the module: that of the folder for `mod.rs`.
+/// The path of a module: that of its folder for `mod.rs`.
 fn name(path: &str) -> String {
-    let path = path.trim_end_matches(".rs").trim_end_matches("/mod");
-    path.rsplit('/').next().unwrap_or(path).to_owned()
+    path.trim_end_matches(".rs")
+        .trim_end_matches("/mod")
+        .to_owned()
 }
 
 /// The `use` declarations of a file without its tests.
@@ -41,14 +48,28 @@ fn uses(file: &Source) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a declaration names an item of a module, and not only a module in it.
-fn has(declaration: &str, module: &str) -> bool {
-    let module = format!("{module}::");
-    let mut items = declaration.match_indices(&module);
-    items.any(|(at, found)| {
-        let before = declaration.get(..at).unwrap_or_default();
-        let after = declaration.get(at + found.len()..).unwrap_or_default();
-        !before.ends_with(|c: char| c.is_alphanumeric() || c == '_')
-            && after.starts_with(|c: char| c.is_uppercase() || c == '{')
-    })
+/// The path of the module from which a declaration imports items. `module` is in a package of its own.
+fn resolve(module: &str, declaration: &str) -> String {
+    let mut path: Vec<&str> = module.split('/').collect();
+    for segment in declaration
+        .split("::")
+        .take_while(|it| it.starts_with(char::is_lowercase))
+    {
+        match segment {
+            "crate" => path.truncate(2),
+            "super" => _ = path.pop(),
+            name => path.push(name),
+        }
+    }
+    path.join("/")
+}
+
+#[test]
+fn modules_with_the_same_name_are_told_apart() {
+    let found =
+        ["crate::a::A", "super::a::{A, b}", "a::A"].map(|it| resolve("src/core/node/x", it));
+    assert_eq!(
+        found,
+        ["src/core/a", "src/core/node/a", "src/core/node/x/a"]
+    );
 }
