@@ -65,6 +65,8 @@ fn modules_import_only_from_layers_below() {
             continue;
         }
         let mut imports = source.packages();
+        // Only tests can import it: it is a dev-dependency.
+        imports.retain(|(_, package)| package != "test_support");
         // In a package of its own, `crate` is something else.
         if !root().join("src").join(module).join("Cargo.toml").exists() {
             imports.extend(source.imports(&|name| layers.module(name).is_some()));

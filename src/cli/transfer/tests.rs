@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
+use sterna_test_support::programs::lacks;
 
 use crate::cli::fake::{Fake, assert_contains, capture, run};
 
@@ -268,9 +269,11 @@ async fn an_export_resumes_at_its_cursor_and_drops_what_came_after() {
     assert_contains(&output, "shorter than when the transfer stopped");
 }
 
-/// Runs the hinted commands, so it fails on a system without `sh`, `iconv` or `gzip`.
 #[tokio::test]
 async fn whoever_follows_the_hints_gets_the_values() {
+    if ["sh", "iconv", "gzip"].into_iter().any(lacks) {
+        return;
+    }
     let utf16 = |text: &str| -> Vec<u8> {
         let units = format!("\u{feff}{text}");
         units.encode_utf16().flat_map(u16::to_le_bytes).collect()

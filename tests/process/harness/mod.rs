@@ -6,7 +6,6 @@ pub(crate) mod in_process;
 mod lifecycle;
 pub(crate) mod lossy_links;
 mod process;
-mod programs;
 mod redis;
 mod topology;
 mod wait;
@@ -14,8 +13,8 @@ mod wait;
 pub(crate) use command::{assert_has, expect_exit, printed_by, send_signal, sterna};
 pub(crate) use http::HttpClient;
 pub(crate) use process::ProcessCluster;
-pub(crate) use programs::{lacks, search_path, skip};
 pub(crate) use redis::{NIL, RedisClient, leaves, text_of};
+pub(crate) use sterna_test_support::programs::{lacks, search_path, skip};
 pub(crate) use topology::{
     KEYSPACE, REDIS_KEYSPACE, free_port, local_topology, node_entry, topology, topology_with,
     with_ports, without,
