@@ -322,7 +322,7 @@ mod tests {
             assert_eq!(lag["one_way_micros"], 40_000);
             let p50 = lag["since_acked_micros"]["p50"].as_u64().unwrap();
             // The delay begins with the write, so a late acknowledgement shortens what is left of it.
-            let latency = writes["latency_micros"]["max"].as_u64().unwrap();
+            let latency = writes["latency_micros"]["p90"].as_u64().unwrap();
             assert!(p50 + latency >= 60_000, "{report}");
             let beyond = lag["sent_beyond_micros"]["p50"].as_u64().unwrap();
             assert!(beyond >= 19_000, "{lag}");

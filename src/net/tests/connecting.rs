@@ -97,9 +97,9 @@ async fn all_addresses_are_tried_and_the_last_one_first() {
 
         let mut peers = cluster.peers(&cluster.members[1 - dialing]);
         peers.get_mut(&node.id).unwrap().addresses = vec![only.to_string()];
-        // A slow handshake uses up the head start. But without a head start, every attempt would reach the dead address.
+        // On a busy machine, one handshake may outlast the head start of the last good address.
         let mut misdirected = Vec::new();
-        while misdirected.len() < 5 && !misdirected.contains(&0) {
+        for _ in 0..5 {
             other.network.set_peers(BTreeMap::new());
             other.network.set_peers(peers.clone());
             node.disconnected().await;
@@ -107,7 +107,8 @@ async fn all_addresses_are_tried_and_the_last_one_first() {
             other.connected(1).await;
             misdirected.push(datagrams(&dead));
         }
-        assert!(misdirected.contains(&0), "{misdirected:?}");
+        misdirected.retain(|count| *count > 0);
+        assert!(misdirected.len() <= 1, "{misdirected:?}");
     }
 }
 
