@@ -10,6 +10,7 @@ use crate::{Blob, Utc};
 
 /// The unvalidated fields of a [`ChangeRecord`]. Deserialize this type to report an invalid record by its key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(expecting = "struct LineJson")] // clients see it in errors
 pub struct ChangeRecordJson {
     /// The key.
     pub key: Blob,
