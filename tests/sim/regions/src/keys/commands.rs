@@ -1,4 +1,4 @@
-//! Random commands on few keys. Each writes something that no other one does; see [`Element`](super::view::Element).
+//! Random commands on few keys. Each writes something that no other one does; see [`Item`](super::view::Item).
 
 use fastrand::Rng;
 
