@@ -30,7 +30,7 @@ const KEYSPACES: [&str; 3] = ["default", "carts", "redis"];
 const BACKUPS: usize = 10;
 /// How often the reader of the feed is killed.
 const KILLS: usize = 50;
-/// The time between two writes of a client.
+/// The time between two writes of a client, while the feed is read.
 const PACE: Duration = Duration::from_millis(40);
 
 /// What a client does for the n-th time: a request over HTTP, or a Redis command. Afterwards its key has the number n, or
@@ -81,7 +81,7 @@ struct Writers {
 }
 
 impl Writers {
-    fn start(cluster: &ProcessCluster) -> Self {
+    fn start(cluster: &ProcessCluster, pace: Duration) -> Self {
         let mut writers = Self {
             is_over: Arc::default(),
             progress: Vec::new(),
@@ -106,7 +106,7 @@ impl Writers {
                     if is_acknowledged {
                         shared.1.store(n, Ordering::SeqCst);
                     }
-                    thread::park_timeout(PACE);
+                    thread::park_timeout(pace);
                 }
             }));
         }
@@ -202,7 +202,8 @@ fn check(lines: &[Value], (low, high): &(Vec<u64>, Vec<u64>)) {
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_restored_into_another_cluster() {
     let mut old = start("old", &[("us", 1), ("eu", 1)], 16).await;
-    let writers = Writers::start(&old);
+    // Without pauses, keys change while a backup reads them.
+    let writers = Writers::start(&old, Duration::ZERO);
     let mut backups = Vec::new();
     for _ in 0..BACKUPS {
         let (low, _) = writers.numbers();
@@ -254,7 +255,7 @@ impl Copy {
 async fn a_reader_of_the_feed_may_be_killed() {
     let nodes = ["us-1", "us-2", "us-3", "eu-1", "eu-2", "eu-3"];
     let mut cluster = start("feed", &[("us", 3), ("eu", 3)], 4).await;
-    let writers = Writers::start(&cluster);
+    let writers = Writers::start(&cluster, PACE);
     let mut rng = seeded_rng();
     let watch = |cluster: &ProcessCluster, node: &str, keyspace: &str| {
         let path = cluster.path(&format!("{keyspace}.lines"));
@@ -342,7 +343,6 @@ async fn a_large_key_whose_time_to_live_is_renewed_is_backed_up_and_restored() {
     let mut backup = cluster.command("us-1", "backup backups").spawn().unwrap();
     while backup.try_wait().unwrap().is_none() {
         write_redis(&mut client, &expire);
-        thread::park_timeout(PACE);
     }
     let expired = tokio::time::sleep(lifetime);
     assert!(backup.wait().unwrap().success());
@@ -431,7 +431,7 @@ async fn the_commands_of_the_manual_work() {
     let local = local_topology();
     let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    let dev = cluster.sterna("dev --plain --topology topology.toml --port-offset 2500");
+    let dev = cluster.sterna("dev --plain --port-offset 2500");
     cluster.spawn("cluster", dev);
     cluster.wait_for_log("cluster", "\nready").await;
     let mut printed = String::new();

@@ -18,7 +18,8 @@ async fn a_region_with_wrong_clocks_is_named_and_its_changes_still_arrive() {
     };
     let set_clock = |offset_ms: i64| {
         let body = format!("{{\"offset_ms\":{offset_ms}}}");
-        cluster.http("us-1", "POST /v1/dev/clock", &body).success();
+        let response = cluster.http("us-1", "POST /v1/dev/clock", &body);
+        assert_eq!(response.status, 200, "{response:?}");
     };
     put("before");
     set_clock(120_000);

@@ -52,7 +52,7 @@ async fn nodes_and_regions_come_and_go_while_clients_write() {
     let stop = CancellationToken::new();
     let mut writers = JoinSet::new();
     for name in ["us-1", "eu-2"] {
-        writers.spawn(write(cluster.client(name), name, stop.clone()));
+        writers.spawn(write(cluster.strict_client(name), name, stop.clone()));
     }
     let plan = cluster.succeed("us-1", "topology plan next.toml");
     assert_has(&plan, &["add region ap", "add node us-4"]);
@@ -95,7 +95,7 @@ async fn the_commands_of_the_runbook_work() {
     let local = local_topology();
     let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    let mut dev = cluster.sterna("dev --plain --topology topology.toml --port-offset");
+    let mut dev = cluster.sterna("dev --plain --port-offset");
     dev.arg(OFFSET.to_string());
     cluster.spawn("dev", dev);
     let endpoint = format!("http://127.0.0.1:{}", 7101 + OFFSET);
@@ -289,7 +289,7 @@ async fn a_region_leaves_when_the_others_have_its_writes() {
     cluster.succeed("us-1", "link set ap eu --rtt 1000");
     let stop = CancellationToken::new();
     let mut writers = JoinSet::new();
-    writers.spawn(write(cluster.client("ap-1"), "last", stop.clone()));
+    writers.spawn(write(cluster.strict_client("ap-1"), "last", stop.clone()));
     until("the writes have begun", async || {
         let found = cluster.client("ap-1").get(KEYSPACE, b"last-50").await;
         found.is_ok_and(|found| found.is_some())

@@ -45,7 +45,7 @@ async fn a_planned_move_costs_no_request() {
     let stopped = CancellationToken::new();
     let mut writers = JoinSet::new();
     for node in ["us-1", "us-3"] {
-        let (client, stop) = (cluster.client(node), stopped.clone());
+        let (client, stop) = (cluster.strict_client(node), stopped.clone());
         writers.spawn(async move {
             let mut written = 0;
             while !stop.is_cancelled() {

@@ -188,7 +188,7 @@ async fn sigterm_loses_nothing() {
 async fn a_node_is_ready_only_with_a_quorum_of_its_region() {
     let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3)]));
     cluster.start_each(&NODES);
-    let client = cluster.client(NODES[0]);
+    let client = cluster.strict_client(NODES[0]);
     let is_ready = async |client: &Client| client.status().await.is_ok_and(|status| status.ready);
     until("the node is ready", async || is_ready(&client).await).await;
     client
@@ -209,7 +209,7 @@ async fn a_node_is_ready_only_with_a_quorum_of_its_region() {
         .await
         .unwrap();
     // After a restart, a node is ready only when it can also serve reads.
-    let client = cluster.client(NODES[1]);
+    let client = cluster.strict_client(NODES[1]);
     until("the other node is ready", async || is_ready(&client).await).await;
     let found = client.get(KEYSPACE, b"k").await.unwrap();
     assert_eq!(found.unwrap().value, "second");

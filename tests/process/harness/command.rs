@@ -80,8 +80,10 @@ impl ProcessCluster {
 
     /// Creates an access token at `us-1`, and returns its secret.
     pub(crate) fn token(&self, options: &str) -> String {
-        let printed = self.succeed("us-1", &format!("token create {options}"));
-        printed.lines().next().unwrap().to_owned()
+        let output = self.run("us-1", &format!("token create {options}"));
+        assert!(output.status.success(), "{}", printed_by(&output));
+        // Scripts take all of the standard output as the secret.
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     /// Runs `sterna link` at all running nodes, because each emulates its own side of a link.

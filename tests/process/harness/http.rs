@@ -72,7 +72,8 @@ impl ProcessCluster {
     /// Reads JSON from a path under `/v1/`, which must succeed.
     pub(crate) fn get(&self, node: &str, path: &str) -> Value {
         let response = self.http(node, &format!("GET /v1/{path}"), "");
-        response.success().json()
+        assert_eq!(response.status, 200, "{path}: {response:?}");
+        response.json()
     }
 
     /// Sends JSON to a path under `/v1/`.

@@ -122,6 +122,11 @@ impl ProcessCluster {
         client.with_timeout(Some(Duration::from_secs(20)))
     }
 
+    /// A client with the node's default timeout, for tests in which a stalled request must be an error.
+    pub(crate) fn strict_client(&self, node: &str) -> Client {
+        Client::new(&self.endpoint(node)).unwrap()
+    }
+
     /// Waits until a node is ready and connected to this many others.
     pub(crate) async fn ready(&self, node: &str, peers: usize) {
         let client = self.client(node);

@@ -166,7 +166,7 @@ async fn a_region_that_is_cut_off_under_strong_load_serves_its_other_keyspaces()
     let mut file = File::new(&REGIONS, 1);
     file.limits = "requests_max = 16\n";
     let cluster = file.start().await;
-    let client = cluster.client("us-1");
+    let client = cluster.strict_client("us-1");
     let errors = Arc::<Mutex<BTreeSet<String>>>::default();
     let (mut writers, stop) = (JoinSet::new(), CancellationToken::new());
     for number in 0..32 {
@@ -204,7 +204,7 @@ async fn a_region_that_is_cut_off_under_strong_load_serves_its_other_keyspaces()
     let mut count = 0;
     until("strong writes name the silent regions", async || {
         count += 1;
-        cluster.http("us-1", "GET /readyz", "").success();
+        assert_eq!(cluster.http("us-1", "GET /readyz", "").status, 200);
         client.put(KEYSPACE, b"key", Bytes::new()).await.unwrap();
         assert_eq!(ordinary.call("INCR count"), count.to_string());
         count >= 100 && has_error(&["503 ", SILENT, "[unavailable]"])

@@ -99,7 +99,7 @@ impl StrongLoad {
             for work in WORK {
                 let client = StrongClient {
                     node: node.clone(),
-                    http: cluster.client(node),
+                    http: cluster.strict_client(node),
                     address: cluster.redis_address(node),
                     redis: None,
                     shared: Arc::clone(&self.shared),

@@ -153,7 +153,9 @@ async fn a_region_without_replicas_serves_the_keyspaces_and_their_messages() {
     assert!(eventual.get(LOCKS, b"key").await.unwrap().is_some());
 
     // The script runs in `us`, wherever its client is.
-    let mut subscriber = cluster.log_in("eu-1", STRONG);
+    let mut subscriber = cluster
+        .log_in("eu-1", STRONG)
+        .with_timeout(Duration::from_secs(20));
     assert_eq!(subscriber.call("SUBSCRIBE news"), "subscribe news 1");
     for (number, node) in [(1, "us-1"), (2, "eu-1")] {
         let script = "EVAL \"local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) return n\" 0";
@@ -167,11 +169,12 @@ async fn a_region_without_replicas_serves_the_keyspaces_and_their_messages() {
 async fn a_pipeline_takes_few_commits_and_keeps_the_order_of_its_messages() {
     let cluster = File::new(&["us"], 1).start().await;
     let [mut writer, mut subscriber] = [(); 2].map(|()| cluster.log_in("us-1", STRONG));
-    assert_eq!(subscriber.call("SUBSCRIBE c"), "subscribe c 1");
+    subscriber.send("SUBSCRIBE c").unwrap();
+    assert_eq!(subscriber.read_until(":1|"), "*3|$9|subscribe|$1|c|");
     let commands = "SET k v|PUBLISH c 1|EVAL \"redis.call('publish','c',2)\" 0";
     assert_eq!(writer.call_raw(commands), "+OK|:1|$-1|");
-    assert_eq!(subscriber.receive(), "message c 1");
-    assert_eq!(subscriber.receive(), "message c 2");
+    let messages = "*3|$7|message|$1|c|$1|1|*3|$7|message|$1|c|$1|2|";
+    assert_eq!(subscriber.read_until(messages), "");
     let large = |key| format!("{}|", set(10_000).replace("large", &format!("{key:05}")));
     for (commands, replies) in [
         ("SET k v|PUBLISH c m|".repeat(100), "+OK|:1|".repeat(100)),
