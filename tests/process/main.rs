@@ -6,6 +6,7 @@
 mod backup;
 mod cache;
 mod cli;
+mod client;
 mod cluster;
 mod crash;
 mod damage;
