@@ -1,5 +1,6 @@
 //! Backups under load, restored into another cluster, and a reader of the change feed that is killed again and again.
 
+mod counts;
 mod failures;
 mod large_values;
 mod partitions;
