@@ -102,19 +102,36 @@ fn without_a_terminal_init_names_the_flag() {
 
 #[test]
 fn completions_and_manual_pages_know_the_commands() {
-    for shell in ["bash", "zsh", "fish"] {
+    let names = super::commands();
+    for (shell, entry) in [
+        ("bash", " sterna,NAME)"),
+        ("zsh", "'NAME:"),
+        ("fish", "needs_command\" -f -a \"NAME\""),
+    ] {
         let mut command = sterna();
         command.args(["completions", shell]);
-        assert!(succeed(command).contains("port-offset"), "{shell}");
+        let script = succeed(command);
+        assert!(script.contains("port-offset"), "{shell}");
+        for name in &names {
+            let entry = entry.replace("NAME", name);
+            assert!(script.contains(&entry), "{shell}: {name}");
+        }
     }
     let dir = tempfile::tempdir().unwrap();
     let mut command = sterna();
     command.args(["manual", "man1"]).current_dir(&dir);
     succeed(command);
-    for page in ["sterna.1", "sterna-init.1", "sterna-cert-node.1"] {
-        let text = fs::read_to_string(dir.path().join("man1").join(page)).unwrap();
+    let read_page = |page: &str| {
+        let text = fs::read_to_string(dir.path().join("man1").join(page)).expect(page);
         assert!(text.contains(".SH SYNOPSIS"), "{page}");
+        text
+    };
+    let index = read_page("sterna.1");
+    for name in names {
+        assert!(index.contains(&format!("sterna\\-{name}(1)")), "{name}");
+        read_page(&format!("sterna-{name}.1"));
     }
+    read_page("sterna-cert-node.1");
 }
 
 #[test]

@@ -415,24 +415,30 @@ async fn pipes_are_imported_and_exported_without_a_checkpoint() {
     );
 }
 
-#[test]
-fn every_command_explains_itself() {
-    let help = |args: &[&str]| {
-        let output = sterna().args(args).arg("--help").output().unwrap();
-        assert!(output.status.success(), "{args:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let top = help(&[]);
-    let commands: Vec<&str> = top
+fn help(args: &[&str]) -> String {
+    let output = sterna().args(args).arg("--help").output().unwrap();
+    assert!(output.status.success(), "{args:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The commands that `sterna --help` lists.
+fn commands() -> Vec<String> {
+    let commands: Vec<String> = help(&[])
         .lines()
         .skip_while(|line| !line.starts_with("Usage:"))
         .take_while(|line| *line != "Options:")
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
         .filter(|name| !["", "help"].contains(name))
+        .map(str::to_owned)
         .collect();
     assert!(commands.len() >= 16, "{commands:?}");
-    for command in commands {
-        let text = help(&[command]);
+    commands
+}
+
+#[test]
+fn every_command_explains_itself() {
+    for command in commands() {
+        let text = help(&[command.as_str()]);
         let is_explained = text.contains("Example") || text.contains("Commands:");
         assert!(is_explained, "{command} gives no example:\n{text}");
     }
