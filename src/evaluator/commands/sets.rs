@@ -155,8 +155,11 @@ fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         db.needs_space = false;
         db.write_named::<Set>(from, [member])?.remove(member);
         db.emit(Class::Set, "srem", from);
-        if db.notifies() && !db.exists(from)? {
-            db.emit(Class::Generic, "del", from);
+        if db.notifies() {
+            db.end_command();
+            if !db.exists(from)? {
+                db.emit(Class::Generic, "del", from);
+            }
         }
         if is_added {
             db.emit(Class::Set, "sadd", to);
