@@ -47,7 +47,7 @@ impl ClientWrite {
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
             | WriteOp::Update(_)
-            | WriteOp::LifeUpdate(..)
+            | WriteOp::LifecycleUpdate(..)
             | WriteOp::Flush(_) => None,
         }
     }
@@ -80,7 +80,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::Delete { .. }
         | WriteOp::Change(_)
         | WriteOp::Update(_)
-        | WriteOp::LifeUpdate(..)
+        | WriteOp::LifecycleUpdate(..)
         | WriteOp::Flush(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
@@ -99,7 +99,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         WriteOp::Put { .. }
         | WriteOp::Change(_)
         | WriteOp::Update(_)
-        | WriteOp::LifeUpdate(..)
+        | WriteOp::LifecycleUpdate(..)
         | WriteOp::Flush(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,

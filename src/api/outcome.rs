@@ -37,7 +37,7 @@ impl WriteKind {
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
             | WriteOp::Update(_)
-            | WriteOp::LifeUpdate(..)
+            | WriteOp::LifecycleUpdate(..)
             | WriteOp::Flush(_) => false,
         };
         match (adds, write.condition) {

@@ -38,7 +38,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::Clear(_)
         | WriteOp::Change(_)
         | WriteOp::Update(_)
-        | WriteOp::LifeUpdate(..)
+        | WriteOp::LifecycleUpdate(..)
         | WriteOp::Flush(_) => Ok(()),
     }
 }

@@ -467,7 +467,7 @@ pub enum WriteOp {
     /// The effect of command batches at cluster version 7.
     Update(Box<KeyUpdate>),
     /// The effect of command batches. Since cluster version 8.
-    LifeUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
+    LifecycleUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
     /// Flushes one database of a cache, or all: older keys are deleted when they arrive from other regions. Since cluster version 8.
     Flush(Option<u8>),
 }
@@ -485,7 +485,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
-            Self::Update(update) | Self::LifeUpdate(update, ..) => update.elements.size(),
+            Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.size(),
             Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
@@ -500,7 +500,7 @@ impl WriteOp {
             Self::ChangeSet { add, remove } => add.len() + remove.len(),
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
             Self::Change(change) => change.elements(),
-            Self::Update(update) | Self::LifeUpdate(update, ..) => update.elements.elements(),
+            Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.elements(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -517,7 +517,7 @@ impl WriteOp {
             Self::ChangeSet { add, .. } => add.is_empty(),
             Self::ChangeMap { put, add, .. } => put.is_empty() && add.is_empty(),
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
-            Self::Update(update) | Self::LifeUpdate(update, ..) => {
+            Self::Update(update) | Self::LifecycleUpdate(update, ..) => {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Put { .. } | Self::Add(_) => false,

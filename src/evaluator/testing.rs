@@ -42,7 +42,7 @@ pub(crate) fn round_of(tasks: Vec<Task>) -> EvalRound {
         changed: None,
         applied: 0,
         cancelled: Vec::new(),
-        first_deadline: Wall(0),
+        earliest_expiry: Wall(0),
         sweep: None,
         is_single_region: false,
         is_space_low: false,

@@ -166,7 +166,7 @@ fn increment_round(key: String) -> Box<EvalRound> {
         changed: Some(Vec::new()),
         applied: 0,
         cancelled: Vec::new(),
-        first_deadline: sterna_core::Wall(0),
+        earliest_expiry: sterna_core::Wall(0),
         sweep: None,
         is_single_region: false,
         is_space_low: false,

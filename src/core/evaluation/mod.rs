@@ -183,7 +183,7 @@ pub struct EvalRound {
     /// Loads that no command batch waits for any more.
     pub cancelled: Vec<Job>,
     /// No key in the store has an earlier deadline, unless later rounds than [`EvalRound::applied`] have written it.
-    pub first_deadline: Wall,
+    pub earliest_expiry: Wall,
     /// Delete these expired keys.
     pub sweep: Option<Sweepable>,
     /// Whether no other region has the partition.

@@ -88,8 +88,8 @@ pub struct Applied {
     pub root: u128,
     /// See [`StateMachine::garbage_at`].
     pub garbage_at: Option<Wall>,
-    /// See [`StateMachine::first_deadline`].
-    pub first_deadline: Option<Wall>,
+    /// See [`StateMachine::earliest_expiry`].
+    pub earliest_expiry: Option<Wall>,
     /// See [`StateMachine::sweep_progress`].
     pub sweeps: SweepProgress,
     /// The result of each command.
@@ -104,7 +104,7 @@ impl Applied {
             state: Arc::new(State::empty()),
             root: 0,
             garbage_at: None,
-            first_deadline: None,
+            earliest_expiry: None,
             sweeps: SweepProgress::default(),
             replies: Vec::new(),
         }
@@ -116,7 +116,7 @@ impl Applied {
             state: &self.state,
             root: self.root,
             garbage_at: self.garbage_at,
-            first_deadline: self.first_deadline,
+            earliest_expiry: self.earliest_expiry,
             sweeps: self.sweeps,
         }
     }
@@ -127,7 +127,7 @@ impl Applied {
             state: Arc::new(machine.state().clone()),
             root: machine.digest().root(),
             garbage_at: machine.garbage_at(),
-            first_deadline: machine.first_deadline(),
+            earliest_expiry: machine.earliest_expiry(),
             sweeps: machine.sweep_progress(),
             replies,
         }
@@ -413,7 +413,7 @@ mod tests {
             while let Some(next) = cursor {
                 (last, cursor) = snapshot_chunk(partition, 1, next, bytes_max, &store).unwrap();
             }
-            assert!(!last.is_empty(), "in parts of {bytes_max} bytes");
+            assert!(!last.is_empty(), "in chunks of {bytes_max} bytes");
         }
     }
 }

@@ -137,7 +137,7 @@ impl Node {
             | WriteOp::Clear(_)
             | WriteOp::Change(_)
             | WriteOp::Update(_)
-            | WriteOp::LifeUpdate(..)
+            | WriteOp::LifecycleUpdate(..)
             | WriteOp::Flush(_) => (true, true),
         };
         if !names_fit || !is_name(&write.key) {

@@ -166,7 +166,7 @@ impl EntryTimes {
     }
 
     /// Notes how far the entry with this index has come.
-    pub(super) fn follow_log(&mut self, index: LogIndex, raft: &Raft, now: Time) {
+    pub(super) fn record_stage_times(&mut self, index: LogIndex, raft: &Raft, now: Time) {
         // If the followers are faster, nobody waits for the leader's disk.
         if index <= raft.durable_index().max(raft.commit_index()) {
             self.synced.get_or_insert(now);

@@ -90,7 +90,7 @@ impl Replicator {
                 &coverage.collected,
             )
         };
-        let deadlines = local.first_deadline?..=Wall(until).min(now);
+        let deadlines = local.earliest_expiry?..=Wall(until).min(now);
         (!deadlines.is_empty()).then(|| Sweepable {
             deadlines,
             stable: stable.clone(),
@@ -139,7 +139,7 @@ impl Replicator {
         let is_due = garbage_at.0 <= own.collected_at.micros;
         self.sweep(moment.time, is_due, local, effects);
         // Expired keys wait for a collection, too.
-        let deadline = local.first_deadline.unwrap_or(Wall(u64::MAX));
+        let deadline = local.earliest_expiry.unwrap_or(Wall(u64::MAX));
         let due_at = garbage_at
             .0
             .min(deadline.0.saturating_add(COMMAND_MICROS_MAX));

@@ -118,7 +118,7 @@ pub struct LocalState<'a> {
     /// When the first record can be garbage-collected. `None` if none can.
     pub garbage_at: Option<Wall>,
     /// The earliest expiry of any key.
-    pub first_deadline: Option<Wall>,
+    pub earliest_expiry: Option<Wall>,
     /// How the sweeps keep up with the writes.
     pub sweeps: SweepProgress,
 }

@@ -122,7 +122,7 @@ impl StateMachine {
             },
             ..State::default()
         };
-        Reply::Revealed
+        Reply::AllKeysChanged
     }
 
     /// Deletes the next log entries or records, if the partition is being emptied. Returns whether it was.

@@ -175,7 +175,7 @@ pub enum Reply {
         changed: Vec<RecordKey>,
     },
     /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).
-    Revealed,
+    AllKeysChanged,
     /// The command was applied.
     Done,
 }

@@ -77,7 +77,7 @@ impl StateMachine {
         store: &impl Read,
     ) -> Result<Option<Timestamp>, StoreError> {
         if self
-            .first_deadline()
+            .earliest_expiry()
             .is_none_or(|first| first.0 > birth.micros)
         {
             return Ok(None);

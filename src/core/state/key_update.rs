@@ -99,7 +99,7 @@ impl KeyUpdate {
             let trimmed = std::mem::take(&mut self.trimmed);
             let (after, update) = (Timestamp::at(self.time.now), Box::new(self));
             let op = if Feature::Floors.is_in(cluster_version) {
-                WriteOp::LifeUpdate(update, life, trimmed)
+                WriteOp::LifecycleUpdate(update, life, trimmed)
             } else {
                 WriteOp::Update(update)
             };

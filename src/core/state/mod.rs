@@ -243,7 +243,7 @@ impl StateMachine {
     }
 
     /// The earliest expiry of any key in a Redis keyspace.
-    pub fn first_deadline(&self) -> Option<Wall> {
+    pub fn earliest_expiry(&self) -> Option<Wall> {
         self.garbage.deadlines.first().map(names::time_of)
     }
 
@@ -311,7 +311,7 @@ impl StateMachine {
                 if gaps == Gaps::of(self.partition, &self.state) {
                     Reply::Done
                 } else {
-                    Reply::Revealed
+                    Reply::AllKeysChanged
                 }
             }
             Command::Empty { origin, sender } => self.begin_emptying(*origin, sender),

@@ -329,10 +329,10 @@ fn deadlines_that_have_gone_are_not_read_again() {
     }
     region.store.passed.set(0);
     for number in 1..=1_000 {
-        assert_eq!(region.machine.first_deadline(), Some(Wall(number * 1_000)));
+        assert_eq!(region.machine.earliest_expiry(), Some(Wall(number * 1_000)));
         region.write(number.to_string(), expire(1 << 40), false);
     }
-    assert_eq!(region.machine.first_deadline(), Some(Wall(1_000 << 40)));
+    assert_eq!(region.machine.earliest_expiry(), Some(Wall(1_000 << 40)));
     assert!(region.store.passed.get() <= 2_000);
 }
 

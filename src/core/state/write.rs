@@ -321,7 +321,7 @@ impl StateMachine {
             WriteOp::Clear(collection) => self.clear(*collection, change, store)?,
             WriteOp::Change(wanted) => self.change_key(wanted, change, store)?,
             WriteOp::Update(update) => self.update_key(update, change, store)?,
-            WriteOp::LifeUpdate(update, life, trimmed) => {
+            WriteOp::LifecycleUpdate(update, life, trimmed) => {
                 for range in trimmed {
                     self.trim_items(range, change, store)?;
                 }

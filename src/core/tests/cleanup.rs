@@ -41,7 +41,7 @@ impl Leader {
             state: &self.state,
             root: 0,
             garbage_at: self.garbage_at,
-            first_deadline: None,
+            earliest_expiry: None,
             sweeps: self.sweeps,
         };
         let mut effects = Vec::new();

@@ -380,7 +380,7 @@ impl Cluster {
             state: region.machine.state(),
             root: region.machine.digest().root(),
             garbage_at: region.machine.garbage_at(),
-            first_deadline: region.machine.first_deadline(),
+            earliest_expiry: region.machine.earliest_expiry(),
             sweeps: region.machine.sweep_progress(),
         };
         region.replicator.on_state(now, &local, &mut effects);

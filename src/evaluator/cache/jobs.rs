@@ -10,7 +10,7 @@ use sterna_core::{Element, KeyChange, StoreError};
 
 use super::ObjectCache;
 use crate::error::{Error, Result};
-use crate::object::{Need, Source};
+use crate::object::{LoadScope, Source};
 use crate::types::value::removal_bytes;
 
 /// While an older load runs, a key gets slices only until it fills the cache size divided by this.
@@ -32,7 +32,7 @@ enum Work {
 struct Load {
     number: u64,
     key: Bytes,
-    need: Need,
+    scope: LoadScope,
     /// The keys of the deferred statement. They stay in memory, or a statement with several large keys might never have all at once.
     pinned: BTreeSet<Bytes>,
 }
@@ -64,7 +64,7 @@ pub(crate) struct JobQueue {
     /// The job whose slice the current round does.
     turn: Option<Job>,
     /// The last round whose slice wrote. The next such slice waits until that round is applied, so that clients never wait for several.
-    written_at: u64,
+    last_write_round: u64,
     /// The number of the last load.
     loads: u64,
     /// The load that the current round has finished.
@@ -137,13 +137,13 @@ impl JobQueue {
     pub(super) fn add_load(
         &mut self,
         key: &Bytes,
-        need: Need,
+        scope: LoadScope,
         used: impl Iterator<Item = Bytes>,
     ) -> Job {
         for work in &mut self.queue {
             if let Work::Load(load) = work
                 && load.key == key
-                && load.need == need
+                && load.scope == scope
             {
                 load.pinned.extend(used);
                 return work.job();
@@ -153,7 +153,7 @@ impl JobQueue {
         self.queue.push_back(Work::Load(Load {
             number: self.loads,
             key: Bytes::copy_from_slice(key),
-            need,
+            scope,
             pinned: used.collect(),
         }));
         Job::Load(self.loads)
@@ -289,7 +289,7 @@ impl ObjectCache {
         self.jobs.turn = self.next_job(source.sizes.cache_bytes / SMALL_LOAD_DIVISOR);
         match self.jobs.turn.and_then(|job| self.jobs.take(job)) {
             Some(Work::Load(load)) => {
-                match self.prepare(&load.key, load.need, source.sizes.slice, source) {
+                match self.prepare(&load.key, load.scope, source.sizes.slice, source) {
                     Err(Error::Store(error)) => return Err(error),
                     Ok(false) => self.jobs.queue.push_back(Work::Load(load)),
                     // The waiting command batches will get the error when they retry.
@@ -297,7 +297,7 @@ impl ObjectCache {
                 }
             }
             Some(work) => {
-                self.jobs.written_at = self.number;
+                self.jobs.last_write_round = self.number;
                 self.jobs.queue.push_back(work);
             }
             None => {}
@@ -323,7 +323,9 @@ impl ObjectCache {
             .min();
         self.jobs.queue.iter().map(Work::job).find(|job| match job {
             Job::Load(number) => [oldest, small].contains(&Some(*number)),
-            Job::Removal(_) | Job::Sweep => !self.unapplied.contains_key(&self.jobs.written_at),
+            Job::Removal(_) | Job::Sweep => {
+                !self.unapplied.contains_key(&self.jobs.last_write_round)
+            }
         })
     }
 }

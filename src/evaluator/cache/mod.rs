@@ -14,7 +14,7 @@ use sterna_core::{KeyChange, RecordKey, Timestamp};
 use crate::db::flushes::Flushes;
 use crate::db::watches::Watches;
 use crate::error::{Error, Result};
-use crate::object::{Need, Object, Source};
+use crate::object::{LoadScope, Object, Source};
 use crate::sizes::{Share, Sizes};
 
 use jobs::JobQueue;
@@ -44,7 +44,7 @@ struct Entry {
     is_in_round: bool,
     /// How much was loaded before an undo. That much is reloaded without a limit: if the reload deferred the command batch, a transaction
     /// with several such keys might never finish.
-    undone: Option<Need>,
+    undone: Option<LoadScope>,
 }
 
 /// The memory of all entries.
@@ -208,19 +208,19 @@ impl ObjectCache {
     pub(crate) fn object(
         &mut self,
         key: &Bytes,
-        mut need: Need,
+        mut scope: LoadScope,
         source: &Source<'_>,
     ) -> Result<&mut Object> {
         self.jobs.check_unlocked(|locked| locked == key)?;
-        if !self.prepare(key, need, source.sizes.large, source)? {
-            if need.at_ends
+        if !self.prepare(key, scope, source.sizes.large, source)? {
+            if scope.at_ends
                 && self
                     .entries
                     .back()
                     .is_some_and(|(_, entry)| entry.changed_statement == self.statement)
             {
                 // The transaction will be undone. That changes the ends of the key, so loading only the ends might never suffice.
-                need = Need::ALL;
+                scope = LoadScope::ALL;
             }
             let used = self
                 .entries
@@ -229,7 +229,7 @@ impl ObjectCache {
                 .take_while(|(_, entry)| entry.statement == self.statement);
             let load = self
                 .jobs
-                .add_load(key, need, used.map(|(key, _)| key.clone()));
+                .add_load(key, scope, used.map(|(key, _)| key.clone()));
             return Err(Error::Deferred(Awaited::Job(load)));
         }
         // `prepare` has moved the entry to the back.
@@ -238,11 +238,11 @@ impl ObjectCache {
             .ok_or(Error::new("ERR the key is no longer in memory"))
     }
 
-    /// Finds or creates the entry of a key, and reads up to `limit` records. Returns whether the object now satisfies `need`.
+    /// Finds or creates the entry of a key, and reads up to `limit` records. Returns whether the object now satisfies `scope`.
     fn prepare(
         &mut self,
         key: &Bytes,
-        need: Need,
+        scope: LoadScope,
         limit: usize,
         source: &Source<'_>,
     ) -> Result<bool> {
@@ -270,7 +270,7 @@ impl ObjectCache {
             self.records_read += usize::MAX - budget;
         }
         let mut budget = limit;
-        let is_ready = entry.object.prepare(key, need, &mut budget, source);
+        let is_ready = entry.object.prepare(key, scope, &mut budget, source);
         self.records_read += limit - budget;
         self.memory.count(key, entry);
         is_ready

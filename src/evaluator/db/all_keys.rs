@@ -11,7 +11,7 @@ use sterna_core::{Feature, Token, VersionVector};
 use super::Db;
 use crate::databases::{NOTIFY_SETTING, client_key};
 use crate::error::Result;
-use crate::object::Need;
+use crate::object::LoadScope;
 use crate::types::value::Value;
 
 /// A page may read this many records per requested key. Records of deleted and expired keys count, too.
@@ -42,7 +42,7 @@ impl Db<'_> {
             return Ok(None);
         };
         let passed = Sweepable {
-            deadlines: self.first_deadline..=time.now.max(time.closed),
+            deadlines: self.earliest_expiry..=time.now.max(time.closed),
             stable: VersionVector::default(),
         };
         let expired = passed.due(self.partition, None, EXPIRED_KEYS_MAX + 1, store)?;
@@ -52,7 +52,7 @@ impl Db<'_> {
         }
         let unapplied: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
         for key in &unapplied {
-            let object = self.cache.object(key, Need::TYPE, &self.source)?;
+            let object = self.cache.object(key, LoadScope::TYPE, &self.source)?;
             let actual = object.value().map(|_| Presence::existing(object.expires()));
             census.replace(key, store.presence(key)?, actual.unwrap_or_default());
         }
@@ -150,7 +150,7 @@ impl Db<'_> {
         for key in cached {
             let token = Token::of(&key);
             if is_in_page(token)
-                && let object = self.cache.object(&key, Need::TYPE, &self.source)?
+                && let object = self.cache.object(&key, LoadScope::TYPE, &self.source)?
                 && let key_type @ Some(_) = object.value().map(Value::key_type)
             {
                 let expires = object.expires().is_some();

@@ -8,7 +8,7 @@ use sterna_core::{Duration, Eviction, Feature, Token};
 use super::{Class, Db};
 use crate::databases::client_key;
 use crate::error::{Error, Result};
-use crate::object::Need;
+use crate::object::LoadScope;
 
 /// The eviction state of one round.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Db<'_> {
                 continue;
             }
             let is_locked = self.cache.jobs.locked().any(|locked| locked == key);
-            let existed = match self.cache.object(key, Need::TYPE, &self.source) {
+            let existed = match self.cache.object(key, LoadScope::TYPE, &self.source) {
                 Ok(it) if it.value().is_none() => false,
                 Ok(it) if eviction.allows(it.expires().is_some()) => {
                     if !has_floors && it.expires().is_some() {
@@ -130,8 +130,8 @@ impl Db<'_> {
     }
 
     /// Calls [`Db::on_created`] if the key does not exist yet.
-    pub(super) fn on_created_if_absent(&mut self, key: &Bytes, need: Need) -> Result<()> {
-        if self.capacity.default_deadline.is_some() && self.object(key, need)?.value().is_none() {
+    pub(super) fn on_created_if_absent(&mut self, key: &Bytes, scope: LoadScope) -> Result<()> {
+        if self.capacity.default_deadline.is_some() && self.object(key, scope)?.value().is_none() {
             self.on_created(key);
         }
         Ok(())

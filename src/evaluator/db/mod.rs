@@ -23,7 +23,7 @@ use sterna_core::{
 use crate::cache::ObjectCache;
 use crate::databases::stored_key;
 use crate::error::{Error, Result};
-use crate::object::{Need, Object, Source};
+use crate::object::{LoadScope, Object, Source};
 use crate::scripts::Scripts;
 use crate::types::list::InsertId;
 use crate::types::value::{Kind, Text, Value, removal_bytes};
@@ -55,8 +55,8 @@ pub(crate) struct Db<'a> {
     pub(crate) scripts: &'a mut Scripts,
     /// The time of the round, in milliseconds since 1970.
     pub(crate) now: u64,
-    /// See [`EvalRound::first_deadline`].
-    first_deadline: Wall,
+    /// See [`EvalRound::earliest_expiry`].
+    earliest_expiry: Wall,
     cluster_version: u16,
     /// The fields of [`Life`] that are the same for all keys.
     life: Life,
@@ -111,7 +111,7 @@ impl<'a> Db<'a> {
             cache,
             scripts,
             now: round.time.now.0 / 1000,
-            first_deadline: round.first_deadline,
+            earliest_expiry: round.earliest_expiry,
             cluster_version: round.cluster_version,
             life: Life {
                 is_cache: round.cache.eviction != Eviction::Never,
@@ -214,10 +214,10 @@ impl<'a> Db<'a> {
         stored_key(self.database, key)
     }
 
-    fn object(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
+    fn object(&mut self, key: &Bytes, scope: LoadScope) -> Result<&mut Object> {
         self.check_key(key)?;
         let stored = self.stored(key);
-        let object = self.cache.object(&stored, need, &self.source)?;
+        let object = self.cache.object(&stored, scope, &self.source)?;
         if self.updates_lru && object.value().is_some() {
             self.capacity.on_used(&stored);
         }
@@ -225,10 +225,10 @@ impl<'a> Db<'a> {
     }
 
     /// The object of a key that the current command changes.
-    fn object_mut(&mut self, key: &Bytes, need: Need) -> Result<&mut Object> {
+    fn object_mut(&mut self, key: &Bytes, scope: LoadScope) -> Result<&mut Object> {
         self.check_key(key)?;
         let stored = self.stored(key);
-        let object = self.cache.object(&stored, need, &self.source)?;
+        let object = self.cache.object(&stored, scope, &self.source)?;
         if self.needs_space || object.value().is_some() {
             self.capacity.on_used(&stored);
         }
@@ -244,18 +244,18 @@ impl<'a> Db<'a> {
     }
 
     /// What to load to access `names` members or fields. For very many, that is the whole key.
-    fn need_for<K: Kind>(&self, names: usize) -> Need {
+    fn need_for<K: Kind>(&self, names: usize) -> LoadScope {
         let are_few = names <= self.source.sizes.large;
-        Need {
+        LoadScope {
             elements: if are_few { names } else { usize::MAX },
             of: Some(K::TYPE),
-            ..Need::TYPE
+            ..LoadScope::TYPE
         }
     }
 
     /// What to load to push to a list or stream, or to pop `taken` elements from one end.
-    fn need_at_ends<K: Kind>(&self, taken: usize) -> Need {
-        Need {
+    fn need_at_ends<K: Kind>(&self, taken: usize) -> LoadScope {
+        LoadScope {
             at_ends: taken <= self.source.sizes.large,
             ..self.need_for::<K>(taken)
         }
@@ -263,11 +263,11 @@ impl<'a> Db<'a> {
 
     /// The number of elements in a key of this type.
     pub(crate) fn len<K: Kind>(&mut self, key: &Bytes) -> Result<usize> {
-        let need = Need {
+        let scope = LoadScope {
             length: true,
             ..self.need_for::<K>(0)
         };
-        let object = self.object(key, need)?;
+        let object = self.object(key, scope)?;
         of_type::<K>(object)?;
         Ok(object.value().map_or(0, Value::len) + object.unread_elements())
     }
@@ -297,7 +297,10 @@ impl<'a> Db<'a> {
 
     /// The type of a key, if it exists.
     pub(crate) fn key_type(&mut self, key: &Bytes) -> Result<Option<KeyType>> {
-        Ok(self.object(key, Need::TYPE)?.value().map(Value::key_type))
+        Ok(self
+            .object(key, LoadScope::TYPE)?
+            .value()
+            .map(Value::key_type))
     }
 
     pub(crate) fn exists(&mut self, key: &Bytes) -> Result<bool> {
@@ -311,11 +314,11 @@ impl<'a> Db<'a> {
 
     /// Like [`Db::value`], but a value with more than `elements` elements may be incomplete.
     pub(crate) fn sample(&mut self, key: &Bytes, elements: usize) -> Result<Option<&Value>> {
-        let need = Need {
+        let scope = LoadScope {
             elements,
-            ..Need::TYPE
+            ..LoadScope::TYPE
         };
-        Ok(self.object(key, need)?.value())
+        Ok(self.object(key, scope)?.value())
     }
 
     /// The number of elements in a key of this type. `None` if it is large and not in memory.
@@ -363,12 +366,12 @@ impl<'a> Db<'a> {
     fn write_with<'n, K: Kind>(
         &mut self,
         key: &Bytes,
-        need: Need,
+        scope: LoadScope,
         names: impl IntoIterator<Item = &'n Bytes>,
     ) -> Result<&mut K> {
         let (needs_space, store) = (self.needs_space, self.source.store);
-        self.on_created_if_absent(key, need)?;
-        let object = self.object_mut(key, need)?;
+        self.on_created_if_absent(key, scope)?;
+        let object = self.object_mut(key, scope)?;
         of_type::<K>(object)?;
         if needs_space && !object.may_grow() {
             return Err(Error::refused(
@@ -414,7 +417,7 @@ impl<'a> Db<'a> {
         let is_bulk =
             Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
         let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
-        let object = self.object_mut(key, Need::TYPE)?;
+        let object = self.object_mut(key, LoadScope::TYPE)?;
         object.shorten_removed(&mut elements);
         if is_standalone
             && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > bytes_left)
@@ -442,7 +445,7 @@ impl<'a> Db<'a> {
             let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
             let is_refused = self.waiting == Waiting::Never
                 && elements.iter().map(removal_bytes).sum::<usize>() > bytes_left;
-            let object = self.object_mut(key, Need::TYPE)?;
+            let object = self.object_mut(key, LoadScope::TYPE)?;
             let rest = object.value().map_or(0, Value::size);
             if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {
                 object.trim_stored(ranges);
@@ -454,7 +457,7 @@ impl<'a> Db<'a> {
 
     /// The member or field of a key that has this alias.
     pub(crate) fn long_name(&mut self, key: &Bytes, alias: &Bytes) -> Result<Option<Bytes>> {
-        Ok(self.object(key, Need::ALL)?.long_name(alias))
+        Ok(self.object(key, LoadScope::ALL)?.long_name(alias))
     }
 
     /// A copy of the value of a key, for [`Db::replace`].
@@ -468,7 +471,7 @@ impl<'a> Db<'a> {
     /// Replaces the value of a key, whatever its type, with one built in this round. Clears the TTL.
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
         self.check_effects(value.written())?;
-        self.object_mut(key, Need::TYPE)?.replace(value);
+        self.object_mut(key, LoadScope::TYPE)?.replace(value);
         self.on_created(key);
         Ok(())
     }
@@ -492,7 +495,7 @@ impl<'a> Db<'a> {
     /// Writes a string, whatever type the key had.
     pub(crate) fn set_text(&mut self, key: &Bytes, text: Bytes, keeps_expiry: bool) -> Result<()> {
         self.check_length(text.len())?;
-        let object = self.object_mut(key, Need::TYPE)?;
+        let object = self.object_mut(key, LoadScope::TYPE)?;
         let expires = object.expires().filter(|_| keeps_expiry);
         let is_created = !keeps_expiry || object.value().is_none();
         let value = object.value_or(KeyType::String);
@@ -508,24 +511,24 @@ impl<'a> Db<'a> {
 
     /// Removes all elements of a key at once. Unlike [`Db::delete`], that spares what other regions write meanwhile.
     pub(crate) fn remove_all(&mut self, key: &Bytes) -> Result<()> {
-        self.object_mut(key, Need::TYPE)?.remove_all();
+        self.object_mut(key, LoadScope::TYPE)?.remove_all();
         Ok(())
     }
 
     /// Deletes a key, also if only other regions have it yet. Returns whether it existed here.
     pub(crate) fn delete(&mut self, key: &Bytes) -> Result<bool> {
-        Ok(self.object_mut(key, Need::TYPE)?.delete())
+        Ok(self.object_mut(key, LoadScope::TYPE)?.delete())
     }
 
     /// When a key expires, in milliseconds since 1970.
     pub(crate) fn expires(&mut self, key: &Bytes) -> Result<Option<u64>> {
-        Ok(self.object(key, Need::TYPE)?.expires())
+        Ok(self.object(key, LoadScope::TYPE)?.expires())
     }
 
     /// Sets when an existing key expires. If that has passed, the key is deleted.
     pub(crate) fn set_expires(&mut self, key: &Bytes, expires: Option<u64>) -> Result<()> {
         let now = self.now;
-        let object = self.object_mut(key, Need::TYPE)?;
+        let object = self.object_mut(key, LoadScope::TYPE)?;
         if expires.is_some_and(|expires| expires <= now) {
             object.delete();
         } else {

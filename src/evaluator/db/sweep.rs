@@ -8,7 +8,7 @@ use sterna_core::{Feature, KeyChange, Timestamp};
 
 use super::Db;
 use crate::error::{Error, Result};
-use crate::object::Need;
+use crate::object::LoadScope;
 use crate::types::value::Value;
 
 /// A round stops sweeping after reading this many records per key of its quota.
@@ -95,7 +95,7 @@ impl Db<'_> {
         if let Some(key_type) = found {
             return Ok(key_type);
         }
-        let object = self.cache.object(key, Need::TYPE, &self.source)?;
+        let object = self.cache.object(key, LoadScope::TYPE, &self.source)?;
         Ok(object.value().map(Value::key_type))
     }
 }

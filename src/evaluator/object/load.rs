@@ -49,7 +49,7 @@ impl Source<'_> {
 
 /// How much of a key a command needs. It always gets its type and its expiry, and all of a string.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Need {
+pub(crate) struct LoadScope {
     /// Load more than this many elements: a command that removes them must still know whether the key exists.
     pub(crate) elements: usize,
     /// Load the elements only if the key has this type.
@@ -60,7 +60,7 @@ pub(crate) struct Need {
     pub(crate) length: bool,
 }
 
-impl Need {
+impl LoadScope {
     pub(crate) const TYPE: Self = Self {
         elements: 0,
         of: None,
@@ -115,7 +115,7 @@ impl Object {
         self.unread.is_some()
     }
 
-    /// How many elements its value lacks, after it was prepared with [`Need::length`].
+    /// How many elements its value lacks, after it was prepared with [`LoadScope::length`].
     pub(crate) fn unread_elements(&self) -> usize {
         self.unread.as_ref().and_then(|it| it.elements).unwrap_or(0)
     }
@@ -126,11 +126,11 @@ impl Object {
         (known + self.stale.len()) * NAME_BYTES
     }
 
-    /// Reads up to about `budget` records. Returns whether the object is now current and satisfies `need`.
+    /// Reads up to about `budget` records. Returns whether the object is now current and satisfies `scope`.
     pub(crate) fn prepare(
         &mut self,
         key: &Bytes,
-        need: Need,
+        scope: LoadScope,
         budget: &mut usize,
         source: &Source<'_>,
     ) -> Result<bool> {
@@ -141,7 +141,7 @@ impl Object {
             }
         }
         self.expire(source.now());
-        while let Some(next) = self.next_read(need) {
+        while let Some(next) = self.next_read(scope) {
             if *budget == 0 {
                 return Ok(false);
             }
@@ -150,34 +150,34 @@ impl Object {
                     "ERR the key takes more than 1 GiB of memory, which is too much for this command: divide it among several keys",
                 ));
             }
-            self.read_next(key, need, next, budget, source)?;
+            self.read_next(key, scope, next, budget, source)?;
         }
         Ok(true)
     }
 
-    /// `None` if the object satisfies `need`.
-    fn next_read(&self, need: Need) -> Option<NextRead> {
+    /// `None` if the object satisfies `scope`.
+    fn next_read(&self, scope: LoadScope) -> Option<NextRead> {
         let unread = self.unread.as_ref()?;
         let lacking = |order, has: usize| {
-            let elements = need.elements.checked_sub(has)?.saturating_add(1);
+            let elements = scope.elements.checked_sub(has)?.saturating_add(1);
             Some(NextRead { order, elements })
         };
         match self.value() {
             None => lacking(Order::Ascending, 0),
-            Some(value) if need.rejects(value.key_type()) => None,
+            Some(value) if scope.rejects(value.key_type()) => None,
             Some(value)
                 if value.key_type() == KeyType::String
-                    || need.length && unread.elements.is_none()
-                    || need.at_ends && need.elements == 0 && self.seems_too_large(value) =>
+                    || scope.length && unread.elements.is_none()
+                    || scope.at_ends && scope.elements == 0 && self.seems_too_large(value) =>
             {
                 Some(NextRead {
                     order: Order::Ascending,
                     elements: usize::MAX,
                 })
             }
-            Some(value) if need.at_ends => {
+            Some(value) if scope.at_ends => {
                 let (first, last) =
-                    value.count_outside(&unread.range, need.elements.saturating_add(1));
+                    value.count_outside(&unread.range, scope.elements.saturating_add(1));
                 lacking(Order::Ascending, first).or(lacking(Order::Descending, last))
             }
             // A stream may have only a history.
@@ -214,7 +214,7 @@ impl Object {
     fn read_next(
         &mut self,
         key: &Bytes,
-        need: Need,
+        scope: LoadScope,
         mut next: NextRead,
         budget: &mut usize,
         source: &Source<'_>,
@@ -250,7 +250,7 @@ impl Object {
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
                     self.load(element, current.value);
-                    next.elements = if need.rejects(key_type) {
+                    next.elements = if scope.rejects(key_type) {
                         0
                     } else {
                         next.elements.saturating_sub(1)

@@ -12,7 +12,7 @@ use crate::types::long_names;
 use crate::types::value::{Value, removal_bytes};
 
 use load::UnreadRange;
-pub(crate) use load::{Need, Source};
+pub(crate) use load::{LoadScope, Source};
 
 /// A key that takes more memory than this, in bytes, can only shrink.
 const GROWS_BYTES_MAX: usize = 512 << 20;
@@ -250,7 +250,7 @@ impl Object {
 
     /// Undoes the changes since the last update, and the removal of `removed`, by marking them to be read again. Returns how much of the
     /// key was loaded, or `None` if nothing has changed.
-    pub(crate) fn undo(&mut self, removed: Vec<Element>) -> Option<Need> {
+    pub(crate) fn undo(&mut self, removed: Vec<Element>) -> Option<LoadScope> {
         let is_changed = self.is_changed;
         if let Some(deleted) = self.deleted.take() {
             *self = *deleted;
@@ -275,7 +275,11 @@ impl Object {
             self.reset();
         }
         // The object may need a reload, now or later if it turns out to be empty.
-        Some(if was_whole { Need::ALL } else { Need::TYPE })
+        Some(if was_whole {
+            LoadScope::ALL
+        } else {
+            LoadScope::TYPE
+        })
     }
 
     /// Takes the changes since the last call. `None` if there are none: then hidden elements stay, too. `life` has the fields that are the

@@ -92,7 +92,10 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
             db.emit_counted(Class::Set, "sadd", key, add.len());
         }
         WriteOp::ChangeMap { put, add, remove } => change_map(db, key, put, add, remove)?,
-        WriteOp::Change(_) | WriteOp::Update(_) | WriteOp::LifeUpdate(..) | WriteOp::Flush(_) => {
+        WriteOp::Change(_)
+        | WriteOp::Update(_)
+        | WriteOp::LifecycleUpdate(..)
+        | WriteOp::Flush(_) => {
             return Err(KeyError::Invalid.into());
         }
     }

@@ -128,7 +128,10 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             script(CHANGE, changes.collect())
         }
         (
-            WriteOp::Change(_) | WriteOp::Update(_) | WriteOp::LifeUpdate(..) | WriteOp::Flush(_),
+            WriteOp::Change(_)
+            | WriteOp::Update(_)
+            | WriteOp::LifecycleUpdate(..)
+            | WriteOp::Flush(_),
             _,
         ) => return None,
     })

@@ -570,8 +570,8 @@ impl Replica {
         let Some(raft) = &mut self.raft else {
             return Vec::new();
         };
-        self.writes.follow_log(raft, step.clocks.time);
-        self.evaluations.follow_log(raft, step.clocks.time);
+        self.writes.record_stage_times(raft, step.clocks.time);
+        self.evaluations.record_stage_times(raft, step.clocks.time);
         let ready = raft.take_ready();
         if let Some(write) = ready.persist {
             self.disk.write_log(write);

@@ -109,9 +109,9 @@ impl Writes {
     }
 
     /// Notes which entries are synced or committed by now.
-    pub(super) fn follow_log(&mut self, raft: &Raft, now: Time) {
+    pub(super) fn record_stage_times(&mut self, raft: &Raft, now: Time) {
         for ((index, _), entry) in &mut self.proposed {
-            entry.times.follow_log(*index, raft, now);
+            entry.times.record_stage_times(*index, raft, now);
         }
     }
 
@@ -134,7 +134,7 @@ impl Writes {
                 | Reply::Merged { .. }
                 | Reply::Ignored
                 | Reply::Repaired { .. }
-                | Reply::Revealed
+                | Reply::AllKeysChanged
                 | Reply::Done => applied.replaced.extend(writes.into_iter().flatten()),
             }
         }

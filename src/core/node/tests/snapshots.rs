@@ -28,7 +28,7 @@ fn with_late_node() -> Cluster {
 
 /// Delivers the oldest held chunk.
 fn deliver(cluster: &mut Cluster) {
-    let (from, to, chunk) = cluster.held.pop_front().expect("a part of a snapshot");
+    let (from, to, chunk) = cluster.held.pop_front().expect("a chunk of a snapshot");
     cluster.input(to, Input::Message(from, chunk));
     cluster.deliver_messages();
 }

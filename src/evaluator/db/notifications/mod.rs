@@ -16,7 +16,7 @@ use sterna_core::{Element, Feature};
 use super::Db;
 use crate::databases::NOTIFY_SETTING;
 use crate::error::{Error, Result};
-use crate::object::Need;
+use crate::object::LoadScope;
 use crate::sizes::Share;
 use crate::types::value::{Kind as _, Text};
 
@@ -125,7 +125,7 @@ impl Db<'_> {
             ));
         }
         let key = NOTIFY_SETTING;
-        let object = self.cache.object(&key, Need::TYPE, &self.source)?;
+        let object = self.cache.object(&key, LoadScope::TYPE, &self.source)?;
         if let Some(text) = Text::of_mut(object.value_or(KeyType::String)) {
             text.set(classes.stored().into());
         }

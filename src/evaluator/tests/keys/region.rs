@@ -270,9 +270,9 @@ impl Region {
             changed: self.changed.replace(Vec::new()),
             applied,
             cancelled: std::mem::take(&mut self.cancelled),
-            first_deadline: self
+            earliest_expiry: self
                 .machine
-                .first_deadline()
+                .earliest_expiry()
                 .filter(|_| lagging.is_none())
                 .unwrap_or_default(),
             sweep: sweep.then(|| Sweepable {

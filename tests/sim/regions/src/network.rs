@@ -394,7 +394,7 @@ fn local(machine: &StateMachine) -> LocalState<'_> {
         state: machine.state(),
         root: machine.digest().root(),
         garbage_at: machine.garbage_at(),
-        first_deadline: machine.first_deadline(),
+        earliest_expiry: machine.earliest_expiry(),
         sweeps: machine.sweep_progress(),
     }
 }

@@ -48,7 +48,7 @@ const MERGES_MAX: usize = 8;
 /// A log entry must fit into a message. The evaluator refuses command batches with larger effects, so this is never reached.
 const ENTRY_BYTES_MAX: usize = 18 << 20;
 /// Merges pause for a round once they have changed this many records since the last one.
-const CHANGED_FULL: usize = 10_000;
+const MERGED_RECORDS_THRESHOLD: usize = 10_000;
 
 /// A round that is being evaluated or written.
 #[derive(Debug)]
@@ -105,7 +105,7 @@ impl OpenRound {
             return Changed::All;
         }
         let is_swept = |write: &Write| {
-            let (WriteOp::Update(update) | WriteOp::LifeUpdate(update, ..)) = &write.op else {
+            let (WriteOp::Update(update) | WriteOp::LifecycleUpdate(update, ..)) = &write.op else {
                 return false;
             };
             update.ttl == Ttl::Swept
@@ -217,7 +217,7 @@ impl Evaluations {
 
     fn has_many_changes(&self) -> bool {
         let changed = self.changed.as_ref();
-        changed.is_some_and(|changed| changed.len() >= CHANGED_FULL)
+        changed.is_some_and(|changed| changed.len() >= MERGED_RECORDS_THRESHOLD)
     }
 
     /// Whether a command that is older than [`COMMAND_MICROS_MAX`] may still be applied. Then the leader must not report its
@@ -264,7 +264,7 @@ impl Evaluations {
         clocks.time.since(self.swept_at) < IDLE_ROUND_EVERY
             && self.term == term
             && self.changed.as_ref().is_some_and(Vec::is_empty)
-            && local.first_deadline.is_none_or(|at| at > clocks.wall)
+            && local.earliest_expiry.is_none_or(|at| at > clocks.wall)
     }
 
     /// How many of the queued command batches the next round takes, and whether it gains by waiting for more.
@@ -368,7 +368,7 @@ impl Evaluations {
             changed,
             applied: self.applied,
             cancelled: self.parked.take_cancelled(),
-            first_deadline: local.first_deadline.unwrap_or(Wall(u64::MAX)),
+            earliest_expiry: local.earliest_expiry.unwrap_or(Wall(u64::MAX)),
             sweep: replicator
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep)),
@@ -496,10 +496,10 @@ impl Evaluations {
     }
 
     /// Notes which effects are synced or committed by now.
-    pub(super) fn follow_log(&mut self, raft: &Raft, now: Time) {
+    pub(super) fn record_stage_times(&mut self, raft: &Raft, now: Time) {
         for running in &mut self.running {
             if let Some(position) = running.position {
-                running.times.follow_log(position.index, raft, now);
+                running.times.record_stage_times(position.index, raft, now);
             }
         }
     }
@@ -550,7 +550,7 @@ impl Evaluations {
     ) {
         if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply {
             self.on_changed(changed, step);
-        } else if *reply == Reply::Revealed {
+        } else if *reply == Reply::AllKeysChanged {
             self.changed = None;
             self.blocked.wake_all();
         }

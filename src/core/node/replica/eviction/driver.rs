@@ -45,7 +45,7 @@ impl Replica {
             waiting_bytes: self.evaluations.bytes_awaiting_budget(),
             // Only the members of cleared collections can be swept without waiting for other regions.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
-            first_deadline: self.applied.first_deadline,
+            earliest_expiry: self.applied.earliest_expiry,
             is_evicting: self.evaluations.is_evicting(),
             reachable: &reachable,
             is_responsible,

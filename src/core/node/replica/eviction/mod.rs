@@ -69,7 +69,7 @@ pub(super) struct EvictionInput<'a> {
     /// Whether members of deleted collections still count.
     pub(super) is_clearing: bool,
     /// The first deadline of any key.
-    pub(super) first_deadline: Option<Wall>,
+    pub(super) earliest_expiry: Option<Wall>,
     /// Whether victims are in a round that is not applied yet.
     pub(super) is_evicting: bool,
     /// The other regions that can be asked.
@@ -193,10 +193,10 @@ impl Evictions {
         }
         let may_evict = match input.capacity.eviction {
             Eviction::Never => input
-                .first_deadline
+                .earliest_expiry
                 .is_some_and(|first| first <= input.time.now),
             Eviction::AllKeys => true,
-            Eviction::Volatile => input.first_deadline.is_some(),
+            Eviction::Volatile => input.earliest_expiry.is_some(),
         };
         if input.capacity.eviction != Eviction::Never {
             self.uses.fit(input.live.records);

@@ -125,7 +125,7 @@ impl Replica {
                 }
             }
             Reply::Ignored => replicator.on_merge_dropped(),
-            Reply::Written(_) | Reply::Revealed | Reply::Done => {}
+            Reply::Written(_) | Reply::AllKeysChanged | Reply::Done => {}
         }
     }
 

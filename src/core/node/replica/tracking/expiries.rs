@@ -35,7 +35,7 @@ impl Expiries {
     }
 
     /// The query for the next keys that have expired by `now`, if it is due.
-    pub(super) fn next_query(&mut self, now: Wall, first_deadline: Option<Wall>) -> Option<Query> {
+    pub(super) fn next_query(&mut self, now: Wall, earliest_expiry: Option<Wall>) -> Option<Query> {
         let passed = Duration::from_micros(now.0.saturating_sub(self.until.0));
         if self.query_end.is_some()
             || now <= self.until
@@ -43,7 +43,7 @@ impl Expiries {
         {
             return None;
         }
-        if first_deadline.is_none_or(|first| first > now) {
+        if earliest_expiry.is_none_or(|first| first > now) {
             *self = Self::new(now);
             return None;
         }

@@ -26,7 +26,7 @@ impl Replica {
         let (_, expiries) = self
             .expiries
             .get_or_insert_with(|| (term, Expiries::new(now)));
-        if let Some(query) = expiries.next_query(now, self.applied.first_deadline) {
+        if let Some(query) = expiries.next_query(now, self.applied.earliest_expiry) {
             self.queries.send(QueryPurpose::Deadlines(now), query, step);
         }
         self.evaluations
@@ -43,7 +43,7 @@ impl Replica {
             Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } => {
                 Changed::of(changed.iter().map(|record| &record.key), None)
             }
-            Reply::Revealed => Changed::All,
+            Reply::AllKeysChanged => Changed::All,
             Reply::Written(_) | Reply::Ignored | Reply::Done => return,
         };
         step.invalidate(self.partition, term, &changed);

@@ -32,7 +32,7 @@ pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
         changed: None,
         applied: 0,
         cancelled: Vec::new(),
-        first_deadline: sterna_core::Wall(0),
+        earliest_expiry: sterna_core::Wall(0),
         sweep: None,
         is_single_region: false,
         is_space_low: false,

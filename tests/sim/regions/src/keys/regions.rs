@@ -356,7 +356,7 @@ impl Regions {
                 }
                 self.check_meanwhile(id)?;
             }
-            Reply::Revealed => {
+            Reply::AllKeysChanged => {
                 self.forget(id)?;
                 self.check_meanwhile(id)?;
             }
@@ -750,7 +750,7 @@ fn arrived(state: &State) -> VersionVector {
 }
 
 fn is_eviction(write: &Write) -> bool {
-    matches!(&write.op, WriteOp::LifeUpdate(_, life, _) if matches!(life.end, End::Evicted(_)))
+    matches!(&write.op, WriteOp::LifecycleUpdate(_, life, _) if matches!(life.end, End::Evicted(_)))
 }
 
 /// Checks that a new leader would show what a client saw of some keys.
