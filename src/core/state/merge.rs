@@ -59,6 +59,8 @@ struct Merging<'a> {
     lost: BTreeMap<RegionId, u64>,
     /// In an evaluated keyspace: the records whose change clients may see.
     changed: Vec<RecordKey>,
+    /// Whether the records come from anti-entropy, which also brings older copies of what this region has just written.
+    is_repair: bool,
 }
 
 impl<'a> Merging<'a> {
@@ -68,6 +70,7 @@ impl<'a> Merging<'a> {
             rules,
             lost: BTreeMap::new(),
             changed: Vec::new(),
+            is_repair: false,
         }
     }
 }
@@ -163,6 +166,7 @@ impl StateMachine {
         }
         let (mut repaired, mut changed_keys) = (0, Vec::new());
         let mut merging = Merging::new(sender, rules);
+        merging.is_repair = true;
         let applied = self.state.coverage.applied.clone();
         let passed = self.passed_expiries(records, store)?;
         let has_all = applied.includes(&sender.applied);
@@ -218,6 +222,7 @@ impl StateMachine {
         // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {
             _ if !Feature::Floors.is_in(self.state.cluster_version) => true,
+            _ if merging.is_repair && !merged.has_changed => false,
             (Element::Value, _) => merged.is_live,
             (Element::Expiry | Element::Birth(_), Some(Record::Expired(_))) => false,
             (Element::Floor, _) if is_last => {

@@ -311,3 +311,21 @@ fn a_sum_with_a_fraction_and_a_sketch_keeps_its_stored_form() {
         b"\x01\x07\x01\0\0\0\x05\x02\0\0\0\x06\x01\x01\x04HYLL"
     );
 }
+
+/// Each reported record becomes a keyspace event, and an invalidation.
+#[test]
+fn a_repair_reports_only_what_it_has_changed() {
+    let reports = |reply| matches!(reply, sterna_core::Reply::Repaired { changed, .. } if !changed.is_empty());
+    for (old, new) in [
+        ("SET k 1", "SET k 2"),
+        ("HSET k f 1", "HSET k f 2"),
+        ("XADD k 1 f v", "DEL k"),
+    ] {
+        let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+        b.run(now, old);
+        assert!(reports(a.repair_last_change(&b)), "{old}");
+        a.merge(&b);
+        a.run(now + 1_000, new);
+        assert!(!reports(a.repair_last_change(&b)), "{new}");
+    }
+}

@@ -186,7 +186,7 @@ impl Region {
     }
 
     /// Takes over only the records of another region's last change, as anti-entropy may do at first.
-    pub(crate) fn repair_last_change(&mut self, other: &Self) {
+    pub(crate) fn repair_last_change(&mut self, other: &Self) -> Reply {
         let state = other.machine.state();
         let query = PageQuery {
             origin: other.origin,
@@ -197,12 +197,13 @@ impl Region {
             .page(self.partition, query, &other.records())
             .unwrap()
             .unwrap();
-        self.apply(&Command::Repair {
+        let reply = self.apply(&Command::Repair {
             records: page.records,
             sender: page.sender,
             rules: RULES,
         });
         self.restart();
+        reply
     }
 
     /// The size that the partition keeps. The audit counts all records again, and compares.
