@@ -41,7 +41,7 @@ pub const WRITER_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time that a leader may work on [`Task::Commands`] beyond the request's deadline. A large key takes seconds to load or write.
 pub const LEADER_GRACE: Duration = Duration::from_secs(28);
 
-// Neither a client's scripts nor a slow writer alone may make a region silent.
+// Neither a client's scripts nor a slow writer alone may stop the status messages of a region.
 const _: () = {
     let command = COMMAND_MICROS_MAX as u128;
     assert!(RESTART_TIME_MAX.as_micros() + SCRIPTS_TIME_MAX.as_micros() < command);
@@ -154,7 +154,7 @@ mod shared {
 }
 
 impl CommandBatch {
-    /// Its approximate size, in bytes.
+    /// The approximate size of the commands, in bytes.
     pub fn size(&self) -> usize {
         let commands = self
             .statements

@@ -47,7 +47,7 @@ pub struct LeafRecords {
 struct Merged {
     /// Whether the record has changed. Freeing an expired value does not count.
     has_changed: bool,
-    /// Whether it had a value before, or has one now.
+    /// Whether the record had a value before the merge, or has one now.
     is_live: bool,
 }
 
@@ -59,7 +59,7 @@ struct Merging<'a> {
     lost: BTreeMap<RegionId, u64>,
     /// In an evaluated keyspace: the records whose change clients may see.
     changed: Vec<RecordKey>,
-    /// Whether the records come from anti-entropy, which also brings older copies of what this region has just written.
+    /// Whether the records come from anti-entropy. They may then be older than the local ones, and change nothing.
     is_repair: bool,
 }
 
