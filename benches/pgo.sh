@@ -14,7 +14,7 @@ out=$PWD/target/pgo
 
 # With --target, build scripts do not get the flag.
 build() { # flag of the compiler
-    CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --locked --bin sterna --target "$host" --target-dir "$out"
+    CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --features object-storage --locked --bin sterna --target "$host" --target-dir "$out"
 }
 
 build "-Cprofile-generate=$out/counts"

@@ -56,7 +56,7 @@ def main() -> None:
 def foreign_crates() -> dict[str, Crate]:
     """The crates that the workspace takes from a registry, by `NAME vVERSION`."""
     host = run("rustc", "--print", "host-tuple").strip()
-    metadata = json.loads(run("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={host}"))
+    metadata = json.loads(run("cargo", "metadata", "--locked", "--all-features", "--format-version=1", f"--filter-platform={host}"))
     return {
         f"{package['name']} v{package['version']}": Crate(
             package["license"] or "see the text", package["authors"], Path(package["manifest_path"]).parent
@@ -68,7 +68,7 @@ def foreign_crates() -> dict[str, Crate]:
 
 def linked_crates() -> list[str]:
     """Unlike `cargo metadata`, `cargo tree` leaves out the features that only tests switch on."""
-    tree = run("cargo", "tree", "--locked", "--package=sterna", "--edges=normal,no-proc-macro", "--prefix=none")
+    tree = run("cargo", "tree", "--locked", "--all-features", "--package=sterna", "--edges=normal,no-proc-macro", "--prefix=none")
     return sorted({" ".join(line.split()[:2]) for line in tree.splitlines()})
 
 

@@ -1,13 +1,9 @@
-//! The backups in a directory. Each is a folder that is named by the time when it began, and never changes.
+//! The backups in a store. Each is a folder that is named by the time when it began, and never changes.
 //!
-//! A backup is written to a folder with the ending `.unfinished`, which is renamed at the end. Clocks can be wrong, so a
-//! backup comes after those that its manifest names, whatever its own name is.
+//! Clocks can be wrong, so a backup comes after those that its manifest names, whatever its own name is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, BufRead as _, BufReader, Read as _, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -18,7 +14,8 @@ use sterna_wire::Utc;
 use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJson};
 use zstd::Decoder;
 
-use crate::cli::{CommandError, Result};
+use super::store::Store;
+use crate::cli::Result;
 use crate::node::Clock;
 
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -27,11 +24,21 @@ pub(super) const TOPOLOGY: &str = "topology.toml";
 pub(super) const RECORDS_SUFFIX: &str = ".ndjson.zst";
 /// The checksums of all other files, for `sha256sum -c`.
 pub(super) const SUMS: &str = "SHA256SUMS";
-pub(super) const UNFINISHED: &str = ".unfinished";
 /// The format version of a backup. Since version 2, a record may extend the expiry that earlier records gave a key.
 pub(super) const FORMAT: u16 = 2;
 /// By how much the clocks of two machines may differ.
 const CLOCK_OFFSET_MAX: Duration = Duration::from_mins(5);
+
+/// What a store had when it was listed.
+#[derive(Default)]
+pub(super) struct Catalog {
+    /// The backups whose manifests can be read, the oldest first.
+    pub(super) backups: Vec<Manifest>,
+    /// The names of all finished backups, even damaged ones.
+    pub(super) names: BTreeSet<String>,
+    /// The folders of a bucket that have no manifest.
+    pub(super) unfinished: Vec<String>,
+}
 
 /// Describes a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -97,8 +104,8 @@ impl Manifest {
         self.ended > Utc(Wall(Clock::wall().0 + offset)).to_string()
     }
 
-    fn read(dir: &Path, name: &str) -> io::Result<Self> {
-        let manifest: Self = serde_json::from_slice(&fs::read(dir.join(name).join(MANIFEST))?)?;
+    fn read(store: &dyn Store, name: &str) -> io::Result<Self> {
+        let manifest: Self = serde_json::from_slice(&store.read(&format!("{name}/{MANIFEST}"))?)?;
         if manifest.format > FORMAT {
             return Err(io::Error::other("a later release has written it"));
         }
@@ -109,76 +116,29 @@ impl Manifest {
     }
 }
 
-/// Creates a folder that only its owner may open, and those above it.
-pub(super) fn create_folder(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    File::open(path.join(".."))?.sync_all()
-}
-
-/// Creates a file that only its owner may read.
-pub(super) fn create_file(path: &Path) -> io::Result<File> {
-    File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)
-}
-
-/// Locks the directory against other commands that change it.
-pub(super) fn lock(dir: &Path) -> Result<File> {
-    let open = || {
-        if !dir.exists() {
-            create_folder(dir)?;
-        }
-        let mut options = File::options();
-        let options = options.write(true).create(true).truncate(false);
-        options.open(dir.join(".lock"))
-    };
-    let file = open().map_err(CommandError::file("create", dir))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(CommandError::Stopped(format!(
-            "another backup to {} is running",
-            dir.display()
-        ))),
-        Err(TryLockError::Error(error)) => Err(CommandError::file("lock", dir)(error)),
-    }
-}
-
-/// The names of all folders with a certain ending.
-pub(super) fn folders(dir: &Path, ending: &str) -> Result<Vec<String>> {
-    let read = || -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            // Other folders may be there, too, such as `lost+found`.
-            if name.strip_suffix(ending).is_some_and(is_name) {
-                names.push(name);
-            }
-        }
-        names.sort();
-        Ok(names)
-    };
-    read().map_err(CommandError::file("read", dir))
-}
-
 /// Whether a name is like `2026-11-23T06-38-27.042Z`.
 pub(super) fn is_name(name: &str) -> bool {
     name.len() == 24 && name.ends_with('Z') && name.get(10..11) == Some("T") && !name.contains(':')
 }
 
 /// Loads the manifests, the oldest first, and skips damaged ones. `notes` gets warnings.
-pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>> {
-    let mut by_name = BTreeMap::new();
-    for name in folders(dir, "")? {
-        match Manifest::read(dir, &name) {
-            Ok(manifest) => _ = by_name.insert(name, manifest),
+pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> {
+    let (mut catalog, mut by_name) = (Catalog::default(), BTreeMap::new());
+    let folders = BTreeSet::from_iter(store.list("").map_err(store.error("read", ""))?);
+    // Other folders may be there, too, such as `lost+found`.
+    for name in folders.iter().filter(|name| is_name(name)) {
+        match store.available(Manifest::read(store, name))? {
+            Ok(manifest) => _ = by_name.insert(name.clone(), manifest),
+            Err(error) if error.kind() == ErrorKind::NotFound && !store.has_renames() => {
+                catalog.unfinished.push(name.clone());
+                continue;
+            }
             Err(error) => writeln!(
                 notes,
                 "note: backup {name} cannot be used: {MANIFEST}: {error}"
             )?,
         }
+        catalog.names.insert(name.clone());
     }
     for backup in by_name.values().filter(|backup| backup.is_in_future()) {
         writeln!(
@@ -187,7 +147,6 @@ pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>> {
             backup.name
         )?;
     }
-    let mut backups = Vec::new();
     loop {
         let is_next = |backup: &&Manifest| {
             let mut earlier = backup.previous.iter().chain(&backup.follows);
@@ -196,23 +155,25 @@ pub(super) fn load(dir: &Path, notes: &mut dyn Write) -> Result<Vec<Manifest>> {
         // Damaged manifests may name each other.
         let next = by_name.values().find(is_next).or(by_name.values().next());
         let Some(name) = next.map(|backup| backup.name.clone()) else {
-            return Ok(backups);
+            return Ok(catalog);
         };
-        backups.extend(by_name.remove(&name));
+        catalog.backups.extend(by_name.remove(&name));
     }
 }
 
-/// Describes the problem if [`load`] has skipped a finished backup that is newer than all of `backups`.
-pub(super) fn unreadable_newest(dir: &Path, backups: &[Manifest]) -> Result<Option<String>> {
+/// Describes the problem if [`load`] has skipped a finished backup that is newer than all others.
+pub(super) fn unreadable_newest(catalog: &Catalog) -> Option<String> {
+    let backups = &catalog.backups;
     let is_known = |name: &String| {
         let mut all = backups.iter();
         all.any(|one| one.name == *name || one.follows.contains(name))
     };
     let is_later = |name: &String| backups.last().is_none_or(|last| *name > last.name);
-    let newest = folders(dir, "")?
-        .into_iter()
+    let newest = catalog
+        .names
+        .iter()
         .rfind(|name| is_later(name) && !is_known(name));
-    Ok(newest.map(|name| format!("the newest backup, {name}, has no readable {MANIFEST}")))
+    newest.map(|name| format!("the newest backup, {name}, has no readable {MANIFEST}"))
 }
 
 /// When each backup ended. One from a slow clock counts as no earlier than those before it, unless their dates are in the future.
@@ -226,17 +187,6 @@ pub(super) fn ends(backups: &[Manifest]) -> Vec<&str> {
         end
     });
     ends.collect()
-}
-
-/// Deletes a backup. It is renamed first, so that a crash leaves only an unfinished backup.
-pub(super) fn delete(dir: &Path, name: &str) -> Result<()> {
-    let folder = dir.join(name);
-    let unfinished = dir.join(format!("{name}{UNFINISHED}"));
-    let delete = || {
-        fs::rename(&folder, &unfinished)?;
-        fs::remove_dir_all(&unfinished)
-    };
-    delete().map_err(CommandError::file("delete", &folder))
 }
 
 /// A backup and those that it continues, back to a full one or one that is missing.
@@ -283,18 +233,24 @@ pub(super) fn chain<'a>(
 }
 
 /// The SHA-256 of a file, in hex.
-pub(super) fn sum(path: &Path) -> io::Result<String> {
-    let (mut file, mut context) = (File::open(path)?, Context::new(&SHA256));
+pub(super) fn sum(mut file: impl Read) -> io::Result<String> {
+    let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 256 << 10];
     loop {
         let read = file.read(&mut buffer)?;
         let Some(bytes) = buffer.get(..read).filter(|bytes| !bytes.is_empty()) else {
-            let hash = context.finish();
-            let digits = hash.as_ref().iter().map(|byte| format!("{byte:02x}"));
-            return Ok(digits.collect());
+            return Ok(hex(context));
         };
         context.update(bytes);
     }
+}
+
+pub(super) fn hex(sum: Context) -> String {
+    let hash = sum.finish();
+    hash.as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// The content of [`SUMS`], given the sums by file.
@@ -305,12 +261,13 @@ pub(super) fn sums_text(sums: &BTreeMap<String, String>) -> String {
 
 /// The change records of a keyspace in a backup. `None` is a bare `{"key":"k"}`, which an earlier release wrote for some expired keys.
 pub(super) fn records<'a>(
-    folder: PathBuf,
+    store: &'a dyn Store,
+    folder: &'a str,
     keyspace: &'a Keyspace,
     bar: &'a ProgressBar,
 ) -> impl Iterator<Item = io::Result<Option<ChangeRecord>>> + 'a {
     let open = move |name: &String| {
-        let file = bar.wrap_read(File::open(folder.join(name))?);
+        let file = bar.wrap_read(store.open(&format!("{folder}/{name}"))?);
         Ok(BufReader::new(Decoder::new(file)?).lines())
     };
     let texts = keyspace.files.iter().flat_map(move |name| {
@@ -331,13 +288,14 @@ pub(super) fn records<'a>(
 
 /// Reads all records of a keyspace in a backup, and checks that none is missing.
 pub(super) fn check_records(
-    folder: PathBuf,
+    store: &dyn Store,
+    folder: &str,
     keyspace: &Keyspace,
     bar: &ProgressBar,
     mut visit: impl FnMut(ChangeRecord),
 ) -> io::Result<()> {
     let mut count = 0;
-    for record in records(folder, keyspace, bar) {
+    for record in records(store, folder, keyspace, bar) {
         record?.into_iter().for_each(&mut visit);
         count += 1;
     }

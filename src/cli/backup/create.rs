@@ -1,14 +1,13 @@
 //! Creates a backup: reads the change feeds of all keyspaces, and writes their records to files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
 use std::io::{self, Write};
 use std::mem;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use ring::digest::{Context, SHA256};
 use sterna_client::{Client, Error, Outcome};
 use sterna_core::{Consistency, Feature};
 use sterna_wire::json::Status;
@@ -17,9 +16,10 @@ use zstd::Encoder;
 
 use super::ago;
 use super::catalog::{
-    FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, UNFINISHED, create_file,
-    create_folder, folders, load, lock, sum, sums_text,
+    Catalog, FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, hex, load, sum,
+    sums_text,
 };
+use super::store::{NewFile, Store};
 use super::verify::damage;
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::scaled;
@@ -28,10 +28,6 @@ use crate::cli::transfer::feed::{Feed, START, cut_off};
 use crate::cli::{CommandError, Exit, Result};
 use crate::placement::units;
 
-/// Compressed bytes of a file, after which the next one begins.
-const FILE_BYTES: u64 = 64 << 20;
-/// A file is synced whenever it has grown by this much. One large sync would stall a node on the same disk.
-const SYNC_BYTES: u64 = 1 << 20;
 /// The fastest level, because a backup often shares its machine with a node.
 const ZSTD_LEVEL: i32 = 1;
 /// After this time, a backup is a full one again, so that old ones can be deleted.
@@ -57,8 +53,9 @@ pub(super) struct CreateArgs {
 }
 
 /// A backup that is being written.
-struct BackupWriter {
-    folder: PathBuf,
+struct BackupWriter<'a> {
+    store: &'a dyn Store,
+    folder: String,
     bytes_per_second: Option<f64>,
     /// Whether a keyspace that cannot be read is left out.
     skips_unreadable: bool,
@@ -75,15 +72,22 @@ struct KeyspaceCopy {
     feed: Feed,
     entry: Keyspace,
     /// The last file.
-    file: Option<Encoder<'static, File>>,
+    file: Option<Encoder<'static, SummedFile>>,
     /// Why the keyspace is left out.
     failure: Option<Error>,
+}
+
+/// A file that is being written, with its checksum and length.
+struct SummedFile {
+    file: Box<dyn NewFile>,
+    sum: Context,
+    bytes: u64,
 }
 
 impl CreateArgs {
     pub(super) async fn run(
         &self,
-        dir: &Path,
+        store: &dyn Store,
         out: &mut dyn Write,
         notes: &mut dyn Write,
     ) -> Result<Exit> {
@@ -101,15 +105,13 @@ impl CreateArgs {
             }
             Err(error) => return Err(error.into()),
         };
-        if !dir.exists() {
+        let dir = store.root();
+        if store.has_renames() && !dir.exists() {
             writeln!(notes, "note: creating the directory {}", dir.display())?;
         }
-        let _lock = lock(dir)?;
-        for name in folders(dir, UNFINISHED)? {
-            fs::remove_dir_all(dir.join(&name)).map_err(CommandError::file("delete", dir))?;
-        }
-        let (backups, start) = (load(dir, notes)?, Instant::now());
-        let name = ago(Duration::ZERO).replace(':', "-");
+        let _lock = store.lock()?;
+        let Catalog { backups, names, .. } = load(store, notes)?;
+        let start = Instant::now();
         let mut clusters = backups.iter().map(|backup| &backup.cluster);
         if let Some(other) = clusters.find(|cluster| **cluster != status.cluster) {
             return Err(CommandError::usage(format!(
@@ -118,14 +120,23 @@ impl CreateArgs {
                 status.cluster
             )));
         }
-        let folder = dir.join(format!("{name}{UNFINISHED}"));
         let mut previous = self.previous(&backups);
-        if let Some(problem) = previous.and_then(|previous| damage(dir, &backups, previous)) {
+        if let Some(last) = previous
+            && let Some(problem) = damage(store, &backups, last)?
+        {
             writeln!(notes, "note: this is a full backup, because {problem}")?;
             previous = None;
         }
-        let (mut writer, mut manifest) = loop {
-            match self.copy(&client, &status, &folder, previous, notes).await {
+        let (name, mut writer, mut manifest) = loop {
+            let name = ago(Duration::ZERO).replace(':', "-");
+            let Some(folder) = store.begin(&name).map_err(store.error("create", &name))? else {
+                continue;
+            };
+            let mut writer = self.writer(store, folder);
+            match self
+                .copy(&client, &status, &mut writer, previous, notes)
+                .await
+            {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
                 {
@@ -134,7 +145,7 @@ impl CreateArgs {
                         "note: the cluster has forgotten changes since the last backup, so this is a full one. To copy only \
                          changes, set `changes_kept_ms` to more than the time between two backups"
                     )?;
-                    fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
+                    writer.abandon()?;
                     previous = None;
                 }
                 Err(CommandError::Client(error))
@@ -143,7 +154,7 @@ impl CreateArgs {
                 {
                     return Err(explain(&client, error).await);
                 }
-                result => break result?,
+                result => break (name, writer, result?),
             }
         };
         if let Some(full) = backups.iter().rfind(|one| one.previous.is_none())
@@ -157,7 +168,7 @@ impl CreateArgs {
             let lines = manifest.lines();
             let before: u64 = compared.map(|(_, entry)| entry.lines).sum();
             if lines < before / 2 {
-                fs::remove_dir_all(&folder).map_err(CommandError::file("delete", &folder))?;
+                writer.abandon()?;
                 return Err(CommandError::Negative(format!(
                     "nothing was saved: the cluster has {lines} lines of data, and the last full backup has {before}. If it is another \
                      cluster, or a new one, use another directory. If the data was deleted on purpose, repeat this with --full"
@@ -165,10 +176,10 @@ impl CreateArgs {
             }
         }
         // Include backups with damaged manifests, so that they do not count as the newest.
-        let names = folders(dir, "")?.into_iter();
+        let names = names.into_iter();
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
-        let finished = writer.finish(&manifest, topology.as_deref(), &dir.join(&name));
-        finished.map_err(CommandError::file("write", &folder))?;
+        let finished = writer.finish(&manifest, topology.as_deref(), &name);
+        finished.map_err(store.error("write", &writer.folder))?;
         let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
         let lines = manifest.lines();
         let (size, seconds) = (
@@ -192,26 +203,29 @@ impl CreateArgs {
         backups.last().filter(|_| is_recent && !self.full)
     }
 
-    /// Writes all data to a new folder, or the changes since the previous backup.
-    async fn copy(
-        &self,
-        client: &Client,
-        status: &Status,
-        folder: &Path,
-        previous: Option<&Manifest>,
-        notes: &mut dyn Write,
-    ) -> Result<(BackupWriter, Manifest)> {
-        create_folder(folder).map_err(CommandError::file("create", folder))?;
-        let began = ago(Duration::ZERO);
-        let mut writer = BackupWriter {
-            folder: folder.to_owned(),
+    fn writer<'a>(&self, store: &'a dyn Store, folder: String) -> BackupWriter<'a> {
+        BackupWriter {
+            store,
+            folder,
             bytes_per_second: self.bytes_per_second,
             skips_unreadable: self.consistency != Consistency::AllRegions,
             sums: BTreeMap::new(),
             start: Instant::now(),
             read_bytes: 0.0,
             bar: ProgressBar::new_spinner(),
-        };
+        }
+    }
+
+    /// Writes all data to a new folder, or the changes since the previous backup.
+    async fn copy(
+        &self,
+        client: &Client,
+        status: &Status,
+        writer: &mut BackupWriter<'_>,
+        previous: Option<&Manifest>,
+        notes: &mut dyn Write,
+    ) -> Result<Manifest> {
+        let began = ago(Duration::ZERO);
         let mut copies = Vec::new();
         for keyspace in &status.keyspaces {
             let name = &keyspace.name;
@@ -257,7 +271,7 @@ impl CreateArgs {
                 continue;
             }
             let closed = writer.close(&mut copy);
-            closed.map_err(CommandError::file("write", folder))?;
+            closed.map_err(writer.store.error("write", &writer.folder))?;
             copy.entry.position = copy.feed.position;
             keyspaces.insert(copy.name, copy.entry);
         }
@@ -266,7 +280,7 @@ impl CreateArgs {
         {
             return Err(error.into());
         }
-        let manifest = Manifest {
+        Ok(Manifest {
             name: String::new(),
             // Below that cluster version, the operator may still go back to a release that reads only format 1.
             format: if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
@@ -282,12 +296,11 @@ impl CreateArgs {
             follows: BTreeSet::new(),
             keyspaces,
             missing: failures.into_keys().collect(),
-        };
-        Ok((writer, manifest))
+        })
     }
 }
 
-impl BackupWriter {
+impl BackupWriter<'_> {
     /// Reads the keyspaces in turn until all are current, so that no position becomes too old for the change log.
     async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<()> {
         let mut is_current = false;
@@ -298,7 +311,7 @@ impl BackupWriter {
                     Ok(page) => page,
                     Err(error) if self.skips_unreadable && error.outcome() != Outcome::Refused => {
                         self.discard(copy)
-                            .map_err(CommandError::file("delete", &self.folder))?;
+                            .map_err(self.store.error("delete", &self.folder))?;
                         if error.is_code("not_yet") && copy.feed.position != START {
                             // The copy has changes of a region that is down. Take all that the others have instead.
                             START.clone_into(&mut copy.feed.position);
@@ -312,7 +325,7 @@ impl BackupWriter {
                 };
                 let text = page.text();
                 let written = self.write(copy, &text);
-                written.map_err(CommandError::file("write", &self.folder))?;
+                written.map_err(self.store.error("write", &self.folder))?;
                 copy.entry.lines += u64::try_from(page.items.len()).unwrap_or_default();
                 is_current &= page.is_current;
                 self.read_bytes += text.len() as f64;
@@ -335,21 +348,22 @@ impl BackupWriter {
             None => {
                 let number = copy.entry.files.len() + 1;
                 let name = format!("{}.{number:04}{RECORDS_SUFFIX}", copy.name);
-                let mut file = Encoder::new(create_file(&self.folder.join(&name))?, ZSTD_LEVEL)?;
+                let file = SummedFile {
+                    file: self.store.create(&self.path(&name))?,
+                    sum: Context::new(&SHA256),
+                    bytes: 0,
+                };
+                let mut file = Encoder::new(file, ZSTD_LEVEL)?;
                 file.include_checksum(true)?;
                 copy.entry.files.push(name);
                 copy.file.insert(file)
             }
         };
-        let before = file.get_ref().metadata()?.len();
         file.write_all(text.as_bytes())?;
         // Compress each page by itself. A full block takes milliseconds, for which a node on this machine may lose its processor.
         file.flush()?;
-        let length = file.get_ref().metadata()?.len();
-        if length >= FILE_BYTES {
+        if file.get_ref().file.is_full() {
             self.close(copy)?;
-        } else if length / SYNC_BYTES > before / SYNC_BYTES {
-            file.get_ref().sync_data()?;
         }
         Ok(())
     }
@@ -357,11 +371,10 @@ impl BackupWriter {
     /// Ends the last file of a keyspace.
     fn close(&mut self, copy: &mut KeyspaceCopy) -> io::Result<()> {
         if let (Some(file), Some(name)) = (copy.file.take(), copy.entry.files.last()) {
-            let file = file.finish()?;
-            file.sync_all()?;
-            copy.entry.bytes += file.metadata()?.len();
-            self.sums
-                .insert(name.clone(), sum(&self.folder.join(name))?);
+            let SummedFile { file, sum, bytes } = file.finish()?;
+            file.close()?;
+            copy.entry.bytes += bytes;
+            self.sums.insert(name.clone(), hex(sum));
         }
         Ok(())
     }
@@ -371,32 +384,56 @@ impl BackupWriter {
         copy.file = None;
         let entry = mem::take(&mut copy.entry);
         (copy.entry.merge, copy.entry.strong) = (entry.merge, entry.strong);
+        copy.entry.partitions = entry.partitions;
         for name in entry.files {
             self.sums.remove(&name);
-            fs::remove_file(self.folder.join(name))?;
+            self.store.delete_file(&self.path(&name))?;
         }
         Ok(())
     }
 
-    /// Adds the small files, and renames the folder when all of it is on disk.
-    fn finish(&mut self, manifest: &Manifest, topology: Option<&str>, to: &Path) -> io::Result<()> {
-        if let Some(topology) = topology {
-            self.add(TOPOLOGY, topology.as_bytes())?;
+    /// Adds the small files. The manifest comes last, because in a bucket it marks the backup as complete.
+    fn finish(
+        &mut self,
+        manifest: &Manifest,
+        topology: Option<&str>,
+        name: &str,
+    ) -> io::Result<()> {
+        let manifest = serde_json::to_string_pretty(manifest)?;
+        let mut files = Vec::from_iter(topology.map(|text| (TOPOLOGY, text)));
+        files.push((MANIFEST, manifest.as_str()));
+        for &(name, text) in &files {
+            self.sums.insert(name.to_owned(), sum(text.as_bytes())?);
         }
-        self.add(MANIFEST, &serde_json::to_vec_pretty(manifest)?)?;
-        self.add(SUMS, sums_text(&self.sums).as_bytes())?;
-        File::open(&self.folder)?.sync_all()?;
-        fs::rename(&self.folder, to)?;
-        File::open(to.join(".."))?.sync_all()
+        let sums = sums_text(&self.sums);
+        for (name, text) in [(SUMS, sums.as_str())].into_iter().chain(files) {
+            let mut file = self.store.create(&self.path(name))?;
+            file.write_all(text.as_bytes())?;
+            file.close()?;
+        }
+        self.store.finish(name)
     }
 
-    fn add(&mut self, name: &str, text: &[u8]) -> io::Result<()> {
-        let path = self.folder.join(name);
-        let mut file = create_file(&path)?;
-        file.write_all(text)?;
-        file.sync_all()?;
-        self.sums.insert(name.to_owned(), sum(&path)?);
-        Ok(())
+    fn abandon(&self) -> Result<()> {
+        let deleted = self.store.delete_folder(&self.folder);
+        deleted.map_err(self.store.error("delete", &self.folder))
+    }
+
+    fn path(&self, file: &str) -> String {
+        format!("{}/{file}", self.folder)
+    }
+}
+
+impl Write for SummedFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_all(bytes)?;
+        self.sum.update(bytes);
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 

@@ -5,6 +5,7 @@ mod create;
 pub(super) mod restore;
 mod restore_target;
 mod selection;
+mod store;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,7 @@ mod verify;
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -23,14 +24,17 @@ use crate::cli::options::duration;
 use crate::cli::table::{scaled, write};
 use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
-use catalog::{Manifest, ancestors, delete, ends, load, lock, unreadable_newest};
+use catalog::{Manifest, ancestors, ends, load, unreadable_newest};
 use create::CreateArgs;
+use store::{Store, open};
 use verify::{damage, verify};
 
 /// A longer gap between backups than a monthly schedule has may be a clock jump.
 const PAUSE_MAX: Duration = Duration::from_hours(24 * 32);
+/// A backup in a bucket that has no manifest after this time will never be finished.
+const UNFINISHED_MAX: Duration = Duration::from_hours(24 * 7);
 
-/// Back up all keyspaces to a directory.
+/// Back up all keyspaces to a directory, or to object storage.
 ///
 /// Clients can go on meanwhile. The backup has everything that any region had acknowledged when it began, of all types.
 ///
@@ -42,6 +46,7 @@ const PAUSE_MAX: Duration = Duration::from_hours(24 * 32);
 Examples:
   sterna backup /backups
   sterna backup /backups --full --rate 50
+  sterna backup s3://bucket/shop                reads AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL and so on
   sterna backup list /backups --max-age 1d      exit code 1 if the newest one is older, or damaged
   sterna backup verify /backups
   sterna backup prune /backups --keep 14d
@@ -49,7 +54,7 @@ Examples:
 pub(super) struct BackupArgs {
     #[command(subcommand)]
     action: Option<BackupAction>,
-    /// The directory for the backups of this cluster. It is created if it does not exist
+    /// The directory for the backups of this cluster, which is created if it does not exist. Or a URL with `s3://`, `gs://` or `az://`
     #[arg(required = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -61,7 +66,7 @@ pub(super) struct BackupArgs {
 enum BackupAction {
     /// Show all backups
     List {
-        /// The directory of the backups
+        /// The directory or URL of the backups
         dir: PathBuf,
         /// Exit with 1 if the newest backup ended longer ago than this, such as 36h or 7d, or if it lacks a keyspace or cannot be
         /// restored. This reads its files, and those of the backups that it needs
@@ -70,7 +75,7 @@ enum BackupAction {
     },
     /// Read all backups, and check that nothing is missing or damaged. If something is, the exit code is 1
     Verify {
-        /// The directory of the backups
+        /// The directory or URL of the backups
         dir: PathBuf,
     },
     /// Delete old backups
@@ -81,7 +86,7 @@ enum BackupAction {
     /// More than 32 days without a backup may mean a wrong clock. Then --keep counts from the last backup before that pause, until
     /// the first one after it is old enough.
     Prune {
-        /// The directory of the backups
+        /// The directory or URL of the backups
         dir: PathBuf,
         /// Delete backups that ended longer ago than this, such as 14d
         #[arg(long, value_parser = duration, value_name = "TIME")]
@@ -102,22 +107,25 @@ fn before(time: Wall, age: Duration) -> String {
 impl BackupArgs {
     pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         match (&self.action, &self.dir) {
-            (Some(BackupAction::List { dir, max_age }), _) => list(dir, *max_age, out, notes),
-            (Some(BackupAction::Verify { dir }), _) => verify(dir, out, notes),
-            (Some(BackupAction::Prune { dir, keep }), _) => prune(dir, *keep, out, notes),
-            (None, Some(dir)) => self.create.run(dir, out, notes).await,
+            (Some(BackupAction::List { dir, max_age }), _) => {
+                list(&*open(dir)?, *max_age, out, notes)
+            }
+            (Some(BackupAction::Verify { dir }), _) => verify(&*open(dir)?, out, notes),
+            (Some(BackupAction::Prune { dir, keep }), _) => prune(&*open(dir)?, *keep, out, notes),
+            (None, Some(dir)) => self.create.run(&*open(dir)?, out, notes).await,
             (None, None) => Err(CommandError::usage("write `sterna backup DIR`")),
         }
     }
 }
 
 fn list(
-    dir: &Path,
+    store: &dyn Store,
     max_age: Option<Duration>,
     out: &mut dyn Write,
     notes: &mut dyn Write,
 ) -> Result<Exit> {
-    let backups = load(dir, notes)?;
+    let catalog = load(store, notes)?;
+    let backups = &catalog.backups;
     let rows = backups.iter().map(|one| {
         let size = format!("{}B", scaled(one.bytes() as f64));
         let (kind, lines) = (one.kind().to_owned(), one.lines().to_string());
@@ -138,22 +146,29 @@ fn list(
     let newest = backups
         .last()
         .filter(|one| one.ended >= ago(max_age) && !one.is_in_future());
-    let problem = unreadable_newest(dir, &backups)?.or_else(|| match newest {
-        None => Some("no backup is as recent as --max-age demands".to_owned()),
-        Some(one) if !one.missing.is_empty() => {
+    let problem = match (unreadable_newest(&catalog), newest) {
+        (Some(problem), _) => Some(problem),
+        (None, None) => Some("no backup is as recent as --max-age demands".to_owned()),
+        (None, Some(one)) if !one.missing.is_empty() => {
             Some("the newest backup lacks keyspaces".to_owned())
         }
-        Some(one) => damage(dir, &backups, one),
-    });
+        (None, Some(one)) => damage(store, backups, one)?,
+    };
     if let Some(problem) = &problem {
         writeln!(notes, "note: {problem}")?;
     }
     Ok(Exit::success_if(problem.is_none()))
 }
 
-fn prune(dir: &Path, keep: Duration, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
-    let _lock = lock(dir)?;
-    let backups = load(dir, notes)?;
+fn prune(
+    store: &dyn Store,
+    keep: Duration,
+    out: &mut dyn Write,
+    notes: &mut dyn Write,
+) -> Result<Exit> {
+    let _lock = store.lock()?;
+    let catalog = load(store, notes)?;
+    let backups = &catalog.backups;
     let Some(newest) = backups.last() else {
         return Ok(Exit::Success);
     };
@@ -161,17 +176,17 @@ fn prune(dir: &Path, keep: Duration, out: &mut dyn Write, notes: &mut dyn Write)
     let lacking = newest.missing.iter();
     let earlier =
         lacking.filter_map(|name| backups.iter().rfind(|one| one.keyspaces.contains_key(name)));
-    let needed: Vec<_> = earlier.chain([newest]).collect();
+    let mut needed: Vec<_> = earlier.chain([newest]).collect();
     // A backup with a date in the future counts as being as old as the next one.
-    let (oldest, mut is_recent) = (oldest_kept(&backups, keep, notes)?, true);
-    let all = backups.iter().zip(ends(&backups)).rev();
+    let (oldest, mut is_recent) = (oldest_kept(backups, keep, notes)?, true);
+    let all = backups.iter().zip(ends(backups)).rev();
     let recent = all.filter_map(|(one, end)| {
         if !one.is_in_future() {
             is_recent = *end >= *oldest;
         }
         is_recent.then_some(one)
     });
-    let first = |one| ancestors(&backups, one).pop().map(|first| &first.name);
+    let first = |one| ancestors(backups, one).pop().map(|first| &first.name);
     let kept: BTreeSet<_> = recent.chain(needed.iter().copied()).map(first).collect();
     let old: Vec<_> = backups
         .iter()
@@ -184,17 +199,24 @@ fn prune(dir: &Path, keep: Duration, out: &mut dyn Write, notes: &mut dyn Write)
     let in_future = newest
         .is_in_future()
         .then(|| "the newest backup has a date in the future".to_owned());
-    if let Some(problem) = unreadable_newest(dir, &backups)?
-        .or(in_future)
-        .or_else(|| needed.iter().find_map(|one| damage(dir, &backups, one)))
+    let mut problem = unreadable_newest(&catalog).or(in_future);
+    while problem.is_none()
+        && let Some(one) = needed.pop()
     {
+        problem = damage(store, backups, one)?;
+    }
+    if let Some(problem) = problem {
         return Err(CommandError::Negative(format!(
             "nothing was deleted, because {problem}\nmake a new one with --full"
         )));
     }
-    for backup in old {
-        delete(dir, &backup.name)?;
-        writeln!(out, "deleted {}", backup.name)?;
+    let abandoned = oldest.min(ago(UNFINISHED_MAX)).replace(':', "-");
+    let unfinished = catalog.unfinished.iter().filter(|name| **name < abandoned);
+    for name in old.iter().map(|one| &one.name).chain(unfinished) {
+        store
+            .delete_folder(name)
+            .map_err(store.error("delete", name))?;
+        writeln!(out, "deleted {name}")?;
     }
     Ok(Exit::Success)
 }

@@ -18,10 +18,12 @@ use sterna_wire::json::{Limits, Status};
 use tokio::time::Instant;
 
 use super::catalog::{
-    Keyspace, Manifest, chain, check_records, ends, is_name, load, records, unreadable_newest,
+    Catalog, Keyspace, Manifest, chain, check_records, ends, is_name, load, records,
+    unreadable_newest,
 };
 use super::restore_target::Target;
 use super::selection::{Selection, SelectionArgs};
+use super::store::{Store, open};
 use super::summary::Summary;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::transfer::eviction_check::EvictionCheck;
@@ -61,7 +63,7 @@ Examples:
   sterna restore /backups --keyspace users --as users-old     beside the present data
   sterna restore /backups --keyspace users --replace          instead of the present data")]
 pub(crate) struct RestoreArgs {
-    /// The directory of the backups
+    /// The directory or URL of the backups
     dir: PathBuf,
     /// Take the last backup that ended before this time, in UTC, or the one with this name [default: the newest]
     #[arg(long, value_parser = time, value_name = "TIME")]
@@ -98,12 +100,14 @@ struct Job<'a> {
 
 impl RestoreArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
+        let store = &*open(&self.dir)?;
         let (client, keys) = (self.node.client()?, self.keys.selection()?);
         let status = client.status().await?;
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
-        let (mut backups, start) = (load(&self.dir, notes)?, Instant::now());
-        let backup = &self.choose(&mut backups)?;
+        let (mut catalog, start) = (load(store, notes)?, Instant::now());
+        let backup = &self.choose(&mut catalog)?;
+        let backups = catalog.backups;
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for name in self.keyspaces(backup, &keys)? {
             match backups.iter().rfind(|one| one.keyspaces.contains_key(name)) {
@@ -134,7 +138,9 @@ impl RestoreArgs {
         if let Ok(style) = ProgressStyle::with_template("{bar:30} {percent} %") {
             bar.set_style(style);
         }
-        let summaries = jobs.iter().map(|job| self.check(job, status.limits, &bar));
+        let summaries = jobs
+            .iter()
+            .map(|job| Self::check(store, job, status.limits, &bar));
         let summaries = summaries.collect::<Result<Vec<_>, _>>()?;
         if keys != Selection::All && summaries.iter().all(|summary| !summary.has_records) {
             self.report_no_match(backup, notes)?;
@@ -150,7 +156,8 @@ impl RestoreArgs {
         }
         for (job, summary) in jobs.iter().zip(&summaries) {
             let mut eviction_check = EvictionCheck::new(job.target.keyspace.evicts);
-            let (count, refused) = self.write(job, summary, &mut eviction_check, &bar).await?;
+            let (count, refused) =
+                Self::write(store, job, summary, &mut eviction_check, &bar).await?;
             writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
             let evicted = eviction_check
                 .delete_incomplete(job.target.feed(START)?, &job.sender)
@@ -178,15 +185,16 @@ impl RestoreArgs {
     }
 
     /// Returns the backup to restore, and drops the later ones.
-    fn choose(&self, backups: &mut Vec<Manifest>) -> Result<Manifest> {
+    fn choose(&self, catalog: &mut Catalog) -> Result<Manifest> {
         let dir = self.dir.display();
         if self.at.is_none()
-            && let Some(problem) = unreadable_newest(&self.dir, backups)?
+            && let Some(problem) = unreadable_newest(catalog)
         {
             return Err(CommandError::Stopped(format!(
                 "nothing was changed: {problem}\nbring it back from a copy, or choose an earlier one with --at: see `sterna backup list {dir}`"
             )));
         }
+        let backups = &mut catalog.backups;
         if backups.is_empty() {
             return Err(CommandError::Negative(format!(
                 "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
@@ -312,16 +320,20 @@ impl RestoreArgs {
     }
 
     /// Reads all files of a keyspace, and compares what they have with the limits of the cluster.
-    fn check(&self, job: &Job<'_>, limits: Limits, bar: &ProgressBar) -> Result<Summary> {
+    fn check(
+        store: &dyn Store,
+        job: &Job<'_>,
+        limits: Limits,
+        bar: &ProgressBar,
+    ) -> Result<Summary> {
         let mut summary = Summary::default();
         for (folder, entry) in &job.chain {
-            let folder = self.dir.join(folder);
-            let checked = check_records(folder.clone(), entry, bar, |record| {
+            let checked = check_records(store, folder, entry, bar, |record| {
                 if job.keys.contains(&record) {
                     summary.add(&record);
                 }
             });
-            checked.map_err(CommandError::file("read", &folder))?;
+            checked.map_err(store.error("read", folder))?;
         }
         // Redis clients may have fields and members as long as values.
         let is_like_value =
@@ -405,22 +417,21 @@ impl RestoreArgs {
 
     /// Writes the selected records of a keyspace. Returns their number, and the refused ones.
     async fn write(
-        &self,
+        store: &dyn Store,
         job: &Job<'_>,
         summary: &Summary,
         eviction_check: &mut EvictionCheck,
         bar: &ProgressBar,
     ) -> Result<(u64, Vec<RecordError>)> {
         let entries = job.chain.iter();
-        let mut all =
-            entries.flat_map(|(folder, entry)| records(self.dir.join(folder), entry, bar));
+        let mut all = entries.flat_map(|(folder, entry)| records(store, folder, entry, bar));
         let (mut count, mut refused) = (0, Vec::new());
         loop {
             let (mut rows, mut bytes) = (Vec::new(), 0);
             while !job.sender.is_full(rows.len(), bytes)
                 && let Some(record) = all.next()
             {
-                let record = record.map_err(CommandError::file("read", &self.dir))?;
+                let record = record.map_err(store.error("read", ""))?;
                 let Some(record) = record.filter(|record| job.keys.contains(record)) else {
                     continue;
                 };

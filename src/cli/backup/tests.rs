@@ -217,9 +217,12 @@ fn edit_manifest(folder: &Path, edit: impl FnOnce(&mut Value)) {
     let names = fs::read_dir(folder)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let sums = names
-        .filter(|name| name != SUMS)
-        .map(|name| (name.clone(), sum(&folder.join(name)).unwrap()));
+    let sums = names.filter(|name| name != SUMS).map(|name| {
+        (
+            name.clone(),
+            sum(fs::File::open(folder.join(name)).unwrap()).unwrap(),
+        )
+    });
     fs::write(folder.join(SUMS), sums_text(&sums.collect())).unwrap();
 }
 
@@ -517,4 +520,27 @@ async fn a_backup_without_the_topology_has_a_plain_note() {
         messages,
         "note: topology.toml is not saved, because only an administrator may read it\n"
     );
+}
+
+#[tokio::test]
+async fn other_urls_are_not_taken_for_directories() {
+    let setup = Setup::new().await;
+    for command in [
+        "backup",
+        "backup list",
+        "backup verify",
+        "backup prune --keep 1d",
+        "restore",
+    ] {
+        for url in [
+            "ftp://host/x",
+            "file:///x",
+            "s3:/in-memory",
+            "s3://",
+            "s3://in-memory/x?region=eu",
+        ] {
+            let output = setup.run(&format!("{command} {url}")).await;
+            assert_contains(&output, "give a directory, s3://");
+        }
+    }
 }

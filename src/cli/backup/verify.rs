@@ -1,26 +1,29 @@
 //! Finds what is damaged or missing in backups.
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::path::Path;
 
 use indicatif::ProgressBar;
 
 use super::catalog::{
-    MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ancestors, chain, check_records, folders,
+    Catalog, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ancestors, chain, check_records,
     load, sum, sums_text,
 };
+use super::store::Store;
 use crate::cli::{Exit, Result, terminal};
 
 /// `sterna backup verify`.
-pub(super) fn verify(dir: &Path, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
-    let (backups, names) = (load(dir, notes)?, folders(dir, "")?);
+pub(super) fn verify(
+    store: &dyn Store,
+    out: &mut dyn Write,
+    notes: &mut dyn Write,
+) -> Result<Exit> {
+    let Catalog { backups, names, .. } = load(store, notes)?;
     let bar = ProgressBar::new_spinner();
     let mut wrong = 0;
     for name in &names {
         bar.set_message(terminal::escape(name.as_bytes()));
-        for problem in problems(dir, name, &backups, &bar) {
+        for problem in problems(store, name, &backups, &bar)? {
             wrong += 1;
             bar.suspend(|| writeln!(out, "{name}: {problem}"))?;
         }
@@ -42,58 +45,69 @@ pub(super) fn verify(dir: &Path, out: &mut dyn Write, notes: &mut dyn Write) -> 
 }
 
 /// Reads all files of a backup and its ancestors. Describes the problem if one is damaged or missing.
-pub(super) fn damage(dir: &Path, backups: &[Manifest], last: &Manifest) -> Option<String> {
+pub(super) fn damage(
+    store: &dyn Store,
+    backups: &[Manifest],
+    last: &Manifest,
+) -> Result<Option<String>> {
     let mut keyspaces = last.keyspaces.keys();
-    let broken = keyspaces.find_map(|keyspace| chain(backups, last, keyspace).err());
-    let problem = broken.or_else(|| {
-        ancestors(backups, last).into_iter().find_map(|backup| {
-            let problem = changed_files(&dir.join(&backup.name)).into_iter().next()?;
-            Some(format!("{}/{problem}", backup.name))
-        })
-    })?;
-    Some(format!(
-        "backup {} cannot be restored: {problem}",
-        last.name
-    ))
+    let mut problem = keyspaces.find_map(|keyspace| chain(backups, last, keyspace).err());
+    let mut all = ancestors(backups, last).into_iter();
+    while problem.is_none()
+        && let Some(backup) = all.next()
+    {
+        let changed = changed_files(store, &backup.name)?;
+        problem = changed
+            .first()
+            .map(|file| format!("{}/{file}", backup.name));
+    }
+    Ok(problem.map(|problem| format!("backup {} cannot be restored: {problem}", last.name)))
 }
 
 /// What is wrong with one backup. An empty list means that no byte has changed, and that all lines can be read.
-fn problems(dir: &Path, name: &str, backups: &[Manifest], bar: &ProgressBar) -> Vec<String> {
-    let folder = dir.join(name);
-    let changed = changed_files(&folder);
-    if !changed.is_empty() {
-        return changed;
+fn problems(
+    store: &dyn Store,
+    name: &str,
+    backups: &[Manifest],
+    bar: &ProgressBar,
+) -> Result<Vec<String>> {
+    let mut problems = changed_files(store, name)?;
+    if !problems.is_empty() {
+        return Ok(problems);
     }
     let Some(manifest) = backups.iter().find(|backup| backup.name == name) else {
-        return vec![format!("this release cannot read {MANIFEST}")];
+        return Ok(vec![format!("this release cannot read {MANIFEST}")]);
     };
-    let keyspaces = manifest.keyspaces.iter().flat_map(|(keyspace, entry)| {
-        let lines = check_records(folder.clone(), entry, bar, drop);
-        let lines = lines.map_err(|error| format!("keyspace {keyspace}: {error}"));
-        [chain(backups, manifest, keyspace).err(), lines.err()]
-    });
-    keyspaces.flatten().collect()
+    for (keyspace, entry) in &manifest.keyspaces {
+        problems.extend(chain(backups, manifest, keyspace).err());
+        if let Err(error) = store.available(check_records(store, name, entry, bar, drop))? {
+            problems.push(format!("keyspace {keyspace}: {error}"));
+        }
+    }
+    Ok(problems)
 }
 
 /// Compares the files of a backup with their checksums.
-fn changed_files(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let files = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+fn changed_files(store: &dyn Store, folder: &str) -> Result<Vec<String>> {
+    let files = store.available(store.list(folder))?.unwrap_or_default();
     // Other programs leave files such as `.DS_Store` and `._default.0001.ndjson.zst`.
-    let is_ours = |file: &String| {
+    let is_ours = |file: &&String| {
         [MANIFEST, TOPOLOGY].contains(&file.as_str())
             || file.ends_with(RECORDS_SUFFIX) && !file.starts_with("._")
     };
-    // An unreadable file gets an empty checksum, which never matches.
-    let sums = files.filter(is_ours).map(|file| {
-        let sum = sum(&folder.join(&file)).unwrap_or_default();
-        (file, sum)
-    });
-    let found = sums_text(&sums.collect());
-    let wanted = fs::read(folder.join(SUMS)).unwrap_or_default();
+    let mut sums = BTreeMap::new();
+    for file in files.iter().filter(is_ours) {
+        let sum = store.available(store.open(&format!("{folder}/{file}")).and_then(sum))?;
+        // An unreadable file gets an empty checksum, which never matches.
+        sums.insert(file.clone(), sum.unwrap_or_default());
+    }
+    let found = sums_text(&sums);
+    let wanted = store
+        .available(store.read(&format!("{folder}/{SUMS}")))?
+        .unwrap_or_default();
     let wanted = String::from_utf8_lossy(&wanted);
     if found == wanted {
-        return Vec::new();
+        return Ok(Vec::new());
     }
     let [found, wanted] = [&*found, &*wanted].map(|text| BTreeSet::from_iter(text.lines()));
     let lines = found.symmetric_difference(&wanted);
@@ -102,11 +116,11 @@ fn changed_files(folder: &Path) -> Vec<String> {
     if changed.is_empty() {
         changed.insert(SUMS);
     }
-    let is_wanted = |file| wanted.iter().any(|line| line.ends_with(file));
-    let problem = |file| match (folder.join(file).exists(), is_wanted(file)) {
+    let is_wanted = |file: &str| wanted.iter().any(|line| line.ends_with(file));
+    let problem = |file: &str| match (files.iter().any(|one| one == file), is_wanted(file)) {
         (false, _) => format!("{file} is missing"),
         (true, false) if file != SUMS => format!("{file} is not in {SUMS}"),
         (true, _) => format!("{file} has changed"),
     };
-    changed.into_iter().map(problem).collect()
+    Ok(changed.into_iter().map(problem).collect())
 }

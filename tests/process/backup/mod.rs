@@ -3,6 +3,8 @@
 mod counts;
 mod failures;
 mod large_values;
+#[cfg(feature = "object-storage")]
+mod object_storage;
 mod partitions;
 mod undo;
 

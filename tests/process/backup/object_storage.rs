@@ -1,0 +1,46 @@
+//! Requests to a server for S3 that answers with errors.
+
+use std::future::ready;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::harness::{assert_has, expect_exit, sterna};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_of_the_storage_are_retried_and_never_count_as_damage() {
+    const LISTING: &str = "<ListBucketResult><CommonPrefixes><Prefix>shop/2026-01-01T00-00-00.000Z/</Prefix></CommonPrefixes>\
+        </ListBucketResult>";
+    static REQUESTS: AtomicUsize = AtomicUsize::new(0);
+    let answer = |headers: HeaderMap| {
+        let signature = headers["authorization"].to_str().unwrap();
+        ready(match REQUESTS.fetch_add(1, Ordering::Relaxed) {
+            0 => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
+            1 => (StatusCode::OK, LISTING.to_owned()),
+            _ => (StatusCode::FORBIDDEN, signature.to_owned()),
+        })
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let mut server = JoinSet::new();
+    server.spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    let mut command = sterna();
+    command
+        .args(["backup", "verify", "s3://bucket/shop"])
+        .env_clear()
+        .envs([
+            ("AWS_ENDPOINT_URL", endpoint.as_str()),
+            ("AWS_ACCESS_KEY_ID", "dummy"),
+            ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ]);
+    let parts = [
+        "read s3://bucket/shop",
+        "manifest.json",
+        "403",
+        "Credential=dummy/",
+    ];
+    assert_has(&expect_exit(2, &mut command), &parts);
+}
