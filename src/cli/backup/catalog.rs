@@ -3,7 +3,8 @@
 //! Clocks can be wrong, so a backup comes after those that its manifest names, whatever its own name is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Cursor, ErrorKind, Read, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -12,10 +13,13 @@ use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 use sterna_wire::Utc;
 use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJson};
+use sterna_wire::json::KeyspaceEntry;
 use zstd::Decoder;
 
+use super::segment::{FOLDER_SUFFIX, Series};
 use super::store::Store;
 use crate::cli::Result;
+use crate::cli::transfer::feed::START;
 use crate::node::Clock;
 
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -26,6 +30,8 @@ pub(super) const RECORDS_SUFFIX: &str = ".ndjson.zst";
 pub(super) const SUMS: &str = "SHA256SUMS";
 /// The format version of a backup. Since version 2, a record may extend the expiry that earlier records gave a key.
 pub(super) const FORMAT: u16 = 2;
+/// The fastest level, because a backup often shares its machine with a node.
+pub(super) const ZSTD_LEVEL: i32 = 1;
 /// By how much the clocks of two machines may differ.
 const CLOCK_OFFSET_MAX: Duration = Duration::from_mins(5);
 
@@ -46,6 +52,9 @@ pub(super) struct Manifest {
     /// The name of the backup's folder.
     #[serde(skip)]
     pub(super) name: String,
+    /// The segments, if the backup consists of such.
+    #[serde(skip)]
+    pub(super) series: Option<Arc<Series>>,
     pub(super) format: u16,
     pub(super) cluster: String,
     /// The release that has written the backup.
@@ -79,12 +88,30 @@ pub(super) struct Keyspace {
     pub(super) bytes: u64,
     /// The data files, in the order in which they are replayed.
     pub(super) files: Vec<String>,
+    /// In place of files: the segments, and the keyspace's id in them.
+    #[serde(skip)]
+    pub(super) track: Option<(Arc<Series>, u64)>,
+}
+
+impl Keyspace {
+    /// A keyspace of which nothing is read yet.
+    pub(super) fn new(keyspace: &KeyspaceEntry) -> Self {
+        Self {
+            merge: keyspace.merge.clone(),
+            strong: keyspace.strong,
+            partitions: keyspace.partitions,
+            position: START.to_owned(),
+            ..Self::default()
+        }
+    }
 }
 
 impl Manifest {
     pub(super) fn kind(&self) -> &'static str {
         if self.previous.is_none() {
             "full"
+        } else if self.series.is_some() {
+            "follow"
         } else {
             "changes"
         }
@@ -104,7 +131,15 @@ impl Manifest {
         self.ended > Utc(Wall(Clock::wall().0 + offset)).to_string()
     }
 
-    fn read(store: &dyn Store, name: &str) -> io::Result<Self> {
+    pub(super) fn folder(&self) -> String {
+        let series = self.series.as_ref();
+        series.map_or_else(
+            || self.name.clone(),
+            |series| format!("{}{FOLDER_SUFFIX}", series.base),
+        )
+    }
+
+    pub(super) fn read(store: &dyn Store, name: &str) -> io::Result<Self> {
         let manifest: Self = serde_json::from_slice(&store.read(&format!("{name}/{MANIFEST}"))?)?;
         if manifest.format > FORMAT {
             return Err(io::Error::other("a later release has written it"));
@@ -114,6 +149,11 @@ impl Manifest {
             ..manifest
         })
     }
+}
+
+/// Parses a time of a manifest.
+pub(super) fn time_of(text: &str) -> Wall {
+    text.parse().map_or(Wall(0), |Utc(time)| time)
 }
 
 /// Whether a name is like `2026-11-23T06-38-27.042Z`.
@@ -139,6 +179,31 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
             )?,
         }
         catalog.names.insert(name.clone());
+    }
+    let continued = BTreeSet::from_iter(by_name.values().filter_map(|one| one.previous.clone()));
+    let bases = folders
+        .iter()
+        .filter_map(|name| name.strip_suffix(FOLDER_SUFFIX));
+    for base in bases.filter(|base| is_name(base)) {
+        let series = Arc::new(Series::list(store, base).map_err(store.error("read", ""))?);
+        catalog
+            .names
+            .extend(series.segments.last().map(|last| series.name(last)));
+        // Only the last sound segment is loaded, and those that another backup continues.
+        let mut has_last = false;
+        for segment in series.segments.iter().rev() {
+            let name = series.name(segment);
+            if has_last && !continued.contains(&name) {
+                continue;
+            }
+            match store.available(series.read(store, segment))? {
+                Ok((header, _)) => {
+                    by_name.insert(name, header.manifest(&series, None));
+                    has_last = true;
+                }
+                Err(error) => writeln!(notes, "note: backup {name} cannot be used: {error}")?,
+            }
+        }
     }
     for backup in by_name.values().filter(|backup| backup.is_in_future()) {
         writeln!(
@@ -266,24 +331,39 @@ pub(super) fn records<'a>(
     keyspace: &'a Keyspace,
     bar: &'a ProgressBar,
 ) -> impl Iterator<Item = io::Result<Option<ChangeRecord>>> + 'a {
-    let open = move |name: &String| {
-        let file = bar.wrap_read(store.open(&format!("{folder}/{name}"))?);
-        Ok(BufReader::new(Decoder::new(file)?).lines())
-    };
-    let texts = keyspace.files.iter().flat_map(move |name| {
-        let (lines, error) = match open(name) {
+    let files = keyspace
+        .files
+        .iter()
+        .map(move |name| store.open(&format!("{folder}/{name}")));
+    let segments = keyspace.track.iter().flat_map(move |(series, id)| {
+        let parts = series
+            .records(store)
+            .map(|records| records.map(|mut all| all.remove(id).filter(|part| !part.is_empty())));
+        parts
+            .filter_map(io::Result::transpose)
+            .map(|part| part.map(|part| -> Box<dyn Read> { Box::new(Cursor::new(part)) }))
+    });
+    let open =
+        move |file: Box<dyn Read>| Ok(BufReader::new(Decoder::new(bar.wrap_read(file))?).lines());
+    let texts = files.chain(segments).flat_map(move |file| {
+        let (lines, error) = match file.and_then(open) {
             Ok(lines) => (Some(lines), None),
             Err(error) => (None, Some(Err(error))),
         };
         lines.into_iter().flatten().chain(error)
     });
-    texts.map(
-        |text| match serde_json::from_str::<ChangeRecordJson>(&text?)?.try_into() {
+    // Segments go on after the restore point.
+    let limit = keyspace
+        .track
+        .as_ref()
+        .and_then(|_| usize::try_from(keyspace.lines).ok());
+    texts.take(limit.unwrap_or(usize::MAX)).map(|text| {
+        match serde_json::from_str::<ChangeRecordJson>(&text?)?.try_into() {
             Ok(record) => Ok(Some(record)),
             Err(ChangeRecordError::Unclear) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
-        },
-    )
+        }
+    })
 }
 
 /// Reads all records of a keyspace in a backup, and checks that none is missing.

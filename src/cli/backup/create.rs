@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::mem;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
@@ -16,11 +17,11 @@ use zstd::Encoder;
 
 use super::ago;
 use super::catalog::{
-    Catalog, FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, hex, load, sum,
-    sums_text,
+    Catalog, FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ZSTD_LEVEL,
+    ancestors, hex, load, sum, sums_text,
 };
 use super::store::{NewFile, Store};
-use super::verify::damage;
+use super::verify::{damage, missing_link};
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::topology::current::current;
@@ -28,28 +29,41 @@ use crate::cli::transfer::feed::{Feed, START, cut_off};
 use crate::cli::{CommandError, Exit, Result};
 use crate::placement::units;
 
-/// The fastest level, because a backup often shares its machine with a node.
-const ZSTD_LEVEL: i32 = 1;
 /// After this time, a backup is a full one again, so that old ones can be deleted.
-const FULL_EVERY: Duration = Duration::from_hours(24 * 7);
+pub(super) const FULL_EVERY: Duration = Duration::from_hours(24 * 7);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CreateArgs {
     /// Copy all data, not only what has changed since the last backup. This also happens after seven days
     #[arg(long)]
-    full: bool,
+    pub(super) full: bool,
+    /// Keep running, and save changes every ten seconds, so that `restore --at` can go back to any second
+    #[arg(long)]
+    pub(super) follow: bool,
+    /// Serve /metrics for Prometheus at this address, such as 127.0.0.1:7191
+    #[arg(long, requires = "follow", value_name = "ADDRESS")]
+    pub(super) metrics: Option<SocketAddr>,
     /// Read at most this many megabytes in a second
     #[arg(long = "rate", value_parser = rate, value_name = "MB")]
     bytes_per_second: Option<f64>,
     /// With `regional`, the backup may lack the last writes of other regions, but does not fail if one cannot be reached. If a keyspace
     /// is only there, the others are saved, and the exit code is 1
     #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
-    consistency: Consistency,
+    pub(super) consistency: Consistency,
     /// Give up if the cluster does not respond for this long
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     patience: Duration,
     #[command(flatten)]
-    node: NodeArgs,
+    pub(super) node: NodeArgs,
+}
+
+/// A finished backup.
+pub(super) struct Created {
+    pub(super) manifest: Manifest,
+    /// The cluster when the backup began.
+    pub(super) status: Status,
+    /// When the full backup of its chain began.
+    pub(super) chain_began: String,
 }
 
 /// A backup that is being written.
@@ -91,10 +105,34 @@ impl CreateArgs {
         out: &mut dyn Write,
         notes: &mut dyn Write,
     ) -> Result<Exit> {
-        let client = self.node.client()?;
+        let (client, start) = (self.node.client()?, Instant::now());
+        let Created { manifest, .. } = self.create(store, &client, notes).await?;
+        let name = &manifest.name;
+        let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
+        let lines = manifest.lines();
+        let (size, seconds) = (
+            scaled(manifest.bytes() as f64),
+            start.elapsed().as_secs_f64(),
+        );
+        writeln!(
+            out,
+            "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
+        )?;
+        for keyspace in &manifest.missing {
+            writeln!(out, "  not saved: keyspace {keyspace}")?;
+        }
+        Ok(Exit::success_if(manifest.missing.is_empty()))
+    }
+
+    pub(super) async fn create(
+        &self,
+        store: &dyn Store,
+        client: &Client,
+        notes: &mut dyn Write,
+    ) -> Result<Created> {
         let status = client.status().await?;
         // Read the topology first: only the feeds can fail over to other nodes.
-        let topology = match current(&client).await {
+        let topology = match current(client).await {
             Ok(topology) => Some(topology.text),
             Err(error) if error.is_code("forbidden") => {
                 writeln!(
@@ -111,7 +149,6 @@ impl CreateArgs {
         }
         let _lock = store.lock()?;
         let Catalog { backups, names, .. } = load(store, notes)?;
-        let start = Instant::now();
         let mut clusters = backups.iter().map(|backup| &backup.cluster);
         if let Some(other) = clusters.find(|cluster| **cluster != status.cluster) {
             return Err(CommandError::usage(format!(
@@ -121,9 +158,13 @@ impl CreateArgs {
             )));
         }
         let mut previous = self.previous(&backups);
-        if let Some(last) = previous
-            && let Some(problem) = damage(store, &backups, last)?
-        {
+        let problem = match previous {
+            // To read the whole chain would make a long gap of each restart.
+            Some(last) if self.follow => missing_link(&backups, last),
+            Some(last) => damage(store, &backups, last)?,
+            None => None,
+        };
+        if let Some(problem) = problem {
             writeln!(notes, "note: this is a full backup, because {problem}")?;
             previous = None;
         }
@@ -134,7 +175,7 @@ impl CreateArgs {
             };
             let mut writer = self.writer(store, folder);
             match self
-                .copy(&client, &status, &mut writer, previous, notes)
+                .copy(client, &status, &mut writer, previous, notes)
                 .await
             {
                 Err(CommandError::Client(error))
@@ -152,7 +193,7 @@ impl CreateArgs {
                     if self.consistency == Consistency::AllRegions
                         && error.outcome() != Outcome::Refused =>
                 {
-                    return Err(explain(&client, error).await);
+                    return Err(explain(client, error).await);
                 }
                 result => break (name, writer, result?),
             }
@@ -180,27 +221,31 @@ impl CreateArgs {
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
         let finished = writer.finish(&manifest, topology.as_deref(), &name);
         finished.map_err(store.error("write", &writer.folder))?;
-        let (kind, count) = (manifest.kind(), manifest.keyspaces.len());
-        let lines = manifest.lines();
-        let (size, seconds) = (
-            scaled(manifest.bytes() as f64),
-            start.elapsed().as_secs_f64(),
-        );
-        writeln!(
-            out,
-            "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
-        )?;
-        for keyspace in &manifest.missing {
-            writeln!(out, "  not saved: keyspace {keyspace}")?;
-        }
-        Ok(Exit::success_if(manifest.missing.is_empty()))
+        manifest.name = name;
+        let full = previous.and_then(|previous| ancestors(&backups, previous).pop());
+        let chain_began = full.unwrap_or(&manifest).began.clone();
+        Ok(Created {
+            manifest,
+            status,
+            chain_began,
+        })
     }
 
     /// The base for an incremental backup; `None` if a full one is due. The caller checks it for damage.
     fn previous<'a>(&self, backups: &'a [Manifest]) -> Option<&'a Manifest> {
         let full = backups.iter().rfind(|one| one.previous.is_none())?;
         let is_recent = full.began > ago(FULL_EVERY) && !full.is_in_future();
-        backups.last().filter(|_| is_recent && !self.full)
+        // A follower adds to an older chain until it notices the full backup.
+        let is_current = |one: &&Manifest| {
+            one.series.is_none()
+                || ancestors(backups, one)
+                    .iter()
+                    .any(|it| it.name == full.name)
+        };
+        backups
+            .iter()
+            .rfind(is_current)
+            .filter(|_| is_recent && !self.full)
     }
 
     fn writer<'a>(&self, store: &'a dyn Store, folder: String) -> BackupWriter<'a> {
@@ -243,11 +288,8 @@ impl CreateArgs {
                 name: name.clone(),
                 feed: feed.with_expiry_of_keys(status).with_numbers(status),
                 entry: Keyspace {
-                    merge: keyspace.merge.clone(),
-                    strong: keyspace.strong,
-                    partitions: keyspace.partitions,
                     after,
-                    ..Keyspace::default()
+                    ..Keyspace::new(keyspace)
                 },
                 file: None,
                 failure: None,
@@ -282,6 +324,7 @@ impl CreateArgs {
         }
         Ok(Manifest {
             name: String::new(),
+            series: None,
             // Below that cluster version, the operator may still go back to a release that reads only format 1.
             format: if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
                 FORMAT

@@ -2,13 +2,17 @@
 
 mod catalog;
 mod create;
+mod follow;
+mod recorder;
 pub(super) mod restore;
 mod restore_target;
+mod segment;
 mod selection;
 mod store;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -47,6 +51,7 @@ Examples:
   sterna backup /backups
   sterna backup /backups --full --rate 50
   sterna backup s3://bucket/shop                reads AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL and so on
+  sterna backup /backups --follow               keeps running, for restores to any second
   sterna backup list /backups --max-age 1d      exit code 1 if the newest one is older, or damaged
   sterna backup verify /backups
   sterna backup prune /backups --keep 14d
@@ -64,7 +69,7 @@ pub(super) struct BackupArgs {
 /// What to do with backups.
 #[derive(Subcommand, Clone, Debug)]
 enum BackupAction {
-    /// Show all backups
+    /// Show all backups, and the times that followers have saved
     List {
         /// The directory or URL of the backups
         dir: PathBuf,
@@ -112,6 +117,9 @@ impl BackupArgs {
             }
             (Some(BackupAction::Verify { dir }), _) => verify(&*open(dir)?, out, notes),
             (Some(BackupAction::Prune { dir, keep }), _) => prune(&*open(dir)?, *keep, out, notes),
+            (None, Some(dir)) if self.create.follow => {
+                follow::follow(&self.create, open(dir)?, out).await
+            }
             (None, Some(dir)) => self.create.run(&*open(dir)?, out, notes).await,
             (None, None) => Err(CommandError::usage("write `sterna backup DIR`")),
         }
@@ -126,12 +134,16 @@ fn list(
 ) -> Result<Exit> {
     let catalog = load(store, notes)?;
     let backups = &catalog.backups;
-    let rows = backups.iter().map(|one| {
+    let listed = backups
+        .iter()
+        .filter(|one| catalog.names.contains(&one.name));
+    let rows = listed.map(|one| {
         let size = format!("{}B", scaled(one.bytes() as f64));
         let (kind, lines) = (one.kind().to_owned(), one.lines().to_string());
         vec![one.name.clone(), kind, one.ended.clone(), lines, size]
     });
     write(out, &["backup", "kind", "ended", ">lines", ">size"], rows)?;
+    timeline::print_spans(store, backups, out)?;
     for one in backups.iter().filter(|one| !one.missing.is_empty()) {
         writeln!(
             notes,
@@ -152,7 +164,12 @@ fn list(
         (None, Some(one)) if !one.missing.is_empty() => {
             Some("the newest backup lacks keyspaces".to_owned())
         }
-        (None, Some(one)) => damage(store, backups, one)?,
+        (None, Some(one)) => match timeline::moment(store, one, None)? {
+            Some(last) if Utc(last.complete).to_string() < ago(max_age) => {
+                Some("the follower is further behind than --max-age allows".to_owned())
+            }
+            Some(_) | None => damage(store, backups, one)?,
+        },
     };
     if let Some(problem) = &problem {
         writeln!(notes, "note: {problem}")?;
@@ -187,7 +204,13 @@ fn prune(
         is_recent.then_some(one)
     });
     let first = |one| ancestors(backups, one).pop().map(|first| &first.name);
-    let kept: BTreeSet<_> = recent.chain(needed.iter().copied()).map(first).collect();
+    // A follower is about to continue the newest full backup.
+    let full = backups.iter().rfind(|one| one.previous.is_none());
+    let kept: BTreeSet<_> = recent
+        .chain(full)
+        .chain(needed.iter().copied())
+        .map(first)
+        .collect();
     let old: Vec<_> = backups
         .iter()
         .rev()
@@ -212,7 +235,10 @@ fn prune(
     }
     let abandoned = oldest.min(ago(UNFINISHED_MAX)).replace(':', "-");
     let unfinished = catalog.unfinished.iter().filter(|name| **name < abandoned);
-    for name in old.iter().map(|one| &one.name).chain(unfinished) {
+    let mut folders = Vec::from_iter(old.into_iter().map(Manifest::folder));
+    let mut seen = BTreeSet::new();
+    folders.retain(|folder| seen.insert(folder.clone()));
+    for name in folders.iter().chain(unfinished) {
         store
             .delete_folder(name)
             .map_err(store.error("delete", name))?;

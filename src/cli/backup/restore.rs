@@ -11,10 +11,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
-use sterna_core::Consistency;
-use sterna_wire::Blob;
+use sterna_core::{Consistency, Wall};
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
 use sterna_wire::json::{Limits, Status};
+use sterna_wire::{Blob, Utc};
 use tokio::time::Instant;
 
 use super::catalog::{
@@ -25,6 +25,7 @@ use super::restore_target::Target;
 use super::selection::{Selection, SelectionArgs};
 use super::store::{Store, open};
 use super::summary::Summary;
+use super::timeline;
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::transfer::eviction_check::EvictionCheck;
 use crate::cli::transfer::feed::{START, check_feed_version};
@@ -65,9 +66,13 @@ Examples:
 pub(crate) struct RestoreArgs {
     /// The directory or URL of the backups
     dir: PathBuf,
-    /// Take the last backup that ended before this time, in UTC, or the one with this name [default: the newest]
+    /// Go back to this time, in UTC, or to the backup with this name. Without `backup --follow`, a time chooses the last backup that
+    /// ended before it [default: the newest]
     #[arg(long, value_parser = time, value_name = "TIME")]
     at: Option<String>,
+    /// If the follower has a gap at that time, restore what it had saved by then
+    #[arg(long, requires = "at")]
+    allow_gap: bool,
     /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
     #[arg(long, short = 'k', value_name = "NAME")]
     keyspace: Option<String>,
@@ -106,7 +111,7 @@ impl RestoreArgs {
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
         let (mut catalog, start) = (load(store, notes)?, Instant::now());
-        let backup = &self.choose(&mut catalog)?;
+        let backup = &self.choose(store, &mut catalog, notes)?;
         let backups = catalog.backups;
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for name in self.keyspaces(backup, &keys)? {
@@ -185,7 +190,12 @@ impl RestoreArgs {
     }
 
     /// Returns the backup to restore, and drops the later ones.
-    fn choose(&self, catalog: &mut Catalog) -> Result<Manifest> {
+    fn choose(
+        &self,
+        store: &dyn Store,
+        catalog: &mut Catalog,
+        notes: &mut dyn Write,
+    ) -> Result<Manifest> {
         let dir = self.dir.display();
         if self.at.is_none()
             && let Some(problem) = unreadable_newest(catalog)
@@ -202,11 +212,40 @@ impl RestoreArgs {
         }
         let mut all = backups.iter().zip(ends(backups));
         let found = all.rposition(|(backup, end)| match self.at.as_deref() {
+            Some(at) if is_backup_name(at) => at == backup.name,
+            _ if backup.series.is_some() => false,
             None => true,
-            Some(at) if is_name(at) => at == backup.name,
             Some(at) => end.trim_end_matches('Z') <= at,
         });
-        backups.truncate(found.map_or(0, |index| index + 1));
+        let is_followed = backups.iter().any(|one| one.series.is_some());
+        let chosen = found
+            .filter(|_| is_followed)
+            .and_then(|index| Some((index, backups.get(index)?)));
+        let moment = match (chosen, self.at.as_deref()) {
+            (None, _) => None,
+            (Some((_, backup)), Some(at)) if is_backup_name(at) => {
+                timeline::moment(store, backup, None)?
+            }
+            (Some((index, _)), at) => {
+                timeline::best(store, backups, index, at.map(start_of).transpose()?)?
+            }
+        };
+        if let Some(moment) = moment.as_ref().filter(|moment| !moment.gaps.is_empty()) {
+            let gaps = moment.gaps.join(", ");
+            if self.at.is_some() && !self.allow_gap {
+                return Err(CommandError::Negative(format!(
+                    "nothing was changed: no follower has saved that time: {gaps}\nif it was in the last minute, try again soon. \
+                     Otherwise choose a time from `sterna backup list {dir}`, or add --allow-gap"
+                )));
+            }
+            writeln!(notes, "note: {gaps}")?;
+        }
+        let base = moment
+            .as_ref()
+            .and_then(|moment| moment.backup.previous.as_ref());
+        let base = backups.iter().position(|one| Some(&one.name) == base);
+        backups.truncate(found.max(base).map_or(0, |index| index + 1));
+        backups.extend(moment.map(|moment| moment.backup));
         backups.last().cloned().ok_or_else(|| {
             CommandError::Negative(format!(
                 "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
@@ -524,7 +563,7 @@ fn deletion(content: &Content, merge: &str) -> Deletion {
 
 /// Parses the beginning of a time such as `2026-11-23T09:30:00.000Z`, or the name of a backup.
 fn time(text: &str) -> Result<String, String> {
-    if is_name(text) {
+    if is_backup_name(text) {
         return Ok(text.to_owned());
     }
     const FORM: &str = "0000-00-00T00:00:00.000";
@@ -535,4 +574,18 @@ fn time(text: &str) -> Result<String, String> {
     } else {
         Err("write a time in UTC as 2026-11-23T09:30, or the name of a backup".to_owned())
     }
+}
+
+fn is_backup_name(text: &str) -> bool {
+    text.split('+').all(is_name)
+}
+
+/// Completes the beginning of a time.
+fn start_of(text: &str) -> Result<Wall> {
+    let rest = "0000-00-00T00:00:00.000Z"
+        .get(text.len()..)
+        .unwrap_or_default();
+    let time = format!("{text}{rest}").parse::<Utc>();
+    time.map(|time| time.0)
+        .map_err(|error| CommandError::usage(format!("--at {text}: {error}")))
 }

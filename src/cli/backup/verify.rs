@@ -1,14 +1,15 @@
 //! Finds what is damaged or missing in backups.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
+use std::io::{self, Write};
 
 use indicatif::ProgressBar;
 
 use super::catalog::{
     Catalog, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ancestors, chain, check_records,
-    load, sum, sums_text,
+    is_name, load, sum, sums_text,
 };
+use super::segment::Series;
 use super::store::Store;
 use crate::cli::{Exit, Result, terminal};
 
@@ -50,18 +51,59 @@ pub(super) fn damage(
     backups: &[Manifest],
     last: &Manifest,
 ) -> Result<Option<String>> {
-    let mut keyspaces = last.keyspaces.keys();
-    let mut problem = keyspaces.find_map(|keyspace| chain(backups, last, keyspace).err());
+    let mut problem = missing_link(backups, last);
     let mut all = ancestors(backups, last).into_iter();
     while problem.is_none()
         && let Some(backup) = all.next()
     {
+        if let Some(series) = &backup.series {
+            problem = changed_segment(store, series, &backup.name)?;
+            continue;
+        }
         let changed = changed_files(store, &backup.name)?;
         problem = changed
             .first()
             .map(|file| format!("{}/{file}", backup.name));
     }
     Ok(problem.map(|problem| format!("backup {} cannot be restored: {problem}", last.name)))
+}
+
+/// Describes the problem if a backup needs another one, or a segment, that is missing. This reads no files.
+pub(super) fn missing_link(backups: &[Manifest], last: &Manifest) -> Option<String> {
+    let mut keyspaces = last.keyspaces.keys();
+    let broken = keyspaces.find_map(|keyspace| chain(backups, last, keyspace).err());
+    broken.or_else(|| {
+        ancestors(backups, last).into_iter().find_map(|backup| {
+            let mut segments = backup
+                .series
+                .as_ref()?
+                .up_to(&backup.name)
+                .iter()
+                .enumerate();
+            let (number, _) = segments.find(|(number, one)| one.number != *number)?;
+            Some(format!(
+                "segment {number} of {} is missing",
+                backup.folder()
+            ))
+        })
+    })
+}
+
+/// Compares the segments of a backup with their checksums, up to the first that differs.
+fn changed_segment(store: &dyn Store, series: &Series, name: &str) -> Result<Option<String>> {
+    for (segment, records) in series.up_to(name).iter().zip(series.records(store)) {
+        let checked = store.available(records)?.and_then(|records| {
+            let mut parts = records.into_values().filter(|part| !part.is_empty());
+            parts.try_for_each(|part| zstd::stream::copy_decode(&*part, io::sink()))
+        });
+        if let Err(error) = checked {
+            return Ok(Some(format!(
+                "segment {} after {} cannot be used: {error}",
+                segment.number, series.base
+            )));
+        }
+    }
+    Ok(None)
 }
 
 /// What is wrong with one backup. An empty list means that no byte has changed, and that all lines can be read.
@@ -71,11 +113,16 @@ fn problems(
     backups: &[Manifest],
     bar: &ProgressBar,
 ) -> Result<Vec<String>> {
-    let mut problems = changed_files(store, name)?;
+    let manifest = backups.iter().find(|backup| backup.name == name);
+    let mut problems = match manifest.and_then(|manifest| manifest.series.as_ref()) {
+        Some(series) => Vec::from_iter(changed_segment(store, series, name)?),
+        None if is_name(name) => changed_files(store, name)?,
+        None => vec!["its last segment cannot be read".to_owned()],
+    };
     if !problems.is_empty() {
         return Ok(problems);
     }
-    let Some(manifest) = backups.iter().find(|backup| backup.name == name) else {
+    let Some(manifest) = manifest else {
         return Ok(vec![format!("this release cannot read {MANIFEST}")]);
     };
     for (keyspace, entry) in &manifest.keyspaces {

@@ -2,6 +2,7 @@
 
 mod counts;
 mod failures;
+mod follow;
 mod large_values;
 #[cfg(feature = "object-storage")]
 mod object_storage;

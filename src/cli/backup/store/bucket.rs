@@ -166,6 +166,12 @@ impl Store for Bucket {
         Ok(())
     }
 
+    fn put(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
+        let mut upload = self.create(file)?;
+        upload.write_all(bytes)?;
+        upload.close()
+    }
+
     fn delete_file(&self, file: &str) -> io::Result<()> {
         match self.call(
             file,

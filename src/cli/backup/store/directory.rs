@@ -88,6 +88,17 @@ impl Store for Directory {
         File::open(&self.0)?.sync_all()
     }
 
+    fn put(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
+        let (path, unfinished) = (self.0.join(file), format!("{file}{UNFINISHED}"));
+        let folder = path.parent().unwrap_or(&self.0);
+        create_folder(folder)?;
+        let mut draft = self.create(&unfinished)?;
+        draft.write_all(bytes)?;
+        draft.close()?;
+        fs::rename(self.0.join(unfinished), &path)?;
+        File::open(folder)?.sync_all()
+    }
+
     fn delete_file(&self, file: &str) -> io::Result<()> {
         fs::remove_file(self.0.join(file))
     }

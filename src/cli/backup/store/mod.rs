@@ -13,7 +13,7 @@ use crate::cli::{CommandError, Result};
 
 const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
 /// The kind of errors that say nothing about a file, because the storage has failed or refused to answer.
-const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
+pub(super) const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
 
 /// Folders of files. Paths are relative to the root, and all methods block.
 pub(super) trait Store: Send + Sync {
@@ -38,6 +38,9 @@ pub(super) trait Store: Send + Sync {
 
     /// Ends the backup with this name, whose manifest is written.
     fn finish(&self, name: &str) -> io::Result<()>;
+
+    /// Writes a file that appears whole or not at all.
+    fn put(&self, file: &str, bytes: &[u8]) -> io::Result<()>;
 
     fn delete_file(&self, file: &str) -> io::Result<()>;
 

@@ -1,0 +1,295 @@
+//! Reads the feeds of all keyspaces after a backup, and collects their changes for the next segment.
+//!
+//! A feed has states, not history, so only the states that were read can be restored. Each keyspace is read by itself: one that is
+//! unavailable does not hold up the others.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::time::Duration;
+use std::{io, mem};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use sterna_client::Client;
+use sterna_core::{Consistency, Wall};
+use sterna_wire::json::Status;
+use sterna_wire::{header, millis};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::catalog::{FORMAT, Keyspace, Manifest, time_of};
+use super::segment::{Header, Track, compress};
+use crate::cli::transfer::feed::{Feed, find_keyspace, nodes};
+use crate::cli::{CommandError, Result};
+use crate::node::Clock;
+
+/// How often a feed is read. This, the staleness and the time of a request must add up to less than two seconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How far the region that is read may lag behind the others.
+const STALENESS_MICROS: u64 = 750_000;
+/// After this time, another node is asked.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Compressed bytes at which reading pauses until a segment takes them.
+const PENDING_BYTES_MAX: usize = 16 << 20;
+
+pub(super) struct Recorder {
+    client: Client,
+    consistency: Consistency,
+    /// The last status, and the node that gave it.
+    status: RefCell<(Client, Status)>,
+    header: RefCell<Header>,
+    /// The compressed records of the next segment, by track.
+    records: RefCell<BTreeMap<u64, Vec<u8>>>,
+    /// Whether the cluster has forgotten changes, so that some keyspace needs a new base.
+    pub(super) is_lost: Cell<bool>,
+}
+
+/// The time, rounded up to the milliseconds that names have.
+pub(super) fn now() -> Wall {
+    Wall(Clock::wall().0.next_multiple_of(1000))
+}
+
+impl Recorder {
+    pub(super) fn new(
+        client: Client,
+        status: Status,
+        base: &Manifest,
+        consistency: Consistency,
+    ) -> Self {
+        let began = time_of(&base.ended);
+        let tracks = status.keyspaces.iter().map(|keyspace| {
+            let mut track = Track {
+                name: keyspace.name.clone(),
+                entry: Keyspace::new(keyspace),
+                ..Track::default()
+            };
+            if let Some(saved) = base.keyspaces.get(&keyspace.name) {
+                track.entry.after = Some(saved.position.clone());
+                track.entry.position.clone_from(&saved.position);
+                track.add_point(began, Wall(0));
+            }
+            track
+        });
+        let header = Header {
+            format: FORMAT,
+            cluster: base.cluster.clone(),
+            release: base.release.clone(),
+            base: base.name.clone(),
+            number: 0,
+            began,
+            ended: began,
+            tracks: (0..).zip(tracks).collect(),
+        };
+        let client = client.or_timeout(TIMEOUT);
+        Self {
+            status: RefCell::new((client.clone(), status)),
+            client,
+            consistency,
+            header: RefCell::new(header),
+            records: RefCell::default(),
+            is_lost: Cell::new(false),
+        }
+    }
+
+    /// The node that has answered last.
+    pub(super) fn client(&self) -> Client {
+        self.status.borrow().0.clone()
+    }
+
+    pub(super) fn complete(&self) -> Wall {
+        self.header.borrow().complete()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.records.borrow().is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.records.borrow().values().map(Vec::len).sum::<usize>() >= PENDING_BYTES_MAX
+    }
+
+    /// Ends a segment. Returns its path and its content.
+    pub(super) fn seal(&self) -> io::Result<(String, Vec<u8>)> {
+        let header = &mut *self.header.borrow_mut();
+        header.ended = now().max(Wall(header.began.0 + 1000));
+        let file = header.encode(self.records.take());
+        (header.number, header.began) = (header.number + 1, header.ended);
+        header.tracks.retain(|_, track| {
+            track.length = 0;
+            track.points = Vec::from_iter(track.points.pop());
+            track.dropped.is_none()
+        });
+        file
+    }
+
+    /// Reads all keyspaces, even those that are created later. Fails if the clock goes back.
+    pub(super) async fn run(&self) -> Result<Infallible> {
+        let mut ids = self.header.borrow().tracks.len() as u64;
+        let mut readers: FuturesUnordered<_> = (0..ids).map(|id| self.read(id)).collect();
+        let (mut next_status, mut checked_at) = (Box::pin(self.next_status()), now());
+        loop {
+            let (client, status) = tokio::select! {
+                Some(()) = readers.next() => continue,
+                found = &mut next_status => found,
+            };
+            next_status.set(self.next_status());
+            let before = mem::replace(&mut checked_at, now());
+            if checked_at < before {
+                return Err(CommandError::Stopped("the clock has gone back".to_owned()));
+            }
+            let tracks = &mut self.header.borrow_mut().tracks;
+            for track in tracks
+                .values_mut()
+                .filter(|track| find_keyspace(&status, &track.name).is_err())
+            {
+                track.dropped.get_or_insert(checked_at);
+            }
+            for keyspace in &status.keyspaces {
+                if tracks
+                    .values()
+                    .any(|track| track.name == keyspace.name && track.dropped.is_none())
+                {
+                    continue;
+                }
+                let mut track = Track {
+                    name: keyspace.name.clone(),
+                    entry: Keyspace::new(keyspace),
+                    created: checked_at,
+                    ..Track::default()
+                };
+                track.add_point(checked_at, before);
+                tracks.insert(ids, track);
+                readers.push(self.read(ids));
+                ids += 1;
+            }
+            self.status.replace((client, status));
+        }
+    }
+
+    async fn next_status(&self) -> (Client, Status) {
+        let (mut client, known) = self.status.borrow().clone();
+        let others = known.nodes.iter().map(|node| self.client.at(&node.http));
+        let mut others = others
+            .flat_map(|other| [other, self.client.clone()])
+            .cycle();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            match client.status().await {
+                // A node that is not ready may not know all keyspaces.
+                Ok(status) if status.ready && status.cluster == known.cluster => {
+                    return (client, status);
+                }
+                Ok(_) | Err(_) => client = others.next().unwrap_or(client),
+            }
+        }
+    }
+
+    /// The name and position of a keyspace, unless it was dropped.
+    fn position(&self, id: u64) -> Option<(String, String)> {
+        let header = self.header.borrow();
+        let track = header
+            .tracks
+            .get(&id)
+            .filter(|track| track.dropped.is_none())?;
+        Some((track.name.clone(), track.entry.position.clone()))
+    }
+
+    /// Reads a keyspace until it is dropped, or its position is lost.
+    async fn read(&self, id: u64) {
+        let (mut untried, mut has_warned) = (VecDeque::new(), false);
+        while let Some((name, position)) = self.position(id) {
+            let next = Instant::now() + POLL_INTERVAL;
+            if untried.is_empty() {
+                let (client, status) = &*self.status.borrow();
+                untried = nodes(client, status, &name).unwrap_or_default();
+            }
+            let Some((_, client)) = untried.front().filter(|_| !self.is_full()) else {
+                sleep_until(next).await;
+                continue;
+            };
+            let mut result = self
+                .poll(id, client, (&name, &position), self.consistency)
+                .await;
+            if let Err(error) = &result
+                && !has_warned
+            {
+                tracing::warn!("keyspace {name} falls behind: {error}");
+            }
+            has_warned = result.is_err();
+            if matches!(&result, Err(CommandError::Client(error)) if error.is_code("not_yet")) {
+                // Another region is cut off. Save what this one has.
+                result = self
+                    .poll(id, client, (&name, &position), Consistency::Regional)
+                    .await;
+            }
+            match result {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(CommandError::Client(error))
+                    if error.is_code("position_lost") || error.is_code("bad_query") =>
+                {
+                    if !error.to_string().contains("dropped keyspace") {
+                        self.is_lost.set(true);
+                    } else if let Some(track) = self.header.borrow_mut().tracks.get_mut(&id) {
+                        track.dropped.get_or_insert(now());
+                    }
+                    return;
+                }
+                Err(_) => drop(untried.pop_front()),
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    /// Reads a page from one node. Returns whether the feed is current.
+    async fn poll(
+        &self,
+        id: u64,
+        client: &Client,
+        (name, position): (&str, &str),
+        consistency: Consistency,
+    ) -> Result<bool> {
+        // Without other nodes, the feed leaves failover to the caller.
+        let status = Status {
+            nodes: Vec::new(),
+            ..self.status.borrow().1.clone()
+        };
+        let keyspace = find_keyspace(&status, name)?;
+        let (mut client, mut complete) = (client.clone(), now());
+        if consistency != self.consistency {
+            complete = Wall(0);
+        } else if consistency == Consistency::AllRegions
+            && !keyspace.strong
+            && keyspace.regions.len() > 1
+        {
+            let staleness = millis(Duration::from_micros(STALENESS_MICROS));
+            client = client.with_header(header::MAX_STALENESS, Some(staleness))?;
+            complete.0 -= STALENESS_MICROS;
+        }
+        let feed = Feed::new(&client, &status, name, position, Duration::ZERO)?;
+        let mut feed = feed
+            .with_expiry_of_keys(&status)
+            .with_numbers(&status)
+            .with_rewind();
+        feed.catch_up(Consistency::Regional);
+        let page = feed.next().await?;
+        if let Some(track) = self.header.borrow_mut().tracks.get_mut(&id) {
+            if !page.items.is_empty() {
+                let frame = compress(&page.text())?;
+                track.length += frame.len();
+                track.entry.bytes += frame.len() as u64;
+                track.entry.lines += page.items.len() as u64;
+                self.records
+                    .borrow_mut()
+                    .entry(id)
+                    .or_default()
+                    .extend(frame);
+            }
+            track.entry.position = feed.position;
+            if page.is_current {
+                track.add_point(now(), complete);
+            }
+        }
+        Ok(page.is_current)
+    }
+}

@@ -1,0 +1,317 @@
+//! Segments: the small files that a follower adds to a backup, its *base*, in the folder `BASE.follow`.
+//!
+//! A segment is a [`Header`] and the change records of each keyspace, all in zstd frames. A header counts from the base on. So it
+//! gives the [`Manifest`] of all segments up to its own, with the name `TIME+BASE`, and these take part in chains as one backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::{iter, thread};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sterna_core::Wall;
+use sterna_wire::Utc;
+
+use super::catalog::{FORMAT, Keyspace, Manifest, RECORDS_SUFFIX, ZSTD_LEVEL};
+use super::store::Store;
+
+pub(super) const FOLDER_SUFFIX: &str = ".follow";
+/// How much older than a time the state may be that is restored for it.
+pub(super) const PRECISION_MICROS: u64 = 2_000_000;
+/// Segments that are read at the same time.
+const READ_AHEAD: usize = 16;
+/// The most bytes of these segments, unless a single one has more.
+const READ_AHEAD_BYTES: usize = 2 << 20;
+
+/// What the name of a segment's file says.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Segment {
+    /// Counts from 0.
+    pub(super) number: usize,
+    pub(super) ended: Wall,
+    bytes: usize,
+    pub(super) has_gaps: bool,
+}
+
+/// The segments of one base, in order.
+#[derive(Debug)]
+pub(super) struct Series {
+    pub(super) base: String,
+    pub(super) segments: Vec<Segment>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) format: u16,
+    pub(super) cluster: String,
+    pub(super) release: String,
+    pub(super) base: String,
+    pub(super) number: usize,
+    pub(super) began: Wall,
+    pub(super) ended: Wall,
+    /// By id, in the order of their records in the file. A keyspace that takes the name of a dropped one gets a higher id.
+    pub(super) tracks: BTreeMap<u64, Track>,
+}
+
+/// A keyspace that is followed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Track {
+    pub(super) name: String,
+    /// Its lines and bytes count from the base on.
+    pub(super) entry: Keyspace,
+    pub(super) created: Wall,
+    pub(super) dropped: Option<Wall>,
+    /// The length of its records in this segment.
+    pub(super) length: usize,
+    /// The last restore point of earlier segments, and those of this one.
+    pub(super) points: Vec<Point>,
+}
+
+/// A restore point: after so many lines, each partition is as it was at one instant.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Point {
+    pub(super) lines: u64,
+    /// When the last line arrived. The lines have no later write.
+    pub(super) at: Wall,
+    /// The lines have all writes that were acknowledged before this time.
+    pub(super) complete: Wall,
+}
+
+impl Segment {
+    fn parse(file: &str) -> Option<Self> {
+        let mut parts = file.strip_suffix(RECORDS_SUFFIX)?.split('_');
+        let number = parts.next()?.parse().ok()?;
+        let (day, time) = parts.next()?.split_once('T')?;
+        let Utc(ended) = format!("{day}T{}", time.replace('-', ":")).parse().ok()?;
+        Some(Self {
+            number,
+            ended,
+            bytes: parts.next()?.parse().ok()?,
+            has_gaps: parts.next().is_some(),
+        })
+    }
+
+    fn time(&self) -> String {
+        Utc(self.ended).to_string().replace(':', "-")
+    }
+
+    fn path(&self, base: &str) -> String {
+        let (number, time, bytes) = (self.number, self.time(), self.bytes);
+        let gaps = if self.has_gaps { "_gaps" } else { "" };
+        format!("{base}{FOLDER_SUFFIX}/{number:08}_{time}_{bytes}{gaps}{RECORDS_SUFFIX}")
+    }
+}
+
+impl Series {
+    pub(super) fn list(store: &dyn Store, base: &str) -> io::Result<Self> {
+        let files = store.list(&format!("{base}{FOLDER_SUFFIX}"))?;
+        let mut segments = Vec::from_iter(files.iter().filter_map(|file| Segment::parse(file)));
+        segments.sort();
+        Ok(Self {
+            base: base.to_owned(),
+            segments,
+        })
+    }
+
+    /// The name of the backup that ends with this segment.
+    pub(super) fn name(&self, segment: &Segment) -> String {
+        format!("{}+{}", segment.time(), self.base)
+    }
+
+    /// The segments of the backup with this name.
+    pub(super) fn up_to(&self, name: &str) -> &[Segment] {
+        let last = self.segments.iter().rposition(|one| self.name(one) == name);
+        last.and_then(|last| self.segments.get(..=last))
+            .unwrap_or_default()
+    }
+
+    /// Reads a header, and the compressed records by track.
+    pub(super) fn read(
+        &self,
+        store: &dyn Store,
+        segment: &Segment,
+    ) -> io::Result<(Header, BTreeMap<u64, Bytes>)> {
+        let path = segment.path(&self.base);
+        let read = || -> io::Result<_> {
+            let changed = || io::Error::other("it has changed");
+            let mut rest = Bytes::from(store.read(&path)?);
+            let length =
+                zstd::zstd_safe::find_frame_compressed_size(&rest).map_err(|_code| changed())?;
+            let header: Header =
+                serde_json::from_slice(&zstd::decode_all(&*rest.split_to(length))?)?;
+            if header.format > FORMAT {
+                return Err(io::Error::other("a later release has written it"));
+            }
+            let length: usize = header.tracks.values().map(|track| track.length).sum();
+            if (&header.base, header.number, length) != (&self.base, segment.number, rest.len()) {
+                return Err(changed());
+            }
+            let tracks = header.tracks.iter();
+            let records = tracks
+                .map(|(id, track)| (*id, rest.split_to(track.length)))
+                .collect();
+            Ok((header, records))
+        };
+        read().map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))
+    }
+
+    /// The compressed records of each segment. Several are read at once, because a request to a bucket takes long.
+    pub(super) fn records(
+        &self,
+        store: &dyn Store,
+    ) -> impl Iterator<Item = io::Result<BTreeMap<u64, Bytes>>> {
+        let read = move |(number, segment): (usize, &Segment)| {
+            if segment.number != number {
+                return Err(io::Error::other(format!("segment {number} is missing")));
+            }
+            Ok(self.read(store, segment)?.1)
+        };
+        let mut rest = self.segments.iter().enumerate().peekable();
+        let batches = iter::from_fn(move || {
+            let first = rest.next()?;
+            let (mut batch, mut bytes) = (vec![first], first.1.bytes);
+            while batch.len() < READ_AHEAD
+                && let Some(next) = rest.next_if(|next| bytes + next.1.bytes <= READ_AHEAD_BYTES)
+            {
+                bytes += next.1.bytes;
+                batch.push(next);
+            }
+            Some(thread::scope(|scope| {
+                let threads =
+                    Vec::from_iter(batch.into_iter().map(|one| scope.spawn(move || read(one))));
+                let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
+                Vec::from_iter(
+                    results.map(|result| {
+                        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                    }),
+                )
+            }))
+        });
+        batches.flatten()
+    }
+}
+
+impl Header {
+    /// The path and the content of the segment with these compressed records.
+    pub(super) fn encode(&self, records: BTreeMap<u64, Vec<u8>>) -> io::Result<(String, Vec<u8>)> {
+        let mut file = compress(&(serde_json::to_string(self)? + "\n"))?;
+        records
+            .into_values()
+            .for_each(|records| file.extend(records));
+        Ok((self.segment(file.len()).path(&self.base), file))
+    }
+
+    fn segment(&self, bytes: usize) -> Segment {
+        Segment {
+            number: self.number,
+            ended: self.ended,
+            bytes,
+            has_gaps: !self.gaps().is_empty(),
+        }
+    }
+
+    /// The keyspaces that existed at a time.
+    pub(super) fn tracks_at(&self, time: Wall) -> impl Iterator<Item = (&u64, &Track)> {
+        let tracks = self.tracks.iter();
+        tracks.filter(move |(_, track)| {
+            track.created <= time && track.dropped.is_none_or(|dropped| time < dropped)
+        })
+    }
+
+    /// Describes the changes since the base: those up to the restore points for a time, or all.
+    pub(super) fn manifest(&self, series: &Arc<Series>, until: Option<Wall>) -> Manifest {
+        let time = until.map_or(self.ended, |until| until.min(self.ended));
+        let (mut keyspaces, mut missing) = (BTreeMap::new(), Vec::new());
+        for (id, track) in self.tracks_at(time) {
+            let Some(point) = track.point_at(time) else {
+                missing.push(track.name.clone());
+                continue;
+            };
+            let entry = Keyspace {
+                lines: until.map_or(track.entry.lines, |_| point.lines),
+                track: Some((Arc::clone(series), *id)),
+                ..track.entry.clone()
+            };
+            keyspaces.insert(track.name.clone(), entry);
+        }
+        Manifest {
+            name: series.name(&self.segment(0)),
+            series: Some(Arc::clone(series)),
+            format: self.format,
+            cluster: self.cluster.clone(),
+            release: self.release.clone(),
+            began: Utc(self.began).to_string(),
+            ended: Utc(time).to_string(),
+            previous: Some(self.base.clone()),
+            follows: BTreeSet::new(),
+            keyspaces,
+            missing,
+        }
+    }
+
+    /// The time before which all writes to all keyspaces were read.
+    pub(super) fn complete(&self) -> Wall {
+        let tracks = self.tracks.values().filter(|track| track.dropped.is_none());
+        tracks.map(Track::complete).min().unwrap_or(self.ended)
+    }
+
+    /// The parts of this segment's time in which some keyspace has no recent restore point, sorted.
+    pub(super) fn gaps(&self) -> Vec<(Wall, Wall)> {
+        let mut gaps = Vec::new();
+        for track in self.tracks.values() {
+            let end = track.dropped.unwrap_or(self.ended);
+            let starts = track
+                .points
+                .iter()
+                .map(|point| point.valid_until().max(point.at));
+            let ends = track.points.iter().map(|point| point.at).chain([end]);
+            let all = iter::once(track.created).chain(starts).zip(ends);
+            gaps.extend(all.map(|(from, to)| (from.max(self.began), to.min(end))));
+        }
+        gaps.retain(|(from, to)| from < to);
+        gaps.sort();
+        gaps
+    }
+}
+
+impl Track {
+    pub(super) fn point_at(&self, time: Wall) -> Option<&Point> {
+        self.points
+            .iter()
+            .take_while(|point| point.at <= time)
+            .last()
+    }
+
+    fn complete(&self) -> Wall {
+        self.points.last().map_or(Wall(0), |point| point.complete)
+    }
+
+    /// Notes that the feed is current. Without new lines, the last restore point holds for longer.
+    pub(super) fn add_point(&mut self, at: Wall, complete: Wall) {
+        let (lines, complete) = (self.entry.lines, complete.max(self.complete()));
+        match self.points.last_mut() {
+            Some(last) if last.lines == lines => last.complete = complete,
+            Some(_) | None => self.points.push(Point {
+                lines,
+                at,
+                complete,
+            }),
+        }
+    }
+}
+
+impl Point {
+    pub(super) fn valid_until(&self) -> Wall {
+        Wall(self.complete.0 + PRECISION_MICROS)
+    }
+}
+
+/// Makes a zstd frame with a checksum.
+pub(super) fn compress(text: &str) -> io::Result<Vec<u8>> {
+    let mut frame = zstd::Encoder::new(Vec::new(), ZSTD_LEVEL)?;
+    frame.include_checksum(true)?;
+    frame.set_pledged_src_size(Some(text.len() as u64))?;
+    frame.write_all(text.as_bytes())?;
+    frame.finish()
+}
