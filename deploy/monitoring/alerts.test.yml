@@ -419,3 +419,17 @@ tests:
             exp_annotations:
               summary: A CA in ca.pem expires within 21 days.
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+  - name: one follower is stuck, and then the other vanishes
+    interval: 1m
+    input_series:
+      - {series: 'sterna_backup_complete_timestamp_seconds{instance="a"}', values: 0x20}
+      - {series: 'sterna_backup_complete_timestamp_seconds{instance="b"}', values: 0+60x10 stale}
+    alert_rule_test:
+      - {alertname: SternaBackupBehind, eval_time: 15m}
+      - alertname: SternaBackupBehind
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The continuous backup is more than five minutes behind.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/backup.md#a-follower-is-behind

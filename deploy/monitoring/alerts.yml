@@ -232,3 +232,13 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.region }} support a higher cluster version than the cluster has."
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#an-upgrade-is-not-finished
+
+      - alert: SternaBackupBehind
+        # The best follower counts. One whose target has vanished is missed for a day.
+        expr: >-
+          time() - max by (sterna_cluster) (max_over_time(sterna_backup_complete_timestamp_seconds[1d]) or 0 * up{job="sterna-follow"}) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The continuous backup is more than five minutes behind."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/backup.md#a-follower-is-behind

@@ -21,3 +21,6 @@ scrape_configs:
         targets: ["10.0.2.1:7101", "10.0.2.2:7101", "10.0.2.3:7101"]
       - labels: {sterna_cluster: sterna, region: ap-northeast}
         targets: ["10.0.3.1:7101", "10.0.3.2:7101", "10.0.3.3:7101"]
+  # For `sterna backup --follow --metrics 0.0.0.0:7191`:
+  # - job_name: sterna-follow
+  #   static_configs: [{labels: {sterna_cluster: sterna}, targets: ["10.0.1.9:7191"]}]

@@ -79,8 +79,14 @@ serviceMonitor:
   tokenSecret: sterna-metrics
 
 backup:
-  # The PersistentVolumeClaim for backups. Without one, there is no backup job.
+  # The PersistentVolumeClaim for backups. Without this or `url`, there is no backup job.
   claim: ""
+  # Object storage in place of the claim, such as s3://bucket/shop.
+  url: ""
+  # A secret with its variables, such as AWS_ACCESS_KEY_ID.
+  envSecret: ""
+  # Saves all changes to `url`, for restores to any second. The job then only prunes and verifies.
+  follow: false
   # The secret with the key `token`.
   tokenSecret: sterna-backup
   schedule: "0 3 * * *"

@@ -42,4 +42,22 @@ spec:
         - {targetLabel: job, replacement: sterna}
         - {targetLabel: sterna_cluster, replacement: {{ $monitor.cluster | default (fromToml .Values.topology).cluster | quote }}}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- if .Values.backup.follow }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name }}-follow
+  labels: {{ merge (dict) ($monitor.labels | default dict) (include "sterna.labels" . | fromYaml) | toJson }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "sterna.releaseLabels" . | nindent 6 }}
+      app.kubernetes.io/component: follow
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings:
+        - {targetLabel: job, replacement: sterna-follow}
+        - {targetLabel: sterna_cluster, replacement: {{ $monitor.cluster | default (fromToml .Values.topology).cluster | quote }}}
+{{- end }}
 {{- end }}
