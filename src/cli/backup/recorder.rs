@@ -168,6 +168,14 @@ impl Recorder {
 
     async fn next_status(&self) -> (Client, Status) {
         let (mut client, known) = self.status.borrow().clone();
+        let is_credible = |status: &Status| {
+            // A node that is not ready may not know all keyspaces yet.
+            let has_all = known
+                .keyspaces
+                .iter()
+                .all(|one| find_keyspace(status, &one.name).is_ok());
+            status.cluster == known.cluster && (status.ready || has_all)
+        };
         let others = known.nodes.iter().map(|node| self.client.at(&node.http));
         let mut others = others
             .flat_map(|other| [other, self.client.clone()])
@@ -175,8 +183,7 @@ impl Recorder {
         loop {
             sleep(POLL_INTERVAL).await;
             match client.status().await {
-                // A node that is not ready may not know all keyspaces.
-                Ok(status) if status.ready && status.cluster == known.cluster => {
+                Ok(status) if is_credible(&status) => {
                     return (client, status);
                 }
                 Ok(_) | Err(_) => client = others.next().unwrap_or(client),

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
+use std::iter;
 use std::sync::Arc;
-use std::{iter, thread};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -132,10 +132,18 @@ impl Series {
         store: &dyn Store,
         segment: &Segment,
     ) -> io::Result<(Header, BTreeMap<u64, Bytes>)> {
+        self.decode(segment, store.read(&segment.path(&self.base)))
+    }
+
+    fn decode(
+        &self,
+        segment: &Segment,
+        file: io::Result<Vec<u8>>,
+    ) -> io::Result<(Header, BTreeMap<u64, Bytes>)> {
         let path = segment.path(&self.base);
         let read = || -> io::Result<_> {
             let changed = || io::Error::other("it has changed");
-            let mut rest = Bytes::from(store.read(&path)?);
+            let mut rest = Bytes::from(file?);
             let length =
                 zstd::zstd_safe::find_frame_compressed_size(&rest).map_err(|_code| changed())?;
             let header: Header =
@@ -161,11 +169,11 @@ impl Series {
         &self,
         store: &dyn Store,
     ) -> impl Iterator<Item = io::Result<BTreeMap<u64, Bytes>>> {
-        let read = move |(number, segment): (usize, &Segment)| {
+        let decode = move |number: usize, segment: &Segment, file| {
             if segment.number != number {
                 return Err(io::Error::other(format!("segment {number} is missing")));
             }
-            Ok(self.read(store, segment)?.1)
+            Ok(self.decode(segment, file)?.1)
         };
         let mut rest = self.segments.iter().enumerate().peekable();
         let batches = iter::from_fn(move || {
@@ -177,18 +185,12 @@ impl Series {
                 bytes += next.1.bytes;
                 batch.push(next);
             }
-            Some(thread::scope(|scope| {
-                let threads =
-                    Vec::from_iter(batch.into_iter().map(|one| scope.spawn(move || read(one))));
-                let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
-                Vec::from_iter(
-                    results.map(|result| {
-                        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-                    }),
-                )
-            }))
+            let paths = Vec::from_iter(batch.iter().map(|(_, one)| one.path(&self.base)));
+            Some(batch.into_iter().zip(store.read_all(&paths)))
         });
-        batches.flatten()
+        batches
+            .flatten()
+            .map(move |((number, segment), file)| decode(number, segment, file))
     }
 }
 
@@ -314,4 +316,44 @@ pub(super) fn compress(text: &str) -> io::Result<Vec<u8>> {
     frame.set_pledged_src_size(Some(text.len() as u64))?;
     frame.write_all(text.as_bytes())?;
     frame.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_point_holds_from_its_arrival_until_two_seconds_after_it_was_complete() {
+        let second = |count: u64| Wall(count * 1_000_000);
+        let mut track = Track::default();
+        // Idle until 20, a slow reply at 25, and a region that is cut off at 27.
+        for (lines, at, complete) in [
+            (1, 10, 9),
+            (1, 20, 19),
+            (2, 25, 24),
+            (3, 27, 0),
+            (4, 29, 28),
+        ] {
+            track.entry.lines = lines;
+            track.add_point(second(at), second(complete));
+        }
+        let lines =
+            [9, 10, 24, 25, 28].map(|at| track.point_at(second(at)).map(|point| point.lines));
+        assert_eq!(lines, [None, Some(1), Some(1), Some(2), Some(3)]);
+        let header = Header {
+            format: FORMAT,
+            cluster: String::new(),
+            release: String::new(),
+            base: String::new(),
+            number: 0,
+            began: second(8),
+            ended: second(30),
+            tracks: [(0, track)].into(),
+        };
+        let gaps = [(8, 10), (21, 25), (26, 27), (27, 29)];
+        assert_eq!(
+            header.gaps(),
+            gaps.map(|(from, to)| (second(from), second(to)))
+        );
+    }
 }

@@ -85,11 +85,18 @@ pub(super) fn best(
     let overlapping = earlier
         .iter()
         .filter(|one| one.ended > last.ended && !one.is_in_future());
-    let mut moments = Vec::new();
+    let (mut moments, mut failure) = (Vec::new(), None);
     for backup in overlapping.chain(later) {
-        moments.extend(moment(store, backup, time)?);
+        match moment(store, backup, time) {
+            Ok(found) => moments.extend(found),
+            Err(error) => failure = Some(error),
+        }
     }
     let is_exact = |one: &Moment| time.is_some() && one.gaps.is_empty();
+    // A segment that cannot be read matters only if no other has the time.
+    if let Some(error) = failure.filter(|_| !moments.iter().any(is_exact)) {
+        return Err(error);
+    }
     moments.retain(|one| is_exact(one) || one.read_at >= ended);
     let best = moments
         .into_iter()

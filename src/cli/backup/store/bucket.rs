@@ -9,6 +9,7 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -144,6 +145,18 @@ impl Store for Bucket {
             objects.get(&key).await?.bytes().await
         })?;
         Ok(Box::new(Cursor::new(bytes)))
+    }
+
+    fn read_all(&self, files: &[String]) -> Vec<io::Result<Vec<u8>>> {
+        let reads = join_all(files.iter().map(|file| {
+            let (objects, key) = (Arc::clone(&self.objects), Key::from(file.as_str()));
+            async move {
+                let bytes = async { objects.get(&key).await?.bytes().await }.await;
+                bytes.map(Vec::from).map_err(|error| io_error(&error))
+            }
+        }));
+        let results = self.call("", |_, _| async move { Ok(reads.await) });
+        results.unwrap_or_else(|error| vec![Err(error)])
     }
 
     fn begin(&self, name: &str) -> io::Result<Option<String>> {

@@ -52,6 +52,11 @@ pub(super) trait Store: Send + Sync {
         self.open(file)?.read_to_end(&mut bytes)?;
         Ok(bytes)
     }
+
+    /// Reads files, at the same time if that is faster.
+    fn read_all(&self, files: &[String]) -> Vec<io::Result<Vec<u8>>> {
+        files.iter().map(|file| self.read(file)).collect()
+    }
 }
 
 /// A file that is being written.
