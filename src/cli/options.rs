@@ -4,8 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
+use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sterna_client::internal::{JsonReply, key_path};
@@ -36,42 +35,13 @@ pub(super) struct NodeArgs {
     #[arg(long, global = true, value_parser = duration, value_name = "TIME")]
     pub(super) timeout: Option<Duration>,
     #[command(flatten)]
-    credentials: CredentialArgs,
+    credentials: Credentials,
 }
 
 impl NodeArgs {
     pub(super) fn client(&self) -> Result<Client, Error> {
-        let client = Client::with_credentials(&self.endpoint, &self.credentials.0)?;
+        let client = Client::with_credentials(&self.endpoint, &self.credentials)?;
         Ok(client.with_timeout(self.timeout))
-    }
-}
-
-/// [`Credentials`] in which `--token` overrides `STERNA_CLIENT_CERT`. A node that gets both ignores the token.
-#[derive(Clone, Debug)]
-struct CredentialArgs(Credentials);
-
-impl FromArgMatches for CredentialArgs {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut credentials = Credentials::from_arg_matches(matches)?;
-        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-        if is_flag("token") && !is_flag("client_cert") {
-            credentials.client_cert = None;
-        }
-        Ok(Self(credentials))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0.update_from_arg_matches(matches)
-    }
-}
-
-impl Args for CredentialArgs {
-    fn augment_args(command: clap::Command) -> clap::Command {
-        Credentials::augment_args(command)
-    }
-
-    fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        Credentials::augment_args_for_update(command)
     }
 }
 

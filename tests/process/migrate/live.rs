@@ -464,8 +464,7 @@ async fn a_token_is_used_although_the_environment_has_a_certificate() {
         assert_has(&with_flag(0, line), &["1 keys of the keyspace `strong`"]);
         assert_has(&with_variable(line), &["1 keys of the keyspace `strong`"]);
     }
-    for line in ["put k w -k strong", "token create --name more --read"] {
-        assert_has(&with_flag(2, line), &["token"]);
-        with_variable(line);
-    }
+    // Other commands keep the rights of the certificate, as in earlier releases.
+    with_flag(0, "token create --name more --read");
+    with_variable("put k w -k strong");
 }
