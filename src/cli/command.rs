@@ -185,6 +185,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_credentials_are_listed_under_access() {
+        let definition = Command::definition("test");
+        let all = definition
+            .get_subcommands()
+            .flat_map(clap::Command::get_arguments);
+        for flag in all.filter(|it| it.get_help_heading() == Some("Access")) {
+            let id = flag.get_id().as_str();
+            assert!(["ca", "token", "client_cert"].contains(&id), "{id}");
+        }
+    }
+
+    #[test]
     fn each_visible_command_is_in_exactly_one_group() {
         let definition = Command::definition("test");
         let visible = definition.get_subcommands().filter(|it| !it.is_hide_set());

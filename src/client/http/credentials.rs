@@ -20,10 +20,10 @@ const NAMED_CAS_MAX: usize = 8;
 
 /// For nodes that need a token or a certificate. See docs/access.md.
 #[derive(Args, Clone, Default)]
-#[command(next_help_heading = "Access")]
 pub struct Credentials {
     /// The CA of the nodes, for https endpoints [default: the CAs of this system]
     #[arg(long, global = true, env = "STERNA_CA", value_name = "FILE")]
+    #[arg(help_heading = "Access")]
     pub ca: Option<PathBuf>,
     /// An access token, or @FILE to read it from a file
     #[arg(
@@ -33,9 +33,11 @@ pub struct Credentials {
         hide_env_values = true,
         value_name = "TOKEN"
     )]
+    #[arg(help_heading = "Access")]
     pub token: Option<String>,
     /// The certificate of an administrator. The key is beside it, with the ending .key
     #[arg(long, global = true, env = "STERNA_CLIENT_CERT", value_name = "FILE")]
+    #[arg(help_heading = "Access")]
     pub client_cert: Option<PathBuf>,
 }
 
