@@ -42,7 +42,7 @@ pub(super) struct Catalog {
     pub(super) backups: Vec<Manifest>,
     /// The names of all finished backups, even damaged ones.
     pub(super) names: BTreeSet<String>,
-    /// The folders of a bucket that have no manifest.
+    /// The folders of a bucket that have no manifest yet.
     pub(super) unfinished: Vec<String>,
 }
 
@@ -169,7 +169,12 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
     for name in folders.iter().filter(|name| is_name(name)) {
         match store.available(Manifest::read(store, name))? {
             Ok(manifest) => _ = by_name.insert(name.clone(), manifest),
-            Err(error) if error.kind() == ErrorKind::NotFound && !store.has_renames() => {
+            Err(error)
+                if error.kind() == ErrorKind::NotFound
+                    && store
+                        .is_unfinished(name)
+                        .map_err(store.error("read", name))? =>
+            {
                 catalog.unfinished.push(name.clone());
                 continue;
             }

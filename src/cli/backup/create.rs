@@ -174,10 +174,13 @@ impl CreateArgs {
                 continue;
             };
             let mut writer = self.writer(store, folder);
-            match self
+            let copied = self
                 .copy(client, &status, &mut writer, previous, notes)
-                .await
-            {
+                .await;
+            if matches!(copied, Err(CommandError::Client(_))) {
+                writer.abandon();
+            }
+            match copied {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
                 {
@@ -186,7 +189,6 @@ impl CreateArgs {
                         "note: the cluster has forgotten changes since the last backup, so this is a full one. To copy only \
                          changes, set `changes_kept_ms` to more than the time between two backups"
                     )?;
-                    writer.abandon()?;
                     previous = None;
                 }
                 Err(CommandError::Client(error))
@@ -209,7 +211,7 @@ impl CreateArgs {
             let lines = manifest.lines();
             let before: u64 = compared.map(|(_, entry)| entry.lines).sum();
             if lines < before / 2 {
-                writer.abandon()?;
+                writer.abandon();
                 return Err(CommandError::Negative(format!(
                     "nothing was saved: the cluster has {lines} lines of data, and the last full backup has {before}. If it is another \
                      cluster, or a new one, use another directory. If the data was deleted on purpose, repeat this with --full"
@@ -457,9 +459,9 @@ impl BackupWriter<'_> {
         self.store.finish(name)
     }
 
-    fn abandon(&self) -> Result<()> {
-        let deleted = self.store.delete_folder(&self.folder);
-        deleted.map_err(self.store.error("delete", &self.folder))
+    /// Deletes the folder. If that fails, a later backup or `prune` does it.
+    fn abandon(&self) {
+        _ = self.store.delete_folder(&self.folder);
     }
 
     fn path(&self, file: &str) -> String {

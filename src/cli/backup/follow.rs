@@ -25,7 +25,7 @@ use super::ago;
 use super::catalog::{Manifest, is_name};
 use super::create::{CreateArgs, Created, FULL_EVERY};
 use super::recorder::{Recorder, now};
-use super::store::{Store, UNAVAILABLE};
+use super::store::Store;
 use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Exit, Result};
 
@@ -38,14 +38,16 @@ const TICK: Duration = Duration::from_millis(100);
 /// The pause after a failure. For backups, it doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
-/// How long the first and the last segment wait for the latest writes.
-const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+/// The longest pause before the first backup, when nothing is saved meanwhile.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long the first and the last segment wait for the latest writes. That is enough to fail over from a node that hangs.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long the last segment may take after a signal.
 const STOP_MAX: Duration = Duration::from_secs(25);
 const METRIC: &str = "sterna_backup_complete_timestamp_seconds";
 
-struct Follower<'a> {
-    args: &'a CreateArgs,
+struct Follower {
+    args: CreateArgs,
     store: Arc<dyn Store>,
     stop: CancellationToken,
     /// The value of [`METRIC`].
@@ -69,7 +71,7 @@ pub(super) async fn follow(
     out: &mut dyn Write,
 ) -> Result<Exit> {
     let follower = Follower {
-        args,
+        args: args.clone(),
         store,
         stop: CancellationToken::new(),
         complete_seconds: Arc::default(),
@@ -93,7 +95,7 @@ pub(super) async fn follow(
     }
 }
 
-impl Follower<'_> {
+impl Follower {
     async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let Some(first) = self.stop.run_until_cancelled(self.first_run()).await else {
             return Err(CommandError::Stopped(
@@ -126,8 +128,9 @@ impl Follower<'_> {
         }
     }
 
-    /// Makes the first base. Fails only if trying again would not help.
+    /// Makes the first base. Waits for the cluster, but not for the storage, which has repeated its requests already.
     async fn first_run(&self) -> Result<Run> {
+        let mut pause = PAUSE;
         loop {
             let error = match self
                 .begin(self.args.clone(), self.args.node.client()?)
@@ -137,13 +140,13 @@ impl Follower<'_> {
                 Err(error) => error,
             };
             let may_pass = matches!(&error, CommandError::Client(error) if error.outcome() != Outcome::Refused)
-                || matches!(&error, CommandError::File { source, .. } if source.kind() == UNAVAILABLE)
                 || matches!(error, CommandError::Stopped(_));
             if !may_pass {
                 return Err(error);
             }
             tracing::warn!("no backup yet: {error}");
-            sleep(PAUSE).await;
+            sleep(pause).await;
+            pause = (pause * 2).min(FIRST_PAUSE_MAX);
         }
     }
 
@@ -322,4 +325,196 @@ fn metrics(seconds: Arc<AtomicU64>) -> Router {
         ))
     };
     Router::new().route("/metrics", get(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, Command, FromArgMatches as _};
+    use sterna_wire::Utc;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::cli::backup::store::open;
+    use crate::cli::fake::assert_contains;
+    use crate::cli::transfer::tests::Setup;
+
+    /// An empty cluster with the keyspaces `default` and `carts`, and a follower that has not begun.
+    async fn start() -> (Setup, Follower) {
+        let setup = Setup::new().await;
+        setup.fake.state().keyspaces = vec![("carts", "lww")];
+        let words = ["backup", "--follow", &setup.fake.endpoint_option()];
+        let matches = CreateArgs::augment_args(Command::new("backup")).get_matches_from(words);
+        let follower = Follower {
+            args: CreateArgs::from_arg_matches(&matches).unwrap(),
+            store: open(&setup.dir.path().join("backups")).unwrap(),
+            stop: CancellationToken::new(),
+            complete_seconds: Arc::default(),
+        };
+        (setup, follower)
+    }
+
+    async fn until(holds: impl Fn() -> bool) {
+        let wait = async {
+            while !holds() {
+                sleep(TICK).await;
+            }
+        };
+        timeout(Duration::from_mins(2), wait).await.unwrap();
+    }
+
+    /// Reads until a condition holds, and saves a segment.
+    async fn save_when(follower: &Follower, run: &Run, holds: impl Fn(&Recorder) -> bool) {
+        tokio::select! {
+            failed = Box::pin(run.recorder.run()) => panic!("{failed:?}"),
+            () = until(|| holds(&run.recorder)) => follower.save(&run.recorder).await.unwrap(),
+        }
+    }
+
+    async fn save_all(follower: &Follower, run: &Run) {
+        let time = now();
+        save_when(follower, run, |it| it.complete() > time).await;
+    }
+
+    async fn restore(setup: &Setup, options: &str) -> String {
+        setup
+            .run(&format!("restore @backups --replace {options}"))
+            .await
+    }
+
+    #[tokio::test]
+    async fn a_stuck_keyspace_comes_from_a_backup_or_follower_that_has_more() {
+        for is_ordinary in [true, false] {
+            let (setup, follower) = start().await;
+            let other = follower.first_run().await.unwrap();
+            let mut run = follower.first_run().await.unwrap();
+            setup.fake.put("eu", "carts", b"a", Some(b"1"));
+            if is_ordinary {
+                until(|| ago(Duration::ZERO) > run.base.ended).await;
+                setup.run("backup @backups").await;
+            } else {
+                save_all(&follower, &other).await;
+            }
+            // Only `default` gets past the lost position.
+            setup.fake.state().lost_positions = 0..1;
+            run.base.keyspaces.get_mut("default").unwrap().position = "1".into();
+            let client = run.recorder.client();
+            let status = client.status().await.unwrap();
+            run.recorder = Recorder::new(client, status, &run.base, follower.args.consistency);
+            setup.fake.put("eu", "default", b"a", Some(b"1"));
+            save_when(&follower, &run, |it| !it.is_idle()).await;
+            assert_contains(&restore(&setup, "-k carts").await, "carts: 1 lines");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_second_follower_makes_up_for_a_missing_segment() {
+        let (setup, follower) = start().await;
+        let whole = follower.first_run().await.unwrap();
+        let broken = follower.first_run().await.unwrap();
+        broken.recorder.seal().unwrap();
+        save_all(&follower, &whole).await;
+        let time = Utc(now());
+        save_all(&follower, &whole).await;
+        save_all(&follower, &broken).await;
+        let output = restore(&setup, &format!("-k default --at {time}")).await;
+        assert_contains(&output, &format!("+{}, which ended", whole.base.name));
+    }
+
+    #[tokio::test]
+    async fn a_full_buffer_pauses_reading_and_is_no_restore_point() {
+        let (setup, follower) = start().await;
+        let mut run = follower.first_run().await.unwrap();
+        run.recorder.pending_bytes_max = 1;
+        setup.fake.state().page_items_max = Some(1);
+        for key in [b"a", b"b"] {
+            setup.fake.put("eu", "default", key, Some(b"1"));
+        }
+        for wanted in ["carts: 0 lines", "carts: 2 lines"] {
+            save_when(&follower, &run, Recorder::is_full).await;
+            assert_contains(&restore(&setup, "-k default --as carts").await, wanted);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_listed_name_stays_valid_and_only_earlier_renewals_count() {
+        let (setup, follower) = start().await;
+        let run = follower.first_run().await.unwrap();
+        let mut names = Vec::new();
+        for line in [
+            r#"{"key":"k","member":"m","expires":"2001-01-01T00:00:00Z"}"#,
+            r#"{"key":"k","deleted":"expiry"}"#,
+        ] {
+            setup.fake.change("default", line);
+            save_all(&follower, &run).await;
+            let list = setup.run("backup list @backups").await;
+            names.push(
+                list.split_whitespace()
+                    .find(|it| it.contains('+'))
+                    .unwrap()
+                    .to_owned(),
+            );
+        }
+        for (name, expires) in names.iter().zip([true, false]) {
+            let output = restore(&setup, &format!("--allow-gap --at {name}")).await;
+            assert_contains(&output, &format!("restored {name}"));
+            let record = serde_json::to_string(&setup.fake.lines("default")[0]).unwrap();
+            assert_eq!(record.contains("expires"), expires);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_keyspace_that_appears_with_data_has_a_gap_until_it_is_read() {
+        let (setup, follower) = start().await;
+        let mut run = follower.first_run().await.unwrap();
+        run.recorder.pending_bytes_max = 1;
+        setup.fake.state().page_items_max = Some(1);
+        setup.fake.state().keyspaces.push(("back", "lww"));
+        for key in [b"a", b"b"] {
+            setup.fake.put("eu", "back", key, Some(b"1"));
+        }
+        save_when(&follower, &run, Recorder::is_full).await;
+        let output = restore(&setup, &format!("--at {}", Utc(now()))).await;
+        assert_contains(&output, "`back` was not yet read");
+    }
+
+    #[tokio::test]
+    async fn an_old_chain_is_renewed_and_pruned_only_after_its_last_segment() {
+        let (setup, follower) = start().await;
+        let mut run = follower.first_run().await.unwrap();
+        run.chain_began = ago(FULL_EVERY);
+        let next = follower.next_run(&run).await;
+        assert_eq!(next.base.kind(), "full");
+        for (run, deleted) in [(run, 0), (next, 2)] {
+            save_all(&follower, &run).await;
+            let output = setup.run("backup prune @backups --keep 1us").await;
+            assert_eq!(output.lines().count(), deleted, "{output}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lost_position_leads_to_a_new_base() {
+        let (setup, follower) = start().await;
+        let series = || {
+            follower
+                .store
+                .list("")
+                .unwrap_or_default()
+                .concat()
+                .matches(".follow")
+                .count()
+        };
+        let events = async {
+            until(|| series() == 1).await;
+            setup.fake.put("eu", "default", b"a", Some(b"1"));
+            setup.fake.state().lost_positions = 0..1;
+            until(|| series() == 2).await;
+        };
+        let mut out = Vec::new();
+        tokio::select! {
+            ended = Box::pin(follower.run(&mut out)) => panic!("{ended:?}"),
+            () = events => {}
+        }
+        assert_contains(&String::from_utf8(out).unwrap(), "full, 1 lines");
+        assert_contains(&restore(&setup, "-k default").await, "default: 1 lines");
+    }
 }

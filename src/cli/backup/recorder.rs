@@ -6,8 +6,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::io;
 use std::time::Duration;
-use std::{io, mem};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -18,7 +18,7 @@ use sterna_wire::{header, millis};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::catalog::{FORMAT, Keyspace, Manifest, time_of};
-use super::segment::{Header, Track, compress};
+use super::segment::{Header, PRECISION_MICROS, Track, compress};
 use crate::cli::transfer::feed::{Feed, find_keyspace, nodes};
 use crate::cli::{CommandError, Result};
 use crate::node::Clock;
@@ -37,9 +37,12 @@ pub(super) struct Recorder {
     consistency: Consistency,
     /// The last status, and the node that gave it.
     status: RefCell<(Client, Status)>,
+    /// When that status arrived. Keyspaces that were created later are not read yet.
+    checked_at: Cell<Wall>,
     header: RefCell<Header>,
     /// The compressed records of the next segment, by track.
     records: RefCell<BTreeMap<u64, Vec<u8>>>,
+    pub(super) pending_bytes_max: usize,
     /// Whether the cluster has forgotten changes, so that some keyspace needs a new base.
     pub(super) is_lost: Cell<bool>,
 }
@@ -86,7 +89,9 @@ impl Recorder {
             client,
             consistency,
             header: RefCell::new(header),
+            checked_at: Cell::new(time_of(&base.began)),
             records: RefCell::default(),
+            pending_bytes_max: PENDING_BYTES_MAX,
             is_lost: Cell::new(false),
         }
     }
@@ -97,7 +102,7 @@ impl Recorder {
     }
 
     pub(super) fn complete(&self) -> Wall {
-        self.header.borrow().complete()
+        self.header.borrow().complete().min(self.checked_at.get())
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -105,7 +110,7 @@ impl Recorder {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.records.borrow().values().map(Vec::len).sum::<usize>() >= PENDING_BYTES_MAX
+        self.records.borrow().values().map(Vec::len).sum::<usize>() >= self.pending_bytes_max
     }
 
     /// Ends a segment. Returns its path and its content.
@@ -126,38 +131,43 @@ impl Recorder {
     pub(super) async fn run(&self) -> Result<Infallible> {
         let mut ids = self.header.borrow().tracks.len() as u64;
         let mut readers: FuturesUnordered<_> = (0..ids).map(|id| self.read(id)).collect();
-        let (mut next_status, mut checked_at) = (Box::pin(self.next_status()), now());
+        let (mut next_status, mut replaced) = (Box::pin(self.next_status()), Vec::new());
         loop {
             let (client, status) = tokio::select! {
-                Some(()) = readers.next() => continue,
+                Some(id) = readers.next() => {
+                    replaced.extend(id);
+                    continue;
+                }
                 found = &mut next_status => found,
             };
             next_status.set(self.next_status());
-            let before = mem::replace(&mut checked_at, now());
+            let checked_at = now();
+            let before = self.checked_at.replace(checked_at);
             if checked_at < before {
                 return Err(CommandError::Stopped("the clock has gone back".to_owned()));
             }
             let tracks = &mut self.header.borrow_mut().tracks;
-            for track in tracks
-                .values_mut()
-                .filter(|track| find_keyspace(&status, &track.name).is_err())
-            {
-                track.dropped.get_or_insert(checked_at);
-            }
-            for keyspace in &status.keyspaces {
-                if tracks
-                    .values()
-                    .any(|track| track.name == keyspace.name && track.dropped.is_none())
-                {
-                    continue;
+            for (id, track) in &mut *tracks {
+                if replaced.contains(id) || find_keyspace(&status, &track.name).is_err() {
+                    track.dropped.get_or_insert(checked_at);
                 }
+            }
+            replaced.clear();
+            for keyspace in &status.keyspaces {
+                let created = match tracks.values().rfind(|track| track.name == keyspace.name) {
+                    Some(Track { dropped: None, .. }) => continue,
+                    last => checked_at
+                        .min(Wall(before.0 + PRECISION_MICROS))
+                        .max(last.and_then(|last| last.dropped).unwrap_or_default()),
+                };
                 let mut track = Track {
                     name: keyspace.name.clone(),
                     entry: Keyspace::new(keyspace),
-                    created: checked_at,
+                    created,
                     ..Track::default()
                 };
-                track.add_point(checked_at, before);
+                // Only a read shows that it is empty: a dropped keyspace can come back with its data.
+                track.add_point(created, Wall(0));
                 tracks.insert(ids, track);
                 readers.push(self.read(ids));
                 ids += 1;
@@ -201,10 +211,11 @@ impl Recorder {
         Some((track.name.clone(), track.entry.position.clone()))
     }
 
-    /// Reads a keyspace until it is dropped, or its position is lost.
-    async fn read(&self, id: u64) {
+    /// Reads a keyspace until it is dropped, or its position is lost. Returns `id` if another keyspace has taken its name.
+    async fn read(&self, id: u64) -> Option<u64> {
         let (mut untried, mut has_warned) = (VecDeque::new(), false);
-        while let Some((name, position)) = self.position(id) {
+        loop {
+            let (name, position) = self.position(id)?;
             let next = Instant::now() + POLL_INTERVAL;
             if untried.is_empty() {
                 let (client, status) = &*self.status.borrow();
@@ -235,12 +246,11 @@ impl Recorder {
                 Err(CommandError::Client(error))
                     if error.is_code("position_lost") || error.is_code("bad_query") =>
                 {
-                    if !error.to_string().contains("dropped keyspace") {
-                        self.is_lost.set(true);
-                    } else if let Some(track) = self.header.borrow_mut().tracks.get_mut(&id) {
-                        track.dropped.get_or_insert(now());
+                    if error.to_string().contains("dropped keyspace") {
+                        return Some(id);
                     }
-                    return;
+                    self.is_lost.set(true);
+                    return None;
                 }
                 Err(_) => drop(untried.pop_front()),
             }

@@ -66,8 +66,8 @@ Examples:
 pub(crate) struct RestoreArgs {
     /// The directory or URL of the backups
     dir: PathBuf,
-    /// Go back to this time, in UTC, or to the backup with this name. Without `backup --follow`, a time chooses the last backup that
-    /// ended before it [default: the newest]
+    /// Go back to this time, in UTC or with an offset such as +01:00, or to the backup with this name. Without `backup --follow`, a time
+    /// chooses the last backup that ended before it [default: the newest]
     #[arg(long, value_parser = time, value_name = "TIME")]
     at: Option<String>,
     /// If the follower has a gap at that time, restore what it had saved by then
@@ -212,25 +212,18 @@ impl RestoreArgs {
         }
         let mut all = backups.iter().zip(ends(backups));
         let found = all.rposition(|(backup, end)| match self.at.as_deref() {
-            Some(at) if is_backup_name(at) => at == backup.name,
+            Some(at) if is_name(at) => at == backup.name,
             _ if backup.series.is_some() => false,
             None => true,
             Some(at) => end.trim_end_matches('Z') <= at,
         });
         let is_followed = backups.iter().any(|one| one.series.is_some());
-        let chosen = found
-            .filter(|_| is_followed)
-            .and_then(|index| Some((index, backups.get(index)?)));
-        let moment = match (chosen, self.at.as_deref()) {
-            (None, _) => None,
-            (Some((_, backup)), Some(at)) if is_backup_name(at) => {
-                timeline::moment(store, backup, None)?
-            }
-            (Some((index, _)), at) => {
-                timeline::best(store, backups, index, at.map(start_of).transpose()?)?
-            }
+        let at = self.at.as_deref();
+        let moments = match found.filter(|_| is_followed && !at.is_some_and(is_name)) {
+            Some(index) => timeline::best(store, backups, index, at.map(start_of).transpose()?)?,
+            None => Vec::new(),
         };
-        if let Some(moment) = moment.as_ref().filter(|moment| !moment.gaps.is_empty()) {
+        if let Some(moment) = moments.last().filter(|moment| !moment.gaps.is_empty()) {
             let gaps = moment.gaps.join(", ");
             if self.at.is_some() && !self.allow_gap {
                 return Err(CommandError::Negative(format!(
@@ -240,12 +233,10 @@ impl RestoreArgs {
             }
             writeln!(notes, "note: {gaps}")?;
         }
-        let base = moment
-            .as_ref()
-            .and_then(|moment| moment.backup.previous.as_ref());
-        let base = backups.iter().position(|one| Some(&one.name) == base);
+        let bases = Vec::from_iter(moments.iter().flat_map(|one| &one.backup.previous));
+        let base = backups.iter().rposition(|one| bases.contains(&&one.name));
         backups.truncate(found.max(base).map_or(0, |index| index + 1));
-        backups.extend(moment.map(|moment| moment.backup));
+        backups.extend(moments.into_iter().map(|moment| moment.backup));
         backups.last().cloned().ok_or_else(|| {
             CommandError::Negative(format!(
                 "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
@@ -351,8 +342,8 @@ impl RestoreArgs {
         }
         if !missing.is_empty() {
             return Err(CommandError::usage(format!(
-                "the cluster lacks keyspaces. Add these lines to its topology file, run `sterna topology apply FILE`, and repeat \
-                 this command:\n{missing}"
+                "the cluster lacks keyspaces. Create them with `sterna keyspace create`, or add these lines to its topology file and run \
+                 `sterna topology apply FILE`. Then repeat this command:\n{missing}"
             )));
         }
         Ok(jobs)
@@ -470,7 +461,8 @@ impl RestoreArgs {
             while !job.sender.is_full(rows.len(), bytes)
                 && let Some(record) = all.next()
             {
-                let record = record.map_err(store.error("read", ""))?;
+                let record = record.map_err(store.error("read", ""));
+                let record = record.map_err(|error| job.stopped(&error.to_string()))?;
                 let Some(record) = record.filter(|record| job.keys.contains(record)) else {
                     continue;
                 };
@@ -511,7 +503,17 @@ impl RestoreArgs {
                 )?;
             }
         }
-        let is_everywhere = lacking.iter().all(Vec::is_empty);
+        let mut is_everywhere = lacking.iter().all(Vec::is_empty);
+        for Job { target, .. } in jobs
+            .iter()
+            .filter(|job| self.replace || *job.keys != Selection::All)
+        {
+            for region in target.skipped() {
+                let name = &target.keyspace.name;
+                writeln!(out, "  not replaced: what only {region} has of `{name}`")?;
+                is_everywhere = false;
+            }
+        }
         if !is_everywhere {
             writeln!(
                 out,
@@ -563,28 +565,44 @@ fn deletion(content: &Content, merge: &str) -> Deletion {
 
 /// Parses the beginning of a time such as `2026-11-23T09:30:00.000Z`, or the name of a backup.
 fn time(text: &str) -> Result<String, String> {
-    if is_backup_name(text) {
+    const FORM: &str = "0000-00-00T00:00:00.000";
+    if is_name(text) {
         return Ok(text.to_owned());
     }
-    const FORM: &str = "0000-00-00T00:00:00.000";
-    let time = text.trim_end_matches('Z').replace(' ', "T");
+    // The name of segments stands for their end, because it changes with the next segment.
+    let end = text.split_once('+').filter(|(end, _)| is_name(end));
+    let text = match end.and_then(|(end, _)| end.split_once('T')) {
+        Some((day, time)) => format!("{day}T{}", time.replace('-', ":")),
+        None => text.replace(' ', "T"),
+    };
+    let text = to_utc(&text).unwrap_or(text);
+    let time = text.trim_end_matches('Z');
     let matches = |(c, form): (char, char)| c == form || form == '0' && c.is_ascii_digit();
     if (10..=FORM.len()).contains(&time.len()) && time.chars().zip(FORM.chars()).all(matches) {
-        Ok(time)
+        Ok(time.to_owned())
     } else {
-        Err("write a time in UTC as 2026-11-23T09:30, or the name of a backup".to_owned())
+        Err("write a time in UTC as 2026-11-23T09:30, with an offset as 2026-11-23T10:30+01:00, or the name of a backup".to_owned())
     }
 }
 
-fn is_backup_name(text: &str) -> bool {
-    text.split('+').all(is_name)
+/// Converts a time that ends in an offset, such as `+01:00`.
+fn to_utc(text: &str) -> Option<String> {
+    let (local, offset) = text
+        .rsplit_once(['+', '-'])
+        .filter(|(local, _)| local.contains(':'))?;
+    let Utc(Wall(offset)) = format!("1970-01-01T{offset}:00Z").parse().ok()?;
+    let Wall(local) = start_of(local).ok()?;
+    let micros = if text.contains('+') {
+        local.checked_sub(offset)
+    } else {
+        local.checked_add(offset)
+    };
+    Some(Utc(Wall(micros?)).to_string())
 }
 
 /// Completes the beginning of a time.
 fn start_of(text: &str) -> Result<Wall> {
-    let rest = "0000-00-00T00:00:00.000Z"
-        .get(text.len()..)
-        .unwrap_or_default();
+    let rest = "0000-00-00T00:00:00.000Z".get(text.len()..).unwrap_or("Z");
     let time = format!("{text}{rest}").parse::<Utc>();
     time.map(|time| time.0)
         .map_err(|error| CommandError::usage(format!("--at {text}: {error}")))

@@ -189,10 +189,14 @@ impl<'a> Target<'a> {
         Ok(join_all(waits).await.into_iter().flatten().collect())
     }
 
+    pub(super) fn skipped(&self) -> &[String] {
+        self.skipped.get().map_or(&[], Vec::as_slice)
+    }
+
     /// The regions for which the restore waits.
     fn other_regions(&self) -> impl Iterator<Item = &'a str> {
         let regions = self.keyspace.regions.iter().map(String::as_str);
-        let skipped = self.skipped.get().map_or(&[][..], Vec::as_slice);
+        let skipped = self.skipped();
         regions
             .filter(move |region| *region != self.region && skipped.iter().all(|it| it != region))
     }

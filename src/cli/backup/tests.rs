@@ -47,6 +47,7 @@ async fn a_backup_and_its_changes_are_restored_into_another_cluster() {
     other.dir = setup.dir;
     let output = other.run("restore @backups").await;
     assert_contains(&output, "name = \"carts\"\nmerge = \"siblings\"");
+    assert_contains(&output, "`sterna keyspace create`");
     other.fake.state().keyspaces = vec![("carts", "siblings")];
     other.fake.state().faults.extend(["unavailable"; 3]);
     let output = other.run("restore @backups").await;
@@ -321,6 +322,32 @@ async fn a_backup_of_a_slow_clock_is_no_earlier_than_those_before_it() {
         let output = setup.run(&format!("restore @backups --at {at}")).await;
         assert!(output.contains(&format!("restored {wanted}")), "{output}");
     }
+}
+
+#[tokio::test]
+async fn a_time_may_have_an_offset() {
+    let setup = Setup::new().await;
+    let names = dated(&setup, &[6, 4, 2]).await;
+    for (offset, wanted) in ["+01:30", "123+00:00", "-02:00"].into_iter().zip(names) {
+        let at = ago(Duration::from_hours(3)).replace('Z', offset);
+        let output = setup.run(&format!("restore @backups --at {at}")).await;
+        assert_contains(&output, &format!("restored {wanted}"));
+    }
+}
+
+#[tokio::test]
+async fn a_restore_that_loses_its_backup_says_that_data_is_missing() {
+    let setup = backed_up().await;
+    setup.fake.state().faults.push_back("unavailable");
+    let prune = async {
+        // The first delete takes the fault, after the backup was checked.
+        while !setup.fake.state().faults.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        fs::remove_dir_all(&folders(&setup)[0]).unwrap();
+    };
+    let (output, ()) = tokio::join!(setup.run("restore @backups -k carts --replace"), prune);
+    assert_contains(&output, "may have only a part of its data");
 }
 
 #[tokio::test]

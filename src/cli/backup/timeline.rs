@@ -1,5 +1,6 @@
 //! The times that the segments of followers can restore.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use sterna_core::Wall;
@@ -8,13 +9,14 @@ use sterna_wire::Utc;
 use super::catalog::{Manifest, chain, time_of};
 use super::segment::{PRECISION_MICROS, Segment};
 use super::store::Store;
+use super::verify::missing_link;
 use crate::cli::Result;
 
 /// The state that followers have saved for a time.
 pub(super) struct Moment {
     pub(super) backup: Manifest,
-    /// The latest time at which a keyspace was read for it.
-    pub(super) read_at: Wall,
+    /// When each keyspace was last read for it.
+    read_at: BTreeMap<String, Wall>,
     /// The time before which its segment has all writes.
     pub(super) complete: Wall,
     /// Describes each keyspace whose state may be more than two seconds older.
@@ -47,10 +49,10 @@ pub(super) fn moment(
     if time < header.began {
         return Ok(None);
     }
-    let (mut gaps, mut read_at) = (Vec::new(), Wall(0));
+    let (mut gaps, mut read_at) = (Vec::new(), BTreeMap::new());
     for (_, track) in header.tracks_at(time) {
         let (name, point) = (&track.name, track.point_at(time));
-        read_at = read_at.max(point.map_or(Wall(0), |point| point.at.max(point.complete)));
+        read_at.extend(point.map(|point| (name.clone(), point.at.max(point.complete))));
         match point.filter(|point| point.complete > Wall(0)) {
             Some(point) if time <= point.valid_until() => {}
             Some(point) => gaps.push(format!(
@@ -68,19 +70,21 @@ pub(super) fn moment(
     }))
 }
 
-/// The best state for a time, or the newest, given the index of the last ordinary backup before it.
+/// The states for a time, or the newest ones, given the index of the last ordinary backup before it. The best comes last.
+///
+/// A follower may be stuck in one keyspace. So a state lacks the keyspaces that the backup or an earlier state has read later.
 pub(super) fn best(
     store: &dyn Store,
     backups: &[Manifest],
     index: usize,
     time: Option<Wall>,
-) -> Result<Option<Moment>> {
+) -> Result<Vec<Moment>> {
     let Some((earlier, [last, later @ ..])) = backups.split_at_checked(index) else {
-        return Ok(None);
+        return Ok(Vec::new());
     };
     let ended = time_of(&last.ended);
     if time == Some(ended) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let overlapping = earlier
         .iter()
@@ -97,23 +101,37 @@ pub(super) fn best(
     if let Some(error) = failure.filter(|_| !moments.iter().any(is_exact)) {
         return Err(error);
     }
-    moments.retain(|one| is_exact(one) || one.read_at >= ended);
-    let best = moments
-        .into_iter()
-        .max_by_key(|one| (is_exact(one), one.read_at));
+    let read_at = |one: &Moment| one.read_at.values().max().copied();
+    moments.retain(|one| is_exact(one) || read_at(one) >= Some(ended));
+    moments.sort_by_cached_key(|one| {
+        let is_whole = is_exact(one).then(|| missing_link(backups, &one.backup).is_none());
+        (is_whole, read_at(one))
+    });
+    let began = time_of(&last.began);
+    let mut newest = BTreeMap::from_iter(last.keyspaces.keys().map(|name| (name.clone(), began)));
+    for one in moments.iter_mut().filter(|one| !is_exact(one)) {
+        for (name, at) in &one.read_at {
+            if newest.get(name) <= Some(at) {
+                newest.insert(name.clone(), *at);
+            } else if one.backup.keyspaces.remove(name).is_some() {
+                one.backup.missing.push(name.clone());
+            }
+        }
+    }
     let is_followed = |part: &[Manifest]| part.iter().any(|one| one.series.is_some());
     let has_own =
         |one: &Manifest| one.series.is_some() && one.previous.as_ref() == Some(&last.name);
     let is_gap = time > Some(Wall(ended.0 + PRECISION_MICROS))
         && (is_followed(earlier) && is_followed(later) || later.iter().any(has_own));
-    Ok(best.or_else(|| {
-        is_gap.then(|| Moment {
+    if is_gap && moments.is_empty() {
+        moments.push(Moment {
             backup: last.clone(),
-            read_at: ended,
-            complete: time_of(&last.began),
+            read_at: newest,
+            complete: began,
             gaps: vec![format!("the last backup before it ended at {}", last.ended)],
-        })
-    }))
+        });
+    }
+    Ok(moments)
 }
 
 /// Prints the spans in which any second can be restored, and the gaps between them.
@@ -122,8 +140,8 @@ pub(super) fn print_spans(
     backups: &[Manifest],
     out: &mut dyn Write,
 ) -> Result<()> {
-    let mut spans = Vec::new();
-    for backup in backups {
+    let (mut spans, mut folders) = (Vec::new(), BTreeSet::new());
+    for backup in backups.iter().filter(|one| folders.insert(one.folder())) {
         let is_whole = || {
             backup
                 .keyspaces

@@ -213,6 +213,14 @@ async fn a_restore_into_an_empty_keyspace_goes_on_without_a_region() {
         cluster.succeed("us-1", command);
     }
     cluster.kill(&["eu-1"]);
+    for options in ["-k default --replace", "--key k"] {
+        let report = cluster.expect(1, "us-1", &format!("restore backups {options}"));
+        assert_has(
+            &report,
+            &["not replaced: what only eu has", "default: 1 lines"],
+        );
+        cluster.succeed("us-1", "delete k");
+    }
     let report = cluster.expect(0, "us-1", "restore backups -k default");
     assert_has(&report, &["us cannot reach eu", "default: 1 lines"]);
     cluster.start("eu-1");

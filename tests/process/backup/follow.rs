@@ -3,12 +3,13 @@
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 
+use rustix::process::Signal;
 use sterna_core::Wall;
 use sterna_wire::Utc;
 use tokio::time::sleep;
 
 use super::{one_node, start};
-use crate::harness::{ProcessCluster, assert_has};
+use crate::harness::{ProcessCluster, assert_has, printed_by, send_signal, until};
 
 fn now() -> Utc {
     Utc(Wall(
@@ -37,25 +38,28 @@ async fn each_time_has_its_own_keyspaces_and_values() {
     let mut cluster = one_node("times").await;
     follow(&mut cluster, "first").await;
     follow(&mut cluster, "second").await;
-    let mut times = Vec::new();
-    for key in ["early", "late"] {
-        cluster.succeed("us-1", "keyspace create shop");
-        cluster.retry("us-1", &format!("put {key} 1 -k shop")).await;
-        times.push((key, two_seconds_later().await));
-        cluster.succeed("us-1", "put mistake 1 -k shop");
-        cluster.succeed("us-1", "keyspace drop shop --yes");
-    }
+    cluster.succeed("us-1", "keyspace create shop");
+    cluster.retry("us-1", "put early 1 -k shop").await;
+    let restore = "restore backups -k shop --as default --replace";
+    until("a segment has the key", async || {
+        printed_by(&cluster.run("us-1", restore)).contains("default: 1 lines")
+    })
+    .await;
+    // On a busy machine, a follower may truly have a gap.
+    let early = format!("{restore} --allow-gap --at {}", now());
+    cluster.succeed("us-1", "put mistake 1 -k shop");
+    // This follower never sees the cluster without the name.
+    send_signal(&cluster.running["first"], Signal::STOP);
+    cluster.succeed("us-1", "keyspace drop shop --yes");
+    cluster.succeed("us-1", "keyspace create shop");
     cluster.kill(&["second"]);
+    cluster.retry("us-1", "put late 1 -k shop").await;
+    send_signal(&cluster.running["first"], Signal::CONT);
     cluster.stop("first").await;
+    assert_eq!(cluster.log("first").matches("following").count(), 1);
     cluster.succeed("us-1", "backup verify backups");
-    for (key, time) in times {
-        let restore = format!("restore backups -k shop --as default --replace --at {time}");
-        let output = cluster.run("us-1", &restore);
-        // On a busy machine, a follower may truly have a gap.
-        if !output.status.success() {
-            assert_has(&cluster.succeed("us-1", "backup list backups"), &["gap "]);
-            continue;
-        }
+    for (key, line) in [("early", &*early), ("late", restore)] {
+        cluster.succeed("us-1", line);
         let keys = cluster.succeed("us-1", "export --all -");
         for other in ["early", "late", "mistake"] {
             assert_eq!(keys.contains(other), other == key, "{keys}");

@@ -27,15 +27,16 @@ async fn errors_of_the_storage_are_retried_and_never_count_as_damage() {
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     let mut server = JoinSet::new();
     server.spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    let variables = [
+        ("AWS_ENDPOINT_URL", endpoint.as_str()),
+        ("AWS_ACCESS_KEY_ID", "dummy"),
+        ("AWS_SECRET_ACCESS_KEY", "dummy"),
+    ];
     let mut command = sterna();
     command
         .args(["backup", "verify", "s3://bucket/shop"])
         .env_clear()
-        .envs([
-            ("AWS_ENDPOINT_URL", endpoint.as_str()),
-            ("AWS_ACCESS_KEY_ID", "dummy"),
-            ("AWS_SECRET_ACCESS_KEY", "dummy"),
-        ]);
+        .envs(variables);
     let parts = [
         "read s3://bucket/shop",
         "manifest.json",
@@ -43,4 +44,18 @@ async fn errors_of_the_storage_are_retried_and_never_count_as_damage() {
         "Credential=dummy/",
     ];
     assert_has(&expect_exit(2, &mut command), &parts);
+
+    let mut cluster = super::one_node("refused").await;
+    let mut command = sterna();
+    let node = format!("--endpoint=http://{}", cluster.endpoint("us-1"));
+    command
+        .args(["backup", "s3://bucket/shop", "--follow", &node])
+        .env_clear()
+        .envs(variables);
+    cluster.spawn("follower", command);
+    assert_eq!(cluster.ended("follower").await.code(), Some(2));
+    assert_has(
+        &cluster.log("follower"),
+        &["403", "check that the bucket exists"],
+    );
 }

@@ -23,6 +23,8 @@ use super::{NewFile, Store, UNAVAILABLE};
 use crate::cli::Result;
 use crate::cli::backup::catalog::MANIFEST;
 
+/// The prefix of the empty objects that mark a folder as unfinished.
+const CLAIM: &str = ".claim";
 /// Bytes of an object, after which the next one begins. It is held in memory, and sent in one request.
 const OBJECT_BYTES: usize = 16 << 20;
 /// How long a request is repeated.
@@ -161,10 +163,19 @@ impl Store for Bucket {
 
     fn begin(&self, name: &str) -> io::Result<Option<String>> {
         // Not every server has conditional writes. Of two commands that claim a name, at least one sees the other.
-        let claim = format!(".claim-{:016x}", fastrand::u64(..));
+        let claim = format!("{CLAIM}-{:016x}", fastrand::u64(..));
         self.create(&format!("{name}/{claim}"))?.close()?;
         let is_alone = self.list(name)?.iter().all(|file| *file == claim);
         Ok(is_alone.then(|| name.to_owned()))
+    }
+
+    fn is_unfinished(&self, name: &str) -> io::Result<bool> {
+        // Meanwhile, the backup may have been deleted or finished.
+        let files = self.list(name)?;
+        Ok(files.is_empty()
+            || files
+                .iter()
+                .any(|file| file.starts_with(CLAIM) || file == MANIFEST))
     }
 
     fn create(&self, file: &str) -> io::Result<Box<dyn NewFile>> {
@@ -175,7 +186,12 @@ impl Store for Bucket {
         }))
     }
 
-    fn finish(&self, _name: &str) -> io::Result<()> {
+    fn finish(&self, name: &str) -> io::Result<()> {
+        // The backup exists even if this fails, as it does without the permission to delete.
+        let files = self.list(name).unwrap_or_default();
+        for claim in files.iter().filter(|file| file.starts_with(CLAIM)) {
+            _ = self.delete_file(&format!("{name}/{claim}"));
+        }
         Ok(())
     }
 
@@ -196,8 +212,10 @@ impl Store for Bucket {
     }
 
     fn delete_folder(&self, folder: &str) -> io::Result<()> {
+        let claim = format!("{folder}/{CLAIM}");
+        self.put(&claim, &[])?;
         self.delete_file(&format!("{folder}/{MANIFEST}"))?;
-        let files = self.list(folder)?.into_iter();
+        let files = self.list(folder)?.into_iter().filter(|file| file != CLAIM);
         let keys: Vec<_> = files
             .map(|file| Ok(Key::from(format!("{folder}/{file}"))))
             .collect();
@@ -206,7 +224,8 @@ impl Store for Bucket {
                 .delete_stream(stream::iter(keys).boxed())
                 .map_ok(drop)
                 .try_collect::<()>()
-        })
+        })?;
+        self.delete_file(&claim)
     }
 }
 
@@ -250,6 +269,7 @@ fn io_error(error: &Error) -> io::Error {
     {
         text += &format!(": {cause}");
     }
+    text += "\ncheck that the bucket exists, and the variables for its credentials, region and endpoint";
     io::Error::new(UNAVAILABLE, text)
 }
 
@@ -296,5 +316,19 @@ mod tests {
             .delete_file(&format!("{}/default.0001.ndjson.zst", left[0]))
             .unwrap();
         assert_contains(&run("backup verify").await, ".zst is missing");
+        bucket
+            .delete_file(&format!("{}/{MANIFEST}", left[0]))
+            .unwrap();
+        assert_contains(&run("restore").await, "has no readable manifest.json");
+    }
+
+    #[tokio::test]
+    async fn a_backup_that_fails_leaves_nothing() {
+        let setup = Setup::new().await;
+        setup.fake.state().lost_positions = 0..1;
+        let output = setup.run(&format!("backup s3://{IN_MEMORY}/failed")).await;
+        assert_contains(&output, "position_lost");
+        let bucket = Bucket::new("s3", IN_MEMORY, "failed").unwrap();
+        assert!(bucket.list("").unwrap().is_empty());
     }
 }

@@ -13,7 +13,7 @@ use crate::cli::{CommandError, Result};
 
 const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
 /// The kind of errors that say nothing about a file, because the storage has failed or refused to answer.
-pub(super) const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
+const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
 
 /// Folders of files. Paths are relative to the root, and all methods block.
 pub(super) trait Store: Send + Sync {
@@ -33,6 +33,11 @@ pub(super) trait Store: Send + Sync {
 
     /// Returns the folder for the files of a new backup. `None` if another command has taken the name.
     fn begin(&self, name: &str) -> io::Result<Option<String>>;
+
+    /// Whether a folder that had no manifest was being written or deleted. Otherwise its manifest is lost.
+    fn is_unfinished(&self, _name: &str) -> io::Result<bool> {
+        Ok(false)
+    }
 
     fn create(&self, file: &str) -> io::Result<Box<dyn NewFile>>;
 
