@@ -78,7 +78,9 @@ impl<S: Read> Page<'_, S> {
         if self.resumed.as_ref() == Some(key) && !self.objects.contains_key(key) {
             let view = self.view(key)?;
             if view.element(element.clone(), self.store)?.value.is_none() {
-                if !view.has_passed() || self.expiry == FeedExpiry::Element {
+                let lists_expired = view.has_passed() && self.expiry == FeedExpiry::Key;
+                let view = view.before_deadline();
+                if !lists_expired || view.element(element.clone(), self.store)?.value.is_none() {
                     return Ok(None);
                 }
             } else if !view.has_earlier_type(key_type, self.store)? {

@@ -88,3 +88,16 @@ fn a_scan_of_the_feed_reads_tombstones_only_a_few_times() {
         }
     }
 }
+
+#[test]
+fn a_scan_of_the_feed_reads_the_tombstones_of_an_expired_key_only_a_few_times() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    for (command, numbers) in [("SADD", 1_000..3_000), ("SREM", 1_001..2_999)] {
+        let commands = numbers.map(|n| words(&format!("{command} k {n}")));
+        region.finish(NOW, &pipeline(commands));
+    }
+    region.run(NOW, "EXPIRE k 1");
+    let (lines, reads) = region.scan(2 * NOW, 50);
+    assert_eq!(lines.len(), 2);
+    assert!(reads < 30_000, "{reads}");
+}
