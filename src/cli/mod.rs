@@ -31,6 +31,7 @@ mod manual;
 mod messages;
 mod migrate;
 mod options;
+mod report;
 mod serve;
 mod signals;
 mod table;
@@ -51,6 +52,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use command::Command;
 use error::{CommandError, Exit, Result};
+use report::ReportStream;
 
 /// Runs the command that the arguments of the process name, and reports an error with a message and an exit code.
 pub fn main(version: &'static str) -> ExitCode {
@@ -92,7 +94,20 @@ fn run(version: &'static str) -> Result<ExitCode> {
         // `dev` moves the cursor to redraw its table, and prints no data.
         out = Box::new(io::stdout());
     }
-    let mut notes = terminal::guarded(io::stderr());
+    if matches!(
+        command,
+        Command::Import(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
+            | Command::Verify(_)
+            | Command::Scrub(_)
+            | Command::Topology(_)
+            | Command::Upgrade(_)
+    ) {
+        // A closed output would end these with code 0 before their work is done.
+        out = Box::new(ReportStream(out));
+    }
+    let mut notes = ReportStream(terminal::guarded(io::stderr()));
     let mut runtime = runtime::Builder::new_multi_thread();
     if matches!(command, Command::Dev(_) | Command::Serve(_)) {
         // Half of the processors are for the threads of the store. With more threads here, each event would wake another one.

@@ -85,6 +85,29 @@ async fn expired_fields_do_not_return() {
 }
 
 #[tokio::test]
+async fn a_closed_output_neither_ends_an_import_nor_hides_its_problems() {
+    let sterna = Sterna::start().await;
+    // The key `b` is in database 16.
+    let snapshot = b"REDIS0009\0\x01a\x01v\xfe\x10\0\x01b\x01v\xff\0\0\0\0\0\0\0\0";
+    sterna.cluster.write("dump.rdb", snapshot);
+    let rows = "{\"id\":\"c\"}\n{}\n".repeat(20) + "{\"id\":\"last\"}\n";
+    sterna.cluster.write("rows.ndjson", rows);
+    for line in [
+        "import rows.ndjson --key id --batch 1 --concurrency 1",
+        "import dump.rdb --partial",
+    ] {
+        let (_, closed) = std::io::pipe().unwrap();
+        let mut command = sterna.cluster.command(NODE, line);
+        expect_exit(
+            1,
+            command.stderr(closed.try_clone().unwrap()).stdout(closed),
+        );
+    }
+    sterna.run(0, "get last");
+    assert_eq!(sterna.client().call("GET a"), "v");
+}
+
+#[tokio::test]
 async fn a_large_stream_is_exported_with_all_its_pending_entries() {
     let sterna = Sterna::with(PARTITIONED).await;
     let mut ours = sterna.client();
