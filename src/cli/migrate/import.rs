@@ -249,11 +249,7 @@ impl Import<'_> {
             check(&mut reader, &target, &mut send)
         });
         while let Some(line) = findings.recv().await {
-            // A closed output usually ends a command with code 0, but here the work is not done.
-            let printed = bar.suspend(|| writeln!(lines, "{line}"));
-            printed.map_err(|error| {
-                CommandError::Stopped(format!("print a problem: {error}\nNothing was written"))
-            })?;
+            bar.suspend(|| writeln!(lines, "{line}"))?;
         }
         let checked = checked.await;
         let checked = checked.map_err(|error| CommandError::Stopped(error.to_string()))?;
@@ -302,9 +298,12 @@ async fn replicate(
 ) {
     let source = &shard.source;
     let sync = async {
-        shard.verify(&mut source.connect().await?).await?;
-        let mut file = tempfile::tempfile().map_err(temporary_file)?;
-        io::Result::Ok((source.sync(&mut file, bar).await?, file))
+        let verify = async { shard.verify(&mut source.connect().await?).await };
+        verify.await.map_err(|error| source.explain(&error))?;
+        let file = tempfile::tempfile().map_err(temporary_file);
+        let mut file = file.map_err(|error| source.error(error))?;
+        let synced = source.sync(&mut file, bar).await;
+        Ok((synced.map_err(|error| source.error(error))?, file))
     };
     // The receiver is gone only if the import has ended.
     match sync.await {
@@ -313,7 +312,7 @@ async fn replicate(
             drop(snapshots.send(Ok(Snapshot { file, name })));
             link.run(connection, start).await;
         }
-        Err(error) => drop(snapshots.send(Err(source.error(error)))),
+        Err(error) => drop(snapshots.send(Err(error))),
     }
 }
 

@@ -15,7 +15,7 @@ use sterna_wire::json::{KeyspaceEntry, Limits, Status};
 use sterna_wire::rdb::quoted;
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Connection, encode, error_of};
+use super::connection::{Connection, SILENCE_MAX, encode, error_of};
 use super::{DATABASES, text};
 use crate::cli::options::KeyspaceName;
 use crate::cli::transfer::feed::find_keyspace;
@@ -345,8 +345,11 @@ impl TargetClient<'_> {
     /// from there.
     pub(super) async fn write(&mut self, batch: &Batch) -> Result<()> {
         let replay = self.replay.take().map(|it| it.followed_by(batch));
+        // A batch that runs late would append to the rewritten key. So the replay pauses first, and never follows a long silence.
+        let until = Instant::now() + self.target.patience.min(SILENCE_MAX);
         let refusals = match (self.call(batch).await, &replay) {
-            (Err(_), Some(replay)) if batch.is_once_only => {
+            (Err(_), Some(replay)) if batch.is_once_only && Instant::now() < until => {
+                sleep(RETRY_PAUSE).await;
                 replay.refusals(&self.call(replay).await?)
             }
             (replies, _) => batch.refusals(&replies?),

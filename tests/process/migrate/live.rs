@@ -1,9 +1,10 @@
 //! `sterna import redis://…`.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use std::{fs, io, thread};
 
 use rustix::process::Signal;
@@ -20,7 +21,7 @@ use crate::harness::{
 /// A running import. It is killed when this is dropped.
 struct Import {
     process: Child,
-    out: BufReader<ChildStdout>,
+    out: Box<dyn BufRead + Send>,
 }
 
 impl Import {
@@ -31,7 +32,7 @@ impl Import {
             .command(NODE, &format!("import {url} --flush"));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
-        let out = BufReader::new(process.stdout.take().unwrap());
+        let out = Box::new(BufReader::new(process.stdout.take().unwrap()));
         let mut import = Self { process, out };
         import.wait_for("current");
         import
@@ -336,6 +337,20 @@ async fn a_move_from_a_cluster_stops_when_a_slot_moves_or_a_shard_fails_over() {
     assert_has(&import.end(2), &["failed over", "not complete"]);
 }
 
+/// In `sterna import … | tee log`, Ctrl-C also ends `tee`.
+#[tokio::test]
+async fn a_move_gets_the_last_writes_after_its_output_is_closed() {
+    let Some(program) = programs().into_iter().next() else {
+        return;
+    };
+    let (sterna, source) = (Sterna::start().await, Server::start(&program, &[], None));
+    let mut import = Import::start(&sterna, &source.url());
+    import.out = Box::new(io::empty());
+    source.client().ok("SET k v");
+    import.stop(0);
+    assert_eq!(sterna.client().call("GET k"), "v");
+}
+
 #[tokio::test]
 async fn an_idle_move_goes_on_after_a_node_restarts() {
     let Some(program) = programs().into_iter().next() else {
@@ -369,7 +384,8 @@ async fn an_idle_move_goes_on_at_another_node() {
     assert_eq!(sterna.client().call("GET count"), "3");
 }
 
-/// Relays connections to `target`. Cuts the first one on which a batch begins in the middle of a list, after it has passed that on.
+/// Relays connections to `target`. Cuts the first one on which a batch begins in the middle of a list, after 10 ms of silence.
+/// The node gets that batch a little later.
 fn cut_within_a_list(target: String, has_cut: &'static AtomicBool) -> String {
     let listener = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -380,7 +396,9 @@ fn cut_within_a_list(target: String, has_cut: &'static AtomicBool) -> String {
             let word = |at| text.lines().nth(at);
             let is_within = word(2) == Some("SELECT") && word(7) == Some("RPUSH");
             if is_within && !has_cut.swap(true, Ordering::Relaxed) {
+                thread::sleep(Duration::from_millis(10));
                 client.shutdown(Shutdown::Both)?;
+                thread::sleep(Duration::from_millis(30));
             }
             node.write_all(&buffer[..count])?;
         }
@@ -410,12 +428,52 @@ async fn an_import_of_short_lists_goes_on_after_a_batch_with_an_unknown_outcome(
         for i = 1, 3000 do redis.call('rpush', 'longer', i) end",
     );
     let relay = cut_within_a_list(sterna.cluster.redis_address(NODE), &HAS_CUT);
-    sterna.run(
-        0,
-        &format!("import {} --redis-endpoint {relay}", source.save()),
-    );
-    assert!(HAS_CUT.load(Ordering::Relaxed));
+    let line = format!("import {} --redis-endpoint {relay}", source.save());
+    sterna.run(0, &line);
+    assert!(HAS_CUT.swap(false, Ordering::Relaxed));
     assert_same(&mut theirs, &mut sterna.client());
+
+    let after_silence = sterna.run(2, &format!("{line} --patience 5ms"));
+    assert_has(&after_silence, &["it is not known", "not complete"]);
+}
+
+/// Options that give a server the certificate of the node.
+fn tls_files(sterna: &Sterna) -> String {
+    let certs = sterna.cluster.path("certs").display().to_string();
+    format!(
+        "--tls-ca-cert-file {certs}/ca.pem --tls-cert-file {certs}/us-1.pem --tls-key-file {certs}/us-1.key"
+    )
+}
+
+#[tokio::test]
+async fn a_cluster_moves_over_tls() {
+    let Some(program) = programs().into_iter().next() else {
+        return;
+    };
+    let (sterna, ports) = (Sterna::start().await, [(); 4].map(|()| free_port()));
+    let tls = format!(
+        "--tls-cluster yes --tls-replication yes {}",
+        tls_files(&sterna)
+    );
+    let nodes = Server::cluster_with(&program, |n| format!("--tls-port {} {tls}", ports[n])).await;
+    sterna.run(0, "cert client --certs certs --name ada --cluster move");
+    let line = format!(
+        "rediss://127.0.0.1:{} --source-ca certs/ca.pem --source-cert certs/ada.pem",
+        ports[3]
+    );
+    nodes[0].client().ok("SET b 1");
+    let mut import = Import::start(&sterna, &line);
+    nodes[1].client().ok("SET c 2");
+    nodes[2].client().ok("SET a 3");
+    import.stop(0);
+    assert_eq!(sterna.client().strings("MGET b c a"), ["1", "2", "3"]);
+
+    let other = sterna.cluster.path("certs/ada").display().to_string();
+    nodes[1].client().ok(&format!(
+        "CONFIG SET tls-cert-file {other}.pem tls-key-file {other}.key"
+    ));
+    let refusal = sterna.run(2, &format!("import {line} --flush"));
+    assert_has(&refusal, &[&ports[1].to_string(), "for this host name"]);
 }
 
 #[tokio::test]
@@ -425,12 +483,7 @@ async fn a_source_gets_the_client_certificate_that_it_wants() {
     };
     let (sterna, port) = (Sterna::start().await, free_port().to_string());
     let path = |name| sterna.cluster.path(name).display().to_string();
-    let options = format!(
-        "--tls-port {port} --tls-ca-cert-file {} --tls-cert-file {} --tls-key-file {}",
-        path("certs/ca.pem"),
-        path("certs/us-1.pem"),
-        path("certs/us-1.key")
-    );
+    let options = format!("--tls-port {port} {}", tls_files(&sterna));
     let source = Server::start(&program, &Vec::from_iter(options.split(' ')), None);
     source.client().ok("SET k v");
     sterna.run(0, "cert client --certs certs --name ada --cluster move");

@@ -44,13 +44,19 @@ impl Server {
 
     /// Starts a Redis Cluster: three primaries, which have the keys `b`, `c` and `a`, and then a replica of the first.
     pub(crate) async fn cluster(program: &str) -> [Self; 4] {
-        let buses = [(); 4].map(|()| free_port().to_string());
-        let nodes = buses.each_ref().map(|bus| {
-            Self::start(
-                program,
-                &["--cluster-enabled", "yes", "--cluster-port", bus],
-                None,
-            )
+        Self::cluster_with(program, |_| String::new()).await
+    }
+
+    /// Like [`Self::cluster`], with more options for the node with each index.
+    pub(crate) async fn cluster_with(program: &str, more: impl Fn(usize) -> String) -> [Self; 4] {
+        let buses = [(); 4].map(|()| free_port());
+        let nodes = [0, 1, 2, 3].map(|n| {
+            let options = format!(
+                "--cluster-enabled yes --cluster-port {} {}",
+                buses[n],
+                more(n)
+            );
+            Self::start(program, &Vec::from_iter(options.split_whitespace()), None)
         });
         for (node, (epoch, slots)) in
             nodes
