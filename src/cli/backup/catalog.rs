@@ -243,7 +243,14 @@ pub(super) fn unreadable_newest(catalog: &Catalog) -> Option<String> {
         .names
         .iter()
         .rfind(|name| is_later(name) && !is_known(name));
-    newest.map(|name| format!("the newest backup, {name}, has no readable {MANIFEST}"))
+    newest.map(|name| {
+        let part = if is_name(name) {
+            MANIFEST
+        } else {
+            "last segment"
+        };
+        format!("the newest backup, {name}, has no readable {part}")
+    })
 }
 
 /// When each backup ended. One from a slow clock counts as no earlier than those before it, unless their dates are in the future.

@@ -475,6 +475,48 @@ mod tests {
         save_when(&follower, &run, Recorder::is_full).await;
         let output = restore(&setup, &format!("--at {}", Utc(now()))).await;
         assert_contains(&output, "`back` was not yet read");
+        let output = restore(&setup, &format!("-k carts --at {}", Utc(now()))).await;
+        assert!(!output.contains("`back`"), "{output}");
+    }
+
+    #[tokio::test]
+    async fn a_restore_explains_what_the_segments_lack() {
+        let (setup, follower) = start().await;
+        let run = follower.first_run().await.unwrap();
+        run.recorder.seal().unwrap();
+        setup.fake.put("eu", "default", b"a", Some(b"1"));
+        save_all(&follower, &run).await;
+        for (options, wanted) in [
+            ("--key a", "saves mistakes"),
+            ("--key a", ".follow is missing"),
+            ("-k gone", "if it was dropped"),
+            ("--allow-gap --at 2999-01-01", "in the future"),
+        ] {
+            assert_contains(
+                &setup.notes(&format!("restore @backups {options}")).await,
+                wanted,
+            );
+        }
+        follower
+            .store
+            .put(&run.recorder.seal().unwrap().0, b"")
+            .unwrap();
+        assert_contains(
+            &restore(&setup, "-k carts").await,
+            "no readable last segment",
+        );
+
+        // A backup does not hide that the follower has ended.
+        follower
+            .store
+            .delete_folder(&format!("{}.follow", run.base.name))
+            .unwrap();
+        save_all(&follower, &run).await;
+        setup.run("backup @backups --full").await;
+        let ended = ago(Duration::ZERO);
+        until(|| ago(Duration::from_secs(2)) > ended).await;
+        let output = restore(&setup, &format!("--at {}", Utc(now()))).await;
+        assert_contains(&output, "no follower has saved that time");
     }
 
     #[tokio::test]

@@ -164,7 +164,7 @@ fn list(
         (None, Some(one)) if !one.missing.is_empty() => {
             Some("the newest backup lacks keyspaces".to_owned())
         }
-        (None, Some(one)) => match timeline::moment(store, one, None)? {
+        (None, Some(one)) => match timeline::moment(store, one, timeline::Query::default())? {
             Some(last) if Utc(last.complete).to_string() < ago(max_age) => {
                 Some("the follower is further behind than --max-age allows".to_owned())
             }

@@ -22,15 +22,17 @@ use super::catalog::{
     unreadable_newest,
 };
 use super::restore_target::Target;
+use super::segment::PRECISION_MICROS;
 use super::selection::{Selection, SelectionArgs};
 use super::store::{Store, open};
 use super::summary::Summary;
-use super::timeline;
+use super::timeline::{self, Query};
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::transfer::eviction_check::EvictionCheck;
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::{CommandError, Exit, Result};
+use crate::node::Clock;
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;
@@ -111,7 +113,7 @@ impl RestoreArgs {
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
         let (mut catalog, start) = (load(store, notes)?, Instant::now());
-        let backup = &self.choose(store, &mut catalog, notes)?;
+        let backup = &self.choose(store, &mut catalog, &keys, notes)?;
         let backups = catalog.backups;
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for name in self.keyspaces(backup, &keys)? {
@@ -194,6 +196,7 @@ impl RestoreArgs {
         &self,
         store: &dyn Store,
         catalog: &mut Catalog,
+        keys: &Selection,
         notes: &mut dyn Write,
     ) -> Result<Manifest> {
         let dir = self.dir.display();
@@ -220,7 +223,7 @@ impl RestoreArgs {
         let is_followed = backups.iter().any(|one| one.series.is_some());
         let at = self.at.as_deref();
         let moments = match found.filter(|_| is_followed && !at.is_some_and(is_name)) {
-            Some(index) => timeline::best(store, backups, index, at.map(start_of).transpose()?)?,
+            Some(index) => timeline::best(store, backups, index, self.query(keys, notes)?)?,
             None => Vec::new(),
         };
         if let Some(moment) = moments.last().filter(|moment| !moment.gaps.is_empty()) {
@@ -244,6 +247,30 @@ impl RestoreArgs {
         })
     }
 
+    /// What to look for in the segments of followers.
+    fn query(&self, keys: &Selection, notes: &mut dyn Write) -> Result<Query<'_>> {
+        let (time, now) = (self.at.as_deref().map(start_of).transpose()?, Clock::wall());
+        if time > Some(Wall(now.0 + PRECISION_MICROS)) {
+            return Err(CommandError::Negative(format!(
+                "nothing was changed: --at is in the future: it is {} now. Write the time in UTC, or with an offset such as +01:00",
+                Utc(now)
+            )));
+        }
+        if time.is_none() && (self.replace || *keys != Selection::All) {
+            writeln!(
+                notes,
+                "note: a follower saves mistakes, too. To undo one, give a time before it with --at"
+            )?;
+        }
+        let keyspace = self.only_keyspace(keys);
+        Ok(Query { time, keyspace })
+    }
+
+    fn only_keyspace(&self, keys: &Selection) -> Option<&str> {
+        let default = (*keys != Selection::All).then_some(DEFAULT_KEYSPACE);
+        self.keyspace.as_deref().or(default)
+    }
+
     /// The names of the keyspaces to restore.
     fn keyspaces<'a>(&'a self, backup: &'a Manifest, keys: &Selection) -> Result<Vec<&'a str>> {
         let mut all = backup
@@ -251,15 +278,16 @@ impl RestoreArgs {
             .keys()
             .chain(&backup.missing)
             .map(String::as_str);
-        let only = match self.keyspace.as_deref() {
-            Some(only) => only,
-            None if *keys == Selection::All => return Ok(all.collect()),
-            None => DEFAULT_KEYSPACE,
+        let Some(only) = self.only_keyspace(keys) else {
+            return Ok(all.collect());
         };
         if all.any(|name| name == only) {
             return Ok(vec![only]);
         }
-        let reason = format!("backup {} has no keyspace `{only}`", backup.name);
+        let reason = format!(
+            "backup {} has no keyspace `{only}`: if it was dropped, give a time before that with --at",
+            backup.name
+        );
         Err(CommandError::Negative(reason))
     }
 
@@ -363,6 +391,8 @@ impl RestoreArgs {
                     summary.add(&record);
                 }
             });
+            // The errors of segments name their files.
+            let folder = if entry.track.is_some() { "" } else { folder };
             checked.map_err(store.error("read", folder))?;
         }
         // Redis clients may have fields and members as long as values.
@@ -421,7 +451,7 @@ impl RestoreArgs {
                     if !self.replace && *job.keys == Selection::All {
                         return Err(CommandError::usage(format!(
                             "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
-                         with --replace",
+                         with --replace. For some keys only, give --key or --prefix",
                             job.target.keyspace.name
                         )));
                     }

@@ -171,7 +171,10 @@ impl Series {
     ) -> impl Iterator<Item = io::Result<BTreeMap<u64, Bytes>>> {
         let decode = move |number: usize, segment: &Segment, file| {
             if segment.number != number {
-                return Err(io::Error::other(format!("segment {number} is missing")));
+                return Err(io::Error::other(format!(
+                    "segment {number} of {}{FOLDER_SUFFIX} is missing: bring it back from a copy, or restore an earlier time with --at",
+                    self.base
+                )));
             }
             Ok(self.decode(segment, file)?.1)
         };

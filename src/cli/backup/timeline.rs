@@ -12,6 +12,13 @@ use super::store::Store;
 use super::verify::missing_link;
 use crate::cli::Result;
 
+/// What to restore. The default is the newest state of all keyspaces.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Query<'a> {
+    pub(super) time: Option<Wall>,
+    pub(super) keyspace: Option<&'a str>,
+}
+
 /// The state that followers have saved for a time.
 pub(super) struct Moment {
     pub(super) backup: Manifest,
@@ -27,7 +34,7 @@ pub(super) struct Moment {
 pub(super) fn moment(
     store: &dyn Store,
     backup: &Manifest,
-    time: Option<Wall>,
+    Query { time, keyspace }: Query<'_>,
 ) -> Result<Option<Moment>> {
     let Some(series) = &backup.series else {
         return Ok(None);
@@ -50,10 +57,13 @@ pub(super) fn moment(
         return Ok(None);
     }
     let (mut gaps, mut read_at) = (Vec::new(), BTreeMap::new());
+    // If the keyspace is unknown, it may have been created during a gap of the others.
+    let only = keyspace.filter(|name| header.tracks_at(time).any(|(_, track)| track.name == *name));
     for (_, track) in header.tracks_at(time) {
         let (name, point) = (&track.name, track.point_at(time));
         read_at.extend(point.map(|point| (name.clone(), point.at.max(point.complete))));
         match point.filter(|point| point.complete > Wall(0)) {
+            _ if only.is_some_and(|only| only != name) => {}
             Some(point) if time <= point.valid_until() => {}
             Some(point) => gaps.push(format!(
                 "`{name}` is complete only up to {}",
@@ -77,12 +87,12 @@ pub(super) fn best(
     store: &dyn Store,
     backups: &[Manifest],
     index: usize,
-    time: Option<Wall>,
+    query: Query<'_>,
 ) -> Result<Vec<Moment>> {
     let Some((earlier, [last, later @ ..])) = backups.split_at_checked(index) else {
         return Ok(Vec::new());
     };
-    let ended = time_of(&last.ended);
+    let (time, ended) = (query.time, time_of(&last.ended));
     if time == Some(ended) {
         return Ok(Vec::new());
     }
@@ -91,7 +101,7 @@ pub(super) fn best(
         .filter(|one| one.ended > last.ended && !one.is_in_future());
     let (mut moments, mut failure) = (Vec::new(), None);
     for backup in overlapping.chain(later) {
-        match moment(store, backup, time) {
+        match moment(store, backup, query) {
             Ok(found) => moments.extend(found),
             Err(error) => failure = Some(error),
         }
@@ -118,12 +128,10 @@ pub(super) fn best(
             }
         }
     }
-    let is_followed = |part: &[Manifest]| part.iter().any(|one| one.series.is_some());
-    let has_own =
-        |one: &Manifest| one.series.is_some() && one.previous.as_ref() == Some(&last.name);
-    let is_gap = time > Some(Wall(ended.0 + PRECISION_MICROS))
-        && (is_followed(earlier) && is_followed(later) || later.iter().any(has_own));
-    if is_gap && moments.is_empty() {
+    // Once a follower has begun, a time no longer stands for the last backup before it.
+    let mut series = backups.iter().filter_map(|one| one.series.as_ref());
+    let was_followed = series.any(|series| later.iter().all(|one| one.name != series.base));
+    if was_followed && moments.is_empty() && time > Some(Wall(ended.0 + PRECISION_MICROS)) {
         moments.push(Moment {
             backup: last.clone(),
             read_at: newest,

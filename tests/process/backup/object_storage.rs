@@ -20,7 +20,10 @@ async fn errors_of_the_storage_are_retried_and_never_count_as_damage() {
         ready(match REQUESTS.fetch_add(1, Ordering::Relaxed) {
             0 => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
             1 => (StatusCode::OK, LISTING.to_owned()),
-            _ => (StatusCode::FORBIDDEN, signature.to_owned()),
+            _ => (
+                StatusCode::FORBIDDEN,
+                format!("<Code>Denied</Code>{signature}"),
+            ),
         })
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -38,12 +41,21 @@ async fn errors_of_the_storage_are_retried_and_never_count_as_damage() {
         .env_clear()
         .envs(variables);
     let parts = [
-        "read s3://bucket/shop",
+        "read s3://bucket/shop: Denied",
         "manifest.json",
         "403",
         "Credential=dummy/",
     ];
     assert_has(&expect_exit(2, &mut command), &parts);
+    for (name, value) in [
+        ("AWS_ENDPOINT_URL", endpoint.trim_start_matches("http://")),
+        ("AWS_ACCESS_KEY_ID", "dummy\n"),
+    ] {
+        assert_has(
+            &expect_exit(2, command.envs(variables).env(name, value)),
+            &[name],
+        );
+    }
 
     let mut cluster = super::one_node("refused").await;
     let mut command = sterna();

@@ -9,6 +9,7 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use axum::http::Uri;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::AmazonS3Builder;
@@ -86,6 +87,7 @@ impl Bucket {
                 )
             }
             _ => {
+                check_variables()?;
                 let builder = AmazonS3Builder::from_env().with_allow_http(true);
                 Arc::new(builder.with_bucket_name(name).with_retry(retry).build()?)
             }
@@ -256,6 +258,26 @@ impl NewFile for Upload {
     }
 }
 
+/// Refuses values that make the library panic.
+fn check_variables() -> io::Result<()> {
+    let is_url = |text: &str| text.parse::<Uri>().is_ok_and(|url| url.scheme().is_some());
+    for name in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"] {
+        if std::env::var(name).is_ok_and(|text| !is_url(&text)) {
+            return Err(io::Error::other(format!(
+                "{name} must be a URL, such as https://s3.example.com:9000"
+            )));
+        }
+    }
+    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION"] {
+        if std::env::var(name).is_ok_and(|text| text.contains(char::is_control)) {
+            return Err(io::Error::other(format!(
+                "remove the line break from {name}"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn io_error(error: &Error) -> io::Error {
     let mut text = error.to_string();
     if matches!(error, Error::NotFound { .. }) {
@@ -268,6 +290,12 @@ fn io_error(error: &Error) -> io::Error {
         .filter(|cause| !text.contains(cause))
     {
         text += &format!(": {cause}");
+    }
+    if let Some((code, _)) = text
+        .split_once("<Code>")
+        .and_then(|(_, rest)| rest.split_once('<'))
+    {
+        text = format!("{code}\n{text}");
     }
     text += "\ncheck that the bucket exists, and the variables for its credentials, region and endpoint";
     io::Error::new(UNAVAILABLE, text)
