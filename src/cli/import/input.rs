@@ -28,11 +28,18 @@ pub(super) struct Input<'a> {
 impl<'a> Input<'a> {
     /// Opens a file, or standard input for `-`.
     pub(super) fn open(path: &'a Path) -> Result<Self> {
+        let text = path.to_string_lossy();
+        let port = text.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+        if matches!(port, Some(Ok(_))) && !path.exists() {
+            return Err(CommandError::usage(
+                "there is no such file: for a server, write redis://HOST:PORT",
+            ));
+        }
         let (name, mut rest): (_, Text) = if path == Path::new("-") {
             ("standard input".to_owned(), Box::new(io::stdin()))
         } else {
             let file = File::open(path).map_err(CommandError::file("open", path))?;
-            (shell_word(&path.to_string_lossy()), Box::new(file))
+            (shell_word(&text), Box::new(file))
         };
         let mut children = fs::read_dir(path).into_iter().flatten().flatten();
         if is_manifest(path) || children.any(|it| is_manifest(&it.path())) {

@@ -65,7 +65,8 @@ const PRINTED_MAX: u64 = 20;
 ///
 /// An RDB file of Redis or Valkey goes into a keyspace for Redis clients: the token's, or the default one. All of it is checked before
 /// anything is written. With `redis://[[USER]:PASSWORD@]HOST[:PORT]`, or `rediss://` for TLS, it copies a running server as its replica,
-/// and follows its writes until you press Ctrl-C. The password may also be in REDISCLI_AUTH.
+/// and follows its writes until you press Ctrl-C. Any node of a Redis Cluster stands for all its shards. The password may also be in
+/// REDISCLI_AUTH.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:

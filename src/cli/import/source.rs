@@ -90,6 +90,9 @@ impl Source {
         }
         let begin = String::from_utf8_lossy(text).into_owned();
         let format = Format::of(layout.format, path).map_err(|_error| {
+            if head.is_empty() {
+                return wrong("is empty".to_owned());
+            }
             let option = format_option(&begin);
             CommandError::usage(format!(
                 "the name of {name} does not show the format: give {option}"

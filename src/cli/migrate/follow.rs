@@ -19,7 +19,7 @@ use super::deadlines::{Change, Deadlines};
 use super::slots::is_one_slot;
 use super::source::{Position, temporary_file};
 use super::spool::Spool;
-use super::target::{Batch, Target, TargetClient};
+use super::target::{Batch, TargetClient};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
 use crate::cli::{CommandError, Result};
@@ -240,7 +240,7 @@ pub(super) struct WriteStream {
     /// The commands since `MULTI`, and the offset at which they began.
     transaction: Option<(Vec<QueuedCommand>, u64)>,
     deadlines: Deadlines,
-    /// See [`Target::has_slots`].
+    /// See [`super::Target::has_slots`].
     has_slots: bool,
     /// Whether other shards write to the same keyspace.
     pub(super) has_siblings: bool,
@@ -251,14 +251,14 @@ pub(super) struct WriteStream {
 }
 
 impl WriteStream {
-    pub(super) fn new(offset: u64, database: u64, deadlines: Deadlines, target: &Target) -> Self {
+    pub(super) fn new(offset: u64, database: u64, deadlines: Deadlines, has_slots: bool) -> Self {
         Self {
             unread: Bytes::new(),
             offset,
             database,
             transaction: None,
             deadlines,
-            has_slots: target.has_slots(),
+            has_slots,
             has_siblings: false,
             quiet_since: None,
             writes: 0,
@@ -297,8 +297,8 @@ impl WriteStream {
             (b"MULTI", _) => self.transaction = Some((Vec::new(), self.offset)),
             (b"EXEC", _) => self.commit(batch),
             (b"PING", _) => self.quiet_since = Some(self.offset),
-            // The slot may be back in its place before the monitor looks again.
-            (b"RESTORE-ASKING", _) if self.has_siblings => {
+            // The slot may be back in its place before the monitor looks again. An atomic migration sends `CLUSTER SYNCSLOTS`.
+            (b"RESTORE-ASKING" | b"CLUSTER", _) if self.has_siblings => {
                 return Err(CommandError::Stopped(format!("the source: {SLOTS_MOVE}")));
             }
             (b"FLUSHALL" | b"FLUSHDB", _) if self.has_siblings => {
@@ -374,4 +374,18 @@ fn words_of(message: Reply) -> Option<Vec<Bytes>> {
         Some(word)
     });
     words.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_atomic_slot_migration_stops_the_move() {
+        let mut stream = WriteStream::new(0, 0, Deadlines::new(0), false);
+        stream.has_siblings = true;
+        stream.unread = "*2\r\n$7\r\nCLUSTER\r\n$9\r\nSYNCSLOTS\r\n".into();
+        let next = stream.next(&mut Batch::default(), &mut Vec::new());
+        assert!(next.unwrap_err().to_string().contains(SLOTS_MOVE));
+    }
 }

@@ -130,10 +130,11 @@ impl Import<'_> {
     ) -> Result<()> {
         let result = self.check(&snapshot, report, lines).await?;
         if !self.args.check {
-            self.prepare(report).await?;
+            let id = self.prepare(report).await?;
             let loaded = self.load(&snapshot, result, None).await;
             let loaded = loaded.map_err(incomplete("repeat it"))?;
             (report.written, report.expired) = (loaded.keys, loaded.expired);
+            self.confirm_keyspace(id).await?;
         }
         Ok(())
     }
@@ -168,14 +169,23 @@ impl Import<'_> {
                 checked.push((snapshot, result));
             }
             if self.args.check {
+                // The check itself needs neither the Redis endpoint nor the right to read.
+                let has_keys = async { self.target.open().await?.has_keys().await };
+                if has_keys.await.unwrap_or(false) {
+                    writeln!(
+                        lines,
+                        "note: the keyspace has keys, so the move needs --flush or an empty one"
+                    )?;
+                }
                 return Ok(());
             }
-            self.prepare(report).await?;
+            let id = self.prepare(report).await?;
             let output = Output::new(lines);
             let monitor = Monitor::new(&shards, &links, &output);
             let copied = self.copy(links.iter().zip(checked), monitor, report).await;
             report.followed = links.iter().map(|link| link.writes.get()).sum();
-            copied.map_err(incomplete("repeat it with --flush"))
+            copied.map_err(incomplete("repeat it with --flush"))?;
+            self.confirm_keyspace(id).await
         };
         tokio::select! {
             never = join_all(replicas).then(|_| std::future::pending()) => never,
@@ -204,8 +214,8 @@ impl Import<'_> {
                 return Ok((0, 0));
             };
             let deadlines = loaded.deadlines.unwrap_or_else(|| Deadlines::new(now_ms()));
-            let mut stream =
-                WriteStream::new(link.applied.get(), database, deadlines, &self.target);
+            let has_slots = self.target.has_slots();
+            let mut stream = WriteStream::new(link.applied.get(), database, deadlines, has_slots);
             stream.has_siblings = has_siblings;
             let mut follower = Follower {
                 link,
@@ -261,19 +271,34 @@ impl Import<'_> {
         Ok(result)
     }
 
-    /// Fails if the check forbids the import. Otherwise empties the keyspace, if the user has asked for that.
-    async fn prepare(&self, report: &Report) -> Result<()> {
+    /// Fails if the check forbids the import. Otherwise empties the keyspace, if the user has asked for that, and returns its id.
+    async fn prepare(&self, report: &Report) -> Result<Option<u32>> {
         if report.errors > 0 && !self.args.partial {
             return Err(CommandError::Negative(format!(
                 "{} problems, so nothing was written. Solve them in the source, or accept them with --partial",
                 report.errors
             )));
         }
+        let mut client = self.target.open().await?;
         if self.args.flush {
             let mut batch = Batch::default();
             batch.push(0, &["FLUSHALL".into()]);
-            let flushed = self.target.open().await?.write(&batch).await;
-            flushed.map_err(incomplete("repeat it"))?;
+            client
+                .write(&batch)
+                .await
+                .map_err(incomplete("repeat it"))?;
+        }
+        client.keyspace_id().await
+    }
+
+    /// Fails if the keyspace no longer has this id. A connection that was opened again may have led to a new one with its name.
+    async fn confirm_keyspace(&self, id: Option<u32>) -> Result<()> {
+        let now = self.target.client().keyspace_id().await?;
+        if id.zip(now).is_some_and(|(id, now)| id != now) {
+            return Err(CommandError::Stopped(format!(
+                "the keyspace `{}` was dropped during the import: repeat it with --flush",
+                self.target.keyspace.name
+            )));
         }
         Ok(())
     }

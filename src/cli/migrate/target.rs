@@ -377,6 +377,16 @@ impl TargetClient<'_> {
         Ok(keys.to_vec())
     }
 
+    /// An id that changes when the keyspace is dropped. Earlier releases do not tell it.
+    pub(super) async fn keyspace_id(&mut self) -> Result<Option<u32>> {
+        let reply = self.ask(0, &["INFO".into(), "server".into()]).await?;
+        let Reply::Bulk(info) = &reply else {
+            return Err(unexpected("INFO", &reply));
+        };
+        let id = |line: &str| line.strip_prefix("sterna_keyspace_id:")?.parse().ok();
+        Ok(String::from_utf8_lossy(info).lines().find_map(id))
+    }
+
     pub(super) async fn has_keys(&mut self) -> Result<bool> {
         for database in 0..DATABASES {
             let mut cursor = text(0);

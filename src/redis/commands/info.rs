@@ -98,6 +98,7 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("redis_mode", &port.mode());
                 add("server_name", &"sterna");
                 add("sterna_version", &env!("CARGO_PKG_VERSION"));
+                add("sterna_keyspace_id", &keyspace.map_or(0, |it| it.id.0));
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());

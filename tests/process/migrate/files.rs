@@ -43,6 +43,8 @@ async fn a_snapshot_may_be_compressed_or_come_from_a_pipe() {
                 "head -c 999 packed | sterna import -",
                 "decompress standard input",
             ),
+            ("true | sterna import -", "standard input is empty"),
+            ("sterna import 127.0.0.1:$PORT", "redis://"),
             ("TMPDIR=missing sterna import packed", "TMPDIR"),
             ("echo {} | sterna import -", "--format ndjson"),
         ] {

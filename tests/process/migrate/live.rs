@@ -337,6 +337,22 @@ async fn a_move_from_a_cluster_stops_when_a_slot_moves_or_a_shard_fails_over() {
     assert_has(&import.end(2), &["failed over", "not complete"]);
 }
 
+#[tokio::test]
+async fn a_move_into_a_keyspace_that_was_created_again_is_no_success() {
+    let Some(program) = programs().into_iter().next() else {
+        return;
+    };
+    let (sterna, source) = (Sterna::start().await, Server::start(&program, &[], None));
+    source.client().ok("SET k v");
+    let line = format!("{} -k strong", source.url());
+    let mut import = Import::start(&sterna, &line);
+    let checked = sterna.run(0, &format!("import {line} --check"));
+    assert_has(&checked, &["has keys", "--flush"]);
+    sterna.run(0, "keyspace drop strong --yes");
+    sterna.run(0, "keyspace create strong --redis");
+    assert_has(&import.stop(2), &["was dropped"]);
+}
+
 /// In `sterna import … | tee log`, Ctrl-C also ends `tee`.
 #[tokio::test]
 async fn a_move_gets_the_last_writes_after_its_output_is_closed() {
