@@ -42,7 +42,7 @@ pub use commands::catalog::{
     Blocks, CommandInfo, ReplyMerge, Routing, check, commands, database, find, is_allowed, keys,
 };
 pub use databases::{DATABASES, client_key, stored_key};
-pub use feed::{change_record_of, commands_of};
+pub use feed::{change_record_of, commands_of, compaction};
 pub use number::parse_integer;
 pub use requests::{PagePosition, etag};
 pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};

@@ -3,6 +3,7 @@
 mod catalog;
 mod create;
 mod follow;
+mod marks;
 mod recorder;
 pub(super) mod restore;
 mod restore_target;

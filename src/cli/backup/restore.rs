@@ -105,6 +105,14 @@ struct Job<'a> {
     sender: Sender,
 }
 
+/// The records of a keyspace that were sent.
+#[derive(Default)]
+struct Written {
+    count: u64,
+    expired: u64,
+    refused: Vec<RecordError>,
+}
+
 impl RestoreArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let store = &*open(&self.dir)?;
@@ -149,7 +157,7 @@ impl RestoreArgs {
             .iter()
             .map(|job| Self::check(store, job, status.limits, &bar));
         let summaries = summaries.collect::<Result<Vec<_>, _>>()?;
-        if keys != Selection::All && summaries.iter().all(|summary| !summary.has_records) {
+        if keys != Selection::All && summaries.iter().all(|summary| summary.records == 0) {
             self.report_no_match(backup, notes)?;
         }
         for Job { target, .. } in &jobs {
@@ -163,9 +171,18 @@ impl RestoreArgs {
         }
         for (job, summary) in jobs.iter().zip(&summaries) {
             let mut eviction_check = EvictionCheck::new(job.target.keyspace.evicts);
-            let (count, refused) =
-                Self::write(store, job, summary, &mut eviction_check, &bar).await?;
+            let Written {
+                count,
+                expired,
+                refused,
+            } = Self::write(store, job, summary, &mut eviction_check, &bar).await?;
             writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
+            if expired > 0 {
+                writeln!(
+                    notes,
+                    "note: {expired} of these lines have expired, and are not restored"
+                )?;
+            }
             let evicted = eviction_check
                 .delete_incomplete(job.target.feed(START)?, &job.sender)
                 .await?;
@@ -386,11 +403,13 @@ impl RestoreArgs {
     ) -> Result<Summary> {
         let mut summary = Summary::default();
         for (folder, entry) in &job.chain {
+            let (mut added, is_full) = (Ok(()), entry.after.is_none() && entry.track.is_none());
             let checked = check_records(store, folder, entry, bar, |record| {
-                if job.keys.contains(&record) {
-                    summary.add(&record);
+                if added.is_ok() && job.keys.contains(&record) {
+                    added = summary.add(&record, is_full);
                 }
             });
+            added?;
             // The errors of segments name their files.
             let folder = if entry.track.is_some() { "" } else { folder };
             checked.map_err(store.error("read", folder))?;
@@ -475,17 +494,17 @@ impl RestoreArgs {
         job.delete(rows).await
     }
 
-    /// Writes the selected records of a keyspace. Returns their number, and the refused ones.
+    /// Writes what the selected keys have at the end of the chain.
     async fn write(
         store: &dyn Store,
         job: &Job<'_>,
         summary: &Summary,
         eviction_check: &mut EvictionCheck,
         bar: &ProgressBar,
-    ) -> Result<(u64, Vec<RecordError>)> {
+    ) -> Result<Written> {
         let entries = job.chain.iter();
         let mut all = entries.flat_map(|(folder, entry)| records(store, folder, entry, bar));
-        let (mut count, mut refused) = (0, Vec::new());
+        let (mut number, mut written) = (0, Written::default());
         loop {
             let (mut rows, mut bytes) = (Vec::new(), 0);
             while !job.sender.is_full(rows.len(), bytes)
@@ -496,25 +515,30 @@ impl RestoreArgs {
                 let Some(record) = record.filter(|record| job.keys.contains(record)) else {
                     continue;
                 };
-                count += 1;
-                let Some(record) = summary.renewals.renewed(count, record) else {
+                number += 1;
+                let record = summary.surviving(number, record);
+                let Some(record) = record.map_err(|error| job.stopped(&error.to_string()))? else {
                     continue;
                 };
+                written.count += 1;
+                written.expired += u64::from(
+                    matches!(record.change, Change::Put { expires: Some(at), .. } if at <= Clock::wall()),
+                );
                 let item = serde_json::to_string(&record).map_err(io::Error::from)?;
                 bytes += item.len();
                 rows.push(Row {
-                    line: count,
+                    line: number,
                     key: Blob(record.key),
                     item,
                 });
             }
             if rows.is_empty() {
-                return Ok((count, refused));
+                return Ok(written);
             }
             eviction_check.add(&rows);
             let errors = job.send(rows).await?;
             eviction_check.mark_incomplete(&errors);
-            refused.extend(errors);
+            written.refused.extend(errors);
         }
     }
 

@@ -1,27 +1,44 @@
 //! What a restore must know about all records of a keyspace before it writes the first.
 
-use sterna_wire::change_record::{ChangeRecord, Renewals};
+use sterna_evaluator::compaction;
+use sterna_wire::change_record::ChangeRecord;
 
-#[derive(Debug, Default)]
+use super::marks::Marks;
+use crate::cli::Result;
+
+#[derive(Default)]
 pub(super) struct Summary {
-    pub(super) has_records: bool,
+    pub(super) records: u64,
     /// The length of the longest key.
     pub(super) key_bytes: usize,
     /// The length of the longest field name or member.
     pub(super) name_bytes: usize,
     /// The length of the longest value.
     pub(super) value_bytes: usize,
-    pub(super) renewals: Renewals,
+    marks: Marks,
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, record: &ChangeRecord) {
-        self.has_records = true;
+    pub(super) fn add(&mut self, record: &ChangeRecord, is_of_full_backup: bool) -> Result<()> {
+        self.records += 1;
         self.key_bytes = self.key_bytes.max(record.key.len());
         if let Some(content) = record.content() {
             self.name_bytes = self.name_bytes.max(content.name_bytes());
             self.value_bytes = self.value_bytes.max(content.value_bytes());
         }
-        self.renewals.add(record);
+        // These are most records, and rarely replace another one. If they do, both are written.
+        if is_of_full_backup && record.content().is_some() {
+            return Ok(());
+        }
+        self.marks.insert(compaction::mark(self.records, record))
+    }
+
+    /// What to write for the record with this number, counted from 1.
+    pub(super) fn surviving(
+        &self,
+        number: u64,
+        record: ChangeRecord,
+    ) -> Result<Option<ChangeRecord>> {
+        compaction::surviving(number, record, |subject| self.marks.last(subject))
     }
 }

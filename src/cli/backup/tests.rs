@@ -52,7 +52,7 @@ async fn a_backup_and_its_changes_are_restored_into_another_cluster() {
     other.fake.state().faults.extend(["unavailable"; 3]);
     let output = other.run("restore @backups").await;
     assert!(
-        output.contains("carts: 10 lines\n") && output.ends_with(" 0 errors\n"),
+        output.contains("carts: 7 lines\n") && output.ends_with(" 0 errors\n"),
         "{output}"
     );
     let found = ["default", "carts"].map(|keyspace| other.fake.lines(keyspace));

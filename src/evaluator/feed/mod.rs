@@ -1,5 +1,6 @@
 //! Translates the keys of a `redis` keyspace to change records, and change records to the commands that restore them.
 
+pub mod compaction;
 pub(crate) mod elements;
 
 use bytes::Bytes;

@@ -1,14 +1,12 @@
 //! Change records: the data format of exports, backups and the change feed.
 
 mod json;
-mod renewals;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 
 pub use json::ChangeRecordJson;
-pub use renewals::Renewals;
 
 /// The current state of one element of a key. Applying a sequence of records in order is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -66,7 +64,7 @@ pub enum Content {
 }
 
 /// What a [`ChangeRecord`] deletes.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Deletion {
     /// The value, with its siblings.
     Value,
@@ -95,7 +93,7 @@ pub enum Deletion {
 }
 
 /// Names an entry of a stream.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct EntryId {
     /// The id, as Redis writes it.
     pub id: String,
@@ -104,7 +102,7 @@ pub struct EntryId {
 }
 
 /// Names a part of a consumer group.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct GroupPart {
     /// The name of the group.
     pub group: Bytes,

@@ -4,7 +4,6 @@ mod counts;
 mod failures;
 mod follow;
 mod large_values;
-#[cfg(feature = "object-storage")]
 mod object_storage;
 mod partitions;
 mod undo;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{lines, start, write_redis};
-use crate::harness::{ProcessCluster, until};
+use crate::harness::{ProcessCluster, assert_has, until};
 
 /// All lines of a region, without their versions.
 fn data(cluster: &ProcessCluster, node: &str) -> Vec<String> {
@@ -64,5 +64,42 @@ async fn keys_of_all_types_become_as_they_were_in_all_regions_and_others_stay() 
     }
     // No wait: the command ends when all regions have the data.
     assert_eq!(data(&cluster, "eu-1"), wanted);
+    assert_eq!(data(&cluster, "us-1"), wanted);
+}
+
+/// Otherwise a worker would get finished jobs again, and a cache would evict keys for data that is long gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_writes_nothing_that_was_later_replaced_or_deleted() {
+    let cluster = start("history", &[("us", 1)], 2).await;
+    let mut client = cluster.redis("us-1");
+    until("it is written", async || {
+        write_redis(&mut client, "SET text 1")
+    })
+    .await;
+    for (commands, redis) in [
+        (
+            "put value 1, put gone 1, set add set x, map put map f 1",
+            "RPUSH jobs a b c, HSET hash LONG 1 f 1, SADD gone x, SADD changed x",
+        ),
+        (
+            "put value 2, delete gone, set remove set x",
+            "LPOP jobs 3, RPUSH jobs d, HDEL hash LONG, DEL gone, SET changed 1, SET text 2",
+        ),
+        (
+            "map put map f 2",
+            "LPOP jobs, DEL changed, EXPIRE hash 1000",
+        ),
+    ] {
+        for command in commands.split(", ") {
+            cluster.succeed("us-1", command);
+        }
+        for command in redis.replace("LONG", &"n".repeat(9000)).split(", ") {
+            assert!(write_redis(&mut client, command), "{command}");
+        }
+        cluster.succeed("us-1", "backup backups");
+    }
+    let wanted = data(&cluster, "us-1");
+    let report = cluster.succeed("us-1", "restore backups --replace");
+    assert_has(&report, &["default: 2 lines", "redis: 2 lines"]);
     assert_eq!(data(&cluster, "us-1"), wanted);
 }

@@ -1,5 +1,8 @@
 //! A backup: lines of the change feed, which are restored to an empty region.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
 use fastrand::Rng;
 use sterna_consensus::Position;
 use sterna_core::evaluation::EvalRound;
@@ -8,8 +11,8 @@ use sterna_core::{
     CLUSTER_VERSION, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, Memory, Origin,
     RegionId, StateMachine, Timestamp, Wall,
 };
-use sterna_evaluator::{Evaluator, change_record_of, commands_of};
-use sterna_wire::change_record::{ChangeRecord, Renewals};
+use sterna_evaluator::{Evaluator, change_record_of, commands_of, compaction};
+use sterna_wire::change_record::ChangeRecord;
 
 use crate::network::{SimResult, records, rules, text};
 
@@ -86,11 +89,16 @@ impl Backup {
         while !self.read(store, now, rng)? {
             pages.next().ok_or("the change feed does not end")?;
         }
-        let mut renewals = Renewals::default();
-        self.lines.iter().for_each(|line| renewals.add(line));
+        let mut marks = BTreeMap::new();
+        marks.extend(
+            (1..)
+                .zip(&self.lines)
+                .map(|(number, line)| compaction::mark(number, line)),
+        );
+        let last = |subject| Ok::<_, Infallible>(marks.get(&subject).copied());
         let mut commands = Vec::new();
         for (number, line) in (1..).zip(&self.lines) {
-            let Some(line) = renewals.renewed(number, line.clone()) else {
+            let Ok(Some(line)) = compaction::surviving(number, line.clone(), last) else {
                 continue;
             };
             let found = commands_of(&line, now);
