@@ -39,8 +39,6 @@ pub(super) struct Link {
     pub(super) id: OnceCell<String>,
     /// Once the snapshot is loaded, Sterna has the writes before this offset.
     pub(super) applied: Cell<u64>,
-    /// See [`WriteStream::quiet_since`].
-    pub(super) quiet_since: Cell<Option<u64>>,
     pub(super) writes: Cell<u64>,
     pub(super) phase: Cell<Phase>,
     /// Why the replication stream has ended, or cannot be trusted to be complete.
@@ -62,7 +60,6 @@ impl Link {
             has_received: Notify::new(),
             id: OnceCell::new(),
             applied: Cell::new(0),
-            quiet_since: Cell::new(None),
             writes: Cell::new(0),
             phase: Cell::new(Phase::Loading),
             failure: OnceCell::new(),
@@ -207,7 +204,6 @@ impl Follower<'_, '_> {
         if self.stream.transaction.is_none() {
             self.link.applied.set(self.stream.offset);
         }
-        self.link.quiet_since.set(self.stream.quiet_since);
         self.link.writes.set(self.stream.writes);
         Ok(is_idle)
     }
@@ -244,8 +240,6 @@ pub(super) struct WriteStream {
     has_slots: bool,
     /// Whether other shards write to the same keyspace.
     pub(super) has_siblings: bool,
-    /// The offset of the primary's last heartbeat, unless a write has followed. Deletes do not count, because keys keep expiring.
-    quiet_since: Option<u64>,
     writes: u64,
     pub(super) losses: u64,
 }
@@ -260,7 +254,6 @@ impl WriteStream {
             deadlines,
             has_slots,
             has_siblings: false,
-            quiet_since: None,
             writes: 0,
             losses: 0,
         }
@@ -296,7 +289,7 @@ impl WriteStream {
             (b"SELECT", [number]) => self.database = parse(number).unwrap_or(u64::MAX),
             (b"MULTI", _) => self.transaction = Some((Vec::new(), self.offset)),
             (b"EXEC", _) => self.commit(batch),
-            (b"PING", _) => self.quiet_since = Some(self.offset),
+            (b"PING", _) => {}
             // The slot may be back in its place before the monitor looks again. An atomic migration sends `CLUSTER SYNCSLOTS`.
             (b"RESTORE-ASKING" | b"CLUSTER", _) if self.has_siblings => {
                 return Err(CommandError::Stopped(format!("the source: {SLOTS_MOVE}")));
@@ -325,12 +318,6 @@ impl WriteStream {
 
     fn add(&mut self, command: Vec<Bytes>, batch: &mut Batch) {
         self.writes += 1;
-        if command
-            .first()
-            .is_some_and(|name| name != "DEL" && name != "UNLINK")
-        {
-            self.quiet_since = None;
-        }
         // Only FLUSHALL gets here from another database.
         let database = self.database.min(DATABASES - 1);
         let Some((commands, start)) = &mut self.transaction else {

@@ -237,7 +237,7 @@ impl Import<'_> {
             report.written += keys;
             report.errors += losses;
         }
-        verdict.transpose()?;
+        report.errors += u64::from(verdict.transpose()? == Some(false));
         monitor.confirm().await
     }
 

@@ -44,8 +44,8 @@ impl<'a, 'o> Monitor<'a, 'o> {
         }
     }
 
-    /// Waits for Ctrl-C, and then until Sterna has all that the source had at that time.
-    pub(super) async fn run(&mut self) -> Result<()> {
+    /// Waits for Ctrl-C, and then until Sterna has all that the source had at that time. Returns whether that is certain.
+    pub(super) async fn run(&mut self) -> Result<bool> {
         tokio::select! {
             () = stop_signal()? => {}
             Err(error) = self.report() => return Err(error),
@@ -56,7 +56,7 @@ impl<'a, 'o> Monitor<'a, 'o> {
         let (second_stop, output) = (stop_signal()?, self.output);
         output.say("ending: Sterna gets the last writes of the source")?;
         tokio::select! {
-            finished = try_join_all(self.shards.iter_mut().map(|it| it.finish(output))) => finished.map(drop),
+            finished = try_join_all(self.shards.iter_mut().map(|it| it.finish(output))) => Ok(!finished?.contains(&false)),
             () = second_stop => Err(CommandError::Stopped(
                 "the move was stopped before Sterna had the last writes".to_owned(),
             )),
@@ -148,8 +148,8 @@ impl ShardMonitor<'_> {
         offset.saturating_sub(self.link.applied.get())
     }
 
-    /// Waits until Sterna has all writes that the shard's clients have made until now.
-    async fn finish(&mut self, output: &Output<'_>) -> Result<()> {
+    /// Waits until Sterna has all writes that the shard's clients have made until now. Returns whether that is certain.
+    async fn finish(&mut self, output: &Output<'_>) -> Result<bool> {
         let state = loop {
             if let Some(state) = self.poll_connected().await? {
                 break state;
@@ -160,10 +160,7 @@ impl ShardMonitor<'_> {
             None => Some(state.position.offset),
             Some(address) => self.offset_of_primary(address).await,
         };
-        let Some(end) = end else {
-            output.say("waiting: the source is a replica, so its primary must send a heartbeat and no more writes")?;
-            return self.wait_for_heartbeat(state.position.offset).await;
-        };
+        let (is_certain, end) = (end.is_some(), end.unwrap_or(state.position.offset));
         while self.link.applied.get() < end {
             sleep(REPORT_EVERY).await;
             if let Err(error) = self.poll_connected().await
@@ -172,7 +169,13 @@ impl ShardMonitor<'_> {
                 return Err(error);
             }
         }
-        Ok(())
+        if !is_certain {
+            output.say(&format!(
+                "the source is a replica, and its primary cannot be asked for its last write. Sterna has all writes up to offset \
+                 {end}: compare that with `master_repl_offset` in the primary's INFO, which each heartbeat raises by 14"
+            ))?;
+        }
+        Ok(is_certain)
     }
 
     /// A replica may lag, and takes a minute to notice that it is cut off. So its own offset proves nothing.
@@ -182,20 +185,6 @@ impl ShardMonitor<'_> {
         let state = timeout(PRIMARY_TIME_MAX, ask).await.ok()?.ok()??;
         let is_origin = state.primary.is_none() && self.link.id.get() == Some(&state.position.id);
         is_origin.then_some(state.position.offset)
-    }
-
-    /// Waits for a heartbeat beyond `offset` that no write follows. It shows that the replica is connected, and has caught up.
-    async fn wait_for_heartbeat(&mut self, offset: u64) -> Result<()> {
-        loop {
-            let heartbeat = self.link.quiet_since.get().filter(|at| *at > offset);
-            sleep(REPORT_EVERY).await;
-            let state = self.poll_connected().await?;
-            sleep(REPORT_EVERY).await;
-            let has_all = state.is_some_and(|it| self.link.applied.get() >= it.position.offset);
-            if has_all && heartbeat.is_some() && heartbeat == self.link.quiet_since.get() {
-                return Ok(());
-            }
-        }
     }
 
     /// Like [`Self::poll`], but a replica without its primary counts as lost.

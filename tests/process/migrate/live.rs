@@ -225,7 +225,7 @@ async fn a_move_from_a_replica_succeeds_only_with_all_writes_of_its_primary() {
     let Some(program) = programs().into_iter().next() else {
         return;
     };
-    let primary = Server::start(&program, &["--repl-ping-replica-period", "1"], None);
+    let primary = Server::start(&program, &[], None);
     let replica = Server::start(&program, &[], None);
     replica
         .client()
@@ -234,22 +234,26 @@ async fn a_move_from_a_replica_succeeds_only_with_all_writes_of_its_primary() {
     replica.wait_for("INFO", "master_link_status:up").await;
 
     // With a password, the primary does not tell the import its offset.
-    for password in ["", "secret"] {
+    for (password, code) in [("", 0), ("secret", 1)] {
         theirs.ok(&format!("CONFIG SET requirepass {password}"));
         theirs.call("AUTH secret");
         let mut import = Import::start(&sterna, &replica.url());
         theirs.ok("INCR count");
-        assert_eq!(import.stop(0).contains("heartbeat"), !password.is_empty());
+        if code == 1 {
+            replica.wait_for("GET count", "2").await;
+        }
+        assert_eq!(import.stop(code).contains("cannot be asked"), code == 1);
         assert_same(&mut theirs, &mut sterna.client());
     }
 
     // The replica has not noticed yet that its primary is gone.
     let mut import = Import::start(&sterna, &replica.url());
     primary.signal(Signal::STOP);
-    import.signal(Signal::INT);
-    import.wait_for("waiting");
+    assert_has(&import.stop(1), &["cannot be asked"]);
+    let mut import = Import::start(&sterna, &replica.url());
     drop(primary);
-    assert_has(&import.end(2), &["lost its primary"]);
+    import.wait_for("behind");
+    assert_has(&import.stop(2), &["lost its primary"]);
     let refusal = sterna.run(2, &format!("import {} --flush", replica.url()));
     assert_has(&refusal, &["lost its primary"]);
 }
