@@ -103,6 +103,7 @@ fn run(version: &'static str) -> Result<ExitCode> {
             | Command::Scrub(_)
             | Command::Topology(_)
             | Command::Upgrade(_)
+            | Command::Lab(_)
     ) {
         // A closed output would end these with code 0 before their work is done.
         out = Box::new(ReportStream(out));

@@ -29,7 +29,7 @@ pub use access::{AccessToken, Permission};
 pub use addresses::keep_addresses;
 pub use keyspaces::{KeyspaceChange, KeyspaceOptions, keep_keyspaces, without_generations};
 pub use layout::{METADATA_KEY, layout};
-pub use location::Location;
+pub use location::{Location, usual_location};
 pub use old_names::old_names;
 pub use replicas::Placement;
 pub use revision::{ChangeEntry, ChangeError, DroppedKeyspace, Revision, StoredError};

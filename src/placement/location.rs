@@ -1,4 +1,4 @@
-//! Where regions are on the console's map. Nothing else depends on it.
+//! Where regions are, for the console's map and the lab. Nothing else depends on it.
 
 use std::fmt;
 
@@ -83,7 +83,7 @@ impl fmt::Display for Location {
 }
 
 /// The usual location of a region with this name, ignoring a prefix such as `aws-`.
-pub(super) fn usual_location(name: &str) -> Option<Location> {
+pub fn usual_location(name: &str) -> Option<Location> {
     let mut clouds = ["aws-", "gcp-", "azure-"].into_iter();
     let name = clouds
         .find_map(|cloud| name.strip_prefix(cloud))

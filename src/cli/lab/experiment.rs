@@ -5,15 +5,13 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sterna_client::internal::Access;
-use sterna_core::Duration;
 
-use crate::cli::bench::load::workload::{Distribution, Mix, Spec};
-use crate::cli::bench::load::{LagPlan, Plan, Protocol, RegionNodes, Until};
-use crate::cli::options::DEFAULT_KEYSPACE;
+use super::load::Load;
+use super::round_trips::GLOBAL;
+use crate::cli::bench::load::Plan;
 use crate::cli::topology::file::read_topology;
 use crate::cli::{CommandError, Result};
-use crate::placement::{MergePolicy, NodeDescriptor, Topology};
+use crate::placement::Topology;
 
 /// The experiments of `benches/experiments`, by name.
 pub(super) const BUILT_IN: [(&str, &str); 10] = [
@@ -66,14 +64,8 @@ const TOPOLOGIES: [(&str, &str); 3] = [
         "one-region",
         include_str!("../../../regions/one-region.toml"),
     ),
-    ("global", include_str!("../../../regions/global.toml")),
+    ("global", GLOBAL),
 ];
-
-/// The time that a node has for a request.
-const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The workload of Redis clients.
-const CHURN: &str = "redis-churn";
 
 /// A rate that replaces those of the file.
 #[derive(Clone, Copy, Debug)]
@@ -110,32 +102,9 @@ pub(super) struct Experiment {
     /// Whether to check that disk use, memory and latency stay flat.
     #[serde(default)]
     pub(super) trends: bool,
-    load: Vec<Load>,
+    pub(super) load: Vec<Load>,
     #[serde(default)]
     pub(super) event: Vec<Event>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Load {
-    /// Empty means all regions.
-    #[serde(default)]
-    regions: Vec<String>,
-    /// Only for HTTP clients.
-    keyspace: Option<String>,
-    /// See [`mix`].
-    workload: String,
-    #[serde(default = "hundred_thousand")]
-    keys: u64,
-    distribution: Option<String>,
-    #[serde(default = "kibibyte")]
-    value_bytes: usize,
-    /// Requests per second in each region. Without it, each client sends the next request when it has an answer.
-    rate: Option<f64>,
-    /// The rate rises evenly to this one.
-    rate_end: Option<f64>,
-    #[serde(default = "sixteen")]
-    concurrency: u16,
 }
 
 /// Something that happens during a run.
@@ -164,18 +133,6 @@ pub(super) enum Action {
 
 fn five() -> u64 {
     5
-}
-
-fn sixteen() -> u16 {
-    16
-}
-
-fn kibibyte() -> usize {
-    1024
-}
-
-fn hundred_thousand() -> u64 {
-    100_000
 }
 
 impl Action {
@@ -212,45 +169,6 @@ impl std::fmt::Display for Action {
     }
 }
 
-/// A mix by name: `write`, `read`, `mixed:0.2`, `updates:0.2`, [`CHURN`], or a workload of YCSB, with its distribution.
-fn mix(name: &str) -> Result<(Mix, Distribution)> {
-    let ycsb = match name {
-        "ycsb-a" => Mix::Mixed(0.5),
-        "ycsb-b" => Mix::Mixed(0.05),
-        CHURN => return Ok((Mix::Write, Distribution::Uniform)),
-        "ycsb-c" => Mix::Read,
-        "ycsb-f" => Mix::Updates(0.5),
-        "ycsb-d" | "ycsb-e" => {
-            return Err(CommandError::usage(format!(
-                "{name} needs keys in order, and Sterna orders them by their hashes: use ycsb-a, b, c or f"
-            )));
-        }
-        other => {
-            let mix = other.parse().map_err(CommandError::usage)?;
-            return Ok((mix, Distribution::Uniform));
-        }
-    };
-    Ok((ycsb, Distribution::Zipf))
-}
-
-/// Where the nodes of each region listen for a protocol.
-fn endpoints(topology: &Topology, protocol: Protocol) -> Result<Vec<RegionNodes>> {
-    let address = |node: &NodeDescriptor| match protocol {
-        Protocol::Http => Ok(node.http.clone()),
-        Protocol::Redis => node.redis.clone().ok_or_else(|| {
-            let node = &node.name;
-            CommandError::usage(format!("{CHURN} needs an address `redis` for node {node}"))
-        }),
-    };
-    let regions = topology.regions.iter().map(|region| {
-        Ok(RegionNodes {
-            region: region.name.clone(),
-            nodes: region.nodes.iter().map(address).collect::<Result<_, _>>()?,
-        })
-    });
-    regions.collect()
-}
-
 /// The node with this name, or else the nodes of the region with it.
 pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>> {
     if topology.node_named(name).is_some() {
@@ -263,27 +181,6 @@ pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>
         ))
     })?;
     Ok(region.nodes.iter().map(|node| node.name.clone()).collect())
-}
-
-impl Load {
-    /// Checks the load's keyspace, and returns whether it has a replication lag to measure.
-    fn check_keyspace(&self, topology: &Topology) -> Result<bool> {
-        let Some(name) = &self.keyspace else {
-            return Ok(true);
-        };
-        if self.workload == CHURN {
-            return Err(CommandError::usage(format!(
-                "{CHURN} uses the first keyspace for Redis clients: leave `keyspace` out"
-            )));
-        }
-        let keyspace = topology.keyspace_named(name).ok_or_else(|| {
-            CommandError::usage(format!(
-                "the topology has no keyspace `{name}`: correct the load"
-            ))
-        })?;
-        // Values of Redis clients have no timestamp by which a watcher could recognize them.
-        Ok(!keyspace.is_strong && keyspace.merge != MergePolicy::Redis)
-    }
 }
 
 impl Experiment {
@@ -327,66 +224,11 @@ impl Experiment {
     }
 
     /// One plan for each load of the experiment.
-    pub(super) fn plans(
-        &self,
-        topology: &Topology,
-        one_way: &BTreeMap<(String, String), Duration>,
-    ) -> Result<Vec<Plan>> {
-        let plan = |load: &Load| {
-            let protocol = if load.workload == CHURN {
-                Protocol::Redis
-            } else {
-                Protocol::Http
-            };
-            let nodes = endpoints(topology, protocol)?;
-            let is_chosen =
-                |one: &&RegionNodes| load.regions.is_empty() || load.regions.contains(&one.region);
-            let (mix, distribution) = mix(&load.workload)?;
-            let distribution = match &load.distribution {
-                Some(name) => name.parse().map_err(CommandError::usage)?,
-                None => distribution,
-            };
-            let has_lag = load.check_keyspace(topology)?
-                && protocol == Protocol::Http
-                && mix != Mix::Read
-                && nodes.len() > 1;
-            let rise = load.rate_end.zip(load.rate);
-            let seconds = (self.warmup_s + self.duration_s) as f64;
-            Ok(Plan {
-                access: Access::default(),
-                protocol,
-                regions: nodes.iter().filter(is_chosen).cloned().collect(),
-                keyspace: load
-                    .keyspace
-                    .as_deref()
-                    .unwrap_or(DEFAULT_KEYSPACE)
-                    .to_owned(),
-                key_prefix: "lab-".to_owned(),
-                consistency: None,
-                timeout: TIMEOUT,
-                workload: Spec {
-                    mix,
-                    keys: load.keys,
-                    distribution,
-                    value_bytes: load.value_bytes,
-                },
-                concurrency: load.concurrency,
-                uses_leaders: false,
-                rate: load.rate,
-                growth: rise.map_or(0.0, |(end, start)| (end - start).max(0.0) / seconds),
-                has_series: true,
-                until: Until::Elapsed(Duration::from_secs(self.duration_s)),
-                warmup: Duration::from_secs(self.warmup_s),
-                seed: 1,
-                lag: has_lag.then(|| LagPlan {
-                    samples_per_second: 10,
-                    watchers: nodes.clone(),
-                    one_way: one_way.clone(),
-                }),
-                ack_log: None,
-            })
-        };
-        self.load.iter().map(plan).collect()
+    pub(super) fn plans(&self, topology: &Topology) -> Result<Vec<Plan>> {
+        self.load
+            .iter()
+            .map(|load| load.plan(topology, self.warmup_s, self.duration_s))
+            .collect()
     }
 }
 
@@ -400,7 +242,7 @@ mod tests {
             let (found, experiment) = Experiment::load(name).unwrap();
             assert_eq!(found, name);
             let topology = Topology::parse(name, &experiment.topology_text().unwrap()).unwrap();
-            let plans = experiment.plans(&topology, &BTreeMap::new()).unwrap();
+            let plans = experiment.plans(&topology).unwrap();
             assert!(!plans.is_empty() && plans.iter().all(|plan| !plan.regions.is_empty()));
             for event in &experiment.event {
                 assert!(event.at_s < experiment.duration_s, "{name}");
@@ -424,13 +266,13 @@ mod tests {
     fn loads_name_keyspaces_and_events_name_regions() {
         let (_, mut experiment) = Experiment::load("strong").unwrap();
         let topology = Topology::parse("local", &experiment.topology_text().unwrap()).unwrap();
-        let plans = experiment.plans(&topology, &BTreeMap::new()).unwrap();
+        let plans = experiment.plans(&topology).unwrap();
         let found = plans
             .iter()
             .map(|plan| (&*plan.keyspace, plan.lag.is_some()));
         assert!(found.eq([("default", true), ("strong", false)]));
         experiment.load[1].keyspace = Some("nothing".to_owned());
-        assert!(experiment.plans(&topology, &BTreeMap::new()).is_err());
+        assert!(experiment.plans(&topology).is_err());
 
         assert_eq!(nodes_named(&topology, "eu-west").unwrap().len(), 3);
         assert_eq!(nodes_named(&topology, "eu-west-2").unwrap(), ["eu-west-2"]);
@@ -441,7 +283,29 @@ mod tests {
     fn an_unknown_name_and_a_wrong_workload_are_explained() {
         let error = Experiment::load("nothing").unwrap_err();
         assert!(error.to_string().contains("region-cut"), "{error}");
-        assert!(mix("ycsb-e").unwrap_err().to_string().contains("order"));
-        assert!(mix("everything").is_err());
+        let topology = Topology::parse("local", TOPOLOGIES[0].1).unwrap();
+        for (load, words) in [
+            ("workload = 'ycsb-e'", "order"),
+            ("workload = 'everything'", "not a workload"),
+            ("workload = 'read'\nconsistency = 'high'", "eventual"),
+            (
+                "workload = 'read'\nconsistency = 'strong'",
+                "strong keyspace",
+            ),
+            (
+                "workload = 'read'\nconsistency = 'eventual'\nprotocol = 'redis'",
+                "leave `consistency` out",
+            ),
+            (
+                "workload = 'read'\nkeyspace = 'default'\nprotocol = 'redis'",
+                "not for Redis clients",
+            ),
+        ] {
+            let error = toml::from_str::<Load>(load)
+                .unwrap()
+                .plan(&topology, 1, 1)
+                .unwrap_err();
+            assert!(error.to_string().contains(words), "{error}");
+        }
     }
 }

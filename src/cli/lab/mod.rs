@@ -1,48 +1,45 @@
-//! `sterna lab`: starts a local cluster, runs an experiment on it, and plots the results.
+//! `sterna lab`: starts a local cluster, measures it, and draws the results.
 
 mod experiment;
+mod load;
 mod page;
+mod plan;
 mod processes;
 mod result;
+mod round_trips;
+mod run;
 mod sampler;
 mod stages;
 mod trends;
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::future::pending;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use futures_util::future::try_join_all;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value;
-use sterna_client::Client;
-use sterna_client::internal::segment;
-use sterna_core::Duration;
-use sterna_wire::Utc;
-use tokio::time::Instant;
+use serde::Serialize;
+use serde_json::json;
 
-use crate::cli::bench::load::{self, Report};
-use crate::cli::options::DEFAULT_KEYSPACE;
+use crate::cli::bench::load::OpSummary;
 use crate::cli::signals::stop_signal;
 use crate::cli::table::{millis, or_dash, write};
-use crate::cli::{CommandError, Exit, Result, terminal};
-use crate::node::Clock;
-use crate::placement::units;
-use experiment::{Action, BUILT_IN, Experiment, Rate, nodes_named};
+use crate::cli::{CommandError, Exit, Result};
+use crate::placement::{Topology, units};
+use experiment::{BUILT_IN, Experiment, Rate};
+use plan::PlanArgs;
 use processes::Processes;
-use result::{EventPoint, FORMAT, Machine, Results};
-use sampler::Sampler;
+use result::{FORMAT, Results};
+use round_trips::RoundTripArgs;
 
-/// Run experiments on a cluster of their own, and draw the results.
+/// Measure your regions, or run experiments, on a cluster of their own.
 ///
-/// An experiment starts a cluster on this machine, with emulated links between its regions, puts load on it, and may cut
-/// links or kill nodes meanwhile. The results are a JSON file and a page with plots.
+/// The lab starts a cluster on this machine, with emulated links between its regions, puts load on it, and may cut
+/// links or kill nodes meanwhile. The results are a JSON file and a page.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
+  sterna lab plan us-east-1 eu-west-1 ap-southeast-1
   sterna lab run region-cut
+  sterna lab run steady --rtt us-east,eu-west=120 --repeat 3
   sterna lab compare lab/steady-1 lab/steady-2
   sterna lab report lab/steady-1 lab/steady-2     (both in one page)")]
 pub(super) struct LabArgs {
@@ -53,22 +50,11 @@ pub(super) struct LabArgs {
 /// What to do in the lab.
 #[derive(Subcommand, Debug)]
 enum LabCommand {
+    Plan(PlanArgs),
     /// List the experiments
     List,
     /// Run an experiment
-    Run {
-        /// The name of an experiment, or a file; see docs/benchmarks.md
-        experiment: String,
-        /// The directory for the results; each run gets a directory in it
-        #[arg(long, default_value = "lab", value_name = "DIR")]
-        out: PathBuf,
-        /// Measure for this number of seconds instead of those in the file
-        #[arg(long, value_parser = units::seconds, value_name = "SECONDS")]
-        seconds: Option<u64>,
-        /// Operations a second in each region instead of those in the file; `max` finds the highest rate
-        #[arg(long)]
-        rate: Option<Rate>,
-    },
+    Run(RunArgs),
     /// Compare the numbers of two runs
     Compare {
         /// The directory of the first run
@@ -76,51 +62,126 @@ enum LabCommand {
         /// The directory of the second run
         b: PathBuf,
     },
-    /// Draw one or two runs in a page
+    /// Draw one run in a page, two side by side, or the spread of more
     Report {
         /// The directories of the runs. The page is written to the first
-        #[arg(required = true, num_args = 1..=2)]
+        #[arg(required = true)]
         runs: Vec<PathBuf>,
     },
+}
+
+#[derive(Args, Debug)]
+struct RunArgs {
+    /// The name of an experiment, or a file; see docs/reference/lab-files.md
+    experiment: String,
+    /// Measure for this number of seconds instead of those in the file
+    #[arg(long, value_parser = units::seconds, value_name = "SECONDS")]
+    seconds: Option<u64>,
+    /// Operations a second in each region instead of those in the file; `max` finds the highest rate
+    #[arg(long)]
+    rate: Option<Rate>,
+    /// Run it this many times, each on a new cluster. The page of the last run shows the median and the spread of all
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..), value_name = "N")]
+    repeat: u16,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Args, Debug)]
+struct ClusterArgs {
+    #[command(flatten)]
+    round_trips: RoundTripArgs,
+    /// The directory for the results; each run gets a directory in it
+    #[arg(long, default_value = "lab", value_name = "DIR")]
+    out: PathBuf,
+    /// Add this number to all ports of the topology [default: the first free thousand from 10000 on]
+    #[arg(long, value_name = "N")]
+    port_offset: Option<u16>,
 }
 
 impl LabArgs {
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         match &self.command {
+            LabCommand::Plan(args) => return until_stopped(Box::pin(args.run(out))).await,
             LabCommand::List => list(out)?,
-            LabCommand::Run {
-                experiment,
-                out: parent,
-                seconds,
-                rate,
-            } => {
-                let (name, mut experiment) = Experiment::load(experiment)?;
-                experiment.duration_s = seconds.unwrap_or(experiment.duration_s);
-                if let Some(rate) = rate {
-                    experiment.set_rate(*rate);
-                }
-                let dir = new_directory(parent, &name)?;
-                // Such as `steady-1`, so that two runs can be told apart.
-                let name = dir.file_name().unwrap_or_default().to_string_lossy();
-                let results = run(&name, &experiment, &dir, out).await?;
-                let file = dir.join("result.json");
-                let text = serde_json::to_string(&results).unwrap_or_default();
-                fs::write(&file, text).map_err(CommandError::file("write", &file))?;
-                let page = page::write(&dir, std::slice::from_ref(&results))?;
-                summary(&results, out)?;
-                writeln!(out, "\nopen {}", page.display())?;
-            }
+            LabCommand::Run(args) => until_stopped(Box::pin(args.run(out))).await?,
             LabCommand::Compare { a, b } => compare(&read(a)?, &read(b)?, out)?,
             LabCommand::Report { runs } => {
                 let results: Vec<Results> =
                     runs.iter().map(|run| read(run)).collect::<Result<_, _>>()?;
                 if let Some(first) = runs.first() {
-                    writeln!(out, "open {}", page::write(first, &results)?.display())?;
+                    draw(first, &results, results.len() > 2, out)?;
                 }
             }
         }
         Ok(Exit::Success)
     }
+}
+
+impl RunArgs {
+    async fn run(&self, out: &mut dyn Write) -> Result<()> {
+        let (name, mut experiment) = Experiment::load(&self.experiment)?;
+        experiment.duration_s = self.seconds.unwrap_or(experiment.duration_s);
+        if let Some(rate) = self.rate {
+            experiment.set_rate(rate);
+        }
+        let topology = self
+            .cluster
+            .round_trips
+            .apply(experiment.topology_text()?)?;
+        // Find mistakes before a cluster starts.
+        experiment.plans(&Topology::parse("topology", &topology)?)?;
+        let mut runs = Vec::new();
+        for _ in 0..self.repeat {
+            let dir = new_directory(&self.cluster.out, &name)?;
+            // Such as `steady-1`, so that two runs can be told apart.
+            let name = dir.file_name().unwrap_or_default().to_string_lossy();
+            writeln!(out, "{name}: {}", experiment.title)?;
+            let processes = self.cluster.start(&dir, &topology, out).await?;
+            let results = run::run(&name, &experiment, processes).await?;
+            save(&dir.join("result.json"), &results)?;
+            summary(&results, out)?;
+            writeln!(out)?;
+            runs.push(results);
+            draw(&dir, &runs, runs.len() > 1, out)?;
+        }
+        Ok(())
+    }
+}
+
+impl ClusterArgs {
+    async fn start(&self, dir: &Path, topology: &str, out: &mut dyn Write) -> Result<Processes> {
+        writeln!(
+            out,
+            "starting the cluster; its logs are in {}",
+            dir.display()
+        )?;
+        out.flush()?;
+        Processes::start(dir, topology, self.port_offset).await
+    }
+}
+
+/// A signal drops the work, and so kills its nodes.
+async fn until_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        () = stop_signal()? => Err(CommandError::Stopped("interrupted".to_owned())),
+        result = work => result,
+    }
+}
+
+fn save(file: &Path, data: &impl Serialize) -> Result<()> {
+    let text = serde_json::to_string(data).unwrap_or_default();
+    fs::write(file, text).map_err(CommandError::file("write", file))
+}
+
+fn draw(dir: &Path, runs: &[Results], are_repeats: bool, out: &mut dyn Write) -> Result<()> {
+    let page = page::write(
+        dir,
+        page::RUNS,
+        &json!({"runs": runs, "areRepeats": are_repeats}),
+    )?;
+    Ok(writeln!(out, "open {}", page.display())?)
 }
 
 fn list(out: &mut dyn Write) -> Result<()> {
@@ -162,226 +223,6 @@ fn read(dir: &Path) -> Result<Results> {
     Ok(results)
 }
 
-async fn run(
-    name: &str,
-    experiment: &Experiment,
-    dir: &Path,
-    out: &mut dyn Write,
-) -> Result<Results> {
-    writeln!(out, "{name}: {}", experiment.title)?;
-    writeln!(
-        out,
-        "starting the cluster; its logs are in {}",
-        dir.display()
-    )?;
-    out.flush()?;
-    let stop = stop_signal()?;
-    let text = experiment.topology_text()?;
-    let processes = Processes::start(dir, &text);
-    tokio::pin!(stop);
-    let mut processes = tokio::select! {
-        processes = processes => processes?,
-        () = &mut stop => return Err(CommandError::Stopped("interrupted".to_owned())),
-    };
-    let topology = processes.topology.clone();
-    let first = topology.nodes().next().map_or("", |node| &node.http);
-    let client = Client::new(first)?;
-    let mut one_way = BTreeMap::new();
-    for link in client.links().await?.unwrap_or_default() {
-        let half = Duration::from_secs_f64(link.rtt_ms / 2e3);
-        one_way.insert((link.a.clone(), link.b.clone()), half);
-        one_way.insert((link.b, link.a), half);
-    }
-    let plans = experiment.plans(&topology, &one_way)?;
-    let runs = plans.iter().map(|plan| load::run(plan, pending()));
-    let load = try_join_all(runs);
-    let began = Instant::now() + Duration::from_secs(experiment.warmup_s);
-    let began_at = Utc(Clock::wall()).to_string();
-    let mut sampler = Sampler::new(&topology, client.clone(), processes.data());
-    let mut events = Vec::new();
-    let mut round_trips = Vec::new();
-    let bar = ProgressBar::new(experiment.warmup_s + experiment.duration_s);
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} s  {msg}") {
-        bar.set_style(style);
-    }
-    let watched = async {
-        tokio::time::sleep_until(began).await;
-        round_trips = sampler.round_trips().await;
-        for second in 0..=experiment.duration_s {
-            tokio::time::sleep_until(began + Duration::from_secs(second)).await;
-            for event in experiment.event.iter().filter(|event| event.at_s == second) {
-                let what = event.action.to_string();
-                bar.set_message(terminal::escape(what.as_bytes()));
-                events.push(EventPoint {
-                    second: began.elapsed().as_secs_f64(),
-                    what,
-                });
-                apply_action(&event.action, &mut processes, &client).await?;
-            }
-            let running = processes.running.iter();
-            let ids = running
-                .map(|(name, child)| (name.clone(), child.id()))
-                .collect();
-            // The sample belongs to the second before.
-            sampler.sample(second.saturating_sub(1), &ids).await;
-            bar.set_position(experiment.warmup_s + second);
-        }
-        Ok::<_, CommandError>(())
-    };
-    let ended = async {
-        let (reports, watched) = tokio::join!(load, watched);
-        watched.map(|()| reports)
-    };
-    let reports: Vec<Report> = tokio::select! {
-        reports = ended => reports??,
-        () = &mut stop => return Err(CommandError::Stopped("interrupted".to_owned())),
-    };
-    bar.finish_and_clear();
-    let machine = sampler.machine();
-    let mut results = Results {
-        format: FORMAT,
-        name: name.to_owned(),
-        title: experiment.title.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        began: began_at,
-        warnings: Vec::new(),
-        regions: topology
-            .regions
-            .iter()
-            .map(|region| region.name.clone())
-            .collect(),
-        seconds: reports
-            .iter()
-            .map(|report| report.seconds)
-            .fold(0.0, f64::max),
-        events,
-        operations: Vec::new(),
-        series: Vec::new(),
-        lags: Vec::new(),
-        links: sampler.links,
-        nodes: sampler.nodes,
-        round_trips,
-        conflicts: conflicts(&topology, &client).await,
-        written_bytes: 0,
-        trends: Vec::new(),
-        stages: sampler.stages,
-        machine,
-    };
-    for (plan, mut report) in plans.iter().zip(reports) {
-        let changes = report.lines.iter().filter(|line| line.kind != "read");
-        let writes: u64 = changes.map(|line| line.ok).sum();
-        results.written_bytes += writes * plan.workload.value_bytes as u64;
-        if plan.keyspace != DEFAULT_KEYSPACE {
-            add_keyspace_to_kinds(&mut report, &plan.keyspace);
-        }
-        results.operations.extend(report.lines);
-        results.series.extend(report.series);
-        results.lags.extend(report.lags);
-    }
-    if experiment.trends {
-        results.trends = trends::trends(&results, experiment.duration_s);
-    }
-    results.warnings = warnings(&results);
-    Ok(results)
-}
-
-/// Turns `write` into `strong write`, so that the loads of two keyspaces can be told apart.
-fn add_keyspace_to_kinds(report: &mut Report, keyspace: &str) {
-    let lines = report.lines.iter_mut().map(|line| &mut line.kind);
-    let points = report.series.iter_mut().map(|point| &mut point.kind);
-    for kind in lines.chain(points) {
-        *kind = format!("{keyspace} {kind}");
-    }
-}
-
-async fn apply_action(action: &Action, processes: &mut Processes, client: &Client) -> Result<()> {
-    match action {
-        Action::Kill(name) => {
-            for node in nodes_named(&processes.topology, name)? {
-                processes.kill(&node);
-            }
-        }
-        Action::Start(name) => {
-            for node in nodes_named(&processes.topology, name)? {
-                if !processes.running.contains_key(&node) {
-                    processes.start_node(&node)?;
-                }
-            }
-        }
-        Action::Cut(_) | Action::Heal(_) | Action::Link(_) => {
-            let Some((a, b, change)) = action.link_change() else {
-                return Err(CommandError::usage(format!("{action}: name two regions")));
-            };
-            let a = segment(a.as_bytes());
-            let b = if b == "*" {
-                b.to_owned()
-            } else {
-                segment(b.as_bytes())
-            };
-            let path = format!("/v1/dev/links/{a}/{b}");
-            // Each node emulates its side of the link. A node may be down.
-            for node in processes.topology.nodes() {
-                let client = client.at(&node.http);
-                _ = client.post_json::<Value>(&path, &change).await;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The conflicts that all nodes have counted.
-async fn conflicts(topology: &sterna_placement::Topology, client: &Client) -> u64 {
-    let mut sum = 0;
-    for node in topology.nodes() {
-        let text = client
-            .at(&node.http)
-            .get_text("/metrics")
-            .await
-            .unwrap_or_default();
-        let lines = text
-            .lines()
-            .filter(|line| line.starts_with("sterna_conflicts_total"));
-        let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
-        sum += counts.sum::<u64>();
-    }
-    sum
-}
-
-/// Reasons to distrust the results.
-fn warnings(results: &Results) -> Vec<String> {
-    const BUSY: f64 = 0.85;
-    let Machine {
-        busy, generator, ..
-    } = results.machine;
-    let mut warnings = Vec::new();
-    if busy > BUSY {
-        warnings.push(format!(
-            "The processors were busy for {:.0} % of the time. Latencies include waiting for them.",
-            busy * 100.0
-        ));
-    }
-    if generator > 0.5 * busy && busy > BUSY {
-        warnings.push("The load generator used more processor time than the cluster.".to_owned());
-    }
-    let unsent: u64 = results.operations.iter().map(|line| line.unsent).sum();
-    if unsent > 0 {
-        warnings.push(format!(
-            "{unsent} requests were due, but no client was free to send them. The cluster was slower than the rate, or needs \
-             more clients."
-        ));
-    }
-    for link in &results.round_trips {
-        let difference = (link.measured_ms - link.wanted_ms).abs();
-        if difference > 1.0 && difference > link.wanted_ms * 0.05 {
-            warnings.push(format!(
-                "The link {} - {} took {:.1} ms there and back, not {:.1} ms.",
-                link.a, link.b, link.measured_ms, link.wanted_ms
-            ));
-        }
-    }
-    warnings
-}
-
 fn summary(results: &Results, out: &mut dyn Write) -> Result<()> {
     let rows = results.operations.iter().map(|line| {
         vec![
@@ -396,8 +237,16 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<()> {
     let headers = ["region", "kind", ">ops/s", ">p50 ms", ">p99 ms", ">errors"];
     writeln!(out)?;
     write(out, &headers, rows)?;
-    if let Some(line) = stages::largest(&results.stages) {
-        writeln!(out, "\non average, {line}")?;
+    // A mean across events would describe none of the phases.
+    let event = results.events.iter().find(|event| event.second >= 1.0);
+    let mut phases = results
+        .stages
+        .split(|point| event.is_some_and(|it| (point.second + 1) as f64 > it.second));
+    if let Some(line) = phases.next().and_then(stages::largest) {
+        let phase = event
+            .map(|it| format!(", until {}", it.what))
+            .unwrap_or_default();
+        writeln!(out, "\non average, {line}{phase}")?;
     }
     if !results.trends.is_empty() {
         let number = |value: Option<f64>| or_dash(value.map(|it| format!("{it:.1}")));
@@ -433,8 +282,7 @@ fn compare(a: &Results, b: &Results, out: &mut dyn Write) -> Result<()> {
     };
     for one in &a.operations {
         let mut others = b.operations.iter();
-        let is_same =
-            |other: &&load::OpSummary| (&other.region, &other.kind) == (&one.region, &one.kind);
+        let is_same = |other: &&OpSummary| (&other.region, &other.kind) == (&one.region, &one.kind);
         let Some(other) = others.find(is_same) else {
             continue;
         };

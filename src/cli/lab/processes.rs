@@ -27,29 +27,42 @@ pub(super) struct Processes {
     pub(super) running: BTreeMap<String, Child>,
 }
 
-/// Moves all ports of a topology file to free ones.
-fn with_free_ports(text: &str) -> Result<String> {
+/// Moves all ports of a topology file by an offset, or to free ones.
+fn with_free_ports(text: &str, offset: Option<u16>) -> Result<String> {
+    const QUOTES: [char; 2] = ['"', '\''];
     let topology = Topology::parse("topology", text)?;
-    for step in 10..50 {
+    let offsets = offset.map_or(10 * PORT_STEP..=49 * PORT_STEP, |only| only..=only);
+    for offset in offsets.step_by(PORT_STEP.into()) {
         let mut moved = topology.clone();
-        moved.move_ports(step * PORT_STEP);
-        let mut nodes = moved.nodes();
-        if nodes.all(|node| TcpListener::bind(&node.http).is_ok()) {
-            let mut text = text.to_owned();
-            for (old, new) in topology.nodes().zip(moved.nodes()) {
-                let redis = old.redis.as_ref().zip(new.redis.as_ref());
-                let cluster = old.redis_cluster.as_ref().zip(new.redis_cluster.as_ref());
-                let others = [(&old.http, &new.http), (&old.peer, &new.peer)];
-                for (old, new) in others.into_iter().chain(redis).chain(cluster) {
-                    text = text.replace(&format!("\"{old}\""), &format!("\"{new}\""));
-                }
-            }
-            return Ok(text);
+        moved.move_ports(offset);
+        if moved
+            .nodes()
+            .map(|node| TcpListener::bind(&node.http))
+            .collect::<Result<Vec<_>, _>>()
+            .is_ok()
+        {
+            let new: BTreeMap<_, _> = addresses(&topology).zip(addresses(&moved)).collect();
+            let parts = text.split_inclusive(QUOTES).map(|part| {
+                let old = part.trim_end_matches(QUOTES);
+                new.get(old)
+                    .map_or_else(|| part.to_owned(), |new| part.replace(old, new))
+            });
+            return Ok(parts.collect());
         }
     }
     Err(CommandError::usage(
-        "no free ports between 17000 and 56000: stop other clusters of this machine",
+        "the cluster's ports are taken, or above 65535: choose another --port-offset, or stop other clusters of this machine",
     ))
+}
+
+fn addresses(topology: &Topology) -> impl Iterator<Item = &str> {
+    let all = topology.nodes().flat_map(|node| {
+        [&node.http, &node.peer]
+            .into_iter()
+            .chain(&node.redis)
+            .chain(&node.redis_cluster)
+    });
+    all.map(String::as_str)
 }
 
 /// Runs a command of this program, in a directory.
@@ -70,8 +83,8 @@ fn run(dir: &Path, arguments: &[&str]) -> Result<()> {
 
 impl Processes {
     /// Starts all nodes, with their files in `dir`, and waits until they are ready.
-    pub(super) async fn start(dir: &Path, text: &str) -> Result<Self> {
-        let text = with_free_ports(text)?;
+    pub(super) async fn start(dir: &Path, text: &str, port_offset: Option<u16>) -> Result<Self> {
+        let text = with_free_ports(text, port_offset)?;
         let file = dir.join("topology.toml");
         fs::write(&file, &text).map_err(CommandError::file("write", &file))?;
         let topology = Topology::parse("topology.toml", &text)?;
@@ -96,10 +109,14 @@ impl Processes {
         for node in processes.topology.nodes() {
             let client = Client::new(&node.http)?;
             while !client.status().await.is_ok_and(|status| status.ready) {
-                if began.elapsed() > START_MAX {
+                let ended = processes
+                    .running
+                    .iter_mut()
+                    .find_map(|(name, child)| child.try_wait().ok()?.map(|_| name));
+                if ended.is_some() || began.elapsed() > START_MAX {
                     return Err(CommandError::Stopped(format!(
                         "node {} does not get ready: see the logs in {}",
-                        node.name,
+                        ended.unwrap_or(&node.name),
                         dir.display()
                     )));
                 }

@@ -18,6 +18,9 @@ pub(super) struct Results {
     pub(super) version: String,
     /// When the run began, in RFC 3339.
     pub(super) began: String,
+    /// What was run, in words. Empty in the files of earlier releases.
+    #[serde(default)]
+    pub(super) loads: Vec<String>,
     pub(super) machine: Machine,
     /// What a reader must know before trusting the numbers.
     pub(super) warnings: Vec<String>,
@@ -69,6 +72,25 @@ pub(super) struct Machine {
     pub(super) busy: f64,
     /// The share of the load generator.
     pub(super) generator: f64,
+}
+
+impl Machine {
+    pub(super) fn warnings(&self) -> Vec<String> {
+        const BUSY: f64 = 0.85;
+        let mut warnings = Vec::new();
+        if self.busy > BUSY {
+            warnings.push(format!(
+                "The processors were busy for {:.0} % of the time. Latencies include waiting for them.",
+                self.busy * 100.0
+            ));
+            if self.generator > 0.5 * self.busy {
+                warnings.push(
+                    "The load generator used more processor time than the cluster.".to_owned(),
+                );
+            }
+        }
+        warnings
+    }
 }
 
 /// An event, seconds after the warm-up.

@@ -12,6 +12,7 @@ use sterna_wire::StageTotals;
 use sterna_wire::json::Status;
 
 use super::result::{LinkPoint, Machine, NodePoint, RoundTrip, StagePoint};
+use super::round_trips::links;
 use crate::placement::{Region, Topology};
 
 /// Clock ticks per second in `/proc`.
@@ -104,7 +105,7 @@ impl Sampler {
         }
     }
 
-    async fn statuses(&self) -> Vec<Status> {
+    pub(super) async fn statuses(&self) -> Vec<Status> {
         let nodes = self.topology.nodes();
         let client = self
             .client
@@ -194,13 +195,12 @@ impl Sampler {
                 }
             }
         }
-        let name = |id| self.topology.region(id).map(|region| region.name.clone());
-        let links = self.topology.links.iter().filter_map(|link| {
-            let (a, b) = (name(link.between.0)?, name(link.between.1)?);
+        let links = links(&self.topology).filter_map(|(a, b, rtt)| {
+            let (a, b) = (a.name.clone(), b.name.clone());
             let found = |a: &String, b: &String| measured.get(&(a.clone(), b.clone())).copied();
             let measured_ms = found(&a, &b)?.min(found(&b, &a)?);
             Some(RoundTrip {
-                wanted_ms: link.shape.rtt.as_secs_f64() * 1e3,
+                wanted_ms: rtt.as_secs_f64() * 1e3,
                 measured_ms,
                 a,
                 b,

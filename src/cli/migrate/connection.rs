@@ -120,7 +120,7 @@ impl Connection {
 }
 
 /// Appends a command in RESP.
-pub(super) fn encode(command: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+pub(crate) fn encode(command: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     // Writing to memory does not fail.
     _ = write!(out, "*{}\r\n", command.len());
     for word in command {

@@ -17,6 +17,8 @@ mod spool;
 mod target;
 mod translate;
 
+pub(super) use connection::encode;
+
 use bytes::Bytes;
 
 pub(super) use export::export;

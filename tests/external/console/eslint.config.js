@@ -10,7 +10,7 @@ export default [
   js.configs.recommended,
   { rules: { eqeqeq: "error", "prefer-const": "error", "no-var": "error" } },
   {
-    files: ["src/console/assets/**"],
+    files: ["src/console/assets/**", "src/cli/lab/assets/**"],
     languageOptions: { globals: globals.browser },
     rules: {
       "no-restricted-properties": ["error", ...HTML_SINKS.map((property) => ({ property, message: "Keys and values must stay text: use dom.js." }))],

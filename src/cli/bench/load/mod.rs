@@ -8,10 +8,10 @@
 
 mod ack_log;
 mod arrivals;
-mod churn;
 mod connection;
 mod lag;
 mod leaders;
+mod redis;
 mod report;
 mod run;
 mod stats;
@@ -68,10 +68,11 @@ pub(crate) struct Plan {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Protocol {
-    /// Clients run the plan's workload.
     Http,
-    /// Clients write short-lived sessions, hashes and jobs. Of the plan's workload, only the value size applies.
+    /// `GET` and `SET`.
     Redis,
+    /// Redis clients write short-lived sessions, hashes and jobs. Of the plan's workload, only the value size applies.
+    RedisChurn,
 }
 
 /// The nodes of a region.

@@ -30,7 +30,7 @@ pub(crate) struct Point {
     pub(crate) region: String,
     /// `read`, `write` or `update`.
     pub(crate) kind: String,
-    /// When the requests were due, in seconds since the end of the warm-up.
+    /// When the requests ended, in seconds since the end of the warm-up.
     pub(crate) second: u64,
     pub(crate) ok: u64,
     /// Operations that failed, or have an unknown outcome.
@@ -66,6 +66,9 @@ pub(crate) struct OpSummary {
     /// The latency percentiles 0 to 100, in microseconds. Empty unless the plan has `has_series`.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub(crate) distribution: Vec<u64>,
+    /// Like `distribution`, in ten steps for each nine: index 10 has 90 %, and 40 has 99.99 %. It ends where operations are too few.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub(crate) tail: Vec<u64>,
 }
 
 /// Quantiles of durations, in microseconds.
@@ -173,6 +176,11 @@ impl OpSummary {
             errors: stats.errors.clone(),
             distribution: (0..=100u32)
                 .map(|percent| stats.latency.quantile(f64::from(percent) / 100.0))
+                .collect(),
+            tail: (0..=40)
+                .map(|step| 10f64.powf(f64::from(step) / 10.0))
+                .take_while(|one_in| *one_in <= stats.ok as f64)
+                .map(|one_in| stats.latency.quantile(1.0 - one_in.recip()))
                 .collect(),
         }
     }

@@ -16,13 +16,22 @@ use super::leaders::Leaders;
 use super::report::{LagSummary, OpSummary, Point, Report};
 use super::worker::{RegionRun, Worker};
 use super::workload::{Mix, OP_ID_BYTES, Stream};
-use super::{Plan, Protocol, Until, churn, lag};
+use super::{Plan, Protocol, Until, lag, redis};
 use crate::cli::{CommandError, Result};
 
 /// The time that workers have to connect before the first request is due.
 const LEAD: Duration = Duration::from_millis(50);
 /// The end of an open loop that stops after a number of operations.
 const FAR: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The thread of an open loop must end even if its run is dropped.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
 
 /// Runs a plan. Stops early when `interrupt` resolves, and returns the results until then.
 pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Result<Report> {
@@ -34,6 +43,7 @@ pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Res
         Until::Count(_) => None,
     };
     let stop = Arc::new(AtomicBool::new(false));
+    let _stops_timer = StopOnDrop(&stop);
     let mut watchers = JoinSet::new();
     let (mut samplers, pairs) = match &plan.lag {
         Some(lag) => lag::start(plan, lag, start, &mut watchers),
@@ -99,7 +109,10 @@ pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Res
         .flat_map(|region| lines(region, elapsed))
         .collect();
     if !plan.has_series {
-        lines.iter_mut().for_each(|line| line.distribution.clear());
+        for line in &mut lines {
+            line.distribution.clear();
+            line.tail.clear();
+        }
     }
     let series = regions.iter().flat_map(|region| points(region)).collect();
     let unlogged = (regions.iter())
@@ -159,18 +172,28 @@ fn escape(text: &str) -> String {
 fn start_workers(plan: &Plan, regions: &[Arc<RegionRun>], workers: &mut JoinSet<()>) {
     let mut id = 0;
     for (region, nodes) in regions.iter().zip(&plan.regions) {
-        let addresses = nodes.nodes.iter().cycle();
-        for (n, address) in (0..usize::from(plan.concurrency.max(1))).zip(addresses) {
-            if plan.protocol == Protocol::Redis {
-                workers.spawn(churn::run(Arc::clone(region), n, address.clone()));
-                continue;
-            }
-            let nodes = nodes.nodes.clone();
-            let connection =
-                Connection::new(nodes, n, plan.consistency, plan.timeout, &plan.access);
+        for n in 0..usize::from(plan.concurrency.max(1)) {
+            let (region, nodes) = (Arc::clone(region), nodes.nodes.clone());
             let seed = plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let stream = Stream::new(&plan.workload, seed.wrapping_add(id));
-            workers.spawn(Worker::new(Arc::clone(region), id, connection, stream).run());
+            match plan.protocol {
+                Protocol::Http => {
+                    let connection =
+                        Connection::new(nodes, n, plan.consistency, plan.timeout, &plan.access);
+                    workers.spawn(Worker::new(region, id, connection, stream).run())
+                }
+                Protocol::Redis => workers.spawn(redis::get_and_set(
+                    region,
+                    id,
+                    redis::Connection::new(nodes, n, &plan.keyspace),
+                    stream,
+                )),
+                Protocol::RedisChurn => workers.spawn(redis::churn(
+                    region,
+                    n,
+                    redis::Connection::new(nodes, n, &plan.keyspace),
+                )),
+            };
             id += 1;
         }
     }

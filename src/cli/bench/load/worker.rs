@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, Uri};
@@ -141,10 +140,7 @@ impl Worker {
                 }
             }
             let acked = Instant::now();
-            if is_measured {
-                let latency = acked.saturating_duration_since(due);
-                self.region.count(request.kind, &outcome, due, latency);
-            }
+            self.region.count(request.kind, &outcome, due, acked);
             self.finish(request, &outcome, sent, acked);
             if let Some(pause) = self.connection.pause() {
                 tokio::time::sleep(pause).await;
@@ -261,12 +257,17 @@ impl RegionRun {
             .is_ok()
     }
 
-    pub(super) fn count(&self, kind: Kind, outcome: &Outcome, due: Instant, latency: Duration) {
+    /// Records an operation, unless it belongs to the warm-up. A time series goes by its end: what was due says nothing about throughput.
+    pub(super) fn count(&self, kind: Kind, outcome: &Outcome, due: Instant, ended: Instant) {
+        let time = if self.seconds.is_some() { ended } else { due };
+        let Some(elapsed) = time.checked_duration_since(self.measure_from) else {
+            return;
+        };
+        let latency = ended.saturating_duration_since(due);
         if let Some(seconds) = &self.seconds {
-            let second = due.saturating_duration_since(self.measure_from).as_secs();
             let mut seconds = seconds.lock().unwrap_or_else(PoisonError::into_inner);
             seconds
-                .entry((second, kind))
+                .entry((elapsed.as_secs(), kind))
                 .or_insert_with(OpStats::coarse)
                 .add(outcome, latency);
         }

@@ -1,0 +1,86 @@
+// Draws plan.json; see docs/reference/lab-files.md.
+
+import { STAGES, add, circumstances, data, main, section, short, table, unique } from "./elements.js";
+
+/**
+ * @typedef {Record<"region" | "operation" | "level" | "other", string> & {samples: number, limit_ms: number,
+ *   median_ms: number | null, p90_ms: number | null, blame: [string, number] | null}} Figure
+ */
+/**
+ * @type {Parameters<typeof circumstances>[0] & {regions: string[], figures: Figure[], warnings: string[], topology: string,
+ *   value_bytes: number, rate: number, round_trips: {a: string, b: string, ms: number, source: keyof typeof SOURCES}[],
+ *   advice: {leader: string, sentences: string[], command: string} | null}}
+ */
+const plan = data;
+const longest = Math.max(...plan.figures.map(figure => Math.max(figure.median_ms ?? 0, figure.limit_ms)));
+
+const SOURCES = { given: "given with --rtt", aws: "measured between the AWS regions there", distance: "estimated from the distance" };
+/** @type {Record<string, string>} */
+const MEANINGS = {
+  ...Object.fromEntries(STAGES.map(stage => [stage.name, stage.meaning])),
+  asking: "the region asks those that have written which changes it needs, and waits for the answer",
+  acknowledging: "the other regions merge the write, and report that they have it",
+  serving: "the way between client and node",
+  reading: "finding the value; unless the read is eventual, the leader first confirms that it leads",
+};
+
+/** @type {(figure: Figure | undefined) => Node | string} */
+const cell = figure => {
+  if (!figure) return "";
+  if (figure.median_ms === null) return "failed";
+  const box = document.createElement("div");
+  box.title = `90 % of ${figure.samples} samples took at most ${short(figure.p90_ms)} ms`;
+  add(box, "b", `${figure.median_ms.toFixed(figure.median_ms < 10 ? 1 : 0)} ms`);
+  add(box, "span", ` limit ${figure.limit_ms.toFixed(figure.limit_ms && figure.limit_ms < 10 ? 1 : 0)}`, "soft");
+  const bar = add(box, "div", undefined, "wait");
+  add(bar, "i", undefined, "limit").style.width = `${100 * figure.limit_ms / longest}%`;
+  add(bar, "i", undefined, "extra").style.width = `${100 * Math.max(0, figure.median_ms - figure.limit_ms) / longest}%`;
+  if (figure.blame) add(box, "div", `${figure.blame[0]} adds ${figure.blame[1].toFixed(0)} ms`, "blame");
+  return box;
+};
+
+/** A table with a column for each region. `rowOf` names a figure's row, if it has one. @type {(rowOf: (figure: Figure) => string | false) => void} */
+const figureTable = rowOf => {
+  const figures = plan.regions.flatMap(other => plan.figures.filter(figure => figure.other === other && rowOf(figure)));
+  table(["users in", ...plan.regions], [...Map.groupBy(figures, rowOf)].map(([name, row]) =>
+    [`${name}`, ...plan.regions.map(region => cell(row.find(figure => figure.region === region)))]), "data waits");
+  for (const stage of unique(figures.flatMap(figure => figure.blame?.[0] ?? []))) add(main, "p", `${stage}: ${MEANINGS[stage]}.`, "blame");
+};
+
+add(main, "h1", `What users wait for in ${new Intl.ListFormat("en-GB").format(plan.regions)}`);
+const legend = add(main, "p", "Medians: ");
+add(legend, "i", undefined, "key limit").after(" the limit that the links set, and ");
+add(legend, "i", undefined, "key extra").after(" what Sterna adds on this machine.");
+plan.warnings.forEach(warning => add(main, "div", warning, "warning"));
+
+section("Reads and writes", "The default level is regional. At all_regions, the limit is a round trip to the farthest region.");
+figureTable(({ level, operation, region, other }) => level !== "strong" && region === other && `${level} ${operation}`);
+
+section("Locks: a strong keyspace, by its leader", "The limit is a round trip to the leader, and one from there to the nearest majority.");
+for (const wanted of ["write", "read"]) {
+  figureTable(({ level, operation, other }) => level === "strong" && operation === wanted
+    && `${operation}, ${other} leads${other === plan.advice?.leader ? " (best)" : ""}`);
+}
+
+section("Replication lag", "From the reply to a write until a read elsewhere finds it. The limit is one way.");
+figureTable(({ operation, other }) => operation === "lag" && `written in ${other}`);
+
+section("A session that moves", "The worst case: a read with the token of a write that another region has just answered. The limit is one way.");
+figureTable(({ operation, other }) => operation === "session" && `coming from ${other}`);
+
+if (plan.advice) {
+  section("Advice");
+  plan.advice.sentences.forEach(sentence => add(main, "p", sentence));
+  add(main, "pre", plan.advice.command);
+}
+
+section("What was measured");
+add(main, "p", `HTTP clients sent up to ${plan.rate} requests a second in all, with values of ${plan.value_bytes} bytes, to three nodes in each `
+  + `region. Each figure has at least ${Math.min(...plan.figures.map(figure => figure.samples))} samples. Where it exceeds its limit by over `
+  + "10 % plus 5 ms, the stage that adds most is named. Add the way from your users to their region, and a few milliseconds between zones.");
+table(["link", "round trip", "source"], plan.round_trips.map(({ a, b, ms, source }) => [`${a} – ${b}`, `${ms} ms`, SOURCES[source]]));
+add(main, "p", "The AWS pings are from 5 June 2020, by vitorenesduarte/fantoch (MIT or Apache-2.0). Estimates differ from them by 12 % in the "
+  + "median, and by up to 42 %. Give your own with --rtt.", "soft");
+add(main, "p", circumstances(plan), "soft");
+section("Topology", "sterna dev --topology FILE starts it again.");
+add(main, "pre", plan.topology);

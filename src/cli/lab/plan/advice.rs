@@ -1,0 +1,101 @@
+//! What follows from the figures of a plan.
+
+use serde::Serialize;
+use sterna_core::Consistency;
+
+use super::case::{Case, Figure, Operation};
+use super::network::Network;
+
+/// Strong keyspaces need shorter round trips.
+const STRONG_RTT_MAX_MS: f64 = 400.0;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Advice<'a> {
+    /// The best leader of a strong keyspace, if all regions have equally many clients.
+    pub(super) leader: &'a str,
+    pub(super) sentences: Vec<String>,
+    pub(super) command: String,
+}
+
+/// `None` if figures are missing.
+pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Option<Advice<'a>> {
+    let medians = |operation, level, other: Option<&str>| {
+        let fits = |case: Case<'_>| {
+            (case.operation, case.level) == (operation, level)
+                && other.is_none_or(|it| it == case.other)
+        };
+        figures
+            .iter()
+            .filter(|it| fits(it.case))
+            .map(|it| it.median_ms)
+            .collect::<Option<Vec<f64>>>()
+    };
+    let slowest = |operation, level| {
+        medians(operation, level, None)?
+            .into_iter()
+            .reduce(f64::max)
+    };
+    let mut sentences = vec![
+        format!(
+            "Keep the default level, regional, where you can: a write takes up to {:.0} ms, and other regions show it up to {:.0} ms \
+             later. At all_regions, it takes up to {:.0} ms, and fails while a region is away.",
+            slowest(Operation::Write, Consistency::Regional)?,
+            slowest(Operation::Lag, Consistency::Eventual)?,
+            slowest(Operation::Write, Consistency::AllRegions)?,
+        ),
+        format!(
+            "For users who change regions, pass on the session token. Right after a write elsewhere, a read then waits up to {:.0} ms.",
+            slowest(Operation::Session, Consistency::Regional)?
+        ),
+    ];
+
+    let choices = network.regions.iter().map(|&leader| {
+        let times = medians(Operation::Write, Consistency::Strong, Some(leader))?;
+        Some((leader, mean(&times), times.into_iter().reduce(f64::max)?))
+    });
+    let mut choices: Vec<_> = choices.collect::<Option<_>>()?;
+    choices.sort_by(|a, b| a.1.total_cmp(&b.1));
+    let &[(leader, average, worst), (second, second_average, _)] = choices.first_chunk()?;
+    sentences.push(format!(
+        "Let {leader} lead your locks: a strong write then takes {average:.0} ms on average over the regions, and {worst:.0} ms in the \
+         farthest. With {second}, the average is {second_average:.0} ms. If one region has most clients, choose by its column instead."
+    ));
+
+    let others = Vec::from_iter(network.regions.iter().copied().filter(|it| *it != leader));
+    let mut successors = Vec::from_iter(others.iter().map(|&next| {
+        let ways = Vec::from_iter(others.iter().map(|client| network.rtt(client, next)));
+        (
+            next,
+            network
+                .majority(next, Some(leader))
+                .map(|ms| ms + mean(&ways)),
+        )
+    }));
+    successors.sort_by(|a, b| a.1.unwrap_or_default().total_cmp(&b.1.unwrap_or_default()));
+    sentences.push(match successors.first()? {
+        (next, Some(ms)) => format!("If {leader} is lost, {next} should take over. The round trips alone then make the average {ms:.0} ms."),
+        (_, None) => "With two regions, a strong keyspace stops when either is lost. Add a third; one node is enough.".to_owned(),
+    });
+    let too_long = network
+        .round_trips
+        .iter()
+        .filter(|it| it.ms >= STRONG_RTT_MAX_MS);
+    sentences.extend(too_long.map(|it| format!("{} and {} are too far apart for one strong keyspace: leave one of them out of its regions.", it.a, it.b)));
+
+    let (rest, replication) = (
+        Vec::from_iter(successors.iter().map(|it| it.0)).join(","),
+        network.replication(),
+    );
+    let command = format!(
+        "sterna keyspace create locks --redis --strong --replication {replication} --regions {leader},{rest}"
+    );
+    Some(Advice {
+        leader,
+        sentences,
+        command,
+    })
+}
+
+fn mean(times: &[f64]) -> f64 {
+    times.iter().sum::<f64>() / times.len() as f64
+}
