@@ -41,6 +41,7 @@ impl ClientWrite {
             WriteOp::Put { .. } | WriteOp::ChangeSet { .. } | WriteOp::ChangeMap { .. } => {
                 self.ttl.or(keyspace.ttl)
             }
+            WriteOp::Edit(_) => self.ttl,
             WriteOp::Delete { .. }
             | WriteOp::Add(_)
             | WriteOp::ResetCounter
@@ -81,6 +82,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::Edit(_)
         | WriteOp::Flush(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
@@ -100,6 +102,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::Edit(_)
         | WriteOp::Flush(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,

@@ -39,6 +39,7 @@ impl WriteKind {
             | WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::Edit(_)
             | WriteOp::Flush(_) => false,
         };
         match (adds, write.condition) {

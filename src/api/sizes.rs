@@ -39,6 +39,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::Edit(_)
         | WriteOp::Flush(_) => Ok(()),
     }
 }

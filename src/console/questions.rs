@@ -39,12 +39,16 @@ pub(super) struct KeyQuestion {
     pub(super) keyspace: KeyspaceId,
     /// The key in its stored form.
     pub(super) key: Blob,
+    /// The elements to skip.
+    #[serde(default)]
+    pub(super) offset: u16,
 }
 
 impl KeyQuestion {
     /// Reads the key through `node`.
     pub(super) async fn answer(&self, node: &impl NodeHandle) -> Result<KeyCopy, String> {
-        let read = KeyCopy::read(node, self.keyspace, self.key.0.clone(), READ_TIME_MAX);
+        let key = self.key.0.clone();
+        let read = KeyCopy::read(node, self.keyspace, key, self.offset, READ_TIME_MAX);
         Ok(read.await?)
     }
 }

@@ -102,6 +102,8 @@ pub enum Feature {
     TokenKeyspaces,
     /// The starts and pending entries of a consumer group name its generation.
     GroupGenerations,
+    /// Conditional edits of all elements, and pages of an inspection.
+    Edits,
 }
 
 impl Feature {
@@ -141,6 +143,7 @@ impl Feature {
             | Self::RegionPeer
             | Self::Generations
             | Self::GroupGenerations
+            | Self::Edits
             | Self::TokenKeyspaces => 8,
         }
     }

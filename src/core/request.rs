@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{CommandBatch, KeyRequest, LEADER_GRACE, Task, TaskOutcome};
 use crate::state::{
-    FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate, Life,
-    ListPage, ListQuery, LiveValue, MembersPage, Value,
+    Edit, FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate,
+    Life, ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::{
     Collection, Conflict, Dot, Duration, Element, KeyspaceId, RegionId, Timestamp, TrimRange,
@@ -102,6 +102,8 @@ pub enum Operation {
     SlotFeed(u16, Box<FeedQuery>),
     /// The client that blocked in this partition at this time has left, so its wake-up passes to another. Since cluster version 8.
     StopWaiting(u16, Wall),
+    /// [`Operation::Inspect`] that skips this many elements. Since cluster version 8.
+    InspectFrom(u16, Bytes, u16),
 }
 
 impl Operation {
@@ -470,6 +472,8 @@ pub enum WriteOp {
     LifecycleUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
     /// Flushes one database of a cache, or all: older keys are deleted when they arrive from other regions. Since cluster version 8.
     Flush(Option<u8>),
+    /// A compare-and-set of any element. Since cluster version 8.
+    Edit(Box<Edit>),
 }
 
 impl WriteOp {
@@ -485,6 +489,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
+            Self::Edit(edit) => edit.size(),
             Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.size(),
             Self::Delete { .. }
             | Self::Add(_)
@@ -506,6 +511,7 @@ impl WriteOp {
             | Self::Add(_)
             | Self::ResetCounter
             | Self::Clear(_)
+            | Self::Edit(_)
             | Self::Flush(_) => 1,
         }
     }
@@ -520,6 +526,7 @@ impl WriteOp {
             Self::Update(update) | Self::LifecycleUpdate(update, ..) => {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
+            Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),
             Self::Put { .. } | Self::Add(_) => false,
         }
     }

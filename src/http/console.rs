@@ -13,9 +13,13 @@ use crate::console::{FILES, inspect};
 use super::data::list::{ListParameters, page_response};
 use super::http_api::HttpApi;
 use super::problem::{Code, Problem};
+use super::request::body::BodyLimit;
 use super::request::path::{bad_query, decode, decode_name, parse_database, query_bytes};
 use super::request::web_pages::refuse_foreign;
 use super::response::{empty, json, with_type};
+
+/// An edit must fit into one write of a strong keyspace.
+const EDIT_LIMIT: BodyLimit = BodyLimit::new(1 << 20, "edit");
 
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -87,7 +91,8 @@ pub(super) async fn search<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     http.api.check_inspection_version()?;
     let parameters = ListParameters::parse(&http.api, uri, Listed::Keys, &request)?;
-    let page = inspect::search(&http.api, parameters.query, parameters.database, &request);
+    let (database, pattern) = (parameters.database, &parameters.pattern);
+    let page = inspect::search(&http.api, parameters.query, database, pattern, &request);
     Ok(page_response(http, page.await?, &request))
 }
 
@@ -100,16 +105,35 @@ pub(super) async fn compare<N: NodeHandle>(
     uri: &Uri,
 ) -> Result<Response, Problem> {
     let keyspace = http.api.keyspace(&decode_name(keyspace)?)?;
-    let key = Bytes::from(decode(key)?.into_owned());
-    inspect::check_comparison(&http.api, caller, &key)?;
-    let mut database = 0;
+    let mut key = Bytes::from(decode(key)?.into_owned());
+    let (mut database, mut offset) = (0, 0);
     for (name, value) in query_bytes(uri)? {
-        if name != "database" {
-            let message = format!("unknown parameter `{name}`: this route takes database");
-            return Err(bad_query(message));
+        match name.as_str() {
+            "database" => database = parse_database(&value, keyspace)?,
+            "key" => key = value.into(),
+            "offset" => {
+                http.api.check_paging_version()?;
+                let number = String::from_utf8_lossy(&value).parse();
+                offset = number.map_err(|_invalid| bad_query("offset must be 0 to 65535"))?;
+            }
+            _ => {
+                let message = format!("unknown parameter `{name}`: use database, key or offset");
+                return Err(bad_query(message));
+            }
         }
-        database = parse_database(&value, keyspace)?;
     }
-    let comparison = inspect::compare(&http.console, keyspace, database, key).await;
+    inspect::check_comparison(&http.api, caller, &key)?;
+    let comparison = inspect::compare(&http.console, keyspace, database, key, offset).await;
     Ok(json(&comparison))
+}
+
+/// `POST /v1/keys/{keyspace}`.
+pub(super) async fn edit<N: NodeHandle>(
+    http: &HttpApi<N>,
+    request: RequestContext<'_>,
+    body: Body,
+) -> Result<Response, Problem> {
+    let (edit, _permit) = EDIT_LIMIT.read_json(body, &http.api.budget).await?;
+    Box::pin(http.api.edit(edit, &request)).await?;
+    Ok(json(&serde_json::Map::new()))
 }

@@ -14,7 +14,7 @@ use crate::api::{Caller, ErrorKind, NodeHandle, Privilege};
 use crate::console;
 
 use super::admin::{keyspaces, status, tokens, topology};
-use super::console::{compare, search};
+use super::console::{compare, edit, search};
 use super::data::{batch, changes, conflicts, list, wait};
 use super::dev;
 use super::dev::playground::{self, Action};
@@ -45,6 +45,7 @@ pub(super) enum Endpoint {
     Key,
     List(Listed),
     Compare,
+    Edit,
     Wait,
     BatchGet,
     BatchPut,
@@ -109,7 +110,7 @@ const SET: &str = "/v1/set/{keyspace}/{key}";
 const KEYSPACE: &str = "/v1/keyspaces/{keyspace}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 59] = [
+pub(super) const ROUTES: [Route; 60] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -132,6 +133,7 @@ pub(super) const ROUTES: [Route; 59] = [
     listing("/v1/map/{keyspace}", Listed::Collections(Collection::Map)),
     listing("/v1/conflicts/{keyspace}", Listed::Conflicts),
     listing("/v1/keys/{keyspace}", Listed::Keys),
+    route(Verb::Post, "/v1/keys/{keyspace}", Endpoint::Edit),
     route(Verb::Get, "/v1/keys/{keyspace}/{key}", Endpoint::Compare),
     route(Verb::Get, "/v1/wait", Endpoint::Wait),
     route(Verb::Post, "/v1/batch/{keyspace}/get", Endpoint::BatchGet),
@@ -228,7 +230,7 @@ impl Endpoint {
             Self::Key | Self::List(_) | Self::Compare | Self::BatchGet | Self::Changes => {
                 Privilege::Read
             }
-            Self::BatchPut | Self::WriteChanges => Privilege::Write,
+            Self::BatchPut | Self::WriteChanges | Self::Edit => Privilege::Write,
             Self::Topology
             | Self::ChangeTopology
             | Self::ListKeyspaces
@@ -316,6 +318,7 @@ impl Route {
                 )
                 .await
             }
+            Endpoint::Edit => edit(http, context(&[])?, body).await,
             Endpoint::Wait => wait::wait(http, uri, &options).await,
             Endpoint::BatchGet => batch::get(http, context(READ_OPTIONS)?, body).await,
             Endpoint::BatchPut => batch::put(http, context(&[OptionHeader::Session])?, body).await,

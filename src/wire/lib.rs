@@ -4,6 +4,7 @@
 
 mod blob;
 pub mod change_record;
+pub mod edit;
 pub mod header;
 pub mod json;
 pub mod rdb;

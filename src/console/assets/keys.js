@@ -1,7 +1,7 @@
-// Searches keys by prefix, and shows the chosen one beside the list.
+// Searches keys by prefix or pattern, and shows the chosen one beside the list.
 
 import { request } from "./api.js";
-import { asText, percentEncoded } from "./bytes.js";
+import { asName, asText, parseName, percentEncoded } from "./bytes.js";
 import { h, submitted } from "./dom.js";
 import { plural } from "./format.js";
 import { keyCard } from "./key.js";
@@ -9,7 +9,7 @@ import { Action, redraw, watchKeyspaceNames } from "./live.js";
 import { button, card, failure, heading, pending } from "./widgets.js";
 
 /** @import { Context, Keyspace, ListedKey } from "./types.js" */
-/** @typedef {{keyspace: string, database?: number, prefix?: string, key?: string}} Place `key` is percent-encoded */
+/** @typedef {{keyspace: string, database?: number, prefix?: string, key?: string, offset?: number}} Place `key` is percent-encoded */
 
 const PAGE_KEYS = 100;
 /** Pages may be empty. A search pauses after so many, because each costs the node a scan. */
@@ -20,9 +20,9 @@ const DATABASES = 16;
 let search;
 
 /** @param {Place} place */
-export function keysAddress({ keyspace, database, prefix, key }) {
-  const query = new URLSearchParams({ ...(prefix && { prefix }), ...(database && { database: String(database) }) });
-  return `#/keys/${keyspace}${key ? `/${key}` : ""}${query.size > 0 ? `?${query}` : ""}`;
+export function keysAddress({ keyspace, database, prefix, key, offset }) {
+  const query = new URLSearchParams({ ...(prefix && { prefix }), ...(database && { database: String(database) }), ...(offset && { offset: String(offset) }) });
+  return `#/keys/${keyspace}${key === undefined ? "" : `/${key}`}${query.size > 0 ? `?${query}` : ""}`;
 }
 
 addEventListener("hashchange", () => {
@@ -40,7 +40,8 @@ export function keys(context) {
   if (!keyspace) return [heading("Keys"), h("p.empty", null, "There is no keyspace that this token may read.")];
   const database = keyspace.merge === "redis" ? Number(query.get("database")) || 0 : 0;
   const place = { keyspace: keyspace.name, database, prefix: query.get("prefix") ?? "", key: path[1] };
-  if (search?.address !== keysAddress({ ...place, key: "" })) search = new Search(place);
+  if (search?.address !== keysAddress({ ...place, key: undefined })) search = new Search(place);
+  const chosen = { keyspace, database, key: place.key, offset: Number(query.get("offset")) || 0 };
   const hint = "Choose a key to see it in every region, side by side.";
   return [
     heading("Keys", access.prefix && h("p.muted", null, "This token allows keys that begin with ", h("code", null, asText(access.prefix)))),
@@ -49,7 +50,7 @@ export function keys(context) {
       "div.browser",
       null,
       results(search, place, keyspace.strong ? undefined : cluster.region),
-      place.key ? keyCard(context, { keyspace, database, key: place.key }, searchAgain) : h("div.card", null, h("p.empty", null, hint)),
+      path.length > 1 ? keyCard(context, chosen, searchAgain, (offset) => keysAddress({ ...place, offset })) : h("div.card", null, h("p.empty", null, hint)),
     ),
   ];
 }
@@ -62,7 +63,7 @@ function searchAgain() {
 /**
  * @param {Keyspace[]} all
  * @param {Keyspace} keyspace
- * @param {Required<Place>} place
+ * @param {Place & {database: number, prefix: string}} place
  */
 function searchForm(all, keyspace, place) {
   const go = (/** @type {Partial<Place>} */ change) => {
@@ -78,20 +79,20 @@ function searchForm(all, keyspace, place) {
       label,
       h(
         "select",
-        { onchange: (/** @type {Event} */ event) => go({ key: "", ...change(/** @type {HTMLSelectElement} */ (event.target).value) }) },
+        { onchange: (/** @type {Event} */ event) => go({ key: undefined, ...change(/** @type {HTMLSelectElement} */ (event.target).value) }) },
         options.map((option) => h("option", { selected: option === chosen }, option)),
       ),
     );
   const open = () => {
     const { value } = /** @type {HTMLInputElement} */ (document.querySelector("input[name=prefix]"));
-    if (value) go({ key: percentEncoded(value) });
+    if (value) go({ key: percentEncoded(parseName(value)) });
   };
   return h(
     "form.search",
     { role: "search", onsubmit: submitted((field) => go({ prefix: field("prefix") })) },
     choice("Keyspace", all.map(({ name }) => name), keyspace.name, (name) => ({ keyspace: name, database: 0 })),
     keyspace.merge === "redis" && choice("Database", [...Array(DATABASES).keys()], place.database, (number) => ({ database: Number(number) })),
-    h("label.wide", null, "Prefix or key", h("input.data", { name: "prefix", value: place.prefix, autocomplete: "off", autocapitalize: "off", spellcheck: "false" })),
+    h("label.wide", null, "Prefix, pattern or key", h("input.data", { name: "prefix", placeholder: "user:*:cart", value: place.prefix, autocomplete: "off", autocapitalize: "off", spellcheck: "false" })),
     h("button.primary", null, "Search"),
     button("Open key", open, { title: "Opens the key with exactly this name, also if only another region has it" }),
   );
@@ -107,11 +108,11 @@ function results(search, place, region) {
   const items = found.map(({ key, type }) => {
     const encoded = percentEncoded(key);
     const props = { href: keysAddress({ ...place, key: encoded }), "aria-current": encoded === place.key ? "true" : null };
-    return h("li", { key: encoded }, h("a", props, h("span.data", null, asText(key)), h("small", null, type)));
+    return h("li", { key: encoded }, h("a", props, h("span.data", null, asName(key)), h("small", null, type)));
   });
-  const nothing = cursor ? "No key so far." : place.prefix ? "No key begins with this prefix." : "This keyspace has no keys here yet.";
+  const nothing = cursor ? "No key so far." : place.prefix ? "No key matches." : "This keyspace has no keys here yet.";
   const advice = [
-    place.prefix && "The prefix is taken literally, without patterns or escapes. ",
+    place.prefix && "A pattern with *, ? or [a-z] must match the whole key. Text in double quotes is a literal prefix. ",
     region && `Only the keys in ${region}, the region of this node, are listed. “Open key” also finds a key of another region, by its whole name.`,
   ];
   return card(
@@ -130,10 +131,13 @@ class Search {
   cursor = null;
   action = new Action();
 
-  /** @param {Required<Place>} place */
+  /** @param {Place & {database: number, prefix: string}} place */
   constructor(place) {
-    this.address = keysAddress({ ...place, key: "" });
-    const query = [`limit=${PAGE_KEYS}`, place.prefix && `prefix=${percentEncoded(place.prefix)}`, place.database && `database=${place.database}`];
+    this.address = keysAddress({ ...place, key: undefined });
+    const text = parseName(place.prefix);
+    const isPattern = typeof text === "string" && /[*?[]/.test(text);
+    const prefix = percentEncoded(isPattern ? text.split(/[*?[\\]/)[0] : text);
+    const query = [`limit=${PAGE_KEYS}`, prefix && `prefix=${prefix}`, isPattern && `pattern=${percentEncoded(text)}`, place.database && `database=${place.database}`];
     this.path = `/v1/keys/${place.keyspace}?${query.filter(Boolean).join("&")}`;
     void this.more();
   }

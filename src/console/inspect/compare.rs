@@ -43,6 +43,8 @@ enum State {
     Answered {
         #[serde(skip_serializing_if = "Option::is_none")]
         variant: Option<usize>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        etag: Option<String>,
         #[serde(flatten)]
         preview: Preview,
     },
@@ -61,7 +63,10 @@ pub(crate) fn check_comparison<N: NodeHandle>(
     key: &[u8],
 ) -> Result<(), Error> {
     caller.check_key(key)?;
-    check_sizes(&api.topology.limits, key, 0)?;
+    // Redis clients may use the empty key.
+    if !key.is_empty() {
+        check_sizes(&api.topology.limits, key, 0)?;
+    }
     api.check_inspection_version()
 }
 
@@ -71,6 +76,7 @@ pub(crate) async fn compare<N: NodeHandle>(
     keyspace: &Keyspace,
     database: u8,
     key: Bytes,
+    offset: u16,
 ) -> impl Serialize {
     let api = &console.api;
     let stored = if keyspace.merge == MergePolicy::Redis {
@@ -81,6 +87,7 @@ pub(crate) async fn compare<N: NodeHandle>(
     let question = KeyQuestion {
         keyspace: keyspace.id,
         key: Blob(stored),
+        offset,
     };
     let partition = keyspace.partition(api.partition_of(keyspace, &key));
     let placement = console.placement();
@@ -97,7 +104,11 @@ pub(crate) async fn compare<N: NodeHandle>(
     let answers = answers.map(|((region, answer), variant)| RegionView {
         region: &region.name,
         state: match answer {
-            Ok(KeyCopy { preview, .. }) => State::Answered { variant, preview },
+            Ok(KeyCopy { preview, hash, .. }) => State::Answered {
+                variant,
+                etag: hash.map(|hash| format!("{hash:032x}")),
+                preview,
+            },
             Err(why) => State::NoAnswer {
                 message: format!("{} has not answered: {why}", region.name),
             },

@@ -1,8 +1,8 @@
-//! Lists the keys of all types that begin with a prefix.
+//! Lists the keys of all types that begin with a prefix, and match a pattern.
 
 use bytes::Bytes;
 use serde::Serialize;
-use sterna_core::ListItem;
+use sterna_core::{ListItem, glob};
 use sterna_evaluator::{client_key, stored_key};
 use sterna_wire::Blob;
 
@@ -24,6 +24,7 @@ pub(crate) async fn search<N: NodeHandle>(
     api: &Api<N>,
     mut query: ListingQuery,
     database: u8,
+    pattern: &[u8],
     request: &RequestContext<'_>,
 ) -> Result<Listing<impl Serialize>, Error> {
     let keyspace = request.keyspace;
@@ -42,6 +43,7 @@ pub(crate) async fn search<N: NodeHandle>(
         let bytes = key.len() + OVERHEAD_BYTES;
         // A stored Redis key may match the prefix even though the name that clients see does not.
         let is_wanted = found_in == database && (!is_redis || key.starts_with(&prefix));
+        let is_wanted = is_wanted && glob::matches(pattern, &key);
         let key_type = type_name(keyspace, &first);
         let key = Blob(key);
         is_wanted.then_some((Item { key, key_type }, bytes))

@@ -152,6 +152,7 @@ impl Layout {
             | Operation::AwaitReplication { index, .. }
             | Operation::Task(index, _)
             | Operation::Inspect(index, _)
+            | Operation::InspectFrom(index, ..)
             | Operation::StopWaiting(index, _)
             | Operation::SlotFeed(index, _) => *index,
         };

@@ -152,7 +152,11 @@ fn client(
             )?)
         }
         Operation::Inspect(_, key) => {
-            let found = state::inspect(partition, partitions, &key, time, store)?;
+            let found = state::inspect(partition, partitions, &key, 0, time, store)?;
+            Data::Inspection(Box::new(found))
+        }
+        Operation::InspectFrom(_, key, offset) => {
+            let found = state::inspect(partition, partitions, &key, offset, time, store)?;
             Data::Inspection(Box::new(found))
         }
         // The leader handles these without the store.

@@ -138,6 +138,7 @@ impl Node {
             | WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::Edit(_)
             | WriteOp::Flush(_) => (true, true),
         };
         if !names_fit || !is_name(&write.key) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::clear::Clear;
-use crate::element::{KeyType, group_record, stored_key};
+use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, stored_key};
 use crate::record::{Record, Sum, Version};
 use crate::store::{Span, StoreError};
 use crate::{
@@ -21,10 +21,10 @@ use super::key_view::{Gaps, KeyTime, KeyView, wall};
 use super::read::clear_of;
 use super::{load_digest, read_record, scan_records};
 
-/// The most records that are read. A record counts once more for each [`RECORD_BYTES`].
+/// The most records that are hashed, and read for the first page. A record counts once more for each [`RECORD_BYTES`].
 const RECORDS_MAX: usize = 5_000;
 const RECORD_BYTES: usize = 4 << 10;
-/// The most elements in an answer.
+/// The elements of a page.
 const ELEMENTS_MAX: usize = 100;
 /// The most records of consumer groups in an answer. They come before a stream's entries.
 const GROUP_ELEMENTS_MAX: usize = 30;
@@ -78,11 +78,26 @@ pub struct InspectedVersion {
     pub expires: Option<Wall>,
 }
 
-/// Reads a key of a partition, of `partitions` in its keyspace.
+/// Reads a key of a partition, of `partitions` in its keyspace. The page begins after `offset` elements.
 pub fn inspect(
     partition: PartitionId,
     partitions: u16,
     key: &Bytes,
+    offset: u16,
+    time: KeyTime,
+    store: &impl Read,
+) -> Result<Inspection, StoreError> {
+    let mut found = read_page(partition, key, offset.into(), time, store)?;
+    let leaf = Token::of(key).leaf_index(partition.range(partitions).1, DIGEST_LEAVES);
+    found.leaf = load_digest(partition, &(leaf..leaf + 1), store)?.leaf(leaf);
+    Ok(found)
+}
+
+/// An inspection without its leaf. [`super::Edit::DeleteKey`] is applied by its hash, so another hash needs a new cluster version.
+pub(super) fn read_page(
+    partition: PartitionId,
+    key: &Bytes,
+    offset: usize,
     time: KeyTime,
     store: &impl Read,
 ) -> Result<Inspection, StoreError> {
@@ -94,8 +109,9 @@ pub fn inspect(
     let (mut first, mut counted) = (Vec::new(), BTreeSet::new());
     let span = Span::prefix(&stored_key(partition.records(), key));
     let visit = |name: &[u8], record: Record| {
-        if cost >= RECORDS_MAX {
-            is_whole = false;
+        is_whole &= cost < RECORDS_MAX;
+        // A skipped element may have two records.
+        if cost >= RECORDS_MAX + 2 * offset {
             return ControlFlow::Break(());
         }
         cost += 1 + (name.len() + record.size()) / RECORD_BYTES;
@@ -116,11 +132,16 @@ pub fn inspect(
             let siblings = visible.visible_versions(&element).count().max(1);
             let pair = register_and_counter(&element).filter(|_| filter.view.is_some());
             let element = pair.map_or(element, |(register, _)| register);
-            if matches!(&element, Element::Item(position) if group_record(position).is_some()) {
-                first.extend((first.len() < GROUP_ELEMENTS_MAX).then_some(element));
+            if let Element::Item(position) = &element
+                && position.starts_with(&[0; STREAM_POSITION_BYTES])
+            {
+                // The history and the groups of a stream come on top of the first page.
+                found.size += u64::from(offset == 0 && group_record(position).is_none());
+                first.extend((offset == 0 && first.len() < GROUP_ELEMENTS_MAX).then_some(element));
             } else if counted.insert(element.clone()) {
                 found.size += siblings as u64;
-                first.extend((first.len() < ELEMENTS_MAX).then_some(element));
+                let page = offset + 1..=offset + ELEMENTS_MAX;
+                first.extend(page.contains(&counted.len()).then_some(element));
             }
         }
         ControlFlow::Continue(())
@@ -129,13 +150,12 @@ pub fn inspect(
     for element in first {
         found.elements.extend(filter.read(&element, store)?);
     }
-    found.elements.truncate(ELEMENTS_MAX);
+    // Only a value with very many siblings reaches this limit.
+    found.elements.truncate(2 * ELEMENTS_MAX);
     let deadline = filter.view.and_then(|view| view.deadline());
     found.expires = deadline.filter(|_| !found.elements.is_empty()).map(wall);
     hash.update(&found.expires.map_or(0, |at| at.0).to_be_bytes());
     found.hash = is_whole.then(|| hash.digest128());
-    let leaf = Token::of(key).leaf_index(partition.range(partitions).1, DIGEST_LEAVES);
-    found.leaf = load_digest(partition, &(leaf..leaf + 1), store)?.leaf(leaf);
     Ok(found)
 }
 
@@ -157,12 +177,12 @@ impl InspectedVersion {
 pub(super) struct Visible {
     /// The latest comes first.
     versions: Vec<Version>,
-    sums: Vec<Sum>,
+    pub(super) sums: Vec<Sum>,
 }
 
 impl Visible {
     /// Clients see all siblings of a value, but only the latest version of a member or field.
-    fn visible_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
+    pub(super) fn visible_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
         let limit = if *element == Element::Value {
             usize::MAX
         } else {

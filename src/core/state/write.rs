@@ -25,9 +25,9 @@ pub(super) struct Change<'a> {
     /// Whether an addition begins another sum if the last one has another mark.
     pub(super) splits_sums: bool,
     /// Values that expire by this time are gone.
-    expired_until: Wall,
+    pub(super) expired_until: Wall,
     pub(super) dot: Dot,
-    expires: Option<Wall>,
+    pub(super) expires: Option<Wall>,
     rules: &'a Rules,
     changed_keys: Vec<RecordKey>,
     /// The ETag of the key's value, if the write concerns it.
@@ -129,7 +129,7 @@ fn hash_of(op: &WriteOp) -> u64 {
 }
 
 /// The result of an operation: it may be denied, or fail because of damaged data.
-type OpResult<T = ()> = Result<Result<T, Denied>, StoreError>;
+pub(super) type OpResult<T = ()> = Result<Result<T, Denied>, StoreError>;
 
 impl StateMachine {
     /// Applies writes in order. Each one that changes something gets a greater timestamp and its own change number.
@@ -327,6 +327,7 @@ impl StateMachine {
                 }
                 self.update_life(update, *life, change, store)?;
             }
+            WriteOp::Edit(edit) => result = self.edit(write, edit, change, store)?,
             WriteOp::Flush(database) => self.note_flush(*database, change.timestamp),
         }
         Ok(result.map(|()| None))
@@ -345,7 +346,7 @@ impl StateMachine {
         Ok(())
     }
 
-    fn write_value(
+    pub(super) fn write_value(
         &mut self,
         write: &Write,
         value: Option<&Bytes>,
@@ -416,7 +417,8 @@ impl StateMachine {
         context: Option<&VersionVector>,
         change: &Change<'_>,
     ) -> Result<Siblings, Denied> {
-        let replaces_all = write.condition.is_some() || value.is_none();
+        let replaces_all =
+            write.condition.is_some() || value.is_none() || matches!(write.op, WriteOp::Edit(_));
         let seen = match context {
             Some(context) => self.without_future_changes(context),
             None if replaces_all => siblings.context(),

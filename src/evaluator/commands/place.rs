@@ -22,7 +22,7 @@ use crate::types::stream::{History, Stream, UNKNOWN_ORIGIN};
 pub(super) const COMMANDS: &[Command] = &[Command::write("place", -4, Keys::FIRST, place)];
 
 /// `PLACE key ITEM position [value]` or `PLACE key [ORIGIN region] [NUMBER number] ENTRY id field value …`.
-/// Without a value, removes what is there.
+/// Without a value, removes what is there. With `IF value` before `ITEM`, replies with null unless the item has that value.
 ///
 /// `PLACE key GROUP group part name value …` does the same with a record of a consumer group.
 ///
@@ -55,6 +55,7 @@ fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> 
     if arguments.accept("group") {
         return place_in_group(db, key, arguments);
     }
+    let expected = arguments.accept("if").then(|| arguments.next());
     if arguments.accept("item") {
         let position =
             parse_position(arguments.next()?).filter(|position| List::is_position(position));
@@ -62,6 +63,11 @@ fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> 
         let position = position.ok_or(Error::new("ERR this is no position in a list"))?;
         let value = arguments.rest().first();
         db.check_length(value.map_or(0, Bytes::len))?;
+        if let Some(expected) = expected
+            && db.read::<List>(key)?.and_then(|list| list.at(&position)) != Some(expected?)
+        {
+            return Ok(Reply::Null);
+        }
         if value.is_some() {
             db.write::<List>(key)?.place(position, value.cloned());
         } else if let Some(list) = db.edit::<List>(key)? {
@@ -80,7 +86,7 @@ fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> 
         let text = std::str::from_utf8(arguments.next()?).ok();
         number = Some(text.and_then(|it| it.parse().ok()).ok_or(Error::SYNTAX)?);
     }
-    if !arguments.accept("entry") {
+    if expected.is_some() || !arguments.accept("entry") {
         return Err(Error::SYNTAX);
     }
     let id = EntryId::parse(arguments.next()?, 0)?;

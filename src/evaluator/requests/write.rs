@@ -95,6 +95,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::Edit(_)
         | WriteOp::Flush(_) => {
             return Err(KeyError::Invalid.into());
         }

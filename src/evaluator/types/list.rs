@@ -203,6 +203,11 @@ impl List {
         self.load(&element, value.map(ElementValue::Bytes));
     }
 
+    /// The item at a position.
+    pub(crate) fn at(&self, position: &Bytes) -> Option<&Bytes> {
+        Some(&self.items.get(self.find(position).ok()?)?.1)
+    }
+
     /// Whether items can have this position.
     pub(crate) fn is_position(position: &[u8]) -> bool {
         !position.is_empty() && position.len().is_multiple_of(SEGMENT_BYTES)

@@ -34,6 +34,8 @@ pub(crate) struct ListParameters {
     has_values: bool,
     /// The number of the Redis database.
     pub(crate) database: u8,
+    /// The pattern of a search.
+    pub(crate) pattern: Bytes,
 }
 
 /// Answers with one page of values, counters, sets or maps.
@@ -83,7 +85,7 @@ impl ListParameters {
             prefix: Bytes::new(),
             cursor: Cursor::START,
         };
-        let (mut has_values, mut database) = (false, 0);
+        let (mut has_values, mut database, mut pattern) = (false, 0, Bytes::from("*"));
         for (name, value) in query_bytes(uri)? {
             match (name.as_str(), value.as_slice()) {
                 ("limit", text) => query.limit = parse_limit(text)?,
@@ -102,10 +104,11 @@ impl ListParameters {
                 ("database", text) if listed == Listed::Keys => {
                     database = parse_database(text, request.keyspace)?;
                 }
+                ("pattern", _) if listed == Listed::Keys => pattern = value.into(),
                 (name, _) => {
                     let more = match listed {
                         Listed::Values => ", values",
-                        Listed::Keys => ", database",
+                        Listed::Keys => ", database, pattern",
                         Listed::Conflicts | Listed::Counters | Listed::Collections(_) => "",
                     };
                     return Err(bad_query(format!(
@@ -118,6 +121,7 @@ impl ListParameters {
             query,
             has_values,
             database,
+            pattern,
         })
     }
 }

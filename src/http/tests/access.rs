@@ -30,7 +30,6 @@ fn privilege(route: &Route) -> Privilege {
         | "/v1/set/{keyspace}"
         | "/v1/map/{keyspace}"
         | "/v1/conflicts/{keyspace}"
-        | "/v1/keys/{keyspace}"
         | "/v1/keys/{keyspace}/{key}"
         | "/v1/batch/{keyspace}/get" => Privilege::Read,
         "/v1/batch/{keyspace}/put" => Privilege::Write,
@@ -38,6 +37,7 @@ fn privilege(route: &Route) -> Privilege {
         | "/v1/counter/{keyspace}/{key}"
         | "/v1/set/{keyspace}/{key}"
         | "/v1/map/{keyspace}/{key}"
+        | "/v1/keys/{keyspace}"
         | "/v1/changes/{keyspace}" => {
             if is_read {
                 Privilege::Read

@@ -8,6 +8,7 @@ mod collections;
 mod conditions;
 mod console;
 mod contract;
+mod edits;
 mod keys;
 mod limits;
 mod listing;

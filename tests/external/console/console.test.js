@@ -8,6 +8,7 @@ import { dev, secure, until } from "./cluster.js";
 
 const KEY = `<script>alert(1)</script>"><img src=x onerror=alert(2)>`;
 const VALUE = `"><img src=x onerror=alert(3)><script>alert(4)</script>`;
+const SIBLINGS = `[[keyspace]]\nname = "siblings"\nmerge = "siblings"\nreplication = 1\n`;
 
 let browser, cluster, page, errors;
 
@@ -18,6 +19,9 @@ const press = (name, within = page) => within.getByRole("button", { name, exact:
 const sees = (text, within = page) => within.getByText(text, { exact: true }).first().waitFor();
 const copy = (region) => page.locator(".copy", { has: page.getByRole("heading", { name: region }) });
 const label = (link) => page.locator(`[data-link="${link}"]`);
+const element = (text) => page.locator(".parts li", { has: page.getByText(text, { exact: true }) }).first();
+/** The reply to a command of an application. */
+const application = async (command, keyspace) => JSON.parse(await cluster.post("/v1/dev/redis/us-east", { command, keyspace })).text;
 
 /** A test that also fails if the browser logs an error. */
 function scenario(name, steps) {
@@ -34,9 +38,33 @@ async function isAccessible() {
 async function openKey(keyspace, key) {
   await show(page, "Keys");
   await page.getByLabel("Keyspace").selectOption(keyspace);
-  await page.getByLabel("Prefix or key").fill(key);
+  await page.getByLabel("Prefix, pattern or key").fill(key);
   await press("Open key");
   await page.getByRole("heading", { name: key, exact: true }).waitFor();
+}
+
+/** Fills in the dialog, and submits it. */
+async function submit(fields = {}) {
+  for (const [name, text] of Object.entries(fields)) await page.getByRole("dialog").getByLabel(name).fill(text);
+  await page.locator("dialog .primary").click();
+}
+
+async function isSaved(fields) {
+  await submit(fields);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}
+
+async function isRefused(fields) {
+  await submit(fields);
+  await page.getByRole("dialog").getByText("Nothing was written").waitFor();
+  await press("Cancel");
+  assert.deepEqual(errors.splice(0).filter((error) => !error.includes("412")), []);
+}
+
+async function finds(text, keys) {
+  await page.getByLabel("Prefix, pattern or key").fill(text);
+  await press("Search");
+  await until(`${text} is found`, async () => assert.deepEqual((await page.locator(".key-list .data").allInnerTexts()).sort(), keys.toSorted()) ?? true);
 }
 
 async function type(region, command, reply) {
@@ -47,7 +75,7 @@ async function type(region, command, reply) {
 
 describe("a development cluster", () => {
   before(async () => {
-    cluster = await dev(readFileSync(new URL("topology.toml", import.meta.url), "utf8"));
+    cluster = await dev(readFileSync(new URL("topology.toml", import.meta.url), "utf8") + SIBLINGS);
     ({ page, errors } = await open(browser, cluster.url));
   });
   after(async () => {
@@ -87,7 +115,7 @@ describe("a development cluster", () => {
     assert.doesNotMatch(await page.locator(".key").innerText(), /in \*/);
     await press("Delete key");
     await press("Delete");
-    await sees("This region does not have the key.", copy("moon"));
+    await sees("The key does not exist here.", copy("moon"));
     await show(page, "Overview");
   });
 
@@ -202,7 +230,7 @@ describe("a development cluster", () => {
     await show(page, "Keys");
     assert.equal(await page.getByLabel("Keyspace").inputValue(), "redis");
     await page.getByLabel("Keyspace").selectOption("default");
-    await page.getByLabel("Prefix or key").fill("<script>");
+    await page.getByLabel("Prefix, pattern or key").fill("<script>");
     await press("Search");
     await page.getByRole("link", { name: KEY }).click();
     await sees(KEY, page.locator(".key"));
@@ -216,7 +244,7 @@ describe("a development cluster", () => {
     await sees("milk", copy("moon"));
     await press("Delete key");
     await press("Delete");
-    await sees("This region does not have the key.", copy("moon"));
+    await sees("The key does not exist here.", copy("moon"));
   });
 
   scenario("an edit keeps all digits of a counter, and the time to live", async () => {
@@ -237,6 +265,116 @@ describe("a development cluster", () => {
     await press("Remove", page.getByRole("dialog"));
     await sees("hash · expires in 10 h", copy("us-east"));
     await sees("Grace", copy("us-east"));
+  });
+
+  for (const keyspace of ["redis", "strong"]) {
+    const run = (command) => application(command, keyspace);
+
+    scenario(`an edit races with an application that renews the time to live, in ${keyspace}`, async () => {
+      for (const command of ["HSET s a 1 b 2", "EXPIRE s 600"]) await run(command);
+      await openKey(keyspace, "s");
+      await press("Edit", element("a"));
+      await run("EXPIRE s 36000");
+      let [isBusy, b] = [true, 2];
+      const busy = async () => {
+        while (isBusy) assert.equal(await run("HINCRBY s b 1"), `(integer) ${++b}`);
+      };
+      await Promise.all([busy(), isSaved({ Value: "mine" }).finally(() => (isBusy = false))]);
+      assert.ok(Number(/\d+/.exec(await run("TTL s"))) > 600);
+      await press("Edit", element("mine"));
+      await run("HSET s a theirs");
+      await isRefused({ Value: "lost" });
+      assert.equal(await run("HGET s a"), `"theirs"`);
+    });
+
+    scenario(`a popped job stays popped, and a new one is not deleted, in ${keyspace}`, async () => {
+      await run("RPUSH jobs mail mail report");
+      await openKey(keyspace, "jobs");
+      await press("Edit", element("mail"));
+      await run("LPOP jobs");
+      await isRefused({ Value: "again" });
+      await press("Edit", element("report"));
+      await run("LPOP jobs");
+      await isSaved({ Value: "invoice" });
+      assert.equal(await run("LRANGE jobs 0 -1"), `1) "invoice"`);
+      await press("Delete key");
+      await run("RPUSH jobs new");
+      await isRefused();
+      await press("Delete key");
+      assert.equal(await run("RPUSH jobs newer"), "(integer) 3");
+      await page.getByLabel("Also if it has changed").check();
+      await isSaved();
+      assert.equal(await run("EXISTS jobs"), "(integer) 0");
+    });
+  }
+
+  scenario("an edit replaces only the siblings that it has shown, and a value gets a time to live", async () => {
+    const put = (body) => fetch(`${cluster.url}/v1/kv/siblings/cart`, { method: "PUT", body });
+    await put("milk");
+    await openKey("siblings", "cart");
+    await press("Edit");
+    await put("tea");
+    await isRefused({ Value: "oat milk" });
+    await press("Edit", element("tea"));
+    await isSaved({ Value: "both" });
+    await press("Time to live", element("both"));
+    await isAccessible();
+    await isSaved({ "Expires in": "10" });
+    await sees("expires in 10 h", element("both"));
+  });
+
+  scenario("elements of all types are added and removed, and a key gets and loses a time to live", async () => {
+    for (const [command, noun, fields, shown] of [
+      ["HSET hash a 1", "field", { Field: "b", Value: "2" }, "b"],
+      ["SADD set a", "member", { Member: `"\\xff"` }, `"\\xff"`],
+      ["ZADD zset 1 a", "member", { Member: "b", Score: "0.1" }, "b"],
+      ["RPUSH list a", "item", { Value: "b" }, "b"],
+      ["XADD stream * a 1", "entry", { Field: "b", Value: "2" }, "b: 2"],
+    ]) {
+      await application(command);
+      await openKey("redis", command.split(" ")[1]);
+      await press(`Add ${noun}`);
+      await isSaved(fields);
+      await press("Remove", element(shown));
+      await isSaved();
+      await copy("us-east").getByText(shown, { exact: true }).waitFor({ state: "detached" });
+    }
+    for (const [hours, summary] of [["10", "stream · expires in 10 h"], ["", "stream"]]) {
+      await press("Time to live");
+      await isSaved({ "Expires in": hours });
+      await sees(summary, copy("us-east"));
+    }
+    await press("Add entry");
+    await application("DEL stream");
+    await isRefused({ Field: "late" });
+  });
+
+  scenario("patterns find keys, different keys look different, and the empty key opens", async () => {
+    const names = [`"odd\\xff"`, "odd\\xff", "odd", `"odd\\n"`, `"odd "`];
+    await application(`MSET ${[...names, `""`, ".."].map((name, index) => `${name} v${index}`).join(" ")}`);
+    await finds("odd", names);
+    await finds("o[a-e]d?", [names[0], names[3], names[4]]);
+    await finds(names[0], [names[0]]);
+    await openKey("redis", "..");
+    await sees("v6");
+    await openKey("redis", `""`);
+    await press("Edit", element("v5"));
+    await isSaved({ Value: "nameless" });
+    assert.equal(await application(`GET ""`), `"nameless"`);
+  });
+
+  scenario("a long list has pages, JSON keeps its digits, and regions that agree are drawn once", async () => {
+    await application(`RPUSH long ${[...Array(200).keys()].join(" ")} '{"id":9007199254740993,"to":["a,b"]}'`);
+    await until("all regions have the list", async () => (await (await fetch(`${cluster.url}/v1/keys/redis/long`)).json()).agreement === "same");
+    await openKey("redis", "long");
+    await sees("us-east, eu-west, moon");
+    assert.equal(await page.locator(".parts li").count(), 100);
+    await press("Next");
+    await sees("101 to 200");
+    assert.equal(await page.locator(".parts .data").first().innerText(), "100");
+    await page.keyboard.press("Enter");
+    assert.equal(await page.locator(".json").innerText(), `{\n  "id": 9007199254740993,\n  "to": [\n    "a,b"\n  ]\n}`);
+    await isAccessible();
   });
 
   scenario("every view is accessible on a dark phone, with a region down", async () => {
@@ -298,13 +436,32 @@ describe("a node with access control", () => {
   });
 
   test("another key is refused by its name, too, and signing out forgets all", async () => {
-    await page.getByLabel("Prefix or key").fill("payroll:ada");
+    await page.getByLabel("Prefix, pattern or key").fill("payroll:ada");
     await press("Open key");
     await page.getByRole("alert").waitFor();
     assert.doesNotMatch(await page.content(), /secret/);
     await press("Sign out shop");
     await page.getByRole("heading", { name: "Sign in" }).waitFor();
     assert.doesNotMatch(await page.content(), /shop:cart/);
-    assert.deepEqual(errors.filter((error) => !error.includes("403")), []);
+    assert.deepEqual(errors.splice(0).filter((error) => !error.includes("403")), []);
+  });
+
+  scenario("a token for one prefix searches, edits and deletes its keys", async () => {
+    await page.evaluate(() => (location.hash = ""));
+    await signIn(await cluster.run("token", "create", "--name", "clerk", "--read", "--write", "--prefix", "shop:"));
+    for (const keyspace of ["default", "redis"]) {
+      await cluster.run("put", "--keyspace", keyspace, "shop:cart", "milk");
+      await openKey(keyspace, "shop:cart");
+      await finds("*a*", ["shop:cart"]);
+      await press("Edit");
+      await cluster.run("put", "--keyspace", keyspace, "shop:cart", "tea");
+      await isRefused();
+      await press("Edit", element("tea"));
+      await isSaved({ Value: "coffee" });
+      await sees("coffee");
+      await press("Delete key");
+      await isSaved();
+      await sees("The key does not exist here.");
+    }
   });
 });

@@ -1,5 +1,7 @@
 //! One region's copy of a key, truncated for display.
 
+mod edit;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::state::{InspectedElement, InspectedVersion, Inspection, KeyType};
@@ -27,12 +29,12 @@ const NO_ENTRY: &str = "0-0";
 pub(crate) struct KeyCopy {
     pub(crate) preview: Preview,
     /// See [`Inspection::hash`].
-    hash: Option<u128>,
+    pub(crate) hash: Option<u128>,
     /// See [`Inspection::leaf`].
     leaf: u128,
 }
 
-/// The first elements of a key.
+/// A page of the elements of a key.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Preview {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
@@ -103,6 +105,11 @@ impl<N: NodeHandle> Api<N> {
     pub(crate) fn check_inspection_version(&self) -> Result<(), Error> {
         self.require(Feature::Inspection, "cannot show keys of all types")
     }
+
+    /// The same for the later pages of a key.
+    pub(crate) fn check_paging_version(&self) -> Result<(), Error> {
+        self.require(Feature::Edits, "show only the first elements of a key")
+    }
 }
 
 impl KeyCopy {
@@ -111,6 +118,7 @@ impl KeyCopy {
         node: &impl NodeHandle,
         keyspace: KeyspaceId,
         key: Bytes,
+        offset: u16,
         timeout: Duration,
     ) -> Result<Self, &'static str> {
         let topology = node.topology();
@@ -125,7 +133,10 @@ impl KeyCopy {
         let request = Request {
             region: None,
             keyspace,
-            operation: Operation::Inspect(number, key),
+            operation: match offset {
+                0 => Operation::Inspect(number, key),
+                _ => Operation::InspectFrom(number, key, offset),
+            },
             consistency: Some(Consistency::Eventual),
             session: Session::default(),
             fresh_as_of: None,
