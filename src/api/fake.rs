@@ -390,6 +390,9 @@ impl NodeHandle for Arc<Fake> {
                 revision.change_keyspace(&name, change, entry)?
             }
             MetadataChange::Move => Revision::clone(&revision),
+            MetadataChange::ReplaceToken(name, pair) => {
+                revision.replace_token(&name, *pair, entry)?
+            }
             MetadataChange::RevokeToken(name) => revision.change_token(&name, None, entry)?,
         };
         *revision = Arc::new(next.clone());

@@ -27,6 +27,7 @@ mod request;
 mod secrets;
 mod session_token;
 mod sizes;
+mod slow_commands;
 mod wait;
 
 pub(crate) use access::{Caller, Privilege};
@@ -49,3 +50,4 @@ pub(crate) use request::{
 pub(crate) use secrets::hide_tokens;
 pub(crate) use session_token::SessionTokens;
 pub(crate) use sizes::{check_sizes, too_many_elements};
+pub(crate) use slow_commands::{SlowCommand, SlowCommands};

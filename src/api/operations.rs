@@ -1,7 +1,7 @@
 //! The path of an operation to the node and back.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use sterna_core::{
@@ -26,6 +26,7 @@ use super::outcome::{WriteKind, no_majority, outcome_error, outcome_label, unava
 use super::rates::Rates;
 use super::request::{RequestContext, RequestOptions};
 use super::sizes::check_elements;
+use super::slow_commands::SlowCommands;
 
 /// Executes the requests of clients, with one version of the topology. All clones share limits and metrics.
 #[derive(Clone, Debug)]
@@ -40,6 +41,8 @@ pub(crate) struct Api<N> {
     pub(crate) is_controlled: bool,
     pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) rates: Arc<Rates>,
+    /// Set by the Redis endpoint, if the node has one.
+    pub(crate) slow_log: Arc<OnceLock<Arc<dyn SlowCommands>>>,
     started: Instant,
 }
 
@@ -63,6 +66,7 @@ impl<N: NodeHandle> Api<N> {
             is_controlled,
             audit: audit.map(Arc::new),
             rates: Arc::default(),
+            slow_log: Arc::default(),
             started: Instant::now(),
         })
     }

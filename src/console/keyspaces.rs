@@ -1,4 +1,4 @@
-//! The keyspaces with their sizes, partitions and busiest keys, as far as the caller's token allows.
+//! The keyspaces with their sizes, partitions, busiest keys and slow commands, as far as the caller's token allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use sterna_wire::Blob;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use crate::api::{Caller, NodeHandle, Privilege, millis, region_name};
+use crate::api::{Caller, NodeHandle, Privilege, SlowCommand, millis, region_name};
 use crate::metrics::{CacheStats, Lookups};
 use crate::placement::{Keyspace, MergePolicy};
 
@@ -55,6 +55,8 @@ struct KeyspaceEntry<'a> {
     /// Empty unless the keyspace is strong.
     strong_regions: Vec<StrongRegion>,
     busiest: Vec<BusyKey>,
+    /// By node. Empty unless the caller is an administrator.
+    slow_commands: BTreeMap<&'a str, Vec<SlowCommand>>,
 }
 
 /// The figures of a Redis keyspace with `partitions` in a region. The counters are sums over the nodes that answer.
@@ -191,6 +193,11 @@ impl KeyspaceSurvey {
                 database: (database > 0).then_some(database),
                 requests_per_second: rounded(rate),
             });
+        let is_admin = caller.check(Privilege::Admin, None).is_ok();
+        let slow_commands = console.api.topology.nodes().filter_map(|node| {
+            let slow = &self.report(node.id, keyspace)?.slow_commands;
+            (is_admin && !slow.is_empty()).then(|| (node.name.as_str(), slow.clone()))
+        });
         KeyspaceEntry {
             name: &keyspace.name,
             merge: keyspace.merge.to_string(),
@@ -206,6 +213,7 @@ impl KeyspaceSurvey {
             regions,
             strong_regions: Vec::new(),
             busiest: busiest.collect(),
+            slow_commands: slow_commands.collect(),
         }
     }
 

@@ -10,7 +10,7 @@ use sterna_wire::StageTotals;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, NodeHandle, millis};
-use crate::metrics::{Traffic, float};
+use crate::metrics::{Traffic, float, processor_time};
 
 /// The sampling interval, called a step as in Prometheus. On every node, steps end at multiples of it.
 pub(super) const STEP_MS: u64 = 5000;
@@ -49,6 +49,10 @@ pub(super) struct Recording {
     pub(super) sent: BTreeMap<RegionId, u64>,
     /// The stages of writes since the start, at the ends of the last three steps.
     pub(super) stages: [StageTotals; 3],
+    /// The processor cores that the process has used in the last step.
+    pub(super) cpu_cores: Option<f64>,
+    /// When the last step ended, and the processor time until then.
+    cpu_total: Option<(Instant, Duration)>,
     /// The counts since the start, at the end of the last step.
     totals: Sample,
     sent_totals: BTreeMap<NodeId, u64>,
@@ -133,7 +137,13 @@ impl Recorder {
                 .max()
                 .map(millis),
         };
+        let cpu = processor_time().map(|[user, system]| (Instant::now(), user + system));
         let recording = &mut *self.lock();
+        if let Some(((start, before), (end, after))) = recording.cpu_total.zip(cpu) {
+            let cores = after.saturating_sub(before).div_duration_f64(end - start);
+            recording.cpu_cores = Some(rounded(cores));
+        }
+        recording.cpu_total = cpu;
         let before = std::mem::replace(&mut recording.totals, totals.clone());
         recording.samples.push(totals.since(&before));
         let [_, second, third] = std::mem::take(&mut recording.stages);

@@ -7,7 +7,7 @@ use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, RegionId};
 use sterna_wire::{Blob, StageTotals};
 use tokio::time::Instant;
 
-use crate::api::{Api, NodeHandle, micros, millis};
+use crate::api::{Api, NodeHandle, SlowCommand, micros, millis};
 use crate::metrics::{CacheStats, resident_bytes};
 use crate::placement::Keyspace;
 
@@ -15,6 +15,8 @@ use super::recorder::{Recorder, Sample};
 
 /// Each node reports more keys than are shown: summing over nodes may change their order, and a token may hide some.
 const BUSIEST_REPORTED: usize = 30;
+/// How many slow commands a node reports for all keyspaces together. Each has up to 4 KiB of arguments.
+const SLOW_REPORTED: usize = 20;
 
 /// The answer to [`Question::Report`](super::questions::Question::Report).
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -56,6 +58,8 @@ pub(super) struct NodeState {
     store_bytes: Option<u64>,
     pub(super) disk_free_bytes: Option<u64>,
     memory_bytes: Option<u64>,
+    #[serde(default)]
+    cpu_cores: Option<f64>,
     /// When the first of the node's certificates expires.
     certificate_expires_at_ms: Option<u64>,
 }
@@ -84,6 +88,8 @@ pub(super) struct KeyspaceReport {
     pub(super) busiest: Vec<BusyKey>,
     #[serde(default)]
     pub(super) cache: Option<CacheStats>,
+    #[serde(default)]
+    pub(super) slow_commands: Vec<SlowCommand>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -114,6 +120,7 @@ impl Report {
                 .value("disk_free_bytes")
                 .filter(|free| *free < u64::MAX),
             memory_bytes: resident_bytes(),
+            cpu_cores: recorder.lock().cpu_cores,
             certificate_expires_at_ms: ["", "ca_", "http_"]
                 .iter()
                 .filter_map(|which| stats.value(&format!("{which}certificate_expires_seconds")))
@@ -160,6 +167,7 @@ impl Report {
 pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<KeyspaceReport> {
     let sizes = api.node.keyspace_sizes().await;
     let (view, me) = (api.node.view(), api.node.node());
+    let slow = api.slow_log.get().map(|log| log.newest(SLOW_REPORTED));
     let of_keyspace = |keyspace: &Keyspace| {
         let id = keyspace.id;
         let led = view
@@ -176,12 +184,14 @@ pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<Keyspac
             database: None,
             requests_per_second,
         });
+        let slow = slow.iter().flatten().filter(|(of, _)| *of == id);
         KeyspaceReport {
             id,
             leading: led.map(|(partition, _)| partition.index).collect(),
             size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
             busiest: busiest.collect(),
             cache: CacheStats::of(keyspace, me, &view, &api.metrics.redis),
+            slow_commands: slow.map(|(_, command)| command.clone()).collect(),
         }
     };
     api.topology.keyspaces.iter().map(of_keyspace).collect()

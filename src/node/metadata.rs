@@ -60,6 +60,8 @@ pub enum MetadataChange {
     Move,
     /// Creates an access token.
     CreateToken(String, AccessToken),
+    /// Replaces the first access token with the second.
+    ReplaceToken(String, Box<[AccessToken; 2]>),
     /// Revokes an access token.
     RevokeToken(String),
 }
@@ -71,7 +73,11 @@ impl MetadataChange {
             Self::Topology { epoch, .. } | Self::Finish { epoch } | Self::Raise { epoch, .. } => {
                 Some(*epoch)
             }
-            Self::Keyspace(..) | Self::Move | Self::CreateToken(..) | Self::RevokeToken(_) => None,
+            Self::Keyspace(..)
+            | Self::Move
+            | Self::CreateToken(..)
+            | Self::ReplaceToken(..)
+            | Self::RevokeToken(_) => None,
         }
     }
 }
@@ -266,6 +272,7 @@ impl Handle {
             MetadataChange::Topology { .. }
                 | MetadataChange::Keyspace(..)
                 | MetadataChange::CreateToken(..)
+                | MetadataChange::ReplaceToken(..)
         );
         let peers = self.shared.network.stats().into_iter();
         let connected = peers.filter(|peer| peer.is_connected).map(|peer| peer.peer);
@@ -330,6 +337,9 @@ impl Handle {
             }
             MetadataChange::CreateToken(name, token) => {
                 current.change_token(&name, Some(token), entry)?
+            }
+            MetadataChange::ReplaceToken(name, pair) => {
+                current.replace_token(&name, *pair, entry)?
             }
             MetadataChange::RevokeToken(name) => current.change_token(&name, None, entry)?,
         };

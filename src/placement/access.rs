@@ -113,6 +113,40 @@ impl Revision {
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
     }
 
+    /// The next revision, in which a token takes the place of `old`.
+    ///
+    /// # Errors
+    /// `old` is outdated, or the token has other rights but the same secret: open subscriptions would keep the old ones.
+    pub fn replace_token(
+        &self,
+        name: &str,
+        [old, mut token]: [AccessToken; 2],
+        entry: ChangeEntry,
+    ) -> Result<Self, ChangeError> {
+        let refuse = |why: &str| Err(ChangeError::Impossible(format!("token `{name}` {why}")));
+        if self.tokens.get(name) != Some(&old) {
+            return refuse("was changed or revoked meanwhile: look at it again");
+        }
+        let with_new_limits = AccessToken {
+            expires_ms: token.expires_ms,
+            requests_per_second: token.requests_per_second,
+            bytes_per_second: token.bytes_per_second,
+            ..old
+        };
+        let changes = if token == with_new_limits {
+            vec![format!("change the limits of token {name}")]
+        } else if token.hash == with_new_limits.hash {
+            return refuse("needs a new secret to get other permissions, keyspaces or keys");
+        } else {
+            token = self.checked_token(name, token)?;
+            vec![format!("replace token {name}")]
+        };
+        let mut revision = self.clone();
+        revision.epoch += 1;
+        revision.tokens.insert(name.to_owned(), token);
+        Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
+    }
+
     /// Checks the keyspaces of a new token, and fixes its default one.
     fn checked_token(
         &self,

@@ -63,12 +63,15 @@ pub(crate) async fn serve<N: NodeHandle>(
     let metrics = Arc::clone(&api.metrics);
     api.metrics.redis.set_commands(commands::command_names());
     let (node, clients) = (api.node.clone(), Arc::new(Clients::new(api.node.node())));
+    let slow_log = Arc::new(SlowLog::default());
+    api.slow_log
+        .get_or_init(|| Arc::<SlowLog>::clone(&slow_log));
     let server = Arc::new(RedisServer {
         current: ArcSwap::from_pointee(api),
         clients: Arc::clone(&clients),
         scripts: ArcSwap::default(),
         settings: Settings::default(),
-        slow_log: SlowLog::default(),
+        slow_log,
         started: Instant::now(),
         blocked: AtomicUsize::new(0),
     });
@@ -101,7 +104,7 @@ struct RedisServer<N> {
     clients: Arc<Clients>,
     scripts: ArcSwap<BTreeMap<Option<KeyspaceId>, Arc<Scripts>>>,
     settings: Settings,
-    slow_log: SlowLog,
+    slow_log: Arc<SlowLog>,
     started: Instant,
     /// The number of blocked clients.
     blocked: AtomicUsize,

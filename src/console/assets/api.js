@@ -1,8 +1,11 @@
 // Requests to the node that served the page, with the token of this tab.
 
-const TOKEN = "sterna-token";
+/** The address of the node, with the path of a proxy. */
+const BASE = location.origin + location.pathname.replace(/\/ui(\/|\/index\.html)?$/, "");
+/** One proxy may serve several clusters, which must not be sent each other's tokens. */
+const TOKEN = `sterna-token ${BASE}`;
 /** Longer than the node waits for others, or for a node to stop. */
-const TIMEOUT_MS = { GET: 5000, POST: 30000 };
+const TIMEOUT_MS = { GET: 5000, POST: 30000, DELETE: 30000 };
 
 export class RequestError extends Error {
   /**
@@ -26,17 +29,17 @@ export function setToken(token) {
 }
 
 /**
- * A GET, or with a body a POST.
+ * By default a GET, or with a body a POST.
  * @param {string} path
  * @param {object} [body]
+ * @param {keyof TIMEOUT_MS} [method]
  * @returns {Promise<unknown>}
  */
-export async function request(path, body) {
+export async function request(path, body, method = body ? "POST" : "GET") {
   const token = sessionStorage.getItem(TOKEN);
-  const method = body ? "POST" : "GET";
   let response, text;
   try {
-    response = await fetch(path, {
+    response = await fetch(BASE + path, {
       method,
       body: body && stringify(body),
       headers: token === null ? {} : { Authorization: `Bearer ${token}` },
@@ -44,9 +47,9 @@ export async function request(path, body) {
     });
     text = await response.text();
   } catch {
-    throw new RequestError(0, body ? "The node has not answered. The change may still have been made." : "The node does not answer.");
+    throw new RequestError(0, method !== "GET" ? "The node has not answered. The change may still have been made." : "The node does not answer.");
   }
-  const answer = parse(text);
+  const answer = response.status === 204 ? {} : parse(text);
   if (response.ok && answer) return answer;
   throw new RequestError(response.status, answer?.error?.message ?? `Unexpected answer with status ${response.status}.`);
 }

@@ -1,5 +1,6 @@
 // The frame of the console: navigation, the token, and the choice of a view by the address.
 
+import { activity } from "./activity.js";
 import { hasToken } from "./api.js";
 import { dropHiddenCharts } from "./chart.js";
 import { hasPlayground } from "./controls.js";
@@ -12,6 +13,7 @@ import { overview } from "./overview.js";
 import { playground, withSwitches } from "./playground.js";
 import { region } from "./region.js";
 import { signIn, signOut } from "./sign-in.js";
+import { tokens } from "./tokens.js";
 import { badge, button, heading, icon, pending } from "./widgets.js";
 
 /** @import { Content } from "./dom.js" */
@@ -23,6 +25,8 @@ const VIEWS = [
   { name: "region", title: "Regions", draw: region },
   { name: "keyspaces", title: "Keyspaces", draw: keyspaces, isOffered: (access) => access.read },
   { name: "keys", title: "Keys", draw: keys, isOffered: (access) => access.read },
+  { name: "tokens", title: "Tokens", draw: tokens, isOffered: (access) => access.admin },
+  { name: "activity", title: "Activity", draw: activity, isOffered: (access) => access.admin },
   { name: "playground", title: "Playground", draw: playground, isOffered: hasPlayground },
 ];
 
@@ -57,7 +61,7 @@ function page() {
   if (!access) return frame(null, [heading("Console"), pending(permissions)]);
   const live = watchCluster();
   const switches = hasPlayground(access) ? watchPlayground().data : undefined;
-  const cluster = live.data && withSlowRegions(withSwitches(live.data, switches));
+  const cluster = live.data && withFinerStates(withSwitches(live.data, switches));
   if (live.error?.status === 401) return frame(null, signIn(live.error.message));
   if (!cluster) return frame(null, [heading("Console"), pending(live)]);
 
@@ -87,19 +91,20 @@ function page() {
  * @param {Content} content
  */
 function frame(bar, content) {
-  const brand = h("a.brand", { href: "#/" }, h("img", { src: "/ui/icon.svg", alt: "", width: 26, height: 26 }), "Sterna");
+  const brand = h("a.brand", { href: "#/" }, h("img", { src: "ui/icon.svg", alt: "", width: 26, height: 26 }), "Sterna");
   return [h("header", null, h("div.bar", null, brand, bar)), h("main", null, content)];
 }
 
 /**
- * A region that has not answered in time, but is connected, is not shown as lost.
+ * A region that has not answered in time, but is connected, is not shown as lost. One with a full keyspace is not shown as healthy.
  * @param {Cluster} cluster
  * @returns {Cluster}
  */
-function withSlowRegions(cluster) {
+function withFinerStates(cluster) {
   const connected = new Set(cluster.links.flatMap((link) => (link.state === "up" ? [link.a, link.b] : [])));
-  const isSlow = (/** @type {Region} */ { name, state }) => state === "unreachable" && connected.has(name);
-  return { ...cluster, regions: cluster.regions.map((region) => (isSlow(region) ? { ...region, state: "slow" } : region)) };
+  const full = new Set(cluster.findings.flatMap(({ kind, regions }) => (kind === "keyspace_full" ? regions : [])));
+  const stateOf = (/** @type {Region} */ { name, state }) => (state === "unreachable" && connected.has(name) ? "slow" : state === "ok" && full.has(name) ? "full" : state);
+  return { ...cluster, regions: cluster.regions.map((region) => ({ ...region, state: stateOf(region) })) };
 }
 
 /** @param {Cluster} cluster */

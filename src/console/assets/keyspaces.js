@@ -1,17 +1,17 @@
-// The keyspaces: policy, size, where the partitions are, and the busiest keys.
+// The keyspaces: a summary, and for each its policy, size, where the partitions are, and the busiest keys.
 
 import { asText, percentEncoded } from "./bytes.js";
 import { h } from "./dom.js";
 import { UNKNOWN, bytes, count, duration, rate } from "./format.js";
 import { keysAddress } from "./keys.js";
-import { watchKeyspaces } from "./live.js";
+import { POLICIES, dropKeyspace, editKeyspace } from "./keyspace-editor.js";
+import { watchKeyspaces, watchSettings } from "./live.js";
 import { progress } from "./progress.js";
-import { badge, card, heading, pending, regionLink, table } from "./widgets.js";
+import { badge, button, card, heading, pending, regionLink, table } from "./widgets.js";
 
-/** @import { Cluster, Context, Keyspace, Partition } from "./types.js" */
+/** @import { Cluster, Context, Keyspace, Partition, Settings } from "./types.js" */
 /** @import { Figure } from "./format.js" */
 
-const POLICIES = { lww: "Last writer wins", siblings: "Keeps siblings", redis: "Redis types" };
 const LOSSES = {
   goes_on: "Goes on, and loses nothing",
   stops: "Stops until the region returns",
@@ -21,9 +21,39 @@ const LOSSES = {
 const DRAWN_PARTITIONS_MAX = 64;
 
 /** @param {Context} context */
-export function keyspaces({ cluster }) {
+export function keyspaces({ cluster, access }) {
   const live = watchKeyspaces();
-  return [heading("Keyspaces"), ...progress(cluster), ...(live.data?.keyspaces.map((keyspace) => keyspaceCard(keyspace, cluster)) ?? [pending(live)])];
+  const settings = access.admin ? (watchSettings().data?.keyspaces ?? []) : null;
+  const title = heading("Keyspaces", access.admin && h("div.buttons", null, button("New keyspace", () => editKeyspace(cluster), { class: "primary" })));
+  if (!live.data) return [title, pending(live)];
+  const columns = ["Keyspace", "Kind", "Regions", ">Keys", ">Size", ">Limit", ">Time to live", ...(settings ? [">Actions"] : [])];
+  const rows = live.data.keyspaces.map((keyspace) => summaryRow(keyspace, cluster, settings));
+  const cards = live.data.keyspaces.map((keyspace) => h("div", { key: keyspace.name, id: `keyspace-${keyspace.name}`, tabindex: -1 }, keyspaceCard(keyspace, cluster)));
+  return [title, h("div.card.listing", null, table("Summary", columns, rows)), ...progress(cluster), ...cards];
+}
+
+/**
+ * @param {Keyspace} keyspace
+ * @param {Cluster} cluster
+ * @param {Settings[] | null} settings null unless the user is an administrator
+ */
+function summaryRow({ name, merge, strong, regions, keys, bytes: size, max_bytes, eviction, ttl_ms }, cluster, settings) {
+  const own = settings?.find((it) => it.name === name);
+  const fill = cluster.findings.find(({ kind, summary }) => kind.startsWith("keyspace_") && summary.includes(`\`${name}\``));
+  const actions = [
+    button("Change", !!own && (() => editKeyspace(cluster, own)), { class: "small", "aria-label": `Change ${name}` }),
+    button("Drop", !!own && (() => dropKeyspace(own)), { class: "small danger", "aria-label": `Drop ${name}` }),
+  ];
+  return [
+    [button(name, () => document.getElementById(`keyspace-${name}`)?.focus(), { class: "jump" }), fill && badge(fill.severity, fill.kind === "keyspace_full" ? "Full" : "Nearly full")],
+    strong ? `Strong, ${merge === "redis" ? "Redis" : "HTTP"}` : POLICIES[merge],
+    regions.length === cluster.regions.length ? "All" : regions.map((region) => region.name).join(", "),
+    count(keys),
+    bytes(size),
+    [bytes(max_bytes), eviction && h("small", null, eviction)],
+    duration(ttl_ms),
+    ...(settings ? [h("div.buttons", null, actions)] : []),
+  ];
 }
 
 /**
@@ -81,7 +111,7 @@ function leadingRegions(keyspace, cluster) {
  * @param {Cluster} cluster
  */
 function costs(keyspace, cluster) {
-  const answers = (/** @type {string} */ name) => cluster.regions.some((region) => region.name === name && ["ok", "degraded", "down"].includes(region.state));
+  const answers = (/** @type {string} */ name) => cluster.regions.some((region) => region.name === name && ["ok", "full", "degraded", "down"].includes(region.state));
   const rows = keyspace.strong_regions.map(({ name, write_ms, if_lost }) => [
     regionLink(name),
     write_ms === null && answers(name) ? badge("critical", "Stops: no leader with a majority") : duration(write_ms),

@@ -3,7 +3,7 @@
 
 import { RequestError, request } from "./api.js";
 
-/** @import { Access, Cluster, Comparison, History, Keyspace, Playground } from "./types.js" */
+/** @import { Access, Change, Cluster, Comparison, History, Keyspace, Playground, Settings, Token } from "./types.js" */
 
 /**
  * The last answer stays when a request fails.
@@ -23,6 +23,9 @@ export const watchCluster = () => /** @type {Live<Cluster>} */ (watch("/v1/clust
 export const watchHistory = () => /** @type {Live<History>} */ (watch("/v1/cluster/history", 5000));
 export const watchKeyspaces = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 5000));
 export const watchKeyspaceNames = () => /** @type {Live<{keyspaces: Keyspace[]}>} */ (watch("/v1/cluster/keyspaces", 60000));
+export const watchSettings = () => /** @type {Live<{keyspaces: Settings[]}>} */ (watch("/v1/keyspaces", 2000));
+export const watchTokens = () => /** @type {Live<{tokens: Record<string, Token>}>} */ (watch("/v1/tokens", 2000));
+export const watchChanges = () => /** @type {Live<{history: Change[]}>} */ (watch("/v1/topology", 5000));
 export const watchPlayground = () => /** @type {Live<Playground>} */ (watch("/v1/dev/playground", 2000));
 
 /**

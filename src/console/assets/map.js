@@ -153,7 +153,7 @@ function pointing(link) {
 function regionView(region, point, box, { isRoomy, isRelay }) {
   const [tone, state] = REGION_STATES[region.state];
   const nodes = `${readyNodes(region)}/${region.nodes.length}`;
-  const detail = tone === "critical" || region.state === "slow" ? state : `${nodes} nodes · ${isRelay ? "relay" : `${count(region.requests_per_second)} requests/s`}`;
+  const detail = tone === "critical" || ["slow", "full"].includes(region.state) ? state : `${nodes} nodes · ${isRelay ? "relay" : `${count(region.requests_per_second)} requests/s`}`;
   const [enter, leave] = [pointAt("region", region.name), pointAt("region", "")];
   return h(
     "div.map-region",

@@ -17,7 +17,7 @@ const NODE_STATES = {
   earlier_release: ["info", "Earlier release"],
 };
 
-const COLUMNS = ["Node", "State", "Zone", "Version", ">Uptime", ">Leaders", ">Data", ">Free disk", ">Memory", ">Certificate expires"];
+const COLUMNS = ["Node", "State", "Zone", "Version", ">Uptime", ">Leaders", ">Data", ">Free disk", ">CPU", ">Memory", ">Certificate expires"];
 
 /** @param {Context} context */
 export function region({ cluster, path }) {
@@ -65,6 +65,7 @@ function nodeRow({ name, http, redis, state, via, zone, report, report_age_ms },
     count(report?.leading),
     bytes(report?.store_bytes),
     bytes(report?.disk_free_bytes),
+    typeof report?.cpu_cores === "number" ? [`${Math.round(100 * report.cpu_cores)} %`, h("small", null, "of one core")] : UNKNOWN,
     bytes(report?.memory_bytes),
     report?.certificate_expires_at_ms ? relative(report.certificate_expires_at_ms, nowMs) : UNKNOWN,
   ];

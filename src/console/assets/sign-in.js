@@ -10,7 +10,7 @@ export function signIn(refusal) {
     "form.card.sign-in",
     { onsubmit: submitted((field) => useToken(field("token").trim())) },
     heading("Sign in"),
-    h("p.muted", null, prose("This cluster needs an access token. An administrator makes one with `sterna token create`.")),
+    h("p.muted", null, prose("This cluster needs an access token. An administrator makes one with `sterna token create`. To manage keyspaces and tokens here, add `--admin`.")),
     h("label", null, "Token", h("input", { name: "token", type: "password", required: true, pattern: "\\s*[!-~]+\\s*", autocomplete: "off", autofocus: true })),
     failure(refusal),
     h("div.buttons", null, h("button.primary", null, "Sign in"), hasToken() && button("Forget the token", signOut)),

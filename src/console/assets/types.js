@@ -29,7 +29,7 @@
  * @typedef {object} Region
  * @property {string} name
  * @property {number[] | null} location
- * @property {"ok" | "degraded" | "down" | "unreachable" | "slow" | "stopped"} state `slow` is added by app.js, `stopped` by playground.js
+ * @property {"ok" | "degraded" | "down" | "unreachable" | "slow" | "full" | "stopped"} state `slow` and `full` are added by app.js, `stopped` by playground.js
  * @property {Figure} requests_per_second
  * @property {Figure} errors_per_second
  * @property {{commands_per_second: number, p99_ms: Figure, evictions_per_second: number, errors_per_second: Record<string, number>} | null} redis
@@ -55,6 +55,7 @@
  * @property {Figure} store_bytes
  * @property {Figure} disk_free_bytes
  * @property {Figure} memory_bytes
+ * @property {Figure} cpu_cores
  * @property {Figure} certificate_expires_at_ms
  *
  * @typedef {{lag_ms: Figure, backlog: Figure, bytes_per_second: Figure}} Flow
@@ -92,6 +93,12 @@
  * @property {Figure} ttl_ms
  * @property {{name: string, keys: Figure, bytes: Figure, cache: CacheFigures | null, partitions: Partition[]}[]} regions
  * @property {{key: Bytes, database?: number, requests_per_second: number}[]} busiest
+ * @property {Record<string, {at_ms: number, micros: number, command: Bytes[], client: string, client_name: Bytes}[]>} slow_commands
+ *
+ * @typedef {{epoch: number, at_ms: number, by: string, changes: string[]}} Change
+ * @typedef {{hash: string, permissions: string[], keyspace: string | null, other_keyspaces?: string[], default_keyspace?: string, prefix: string | null}} Rights
+ * @typedef {Rights & {expires_ms: Figure, requests_per_second: Figure, bytes_per_second: Figure}} Token
+ * @typedef {Pick<Keyspace, "name" | "merge" | "strong" | "consistency" | "replication" | "max_bytes" | "eviction"> & {regions: string[], ttl_s: Figure, default: boolean, tokens: string[]}} Settings
  *
  * @typedef {{key: Bytes, type: string}} ListedKey
  *

@@ -22,6 +22,7 @@ export const REGION_STATES = {
   ok: ["ok", "Healthy"],
   degraded: ["warning", "Degraded"],
   slow: ["warning", "Slow to answer"],
+  full: ["warning", "Keyspace full"],
   down: ["critical", "Down"],
   unreachable: ["critical", "Unreachable"],
   stopped: ["critical", "Stopped"],

@@ -1,4 +1,4 @@
-//! Lists, creates and revokes access tokens.
+//! Lists, creates, replaces and revokes access tokens.
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -21,6 +21,8 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 struct NewToken {
     name: String,
     token: AccessToken,
+    /// The present token of this name, as the caller has seen it.
+    replaces: Option<AccessToken>,
 }
 
 pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
@@ -36,7 +38,8 @@ pub(crate) async fn create<N: NodeHandle>(
     body: Body,
 ) -> Result<Response, Problem> {
     let limit = BodyLimit::new(BODY_BYTES_MAX, "token");
-    let (NewToken { name, token }, _) = limit.read_json(body, &api.budget).await?;
+    let (new, _): (NewToken, _) = limit.read_json(body, &api.budget).await?;
+    let (name, token) = (new.name, new.token);
     let bad = |why: String| Problem::new(Code::BadBody, why);
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !(1..=63).contains(&name.len()) || !name.bytes().all(is_plain) {
@@ -51,7 +54,11 @@ pub(crate) async fn create<N: NodeHandle>(
     for keyspace in token.keyspaces() {
         api.keyspace(keyspace)?;
     }
-    change(api, caller, MetadataChange::CreateToken(name, token)).await
+    let what = match new.replaces {
+        Some(old) => MetadataChange::ReplaceToken(name, Box::new([old, token])),
+        None => MetadataChange::CreateToken(name, token),
+    };
+    change(api, caller, what).await
 }
 
 pub(crate) async fn revoke<N: NodeHandle>(

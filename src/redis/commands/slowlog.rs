@@ -2,6 +2,7 @@
 //!
 //! In each keyspace, a token has a log of its commands, and the administrators have one of everybody's. Only its owner changes a log.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,8 +13,9 @@ use bytes::Bytes;
 use sterna_core::KeyspaceId;
 use sterna_core::evaluation::Statement;
 use sterna_evaluator::{Reply, parse_integer};
+use sterna_wire::Blob;
 
-use crate::api::{Api, NodeHandle, Privilege};
+use crate::api::{Api, NodeHandle, Privilege, SlowCommand, SlowCommands, micros};
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{error, unknown_subcommand, wrong_arity};
 
@@ -206,6 +208,27 @@ impl SlowLog {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SlowCommands for SlowLog {
+    fn newest(&self, count: usize) -> Vec<(KeyspaceId, SlowCommand)> {
+        let (state, mut found) = (self.lock(), Vec::new());
+        for (key, log) in &state.logs {
+            if let (Owner::Administrators, Some(keyspace)) = key {
+                found.extend(log.entries.iter().take(count).map(|it| (*keyspace, it)));
+            }
+        }
+        found.sort_by_key(|(_, entry)| Reverse(entry.unix_seconds));
+        let command = |entry: &Entry| SlowCommand {
+            at_ms: entry.unix_seconds.saturating_mul(1000),
+            micros: micros(entry.time),
+            command: entry.command.iter().cloned().map(Blob).collect(),
+            client: entry.address.to_string(),
+            client_name: Blob(entry.client_name.clone()),
+        };
+        let newest = found.into_iter().take(count);
+        newest.map(|(id, entry)| (id, command(entry))).collect()
     }
 }
 

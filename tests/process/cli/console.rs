@@ -1,4 +1,4 @@
-//! Runs the console's browser test, which is in `tests/external/console`.
+//! Runs the console's browser tests, which are in `tests/external/console`.
 
 use std::env;
 
@@ -9,6 +9,15 @@ use crate::harness::{expect_exit, lacks, skip, sterna};
 
 #[test]
 fn the_console_works_in_a_browser() {
+    run("console.test.js");
+}
+
+#[test]
+fn administrators_work_in_the_console_behind_a_proxy() {
+    run("admin.test.js");
+}
+
+fn run(file: &str) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/external/console");
     if lacks(&env::var("CHROMIUM").unwrap_or("chromium".to_owned())) || lacks("node") {
         return;
@@ -17,7 +26,7 @@ fn the_console_works_in_a_browser() {
         return skip("`npm ci --prefix tests/external/console`");
     }
     let mut node = Command::new("node");
-    node.args(["--test-reporter=spec", "console.test.js"]);
+    node.args(["--test-reporter=spec", file]);
     node.env("STERNA", sterna().get_program());
     expect_exit(0, node.current_dir(directory));
 }

@@ -1,0 +1,38 @@
+// For administrators: the history of changes, and the slow commands of all nodes.
+
+import { asText } from "./bytes.js";
+import { h } from "./dom.js";
+import { duration } from "./format.js";
+import { watchChanges, watchKeyspaces } from "./live.js";
+import { card, heading, pending, prose, table } from "./widgets.js";
+
+const dates = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+
+export function activity() {
+  return [
+    heading("Activity"),
+    card("Changes", h("p.muted", null, "Of keyspaces, tokens and the topology"), h("div.journal", null, changes())),
+    card("Slow commands", h("p.muted", null, prose("From the `SLOWLOG` of each node that answers")), h("div.journal", null, slowCommands())),
+  ];
+}
+
+function changes() {
+  const live = watchChanges();
+  if (!live.data) return pending(live);
+  const rows = live.data.history.map(({ at_ms, epoch, by, changes }) => [dates.format(at_ms), epoch, by.replace(" (keyspace command)", ""), changes.map((line) => h("p", null, prose(line)))]);
+  return rows.length > 0 ? table("Changes", ["When", ">Epoch", "By", "Change"], rows.reverse()) : h("p.empty", null, "Nothing has changed since the cluster began.");
+}
+
+function slowCommands() {
+  const live = watchKeyspaces();
+  if (!live.data) return pending(live);
+  const entries = live.data.keyspaces.flatMap(({ name, slow_commands }) => Object.entries(slow_commands).flatMap(([node, log]) => log.map((entry) => ({ name, node, ...entry }))));
+  const rows = entries.sort((a, b) => b.at_ms - a.at_ms).map(({ at_ms, micros, node, name, client, client_name, command }) => [
+    [dates.format(at_ms), h("small", null, `from ${client} ${asText(client_name)}`)],
+    duration(micros / 1000),
+    node,
+    name,
+    command.flatMap((argument) => [h("code", null, asText(argument)), " "]),
+  ]);
+  return rows.length > 0 ? table("Slow commands", ["When", ">Took", "Node", "Keyspace", "Command"], rows) : h("p.empty", null, "No slow commands.");
+}

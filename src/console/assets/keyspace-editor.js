@@ -1,0 +1,90 @@
+// Dialogs that create, change and drop a keyspace.
+
+import { request } from "./api.js";
+import { h } from "./dom.js";
+import { caution, checkbox, checkboxes, input, openForm, select } from "./form.js";
+
+/** @import { Cluster, Figure, Settings } from "./types.js" */
+
+export const POLICIES = { redis: "Redis types", lww: "Last writer wins", siblings: "Keeps siblings" };
+const EVICTIONS = { noeviction: "Refuse writes", "allkeys-lru": "Evict any keys", "volatile-lru": "Evict keys that expire" };
+const LEVELS = { eventual: "eventual", regional: "regional", all_regions: "all_regions" };
+const SIZES = { GB: 1e9, GiB: 2 ** 30, MB: 1e6, MiB: 2 ** 20, kB: 1e3, B: 1 };
+const TIMES = { d: 86400, h: 3600, m: 60, s: 1 };
+
+/**
+ * Sends only the options that the user has changed, so that the others keep their defaults, and a colleague's changes.
+ * @param {Cluster} cluster
+ * @param {Settings} [old] absent for a new keyspace
+ */
+export function editKeyspace(cluster, old) {
+  const all = [...new Set([...(old?.regions ?? []), ...cluster.regions.map(({ name }) => name)])];
+  const regions = old?.regions ?? all;
+  const shown = {
+    max_bytes: withUnit(old?.max_bytes, SIZES),
+    eviction: old?.eviction ?? "noeviction",
+    ttl_s: withUnit(old?.ttl_s, TIMES),
+    consistency: old?.consistency ?? "regional",
+    replication: String(old?.replication ?? ""),
+    partitions: "",
+  };
+  const changes = (/** @type {FormData} */ data) => {
+    /** @type {Record<string, unknown>} */
+    const options = old ? {} : { name: data.get("name"), merge: data.get("merge"), strong: data.has("strong") || undefined };
+    for (const [name, before] of Object.entries(shown)) {
+      const text = String(data.get(name) ?? before).trim();
+      if (text !== before) options[name] = /^\d+$/.test(text) ? BigInt(text) : text || null;
+    }
+    const chosen = data.getAll("regions").sort((a, b) => Number(b === data.get("leader")) - Number(a === data.get("leader")));
+    if (chosen.join() !== regions.join()) options.regions = chosen;
+    return options;
+  };
+  const body = (/** @type {FormData | undefined} */ data) => {
+    const merge = old?.merge ?? data?.get("merge") ?? "redis";
+    const isStrong = old?.strong ?? (merge !== "siblings" && data?.has("strong"));
+    const chosen = data?.getAll("regions").map(String) ?? regions;
+    const leaving = regions.filter((region) => !chosen.includes(region));
+    const changed = old && data ? changes(data) : {};
+    const hasLimit = merge === "redis" && !!(data?.get("max_bytes") ?? shown.max_bytes);
+    const mayEvict = hasLimit && (data?.get("eviction") ?? shown.eviction) !== "noeviction";
+    return [
+      !old && input("Name", "name", "", { required: true }),
+      !old && select("Kind", "merge", POLICIES),
+      !old && merge !== "siblings" && checkbox("Strong: the regions agree on each write", { name: "strong" }),
+      checkboxes("Regions", "regions", all, regions),
+      isStrong && select("Led from", "leader", Object.fromEntries(chosen.map((name) => [name, name]))),
+      !old && input("Partitions", "partitions", "", { type: "number", min: 1, placeholder: "Default" }),
+      input("Replicas in a region", "replication", shown.replication, { type: "number", min: 1, placeholder: "Default" }),
+      input("Default time to live", "ttl_s", shown.ttl_s, { placeholder: "None (e.g. 30d)" }),
+      merge !== "redis" && !isStrong && select("Consistency", "consistency", LEVELS, shown.consistency),
+      merge === "redis" && input("Size limit", "max_bytes", shown.max_bytes, { placeholder: "None (e.g. 10GB)" }),
+      hasLimit && select("When full", "eviction", EVICTIONS, shown.eviction),
+      !old && h("p.muted", null, "Name, Kind, Strong and Partitions cannot change later."),
+      !!(changed.max_bytes || changed.eviction) && caution(`If the keyspace is above this limit, ${mayEvict ? "keys are deleted" : "writes are refused"} at once, in all regions.`),
+      !!changed.ttl_s && caution("Keys that are written without a time to live will be deleted after this time."),
+      old && leaving.length > 0 && caution(`The keyspace will no longer be stored in ${leaving.join(", ")}.${isStrong ? "" : " Writes there are refused at once."}`),
+    ];
+  };
+  const path = old ? `/v1/keyspaces/${old.name}` : "/v1/keyspaces";
+  openForm({ title: old ? `Change keyspace ${old.name}` : "New keyspace", verb: old ? "Save" : "Create", body, submit: (data) => request(path, changes(data)) });
+}
+
+/** @param {Settings} keyspace */
+export function dropKeyspace({ name, tokens, default: isDefault }) {
+  const body = () => [
+    h("p", null, "Clients in all regions lose its keys at once. The data is deleted after an hour.", isDefault && " This is the default keyspace of Redis clients."),
+    tokens.length > 0 && h("p", null, `These tokens lead to it, and to any later keyspace of that name: ${tokens.join(", ")}.`),
+    input("Type its name to confirm", "name", "", { required: true, pattern: name, title: name }),
+  ];
+  openForm({ title: `Drop keyspace ${name}?`, verb: "Drop", isDestructive: true, body, submit: () => request(`/v1/keyspaces/${name}`, undefined, "DELETE") });
+}
+
+/**
+ * An amount in the first unit that needs no rounding.
+ * @param {Figure | undefined} amount
+ * @param {Record<string, number>} units
+ */
+function withUnit(amount, units) {
+  const unit = Object.keys(units).find((name) => Number(amount) % units[name] === 0);
+  return amount && unit ? Number(amount) / units[unit] + unit : "";
+}
