@@ -19,14 +19,15 @@ export function activity() {
 function changes() {
   const live = watchChanges();
   if (!live.data) return pending(live);
-  const rows = live.data.history.map(({ at_ms, epoch, by, changes }) => [dates.format(at_ms), epoch, by.replace(" (keyspace command)", ""), changes.map((line) => h("p", null, prose(line)))]);
-  return rows.length > 0 ? table("Changes", ["When", ">Epoch", "By", "Change"], rows.reverse()) : h("p.empty", null, "Nothing has changed since the cluster began.");
+  const entries = live.data.history.filter(({ changes }) => changes.join() !== "the change is complete");
+  const rows = entries.map(({ at_ms, by, changes }) => [dates.format(at_ms), by.replace(" (keyspace command)", ""), changes.map((line) => h("p", null, prose(line)))]);
+  return rows.length > 0 ? table("Changes", ["When", "By", "Change"], rows.reverse()) : h("p.empty", null, "Nothing has changed since the cluster began.");
 }
 
 function slowCommands() {
   const live = watchKeyspaces();
   if (!live.data) return pending(live);
-  const entries = live.data.keyspaces.flatMap(({ name, slow_commands }) => Object.entries(slow_commands).flatMap(([node, log]) => log.map((entry) => ({ name, node, ...entry }))));
+  const entries = live.data.keyspaces.flatMap(({ name, slow_commands = {} }) => Object.entries(slow_commands).flatMap(([node, log]) => log.map((entry) => ({ name, node, ...entry }))));
   const rows = entries.sort((a, b) => b.at_ms - a.at_ms).map(({ at_ms, micros, node, name, client, client_name, command }) => [
     [dates.format(at_ms), h("small", null, `from ${client} ${asText(client_name)}`)],
     duration(micros / 1000),

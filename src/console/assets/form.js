@@ -19,6 +19,8 @@ export function openForm({ title, verb, isDestructive, body, submit }) {
     draw();
     await done;
     refresh();
+    // The node may apply a change only after its reply, and caches reports for half a second.
+    setTimeout(refresh, 700);
     if (!action.error) return dialog.close();
     draw();
     form.lastElementChild?.scrollIntoView({ block: "nearest" });

@@ -52,7 +52,7 @@ function edit(keyspaces, oldName, old) {
     const isNew = !old || data?.has("replace");
     const hasScope = isNew && (data?.get("permissions") ?? permissions) !== "admin";
     return [
-      old ? checkbox("Replace the secret, and choose its rights again", { name: "replace" }) : input("Name", "name", "", { required: true }),
+      old ? checkbox("Replace the secret and the rights", { name: "replace" }) : input("Name", "name", "", { required: true }),
       isNew && select("Permissions", "permissions", PERMISSIONS, permissions),
       hasScope && checkboxes("Keyspaces (all, if you choose none)", "keyspaces", [...new Set([...keyspacesOf(old), ...keyspaces])], keyspacesOf(old)),
       hasScope && input("Key prefix", "prefix", old?.prefix, { placeholder: "All keys" }),

@@ -95,7 +95,7 @@
  * @property {{key: Bytes, database?: number, requests_per_second: number}[]} busiest
  * @property {Record<string, {at_ms: number, micros: number, command: Bytes[], client: string, client_name: Bytes}[]>} slow_commands
  *
- * @typedef {{epoch: number, at_ms: number, by: string, changes: string[]}} Change
+ * @typedef {{at_ms: number, by: string, changes: string[]}} Change
  * @typedef {{hash: string, permissions: string[], keyspace: string | null, other_keyspaces?: string[], default_keyspace?: string, prefix: string | null}} Rights
  * @typedef {Rights & {expires_ms: Figure, requests_per_second: Figure, bytes_per_second: Figure}} Token
  * @typedef {Pick<Keyspace, "name" | "merge" | "strong" | "consistency" | "replication" | "max_bytes" | "eviction"> & {regions: string[], ttl_s: Figure, default: boolean, tokens: string[]}} Settings
