@@ -21,7 +21,7 @@ export const ELEMENTS = {
   stream: { part: "entry", noun: "entry", name: "Field", content: "Value" },
 };
 const UNITS = { seconds: 1, minutes: 60, hours: 3600, days: 86400 };
-const CHANGED = "Nothing was written: this has changed or gone since you opened the dialog. Cancel to see what is there now.";
+const CHANGED = "Nothing was written: this has changed or gone since it was shown. Cancel to see what is there now.";
 const TAKEN = "Nothing was written: this exists already, or the key has gone. Cancel to see what is there now.";
 
 /**
@@ -65,10 +65,10 @@ export function removePart(target, part) {
 
 /** @type {(target: Target, part?: Part) => void} without a part, of a whole Redis key */
 export const setTtl = (target, part) => {
-  const amount = h("label", null, "Expires in", h("input", { name: "amount", type: "number", min: 1, max: 40000, placeholder: "never" }));
+  const amount = h("label", null, "Expires in", h("input", { name: "amount", type: "number", min: 1 }));
   const unit = h("label", null, "Unit", h("select", { name: "unit" }, Object.entries(UNITS).map(([name, value]) => h("option", { value, selected: name === "hours" }, name))));
   const edit = part ? conditionOf(target, part) : { part: "key", old: [] };
-  const words = { title: edit.name ? `Time to live of ${asName(edit.name)} in` : "Time to live of", verb: "Save", body: h("div.pair", null, amount, unit) };
+  const words = { title: edit.name ? `Time to live of ${asName(edit.name)} in` : "Time to live of", verb: "Save", body: [h("div.pair", null, amount, unit), h("p", null, "Leave it empty to remove the time to live.")] };
   ask(target, words, (field) => ({ ...edit, new: edit.old, ttl_s: Number(field("amount")) * Number(field("unit")) }));
 };
 
