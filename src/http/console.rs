@@ -50,7 +50,8 @@ pub(super) fn serve_page(request: &Parts, caller: &Caller) -> Option<Result<Resp
 
 fn redirect() -> Response {
     let mut response = empty(StatusCode::FOUND);
-    let location = HeaderValue::from_static("/ui");
+    // A relative address keeps the path of a proxy.
+    let location = HeaderValue::from_static("./ui");
     response.headers_mut().insert(header::LOCATION, location);
     response
 }

@@ -54,7 +54,9 @@ impl RoundTrip {
         if line.contains([';', '\t']) {
             time = time.replace(',', ".");
         }
-        let ms = units::milliseconds(&time).ok().filter(|ms| ms.is_finite() && *ms >= 0.0)?;
+        let ms = units::milliseconds(&time)
+            .ok()
+            .filter(|ms| ms.is_finite() && *ms >= 0.0)?;
         Some(Self {
             a,
             b,

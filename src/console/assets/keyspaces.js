@@ -1,6 +1,6 @@
 // The keyspaces: a summary, and for each its policy, size, where the partitions are, and the busiest keys.
 
-import { asText, percentEncoded } from "./bytes.js";
+import { asName, percentEncoded } from "./bytes.js";
 import { h } from "./dom.js";
 import { UNKNOWN, bytes, count, duration, rate } from "./format.js";
 import { keysAddress } from "./keys.js";
@@ -142,7 +142,7 @@ function busiest({ name, busiest }) {
     h(
       "li",
       { key: `${database} ${percentEncoded(key)}` },
-      h("a.data", { href: keysAddress({ keyspace: name, database, key: percentEncoded(key) }) }, asText(key)),
+      h("a.data", { href: keysAddress({ keyspace: name, database, key: percentEncoded(key) }) }, asName(key)),
       h("span", null, rate(requests_per_second)),
     ),
   );

@@ -48,7 +48,7 @@ async fn only_browsers_are_led_to_the_page_and_other_origins_are_refused() {
         .await;
     assert_eq!(
         (browser.status, browser.header("location")),
-        (302, Some("/ui"))
+        (302, Some("./ui"))
     );
     assert_eq!(
         server.get_with("/", &[("accept", "*/*")]).await.code(),

@@ -78,7 +78,7 @@ describe("a development cluster below the path of a proxy", () => {
   after(stop);
 
   scenario("the page works with and without a trailing slash", async () => {
-    for (const path of ["/ui/", "/ui"]) {
+    for (const path of ["/", "/ui/", "/ui"]) {
       await page.goto(base + path);
       await page.getByRole("heading", { name: "Overview" }).waitFor();
       await page.locator(".brand img").evaluate((image) => image.decode());

@@ -1,4 +1,4 @@
-//! Runs the console's browser tests, which are in `tests/external/console`.
+//! Runs the browser tests of the console and the lab, which are in `tests/external/console`.
 
 use std::env;
 
@@ -15,6 +15,11 @@ fn the_console_works_in_a_browser() {
 #[test]
 fn administrators_work_in_the_console_behind_a_proxy() {
     run("admin.test.js");
+}
+
+#[test]
+fn the_lab_measures_and_draws() {
+    run("lab.test.js");
 }
 
 fn run(file: &str) {

@@ -53,7 +53,7 @@ add(legend, "i", undefined, "key limit").after(" the limit that the links set, a
 add(legend, "i", undefined, "key extra").after(" what Sterna adds on this machine.");
 plan.warnings.forEach(warning => add(main, "div", warning, "warning"));
 
-section("Reads and writes", "The default level is regional. At all_regions, the limit is a round trip to the farthest region.");
+section("Reads and writes", "The default level is regional; eventual writes are the same. At all_regions, the limit is a round trip to the farthest region.");
 figureTable(({ level, operation, region, other }) => level !== "strong" && region === other && `${level} ${operation}`);
 
 section("Locks: a strong keyspace, by its leader", "The limit is a round trip to the leader, and one from there to the nearest majority.");

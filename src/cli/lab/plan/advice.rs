@@ -37,14 +37,14 @@ pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Optio
     };
     let mut sentences = vec![
         format!(
-            "Keep the default level, regional, where you can: a write takes up to {:.0} ms, and other regions show it up to {:.0} ms \
-             later. At all_regions, it takes up to {:.0} ms, and fails while a region is away.",
+            "Keep the default level, regional, where you can: a write takes about {:.0} ms, and the farthest region shows it {:.0} ms \
+             later. At all_regions, the slowest region waits {:.0} ms, and writes fail while one is away.",
             slowest(Operation::Write, Consistency::Regional)?,
             slowest(Operation::Lag, Consistency::Eventual)?,
             slowest(Operation::Write, Consistency::AllRegions)?,
         ),
         format!(
-            "For users who change regions, pass on the session token. Right after a write elsewhere, a read then waits up to {:.0} ms.",
+            "For users who change regions, pass on the session token. Right after a write in the farthest one, a read waits {:.0} ms.",
             slowest(Operation::Session, Consistency::Regional)?
         ),
     ];

@@ -213,7 +213,7 @@ fn print_figures(regions: &[&str], figures: &[Figure<'_>], out: &mut dyn Write) 
         row.extend(round.iter().map(|it| {
             or_dash(
                 it.median_ms
-                    .map(|ms| format!("{ms:.1} ({:.0})", it.limit_ms)),
+                    .map(|ms| format!("{ms:.1} ({:.1})", it.limit_ms)),
             )
         }));
         Some(row)
