@@ -302,11 +302,21 @@ mod tests {
         let client = args.target.client().unwrap();
         let status = client.status().await.unwrap();
         let mut plan = args.plan(&client, &status).await.unwrap();
-        // The series counts requests by when they were due, however late a busy machine sends them.
         plan.has_series = true;
         let report = load::run(&plan, std::future::pending()).await.unwrap();
         let per_second: Vec<_> = report.series.iter().map(|point| point.ok).collect();
-        assert_eq!(per_second, [400, 100]);
+        // Requests count when they end, which may include the four of the warm-up. `arrivals.rs` tests when they are due.
+        assert!(
+            (500..=504).contains(&per_second.iter().sum::<u64>()),
+            "{per_second:?}"
+        );
+        assert!(
+            report
+                .series
+                .iter()
+                .all(|point| point.second > 0 || point.ok <= 404),
+            "{per_second:?}"
+        );
         assert!(report.seconds >= 499.0 / 400.0, "{report:?}");
     }
 

@@ -14,47 +14,18 @@ use crate::cli::{CommandError, Result};
 use crate::placement::Topology;
 
 /// The experiments of `benches/experiments`, by name.
+#[rustfmt::skip]
 pub(super) const BUILT_IN: [(&str, &str); 10] = [
-    (
-        "steady",
-        include_str!("../../../benches/experiments/steady.toml"),
-    ),
-    (
-        "region-cut",
-        include_str!("../../../benches/experiments/region-cut.toml"),
-    ),
-    (
-        "packet-loss",
-        include_str!("../../../benches/experiments/packet-loss.toml"),
-    ),
-    (
-        "slow-link",
-        include_str!("../../../benches/experiments/slow-link.toml"),
-    ),
-    (
-        "node-dies",
-        include_str!("../../../benches/experiments/node-dies.toml"),
-    ),
-    (
-        "ten-regions",
-        include_str!("../../../benches/experiments/ten-regions.toml"),
-    ),
-    (
-        "hot-key",
-        include_str!("../../../benches/experiments/hot-key.toml"),
-    ),
-    (
-        "saturation",
-        include_str!("../../../benches/experiments/saturation.toml"),
-    ),
-    (
-        "churn",
-        include_str!("../../../benches/experiments/churn.toml"),
-    ),
-    (
-        "strong",
-        include_str!("../../../benches/experiments/strong.toml"),
-    ),
+    ("steady", include_str!("../../../benches/experiments/steady.toml")),
+    ("region-cut", include_str!("../../../benches/experiments/region-cut.toml")),
+    ("packet-loss", include_str!("../../../benches/experiments/packet-loss.toml")),
+    ("slow-link", include_str!("../../../benches/experiments/slow-link.toml")),
+    ("node-dies", include_str!("../../../benches/experiments/node-dies.toml")),
+    ("ten-regions", include_str!("../../../benches/experiments/ten-regions.toml")),
+    ("hot-key", include_str!("../../../benches/experiments/hot-key.toml")),
+    ("saturation", include_str!("../../../benches/experiments/saturation.toml")),
+    ("churn", include_str!("../../../benches/experiments/churn.toml")),
+    ("strong", include_str!("../../../benches/experiments/strong.toml")),
 ];
 
 /// The topologies that an experiment can name.
@@ -223,6 +194,23 @@ impl Experiment {
         }
     }
 
+    /// Finds mistakes before a cluster starts.
+    pub(super) fn check(&self, topology: &Topology) -> Result<()> {
+        let is_region = |name| name == "*" || topology.regions.iter().any(|it| it.name == name);
+        for Event { at_s, action } in &self.event {
+            let link = action.link_change();
+            if *at_s > self.duration_s {
+                tracing::warn!("the run ends before the event `{action}`");
+            } else if let Action::Kill(name) | Action::Start(name) = action {
+                nodes_named(topology, name)?;
+            } else if !link.is_some_and(|(a, b, _)| is_region(a) && is_region(b)) {
+                let problem = format!("{action}: name regions that the topology has");
+                return Err(CommandError::usage(problem));
+            }
+        }
+        self.plans(topology).map(drop)
+    }
+
     /// One plan for each load of the experiment.
     pub(super) fn plans(&self, topology: &Topology) -> Result<Vec<Plan>> {
         self.load
@@ -246,19 +234,8 @@ mod tests {
             assert!(!plans.is_empty() && plans.iter().all(|plan| !plan.regions.is_empty()));
             for event in &experiment.event {
                 assert!(event.at_s < experiment.duration_s, "{name}");
-                let is_known = |region: &str| {
-                    region == "*" || topology.regions.iter().any(|known| known.name == region)
-                };
-                match event.action.link_change() {
-                    Some((a, b, _)) => assert!(is_known(a) && is_known(b), "{name}"),
-                    None => {
-                        let (Action::Kill(node) | Action::Start(node)) = &event.action else {
-                            panic!("{name}: {}", event.action);
-                        };
-                        assert!(nodes_named(&topology, node).is_ok(), "{name}");
-                    }
-                }
             }
+            experiment.check(&topology).unwrap();
         }
     }
 
@@ -271,6 +248,8 @@ mod tests {
             .iter()
             .map(|plan| (&*plan.keyspace, plan.lag.is_some()));
         assert!(found.eq([("default", true), ("strong", false)]));
+        experiment.event[0].action = Action::Cut(vec!["mars".to_owned()]);
+        assert!(experiment.check(&topology).is_err());
         experiment.load[1].keyspace = Some("nothing".to_owned());
         assert!(experiment.plans(&topology).is_err());
 

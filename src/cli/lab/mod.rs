@@ -55,17 +55,17 @@ enum LabCommand {
     List,
     /// Run an experiment
     Run(RunArgs),
-    /// Compare the numbers of two runs
+    /// Compare the numbers of two runs of experiments
     Compare {
         /// The directory of the first run
         a: PathBuf,
         /// The directory of the second run
         b: PathBuf,
     },
-    /// Draw one run in a page, two side by side, or the spread of more
+    /// Draw one run in a page, or two side by side
     Report {
         /// The directories of the runs. The page is written to the first
-        #[arg(required = true)]
+        #[arg(required = true, num_args = 1..=2)]
         runs: Vec<PathBuf>,
     },
 }
@@ -110,7 +110,7 @@ impl LabArgs {
                 let results: Vec<Results> =
                     runs.iter().map(|run| read(run)).collect::<Result<_, _>>()?;
                 if let Some(first) = runs.first() {
-                    draw(first, &results, results.len() > 2, out)?;
+                    draw(first, &results, false, out)?;
                 }
             }
         }
@@ -129,8 +129,7 @@ impl RunArgs {
             .cluster
             .round_trips
             .apply(experiment.topology_text()?)?;
-        // Find mistakes before a cluster starts.
-        experiment.plans(&Topology::parse("topology", &topology)?)?;
+        experiment.check(&Topology::parse("topology", &topology)?)?;
         let mut runs = Vec::new();
         for _ in 0..self.repeat {
             let dir = new_directory(&self.cluster.out, &name)?;

@@ -156,6 +156,11 @@ impl Processes {
         }
     }
 
+    pub(super) fn client(&self) -> Result<Client> {
+        let first = self.topology.nodes().next();
+        Ok(Client::new(first.map_or("", |node| &node.http))?)
+    }
+
     /// The parent of the nodes' data directories.
     pub(super) fn data(&self) -> PathBuf {
         self.dir.join("data")

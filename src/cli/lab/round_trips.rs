@@ -1,5 +1,6 @@
 //! Round trips between regions: given by the user, measured at AWS, or estimated from the distance.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -140,14 +141,17 @@ impl RoundTripArgs {
                     })?,
                 ]
             };
-            found.retain(|it| {
-                it.a != it.b && regions.contains(&&*it.a) && regions.contains(&&*it.b)
-            });
+            let names = found.iter().flat_map(|it| [it.a.clone(), it.b.clone()]);
+            let unknown = BTreeSet::from_iter(names.filter(|it| !regions.contains(&it.as_str())));
+            found.retain(|it| it.a != it.b && !unknown.contains(&it.a) && !unknown.contains(&it.b));
             if found.is_empty() {
                 return Err(refuse(&format!(
                     "name two of the regions {}",
                     regions.join(", ")
                 )));
+            }
+            if !unknown.is_empty() {
+                tracing::warn!("--rtt {text}: these regions are not used: {unknown:?}");
             }
             all.extend(found);
         }

@@ -26,8 +26,7 @@ pub(super) async fn run(
     mut processes: Processes,
 ) -> Result<Results> {
     let topology = processes.topology.clone();
-    let first = topology.nodes().next().map_or("", |node| &node.http);
-    let client = Client::new(first)?;
+    let client = processes.client()?;
     let plans = experiment.plans(&topology)?;
     let runs = plans.iter().map(|plan| load::run(plan, pending()));
     let load = try_join_all(runs);

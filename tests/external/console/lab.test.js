@@ -30,7 +30,7 @@ test("a plan sets each figure beside its limit, and lets no remote region lead",
   for (const figure of data.figures) {
     // A change may be on its way before a busy client has the reply.
     if (["read", "write"].includes(figure.operation)) assert.ok(figure.median_ms >= figure.limit_ms, JSON.stringify(figure));
-    assert.equal(figure.blame !== null, figure.median_ms > 1.1 * figure.limit_ms + 5);
+    assert.equal(figure.blame !== null, figure.median_ms - figure.limit_ms > Math.max(0.1 * figure.limit_ms, 5));
   }
   assert.match(text, /Let (london|paris) lead.*200 ms\sgiven with --rtt.*7 ms\sestimated.*cluster = "plan"/s);
   assert.equal(await page.locator(".wait").count(), data.figures.length);

@@ -44,12 +44,12 @@ const figureTable = rowOf => {
   const figures = plan.regions.flatMap(other => plan.figures.filter(figure => figure.other === other && rowOf(figure)));
   table(["users in", ...plan.regions], [...Map.groupBy(figures, rowOf)].map(([name, row]) =>
     [`${name}`, ...plan.regions.map(region => cell(row.find(figure => figure.region === region)))]), "data waits");
-  for (const stage of unique(figures.flatMap(figure => figure.blame?.[0] ?? []))) add(main, "p", `${stage}: ${MEANINGS[stage]}.`, "blame");
+  for (const stage of unique(figures.flatMap(figure => figure.blame?.[0] ?? []))) add(main, "p", `${stage}: ${MEANINGS[stage]}.`, "soft");
 };
 
 add(main, "h1", `What users wait for in ${new Intl.ListFormat("en-GB").format(plan.regions)}`);
 const legend = add(main, "p", "Medians: ");
-add(legend, "i", undefined, "key limit").after(" the limit that the links set, and ");
+add(legend, "i", undefined, "key limit").after(" the physical limit, which the links alone take, and ");
 add(legend, "i", undefined, "key extra").after(" what Sterna adds on this machine.");
 plan.warnings.forEach(warning => add(main, "div", warning, "warning"));
 
@@ -59,10 +59,10 @@ figureTable(({ level, operation, region, other }) => level !== "strong" && regio
 section("Locks: a strong keyspace, by its leader", "The limit is a round trip to the leader, and one from there to the nearest majority.");
 for (const wanted of ["write", "read"]) {
   figureTable(({ level, operation, other }) => level === "strong" && operation === wanted
-    && `${operation}, ${other} leads${other === plan.advice?.leader ? " (best)" : ""}`);
+    && `${operation}, ${other} leads${wanted === "write" && other === plan.advice?.leader ? " (best)" : ""}`);
 }
 
-section("Replication lag", "From the reply to a write until a read elsewhere finds it. The limit is one way.");
+section("Replication lag", "From the reply to a write until a read elsewhere finds it, polling about every 2 ms. The limit is one way.");
 figureTable(({ operation, other }) => operation === "lag" && `written in ${other}`);
 
 section("A session that moves", "The worst case: a read with the token of a write that another region has just answered. The limit is one way.");
@@ -77,10 +77,10 @@ if (plan.advice) {
 section("What was measured");
 add(main, "p", `HTTP clients sent up to ${plan.rate} requests a second in all, with values of ${plan.value_bytes} bytes, to three nodes in each `
   + `region. Each figure has at least ${Math.min(...plan.figures.map(figure => figure.samples))} samples. Where it exceeds its limit by over `
-  + "10 % plus 5 ms, the stage that adds most is named. Add the way from your users to their region, and a few milliseconds between zones.");
+  + "10 % and over 5 ms, the stage that adds most is named. Add the way from your users to their region, and a few milliseconds between zones.");
 table(["link", "round trip", "source"], plan.round_trips.map(({ a, b, ms, source }) => [`${a} – ${b}`, `${ms} ms`, SOURCES[source]]));
 add(main, "p", "The AWS pings are from 5 June 2020, by vitorenesduarte/fantoch (MIT or Apache-2.0). Estimates differ from them by 12 % in the "
   + "median, and by up to 42 %. Give your own with --rtt.", "soft");
 add(main, "p", circumstances(plan), "soft");
-section("Topology", "sterna dev --topology FILE starts it again.");
+section("Topology", "It lies beside this page: sterna dev --topology topology.toml starts it.");
 add(main, "pre", plan.topology);

@@ -41,7 +41,7 @@ const byName = (names, points, label = String) => sides.flatMap((side, index) =>
 
 /** @type {(cells: (string | number)[]) => string} */
 const spread = cells => unique(cells).length > 1 && cells.every(cell => typeof cell === "number")
-  ? `${short(median(cells))} (${short(Math.min(...cells))} – ${short(Math.max(...cells))})`
+  ? `${short(median(cells))}\n(${short(Math.min(...cells))} – ${short(Math.max(...cells))})`
   : unique(cells).map(cell => typeof cell === "number" ? short(cell) : cell).join(", ");
 
 /** Joins the rows of repeated runs by their first cells. @type {(headers: string[], rows: (string | number)[][]) => void} */
@@ -110,8 +110,9 @@ const stageBar = (title, points, stages) => {
 
 if (runs.some(run => run.stages.length)) {
   section("Where the time of a write goes", "Medians of the means of each second, for each phase between events. The nodes have "
-    + "measured them, so they lack the way between client and node.");
-  const phases = sides.flatMap((side, index) => phasesOf(side).map(phase => ({ ...phase, name: runName(index) + phase.name })));
+    + "measured them, so they lack the way between client and node. A write that a cut holds back counts when it arrives.");
+  const phases = sides.flatMap((side, index) => phasesOf(side).filter(phase => phase.points.length)
+    .map(phase => ({ ...phase, name: runName(index) + phase.name })));
   add(main, "h3", "Until the reply");
   phases.forEach(({ name, points }) => stageBar(name, points, BEFORE_REPLY));
   const merging = phases.filter(({ points }) => points.some(point => point.totals.merging));
@@ -168,15 +169,8 @@ const pairs = unique(runs.flatMap(run => run.lags.map(lag => `${lag.from} → ${
 const lagOf = (run, pair) => run.lags.find(lag => `${lag.from} → ${lag.to}` === pair);
 if (pairs.length) {
   section("Replication lag", "From the acknowledgement of a write until a read in the other region finds it; median of each second.");
-  plot(byName(pairs, (run, pair) => {
-    const seconds = new Map();
-    for (const [second, micros] of lagOf(run, pair)?.each || []) {
-      const at = Math.floor(second);
-      if (!seconds.has(at)) seconds.set(at, []);
-      seconds.get(at).push(micros / 1e3);
-    }
-    return [...seconds].sort((a, b) => a[0] - b[0]).map(([second, all]) => [second, median(all)]);
-  }), { unit: "ms", isLog: true, events });
+  plot(byName(pairs, (run, pair) => [...Map.groupBy(lagOf(run, pair)?.each ?? [], ([second]) => Math.floor(second))]
+    .map(([second, samples]) => [second, median(samples.map(([, micros]) => micros / 1e3))])), { unit: "ms", isLog: true, events });
   runTable(["", "samples", "one way ms", "p50 ms", "beyond one way ms", "p99 ms"], runs.flatMap((run, index) =>
     run.lags.map(lag => [
       `${runName(index)}${lag.from} → ${lag.to}`, lag.samples, lag.one_way_micros === null ? "–" : lag.one_way_micros / 1e3,
@@ -215,7 +209,7 @@ if (runs.some(run => run.events.length)) {
     const end = next ? next.second : run.seconds;
     const total = (/** @type {number} */ second) => run.series.filter(point => point.second === second).reduce((sum, point) => sum + point.ok, 0);
     const start = Math.floor(event.second);
-    const before = [1, 2, 3, 4, 5].map(back => total(start - back)).reduce((a, b) => a + b) / 5;
+    const before = median([1, 2, 3, 4, 5].map(back => total(Math.max(0, start - back))));
     const after = [];
     for (let second = start; second < Math.floor(end) - 1; second++) after.push(total(second));
     const bad = after.findLastIndex(count => count < before * 0.9);

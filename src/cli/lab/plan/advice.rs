@@ -1,10 +1,11 @@
 //! What follows from the figures of a plan.
 
 use serde::Serialize;
-use sterna_core::Consistency;
+use sterna_core::Consistency::{AllRegions, Eventual, Regional, Strong};
 
 use super::case::{Case, Figure, Operation};
 use super::network::Network;
+use crate::cli::lab::round_trips::{RoundTrip, Source};
 
 /// Strong keyspaces need shorter round trips.
 const STRONG_RTT_MAX_MS: f64 = 400.0;
@@ -39,18 +40,18 @@ pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Optio
         format!(
             "Keep the default level, regional, where you can: a write takes about {:.0} ms, and the farthest region shows it {:.0} ms \
              later. At all_regions, the slowest region waits {:.0} ms, and writes fail while one is away.",
-            slowest(Operation::Write, Consistency::Regional)?,
-            slowest(Operation::Lag, Consistency::Eventual)?,
-            slowest(Operation::Write, Consistency::AllRegions)?,
+            slowest(Operation::Write, Regional)?,
+            slowest(Operation::Lag, Eventual)?,
+            slowest(Operation::Write, AllRegions)?,
         ),
         format!(
             "For users who change regions, pass on the session token. Right after a write in the farthest one, a read waits {:.0} ms.",
-            slowest(Operation::Session, Consistency::Regional)?
+            slowest(Operation::Session, Regional)?
         ),
     ];
 
     let choices = network.regions.iter().map(|&leader| {
-        let times = medians(Operation::Write, Consistency::Strong, Some(leader))?;
+        let times = medians(Operation::Write, Strong, Some(leader))?;
         Some((leader, mean(&times), times.into_iter().reduce(f64::max)?))
     });
     let mut choices: Vec<_> = choices.collect::<Option<_>>()?;
@@ -64,28 +65,27 @@ pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Optio
     let others = Vec::from_iter(network.regions.iter().copied().filter(|it| *it != leader));
     let mut successors = Vec::from_iter(others.iter().map(|&next| {
         let ways = Vec::from_iter(others.iter().map(|client| network.rtt(client, next)));
-        (
-            next,
-            network
-                .majority(next, Some(leader))
-                .map(|ms| ms + mean(&ways)),
-        )
+        let majority = network.majority(next, Some(leader));
+        (next, majority.map(|ms| ms + mean(&ways)))
     }));
     successors.sort_by(|a, b| a.1.unwrap_or_default().total_cmp(&b.1.unwrap_or_default()));
     sentences.push(match successors.first()? {
-        (next, Some(ms)) => format!("If {leader} is lost, {next} should take over. The round trips alone then make the average {ms:.0} ms."),
+        (next, Some(ms)) => format!("If {leader} is lost and {next} takes over, the round trips alone make the average {ms:.0} ms."),
         (_, None) => "With two regions, a strong keyspace stops when either is lost. Add a third; one node is enough.".to_owned(),
     });
-    let too_long = network
-        .round_trips
-        .iter()
-        .filter(|it| it.ms >= STRONG_RTT_MAX_MS);
-    sentences.extend(too_long.map(|it| format!("{} and {} are too far apart for one strong keyspace: leave one of them out of its regions.", it.a, it.b)));
+    let trips = &network.round_trips;
+    for RoundTrip { a, b, .. } in trips.iter().filter(|it| it.ms >= STRONG_RTT_MAX_MS) {
+        sentences.push(format!("{a} and {b} are too far apart for one strong keyspace: take one out of the command below."));
+    }
+    if trips.iter().any(|it| it.source == Source::Distance) {
+        sentences.push(
+            "Estimated round trips can be 40 % off. Before you decide, give your own with --rtt."
+                .to_owned(),
+        );
+    }
 
-    let (rest, replication) = (
-        Vec::from_iter(successors.iter().map(|it| it.0)).join(","),
-        network.replication(),
-    );
+    let rest = Vec::from_iter(successors.iter().map(|it| it.0)).join(",");
+    let replication = network.replication();
     let command = format!(
         "sterna keyspace create locks --redis --strong --replication {replication} --regions {leader},{rest}"
     );

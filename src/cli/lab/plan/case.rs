@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use sterna_core::Consistency;
+use sterna_core::Consistency::{self, AllRegions, Eventual, Regional, Strong};
 use sterna_core::node::Stage;
 use sterna_wire::StageTotals;
 
 use super::network::Network;
 
-/// A median needs an explanation if it exceeds its limit by this share plus [`TOLERANCE_MS`].
+/// A median needs an explanation if it exceeds its limit by this share, and by [`TOLERANCE_MS`].
 const TOLERANCE: f64 = 0.1;
 const TOLERANCE_MS: f64 = 5.0;
 
@@ -68,21 +68,17 @@ pub(super) fn rounds<'a>(regions: &[&'a str]) -> Vec<Vec<Case<'a>>> {
                 .collect(),
         );
     };
-    for level in [
-        Consistency::Eventual,
-        Consistency::Regional,
-        Consistency::AllRegions,
-    ] {
+    for level in [Eventual, Regional, AllRegions] {
         add(Operation::Read, level, regions, 0);
         add(Operation::Write, level, regions, 0);
     }
     for leader in regions {
-        add(Operation::Read, Consistency::Strong, &[*leader], 0);
-        add(Operation::Write, Consistency::Strong, &[*leader], 0);
+        add(Operation::Read, Strong, &[*leader], 0);
+        add(Operation::Write, Strong, &[*leader], 0);
     }
     for shift in 1..regions.len() {
-        add(Operation::Session, Consistency::Regional, regions, shift);
-        add(Operation::Lag, Consistency::Eventual, regions, shift);
+        add(Operation::Session, Regional, regions, shift);
+        add(Operation::Lag, Eventual, regions, shift);
     }
     rounds
 }
@@ -92,9 +88,9 @@ impl<'a> Case<'a> {
     pub(super) fn limit_ms(&self, network: &Network<'_>) -> f64 {
         let rtt = network.rtt(self.region, self.other);
         match self.level {
-            Consistency::Eventual | Consistency::Regional => rtt / 2.0,
-            Consistency::AllRegions => network.farthest(self.region),
-            Consistency::Strong => rtt + network.majority(self.other, None).unwrap_or_default(),
+            Eventual | Regional => rtt / 2.0,
+            AllRegions => network.farthest(self.region),
+            Strong => rtt + network.majority(self.other, None).unwrap_or_default(),
         }
     }
 
@@ -109,7 +105,7 @@ impl<'a> Case<'a> {
         let (median_ms, limit_ms) = (times.get(times.len() / 2).copied(), self.limit_ms(network));
         let excess = median_ms
             .map(|ms| ms - limit_ms)
-            .filter(|ms| *ms > limit_ms * TOLERANCE + TOLERANCE_MS);
+            .filter(|ms| *ms > TOLERANCE_MS.max(limit_ms * TOLERANCE));
         let blame = excess.and_then(|excess| {
             let timed = Vec::from_iter(Stage::ALL.into_iter().filter_map(|stage| {
                 let (region, least) = self.passes(stage, network)?;
@@ -137,12 +133,10 @@ impl<'a> Case<'a> {
         let rtt = network.rtt(self.region, self.other);
         let least = match (self.operation, stage, self.level) {
             (Operation::Write, Stage::Forwarding, _) => rtt,
-            (Operation::Write, Stage::Committing, Consistency::Strong) => {
-                network.majority(self.other, None)?
-            }
+            (Operation::Write, Stage::Committing, Strong) => network.majority(self.other, None)?,
             (Operation::Write, ..) if stage.is_before_reply() => 0.0,
             (Operation::Lag, Stage::Sending, _)
-            | (Operation::Write, Stage::Sending, Consistency::AllRegions) => {
+            | (Operation::Write, Stage::Sending, AllRegions) => {
                 return Some((self.other, 0.0));
             }
             (Operation::Lag, Stage::Crossing, _) => rtt / 2.0,
@@ -155,8 +149,8 @@ impl<'a> Case<'a> {
     /// The part of the operation that nodes do not time.
     fn untimed_stage(&self) -> &'static str {
         match (self.operation, self.level) {
-            (Operation::Session, _) | (Operation::Read, Consistency::AllRegions) => "asking",
-            (Operation::Write, Consistency::AllRegions) => "acknowledging",
+            (Operation::Session, _) | (Operation::Read, AllRegions) => "asking",
+            (Operation::Write, AllRegions) => "acknowledging",
             (Operation::Write, _) => "serving",
             (Operation::Read | Operation::Lag, _) => "reading",
         }

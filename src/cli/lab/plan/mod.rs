@@ -15,13 +15,12 @@ use clap::Args;
 use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressIterator as _, ProgressStyle};
 use serde_json::json;
-use sterna_client::Client;
 use sterna_core::Consistency;
 use sterna_wire::json::Status;
 use sterna_wire::{StageTotals, Utc};
 use tokio::time::{Instant, sleep};
 
-use super::round_trips::Source;
+use super::round_trips::{RoundTrip, Source};
 use super::sampler::Sampler;
 use super::{ClusterArgs, new_directory, page, save};
 use crate::cli::table::{or_dash, write};
@@ -73,57 +72,41 @@ impl PlanArgs {
         let network = self.network()?;
         let topology = network.topology();
         Topology::parse("the planned topology", &topology)?;
-        for trip in &network.round_trips {
-            let source = match trip.source {
+        for RoundTrip { a, b, ms, source } in &network.round_trips {
+            let source = match source {
                 Source::Given => "as given",
                 Source::Aws => "measured at AWS in 2020",
                 Source::Distance => "estimated from the distance",
             };
-            writeln!(
-                out,
-                "{} - {}: {} ms there and back, {source}",
-                trip.a, trip.b, trip.ms
-            )?;
+            writeln!(out, "{a} - {b}: {ms} ms there and back, {source}")?;
         }
-        let (dir, began) = (
-            new_directory(&self.cluster.out, "plan")?,
-            Utc(Clock::wall()).to_string(),
-        );
+        let dir = new_directory(&self.cluster.out, "plan")?;
+        let began = Utc(Clock::wall()).to_string();
         let processes = self.cluster.start(&dir, &topology, out).await?;
-        let client = Client::new(
-            processes
-                .topology
-                .nodes()
-                .next()
-                .map_or("", |node| &node.http),
-        )?;
+        let client = processes.client()?;
         let probes = Probes::prepare(&client, &network, &processes.topology).await?;
         let sampler = Sampler::new(&processes.topology, client, processes.data());
         let (figures, errors) = self.measure(&network, &probes, &sampler).await;
 
         let (machine, advice) = (sampler.machine(), advice::advice(&network, &figures));
         let mut warnings = machine.warnings();
-        warnings.extend(errors.first().map(|error| {
-            format!(
-                "{} requests have failed, and are left out. The first: {error}",
-                errors.len()
-            )
-        }));
+        if let (count, Some(error)) = (errors.len(), errors.first()) {
+            warnings.push(format!("{count} failed requests are left out: {error}"));
+        }
         let plan = json!({
             "version": env!("CARGO_PKG_VERSION"), "began": began, "machine": machine, "warnings": warnings,
             "value_bytes": VALUE_BYTES, "rate": REQUESTS_PER_SECOND, "regions": network.regions, "round_trips": network.round_trips,
             "figures": figures, "advice": advice, "topology": topology,
         });
         save(&dir.join("plan.json"), &plan)?;
+        // With the usual ports, for `dev` and experiments.
+        let file = dir.join("topology.toml");
+        std::fs::write(&file, topology).map_err(CommandError::file("write", &file))?;
         let page = page::write(&dir, page::PLAN, &plan)?;
         print_figures(&network.regions, &figures, out)?;
         if let Some(advice) = advice {
-            writeln!(
-                out,
-                "\n{}\n\n  {}",
-                advice.sentences.join("\n"),
-                advice.command
-            )?;
+            let sentences = advice.sentences.join("\n");
+            writeln!(out, "\n{sentences}\n\n  {}", advice.command)?;
         }
         for warning in warnings {
             writeln!(out, "warning: {warning}")?;
@@ -198,13 +181,9 @@ fn stages_between(before: &[Status], after: Vec<Status>) -> BTreeMap<String, Sta
 /// Prints the reads and writes. The page has the rest.
 fn print_figures(regions: &[&str], figures: &[Figure<'_>], out: &mut dyn Write) -> Result<()> {
     let rows = figures.chunks(regions.len()).filter_map(|round| {
-        let Case {
-            operation,
-            level,
-            other,
-            ..
-        } = round.first()?.case;
-        let mut row = vec![match (operation, level) {
+        let case = round.first()?.case;
+        let Case { level, other, .. } = case;
+        let mut row = vec![match (case.operation, level) {
             (Operation::Write, Consistency::Strong) => format!("strong write, {other} leads"),
             (Operation::Session | Operation::Lag, _) | (_, Consistency::Strong) => return None,
             (Operation::Read, _) => format!("{level} read"),
@@ -219,7 +198,7 @@ fn print_figures(regions: &[&str], figures: &[Figure<'_>], out: &mut dyn Write) 
         Some(row)
     });
     let columns = Vec::from_iter(regions.iter().map(|region| format!(">{region}")));
-    let headers = ["median (limit), ms"]
+    let headers = ["median ms (links alone)"]
         .into_iter()
         .chain(columns.iter().map(String::as_str));
     writeln!(out)?;

@@ -54,17 +54,15 @@ impl Network<'_> {
         for (hundred, region) in (71..).zip(&self.regions) {
             text += &format!("\n[[region]]\nname = \"{region}\"\nnode = [\n");
             for (n, zone) in (1..).zip('a'..='c') {
-                let (http, peer) = (
-                    format!("127.0.0.1:{hundred}0{n}"),
-                    format!("127.0.0.1:{hundred}5{n}"),
-                );
-                text += &format!(
-                    "  {{ id = \"{region}-{zone}\", zone = \"{zone}\", http = {http:?}, peer = {peer:?} }},\n"
-                );
+                let [http, redis, peer] =
+                    [0, 1, 5].map(|ten| format!("127.0.0.1:{hundred}{ten}{n}"));
+                text += &format!("  {{ id = \"{region}-{zone}\", zone = \"{zone}\", ");
+                text += &format!("http = {http:?}, redis = {redis:?}, peer = {peer:?} }},\n");
             }
             text += "]\n";
         }
         text += "\n[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
+        text += "\n[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
         for leader in &self.regions {
             let (name, replication, mut order) =
                 (led_by(leader), self.replication(), self.regions.clone());

@@ -1,7 +1,15 @@
 //! Limits, blame and advice, for regions that lie on a line.
 
-use super::*;
-use crate::cli::lab::round_trips::RoundTrip;
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use sterna_core::Consistency;
+
+use super::case::{Case, Figure, Operation, rounds};
+use super::network::Network;
+use super::{REGIONS_MAX, advice};
+use crate::cli::lab::round_trips::{RoundTrip, Source};
+use crate::placement::Topology;
 
 /// Regions `a`, `b` and so on at these positions, in milliseconds.
 fn line(positions: &[u16]) -> Network<'static> {
@@ -74,7 +82,7 @@ fn a_stage_is_blamed_for_what_it_adds_to_its_limit() {
         json!({"c": {"forwarding": stage(100), "committing": stage(20), "applying": stage(25)}});
     let (network, stages) = (line(&[0, 20, 120]), serde_json::from_value(stages).unwrap());
     let blame = |ms| case.figure(vec![ms], &network, &stages).blame;
-    assert_eq!(blame(136.0), None);
+    assert_eq!(blame(131.0), None);
     assert_eq!(blame(150.0), Some(("applying", 25.0)));
     assert_eq!(blame(200.0), Some(("serving", 55.0)));
 }
