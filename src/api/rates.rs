@@ -14,9 +14,12 @@ use super::error::{Error, ErrorKind};
 /// A token may exceed its rate for this long.
 const BURST: Duration = Duration::from_secs(1);
 
-/// For the hash of each token: leaky buckets of requests and bytes, as the time when they will be empty (GCRA).
+/// For each token: leaky buckets of requests and bytes, as the time when they will be empty (GCRA).
 #[derive(Debug, Default)]
-pub(crate) struct Rates(Mutex<BTreeMap<String, [Option<Instant>; 2]>>);
+pub(crate) struct Rates(Mutex<BTreeMap<Key, [Option<Instant>; 2]>>);
+
+/// The hash and the rates of a token. New rates begin with empty buckets, because a low one may have filled them for days.
+type Key = (String, Option<u32>, Option<u32>);
 
 impl Rates {
     /// Counts a request, or refuses it.
@@ -27,11 +30,12 @@ impl Rates {
 
     fn admit(&self, token: &AccessToken, now: Instant) -> Result<(), Error> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !all.contains_key(&token.hash) {
+        let key = key(token);
+        if !all.contains_key(&key) {
             // Empty buckets limit nothing, and may belong to revoked tokens.
             all.retain(|_, buckets| buckets.iter().flatten().any(|at| *at > now));
         }
-        let buckets = all.entry(token.hash.clone()).or_default();
+        let buckets = all.entry(key).or_default();
         let is_full = |at: &Option<Instant>| at.is_some_and(|at| at > now + BURST);
         if buckets.iter().any(is_full) {
             let message = "the token has exceeded its rate: send less, or ask for a higher one";
@@ -46,7 +50,7 @@ impl Rates {
     pub(crate) fn count_bytes(&self, caller: &Caller, bytes: u64) {
         if let Some(token) = caller.limited_token() {
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let [_requests, filled] = all.entry(token.hash.clone()).or_default();
+            let [_requests, filled] = all.entry(key(token)).or_default();
             fill(filled, Instant::now(), token.bytes_per_second, bytes);
         }
     }
@@ -58,6 +62,10 @@ impl Caller {
         self.limited_token()
             .is_some_and(|token| token.bytes_per_second.is_some())
     }
+}
+
+fn key(of: &AccessToken) -> Key {
+    (of.hash.clone(), of.requests_per_second, of.bytes_per_second)
 }
 
 fn fill(empty_at: &mut Option<Instant>, now: Instant, limit: Option<u32>, count: u64) {
@@ -89,5 +97,7 @@ mod tests {
         assert_eq!(accepted(token("a", Some(10))), 11);
         // A token with another hash has its own buckets.
         assert_eq!(accepted(token("b", Some(10))), 11);
+        // So has one whose rate was changed.
+        assert_eq!(accepted(token("b", Some(20))), 21);
     }
 }

@@ -19,15 +19,14 @@ const TYPES: [(&str, &str); 7] = [
     (".txt", "text/plain; charset=utf-8"),
 ];
 
-#[derive(Clone)]
 pub(crate) struct File {
     pub(crate) bytes: &'static [u8],
     pub(crate) content_type: &'static str,
     pub(crate) etag: String,
 }
 
-/// The files by their path below `assets`, and again below `ui/`: the page's relative links must work from both `/ui` and `/ui/`.
-pub(crate) static FILES: LazyLock<BTreeMap<String, File>> = LazyLock::new(|| {
+/// The files by their path below `assets`.
+pub(crate) static FILES: LazyLock<BTreeMap<&str, File>> = LazyLock::new(|| {
     let files = ASSETS.iter().filter_map(|&(name, bytes)| {
         let &(_, content_type) = TYPES.iter().find(|(ending, _)| name.ends_with(ending))?;
         let etag = format!("\"{:016x}\"", xxh3_64(bytes));
@@ -36,7 +35,7 @@ pub(crate) static FILES: LazyLock<BTreeMap<String, File>> = LazyLock::new(|| {
             content_type,
             etag,
         };
-        Some([(format!("ui/{name}"), file.clone()), (name.into(), file)])
+        Some((name, file))
     });
-    files.flatten().collect()
+    files.collect()
 });

@@ -58,7 +58,6 @@ pub(super) struct NodeState {
     store_bytes: Option<u64>,
     pub(super) disk_free_bytes: Option<u64>,
     memory_bytes: Option<u64>,
-    #[serde(default)]
     cpu_cores: Option<f64>,
     /// When the first of the node's certificates expires.
     certificate_expires_at_ms: Option<u64>,

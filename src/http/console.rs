@@ -43,7 +43,8 @@ pub(super) fn serve_page(request: &Parts, caller: &Caller) -> Option<Result<Resp
     let name = match request.uri.path() {
         "/" => return has(request, &header::ACCEPT, "text/html").then(|| Ok(redirect())),
         "/ui" | "/ui/" => "index.html",
-        path => path.strip_prefix("/ui/")?,
+        // From `/ui/`, the page's relative links lead to `/ui/ui/`.
+        path => path.strip_prefix("/ui/")?.trim_start_matches("ui/"),
     };
     Some(file(name, request, caller))
 }

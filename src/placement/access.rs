@@ -127,6 +127,12 @@ impl Revision {
         if self.tokens.get(name) != Some(&old) {
             return refuse("was changed or revoked meanwhile: look at it again");
         }
+        // A new secret alone must not lead clients to another keyspace.
+        if token.other_keyspaces != old.other_keyspaces
+            || (&token.keyspace, &token.default_keyspace) != (&old.keyspace, &old.default_keyspace)
+        {
+            token = self.checked_token(name, token)?;
+        }
         let with_new_limits = AccessToken {
             expires_ms: token.expires_ms,
             requests_per_second: token.requests_per_second,
@@ -138,7 +144,6 @@ impl Revision {
         } else if token.hash == with_new_limits.hash {
             return refuse("needs a new secret to get other permissions, keyspaces or keys");
         } else {
-            token = self.checked_token(name, token)?;
             vec![format!("replace token {name}")]
         };
         let mut revision = self.clone();

@@ -26,4 +26,4 @@ elseif part == "item" then
 end
 local entries = call("XRANGE", name, name)
 if #entries > 1 then return redis.error_reply("ERR several regions have used this id: remove its entries with XDEL") end
-return #entries == 1 and cjson.encode(entries[1][2]) == cjson.encode(old) and call("XDEL", name)
+return #entries == 1 and cjson.encode(entries[1][2]) == cjson.encode(old) and call("XDEL", entries[1][1])

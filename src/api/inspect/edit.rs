@@ -7,7 +7,7 @@ use sterna_core::{Data, Duration, Element, Feature, Operation, Outcome, WriteOp}
 use sterna_evaluator::{DATABASES, stored_key};
 use sterna_wire::edit::KeyEdit;
 
-use crate::api::objects::has_evaluator;
+use crate::api::objects::{has_evaluator, warn_of_repeating};
 use crate::api::sizes::{check_name, check_sizes};
 use crate::api::{Api, ClientWrite, Error, ErrorKind, NodeHandle, Privilege, RequestContext};
 use crate::metrics::Op;
@@ -125,12 +125,16 @@ impl<N: NodeHandle> Api<N> {
         };
         let partition = self.partition_of(request.keyspace, &edit.key.0);
         loop {
-            let mut replies = self.evaluate(partition, batch.clone(), request).await?;
-            match replies.pop() {
+            let replies = self.evaluate(partition, batch.clone(), request).await;
+            match replies.map_err(warn_of_repeating)?.pop() {
                 Some(Reply::Error(text)) => {
                     let text = String::from_utf8_lossy(&text);
                     let cause = text.split(" script: ").next().unwrap_or_default();
-                    return Err(Error::new(ErrorKind::Unsupported, cause.to_owned()));
+                    let (kind, why) = match cause.split_once(' ').unwrap_or(("", cause)) {
+                        ("OOM", why) => (ErrorKind::Unavailable, why),
+                        (_, why) => (ErrorKind::Unsupported, why),
+                    };
+                    return Err(Error::new(kind, format!("nothing was written: {why}")));
                 }
                 Some(reply) => return Ok(reply),
                 None => {} // The leader is loading a large key.

@@ -19,6 +19,8 @@ use super::{Api, Error, NodeHandle};
 
 /// Limit of the bytes shown of an element, for its name and values together.
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
+/// A longer element is still shown in full if it fits its equal share of these bytes.
+const PAGE_BYTES_MAX: usize = 100 * ELEMENT_BYTES_MAX;
 /// Limit of the names and values shown of a stream entry.
 const ENTRY_TEXTS_MAX: usize = 64;
 /// The id of the record that holds a stream's last id. That record is not an entry.
@@ -173,14 +175,15 @@ impl KeyCopy {
         let first = found.elements.first();
         let key_type = first.map(|first| type_name(keyspace, &first.element).to_owned());
         let parts = found.elements.iter();
+        let room = PAGE_BYTES_MAX / parts.len().clamp(1, 100);
         let mut parts: Vec<_> = parts
-            .map(|element| ElementPreview::new(element, keyspace, topology))
+            .map(|element| ElementPreview::new(element, room, keyspace, topology))
             .collect();
         parts.retain(|element| element.id.as_deref() != Some(NO_ENTRY));
         let conflicts = found.conflicts.iter().map(|version| {
             let mut lost = ElementPreview::default();
             match &version.value {
-                Some(value) => lost.set_content(Content::Value(value.clone())),
+                Some(value) => lost.set_content(Content::Value(value.clone()), ELEMENT_BYTES_MAX),
                 None => lost.deleted = Some("value".to_owned()),
             }
             lost.with_version(version, topology)
@@ -202,7 +205,7 @@ impl KeyCopy {
 }
 
 impl ElementPreview {
-    fn new(found: &InspectedElement, keyspace: &Keyspace, topology: &Topology) -> Self {
+    fn new(found: &InspectedElement, room: usize, of: &Keyspace, topology: &Topology) -> Self {
         let shares = found.shares.iter().map(|(region, sum)| Share {
             region: region_name(topology, *region).to_owned(),
             sum: *sum,
@@ -212,8 +215,11 @@ impl ElementPreview {
             ..Self::default()
         };
         // The content is missing if only part of a long name was read.
-        if let Some(content) = content(found, keyspace) {
-            preview.set_content(content);
+        if let Some(content) = content(found, of) {
+            let mut versions = found.version.iter();
+            let fits =
+                versions.all(|it| it.bytes <= room.min(it.value.as_ref().map_or(0, Bytes::len)));
+            preview.set_content(content, if fits { room } else { ELEMENT_BYTES_MAX });
         }
         match &found.version {
             Some(version) => preview.with_version(version, topology),
@@ -233,8 +239,8 @@ impl ElementPreview {
         self
     }
 
-    fn set_content(&mut self, content: Content) {
-        let (mut bytes_left, mut is_cut) = (ELEMENT_BYTES_MAX, false);
+    fn set_content(&mut self, content: Content, mut bytes_left: usize) {
+        let mut is_cut = false;
         let mut shorten = |text: &Bytes| {
             let visible = truncate(text, bytes_left);
             is_cut |= visible.len() < text.len();

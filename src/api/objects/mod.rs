@@ -133,11 +133,7 @@ impl<N: NodeHandle> Api<N> {
                 Ok((written, session))
             }
             Ok(_) => Err(Error::wrong_answer()),
-            Err(why) if why.kind == ErrorKind::UnknownOutcome => {
-                let message = "the write may be seen later: read the key through this node before you repeat it";
-                Err(Error::new(why.kind, message))
-            }
-            Err(why) => Err(why),
+            Err(why) => Err(warn_of_repeating(why)),
         }
     }
 
@@ -217,6 +213,15 @@ impl<N: NodeHandle> Api<N> {
             KeyError::Invalid => Error::wrong_answer(),
         }
     }
+}
+
+/// Replaces the advice to write again after an unknown outcome, which could add or append twice.
+pub(super) fn warn_of_repeating(mut error: Error) -> Error {
+    let advice = "the write may be seen later: read the key through this node before you repeat it";
+    if error.kind == ErrorKind::UnknownOutcome {
+        error.message = advice.into();
+    }
+    error
 }
 
 fn wrong_type(key_type: KeyType) -> Error {

@@ -51,7 +51,9 @@ pub(crate) async fn create<N: NodeHandle>(
         let why = "an administrator may do everything: leave out the keyspace and the prefix";
         return Err(bad(why.to_owned()));
     }
-    for keyspace in token.keyspaces() {
+    // A token keeps the names of dropped keyspaces.
+    let kept = Vec::from_iter(new.replaces.iter().flat_map(AccessToken::keyspaces));
+    for keyspace in token.keyspaces().filter(|name| !kept.contains(name)) {
         api.keyspace(keyspace)?;
     }
     let what = match new.replaces {

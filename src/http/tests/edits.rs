@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sterna_core::CLUSTER_VERSION;
+use sterna_core::{CLUSTER_VERSION, Outcome};
 
 use super::access::{add, server, token};
 use super::client::Server;
@@ -217,4 +217,60 @@ async fn pages_have_each_field_once() {
         (fields.len(), BTreeSet::from_iter(fields).len()),
         (250, 250)
     );
+}
+
+#[tokio::test]
+async fn what_is_shown_in_full_can_be_edited() {
+    let server = Server::start_upgraded().await;
+    for keyspace in ["default", "redis"] {
+        write(&server, keyspace, json!({"value": "x".repeat(16 << 10)})).await;
+        let old = &copy(&server, keyspace).await["parts"][0]["value"];
+        let removal = json!({"part": "value", "old": [old]});
+        assert_eq!(edit(&server, keyspace, removal).await, 200);
+    }
+    for score in [
+        "0.1",
+        "1e17",
+        "1e21",
+        "1e-7",
+        "-inf",
+        "-0",
+        "1766888813.123456",
+    ] {
+        write(&server, "redis", json!({"member": "m", "score": score})).await;
+        let old = &copy(&server, "redis").await["parts"][0]["score"];
+        let removal = json!({"part": "score", "name": "m", "old": [old]});
+        assert_eq!(edit(&server, "redis", removal).await, 200, "{score}");
+    }
+    for field in 0..20 {
+        let record = json!({"field": field.to_string(), "value": "x".repeat(10_000)});
+        write(&server, "redis", record).await;
+    }
+    assert_eq!(copy(&server, "redis").await["parts"][0]["is_cut"], true);
+}
+
+#[tokio::test]
+async fn the_entry_that_was_compared_is_removed() {
+    let server = Server::start_upgraded().await;
+    write(&server, "redis", json!({"id": "5-3", "entry": ["a", "1"]})).await;
+    let removal = json!({"part": "entry", "name": "5", "old": ["a", "1"]});
+    assert_eq!(edit(&server, "redis", removal).await, 200);
+    assert_eq!(copy(&server, "redis").await["size"], 0);
+}
+
+#[tokio::test]
+async fn an_edit_without_a_key_leaves_the_empty_key_alone() {
+    let server = Server::start_upgraded().await;
+    let body = json!({"part": "value", "new": ["v"]}).to_string();
+    assert_eq!(server.post("/v1/keys/redis", body).await.status, 400);
+}
+
+#[tokio::test]
+async fn an_unknown_outcome_does_not_advise_to_append_again() {
+    let server = Server::start_upgraded().await;
+    server.fake.script(Outcome::Unknown);
+    let body = json!({"key": "k", "part": "item", "new": ["v"]}).to_string();
+    let answer = server.post("/v1/keys/redis", body).await;
+    assert_eq!(answer.refusal(), "503 unknown_outcome");
+    assert!(answer.text().contains("before you repeat it"));
 }
