@@ -37,6 +37,7 @@ export function setToken(token) {
  */
 export async function request(path, body, method = body ? "POST" : "GET") {
   const token = sessionStorage.getItem(TOKEN);
+  const doubt = method === "GET" ? "" : " The change may still have been made.";
   let response, text;
   try {
     response = await fetch(BASE + path, {
@@ -47,11 +48,11 @@ export async function request(path, body, method = body ? "POST" : "GET") {
     });
     text = await response.text();
   } catch {
-    throw new RequestError(0, method !== "GET" ? "The node has not answered. The change may still have been made." : "The node does not answer.");
+    throw new RequestError(0, `The node does not answer.${doubt}`);
   }
   const answer = response.status === 204 ? {} : parse(text);
   if (response.ok && answer) return answer;
-  throw new RequestError(response.status, answer?.error?.message ?? `Unexpected answer with status ${response.status}.`);
+  throw new RequestError(response.status, answer?.error?.message ?? `Unexpected answer with status ${response.status}.${doubt}`);
 }
 
 /**

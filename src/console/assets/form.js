@@ -1,4 +1,4 @@
-// The dialogs of administrators, and their fields.
+// Dialogs with a form, and their fields.
 
 import { h, patch, submitted } from "./dom.js";
 import { Action, refresh } from "./live.js";
@@ -22,6 +22,8 @@ export function openForm({ title, verb, isDestructive, body, submit }) {
     // The node may apply a change only after its reply, and caches reports for half a second.
     setTimeout(refresh, 700);
     if (!action.error) return dialog.close();
+    // A second Escape closes a dialog even while it waits.
+    if (!dialog.open) document.body.appendChild(dialog).showModal();
     draw();
     form.lastElementChild?.scrollIntoView({ block: "nearest" });
   });

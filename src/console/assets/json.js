@@ -2,6 +2,8 @@
 
 import { h } from "./dom.js";
 
+const DEPTH_MAX = 16;
+
 /**
  * Undefined unless the text is an object or an array.
  * @param {string} text
@@ -15,7 +17,7 @@ export function jsonView(text, isCut) {
     return undefined;
   }
   let depth = 0;
-  const line = (/** @type {number} */ step) => `\n${"  ".repeat(Math.max(0, (depth += step)))}`;
+  const line = (/** @type {number} */ step) => `\n${"  ".repeat(Math.max(0, Math.min(DEPTH_MAX, (depth += step))))}`;
   return text.match(/"(?:\\.|[^"])*"?|\{\}|\[\]|[\w.+-]+|\S/gu)?.map((token, index, tokens) => {
     if (token === "{" || token === "[" || token === ",") return token + line(token === "," ? 0 : 1);
     if (token === "}" || token === "]") return line(-1) + token;

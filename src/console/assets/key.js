@@ -19,9 +19,6 @@ export const AGREEMENTS = {
   unknown: ["unknown", "Cannot compare all regions"],
 };
 
-/** @type {Record<string, string>} */
-const PARTS = { map: "fields", hash: "fields", set: "members", zset: "members", list: "items", stream: "entries" };
-
 /** The origin of all writes in a strong keyspace. */
 const ALL_REGIONS = "*";
 const BEHIND = "A replica is behind its leader. This keyspace is strong: only an eventual read can see the older version.";
@@ -51,7 +48,7 @@ export function keyCard({ access, cluster }, { keyspace, database, key, offset }
   if (!comparison) return h("div.card", null, pending(live));
   const answers = comparison.regions.filter((copy) => copy.state === "answered");
   const local = access.write ? (answers.find((copy) => copy.region === cluster.region) ?? (keyspace.strong ? answers[0] : undefined)) : undefined;
-  const target = { keyspace, database, key: comparison.key, region: cluster.region, parts: local?.parts ?? [], onChange };
+  const target = { keyspace, database, key: comparison.key, cluster, isAgreed: comparison.agreement === "same", parts: local?.parts ?? [], onChange };
   const isDifferent = comparison.agreement === "different";
   const differs = lackedBySome(isDifferent ? answers : [], dataOf);
   const writeDiffers = lackedBySome(isDifferent ? answers : [], stringify);
@@ -145,12 +142,12 @@ function copyView(copy, options) {
   const version = options.isDifferent && variant !== undefined && h("span.variant", { class: `variant-${variant % 4}` }, `Version ${String.fromCharCode(65 + (variant % 26))}`);
   const head = h("div.copy-head", null, h("h3", null, region), state === "no_answer" ? badge("critical", "No answer") : version);
   if (state !== "answered") return h("div.copy.silent", { key: region }, head, h("p.muted", null, prose(copy.message ?? "")));
-  if (!type && conflicts.length === 0) return h("div.copy", { key: region }, head, h("p.muted", null, size > 0 ? "This page is past the end." : "The key does not exist here."));
+  if (!type && conflicts.length === 0) return h("div.copy", { key: region }, head, h("p.muted", null, !copy.is_whole ? "The key has too many records to show this page." : size > 0 ? "This page is past the end." : "The key does not exist here."));
   const siblings = valuesOf(parts).length;
   const lifetime = copy.expires && expiry(copy.expires, options.nowMs);
   const summary = [
     type ?? "deleted",
-    siblings > 1 ? `${siblings} siblings` : size > 1 && `${copy.is_whole ? "" : "at least "}${count(size)} ${PARTS[type ?? ""] ?? "parts"}`,
+    siblings > 1 ? `${siblings} siblings` : size > 1 && `${copy.is_whole ? "" : "at least "}${count(size)} ${ELEMENTS[type ?? ""]?.plural ?? "parts"}`,
     !options.expiryDiffers && lifetime,
   ];
   return h(
@@ -214,7 +211,7 @@ function partView(part, { differs, writeDiffers, nowMs, target }) {
   const hasOwnTtl = target?.keyspace.merge !== "redis" && part.counter === undefined && compared.length === 1;
   return h(
     "li",
-    { class: differs(part) && "differs" },
+    { key: isElement ? stringify([name, part.member, part.at, part.origin, part.counter === undefined]) : undefined, class: differs(part) && "differs" },
     differs(part) && mark(),
     name !== undefined && h("p.data.name", null, asName(name)),
     part.is_cut && h("small", null, `The beginning of ${bytes(part.bytes)}`),

@@ -35,14 +35,14 @@ export function keys(context) {
   const live = watchKeyspaceNames();
   if (!live.data) return [heading("Keys"), pending(live)];
   const all = live.data.keyspaces;
-  const wanted = path[0] || (access.dev && "redis");
-  const keyspace = all.find(({ name }) => name === wanted) ?? all[0];
-  if (!keyspace) return [heading("Keys"), h("p.empty", null, "There is no keyspace that this token may read.")];
+  const wanted = path[0] || (access.dev && all.some(({ name }) => name === "redis") ? "redis" : all[0]?.name);
+  const keyspace = all.find(({ name }) => name === wanted);
+  if (!keyspace) return [heading("Keys"), h("p.empty", null, `There is no keyspace ${wanted ?? ""} that you may read.`)];
   const database = keyspace.merge === "redis" ? Number(query.get("database")) || 0 : 0;
   const place = { keyspace: keyspace.name, database, prefix: query.get("prefix") ?? "", key: path[1] };
   if (search?.address !== keysAddress({ ...place, key: undefined })) search = new Search(place);
   const chosen = { keyspace, database, key: place.key, offset: Number(query.get("offset")) || 0 };
-  const hint = "Choose a key to see it in every region, side by side.";
+  const hint = "Choose a key to see it in every region. To create one, type its name and click “Open key”.";
   return [
     heading("Keys", access.prefix && h("p.muted", null, "This token allows keys that begin with ", h("code", null, asText(access.prefix)))),
     searchForm(all, keyspace, place),

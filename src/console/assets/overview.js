@@ -17,7 +17,7 @@ import { card, findingList, heading, icon, isAlarming, readyNodes, scrolling, st
 /** @param {Context} context */
 export function overview({ cluster, access, isStale }) {
   const hasLinks = cluster.links.length > 0;
-  const invitation = h("p.invitation", null, h("span", null, "Cut a region off and watch the data merge."), h("a.button.primary", { href: "#/playground" }, "Take the tour"));
+  const invitation = cluster.regions.filter(({ nodes }) => nodes.some((node) => node.redis)).length > 1 && h("p.invitation", null, h("span", null, "Cut a region off and watch the data merge."), h("a.button.primary", { href: "#/playground" }, "Take the tour"));
   return [
     heading("Overview", hasPlayground(access) && hasLinks && invitation),
     figures(cluster),

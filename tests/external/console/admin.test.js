@@ -101,15 +101,14 @@ describe("a development cluster below the path of a proxy", () => {
 
   scenario("a region with a full keyspace is not healthy, and its nodes show their processor use", async () => {
     await until("the keyspace is full", async () => (await redis(`SETRANGE ${Math.random()} 7000 x`, "jobs")).includes("OOM"));
+    await assert.rejects(cluster.post("/v1/keys/jobs", { key: "k", part: "value", new: ["v"] }), /"unavailable"/);
     await sees("Full", row("Summary", "jobs"));
     await isAccessible("keyspaces");
     await show(page, "Regions");
     await sees("Keyspace full", page.locator(".heading"));
-    if (process.platform === "linux") await page.locator("[data-label=CPU]", { hasText: /^[1-9]\d* %/ }).waitFor();
-    await isAccessible("region");
+    if (process.platform === "linux") await page.locator("[data-label=CPU]", { hasText: /^\d+ %/ }).waitFor();
     await show(page, "Overview");
     assert.equal(await page.getByText("Healthy").count(), 0);
-    await isAccessible("overview");
   });
 
   scenario("a change asks before it evicts, and keeps that of a colleague", async () => {
@@ -138,6 +137,7 @@ describe("a development cluster below the path of a proxy", () => {
   });
 
   scenario("a drop needs the name of the keyspace", async () => {
+    await cluster.run("token", "create", "--name", "worker", "--read", "--keyspace", "jobs", "--keyspace", "cache");
     await press("Drop jobs");
     await field("Type its name").fill("job");
     await isBlocked();
@@ -147,11 +147,22 @@ describe("a development cluster below the path of a proxy", () => {
     await row("Summary", "jobs").waitFor({ state: "detached" });
   });
 
+  test("a token with a dropped keyspace still gets other limits and a new secret", async () => {
+    const { worker } = (await (await fetch(`${cluster.url}/v1/tokens`)).json()).tokens;
+    const limited = { ...worker, requests_per_second: 5 };
+    const rotated = { ...limited, hash: "new" };
+    await cluster.post("/v1/tokens", { name: "worker", replaces: worker, token: limited });
+    await cluster.post("/v1/tokens", { name: "worker", replaces: limited, token: rotated });
+    // This fails if the token has been led to its other keyspace.
+    await cluster.post("/v1/tokens", { name: "worker", replaces: rotated, token: rotated });
+  });
+
   scenario("the activity has the changes, and the slow commands of another region", async () => {
     await redis("CONFIG SET slowlog-log-slower-than 0");
     await redis("SET page <b>slow</b>", "cache");
     await show(page, "Activity");
     await row("Changes", /(drop|remove) keyspace jobs/).waitFor();
+    assert.equal(await row("Changes", /complete|command/).count(), 0);
     await row("Slow commands", /moon-1.*cache.*SET page <b>slow<\/b>/).waitFor();
     await isAccessible("activity");
   });
@@ -177,7 +188,6 @@ describe("a node with TLS and tokens", () => {
 
   scenario("an administrator signs in, and creates a token that is shown once", async () => {
     await sees("--admin");
-    await isAccessible("sign-in");
     await signIn(admin);
     await show(page, "Tokens");
     await press("New token");

@@ -97,7 +97,7 @@ class Cluster {
   }
 }
 
-/** Without a setting, the ports lie above those of the other tests, and below those of outgoing connections. */
+/** Without a setting, the ports lie above those of the other tests, and below those of outgoing connections. Each file has 400. */
 async function freeOffset(ports) {
   const isFree = (port) =>
     new Promise((resolve) => {
@@ -105,7 +105,7 @@ async function freeOffset(ports) {
       server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
     });
   const first = Number(process.env.STERNA_PORT_OFFSET ?? 24000);
-  for (let offset = first; offset < first + 1500; offset += 13) {
+  for (let offset = first; offset < first + 140; offset += 13) {
     if ((await Promise.all(ports.map((port) => isFree(port + offset)))).every(Boolean)) return offset;
   }
   throw new Error("there are no free ports: set STERNA_PORT_OFFSET");

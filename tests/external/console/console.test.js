@@ -46,6 +46,8 @@ async function openKey(keyspace, key) {
 /** Fills in the dialog, and submits it. */
 async function submit(fields = {}) {
   for (const [name, text] of Object.entries(fields)) await page.getByRole("dialog").getByLabel(name).fill(text);
+  // On a busy machine, a link may be down for a moment.
+  for (const box of await page.locator("dialog .caution input").all()) await box.check();
   await page.locator("dialog .primary").click();
 }
 
@@ -114,7 +116,7 @@ describe("a development cluster", () => {
     await sees("All regions agree");
     assert.doesNotMatch(await page.locator(".key").innerText(), /in \*/);
     await press("Delete key");
-    await press("Delete");
+    await submit();
     await sees("The key does not exist here.", copy("moon"));
     await show(page, "Overview");
   });
@@ -172,6 +174,9 @@ describe("a development cluster", () => {
     await sees("2", copy("us-east").locator(".differs"));
     await sees("3", copy("eu-west").locator(".differs"));
     await isAccessible();
+    await press("Edit");
+    await page.locator("dialog form:invalid", { hasText: /Keyspace redis.*can undo them/ }).waitFor();
+    await press("Cancel");
 
     await show(page, "Playground");
     await press("Heal all links");
@@ -240,10 +245,10 @@ describe("a development cluster", () => {
     assert.equal(await page.locator("body script, img[src=x]").count(), 0);
     await isAccessible();
     await page.getByLabel("Value").fill("milk");
-    await press("Save");
+    await submit();
     await sees("milk", copy("moon"));
     await press("Delete key");
-    await press("Delete");
+    await submit();
     await sees("The key does not exist here.", copy("moon"));
   });
 
@@ -253,18 +258,29 @@ describe("a development cluster", () => {
     await sees("9007199254740993", copy("us-east"));
     await press("Edit");
     await page.getByRole("textbox", { name: "Counter" }).fill("9007199254740995");
-    await press("Save");
+    await submit();
     await sees("9007199254740995", copy("us-east"));
 
     for (const command of ["HSET user name Ada city London", "EXPIRE user 36000"]) await cluster.post("/v1/dev/redis/us-east", { command });
     await openKey("redis", "user");
     await press("Edit", copy("us-east").getByRole("listitem").filter({ hasText: "Ada" }));
     await page.getByLabel("Value").fill("Grace");
-    await press("Save");
+    await submit();
     await press("Remove", copy("us-east").getByRole("listitem").filter({ hasText: "London" }));
-    await press("Remove", page.getByRole("dialog"));
+    await submit();
     await sees("hash · expires in 10 h", copy("us-east"));
     await sees("Grace", copy("us-east"));
+  });
+
+  scenario("a button stays with its element, and an unknown keyspace opens no other", async () => {
+    await application("RPUSH queue j1 j2 j3");
+    await openKey("redis", "queue");
+    await element("j2").getByText("Remove").focus();
+    await application("LPOP queue");
+    await element("j1").waitFor({ state: "detached" });
+    assert.equal(await element("j2").locator(":focus").count(), 1);
+    await page.evaluate(() => (location.hash = "#/keys/dropped/large"));
+    await sees("There is no keyspace dropped that you may read.");
   });
 
   for (const keyspace of ["redis", "strong"]) {
@@ -307,6 +323,26 @@ describe("a development cluster", () => {
       assert.equal(await run("EXISTS jobs"), "(integer) 0");
     });
   }
+
+  test("an edit whose answer a proxy has lost is not reported as cancelled or refused", async () => {
+    await application("SET lost before");
+    await openKey("redis", "lost");
+    await press("Edit", element("before"));
+    let hold;
+    const held = new Promise((resolve) => (hold = resolve));
+    await page.route("**/v1/keys/redis", hold, { times: 1 });
+    await submit({ Value: "after" });
+    const route = await held;
+    await route.fetch();
+    assert.ok(await page.getByRole("button", { name: "Cancel" }).isDisabled());
+    for (const key of ["Escape", "Escape"]) await page.keyboard.press(key);
+    await route.fulfill({ status: 504 });
+    await page.getByText("The change may still have been made").waitFor();
+    await submit();
+    await page.getByText("Your earlier attempt may have succeeded").waitFor();
+    await press("Cancel");
+    assert.deepEqual(errors.splice(0).filter((error) => !/status of (412|504)/.test(error)), []);
+  });
 
   scenario("an edit replaces only the siblings that it has shown, and a value gets a time to live", async () => {
     const put = (body) => fetch(`${cluster.url}/v1/kv/siblings/cart`, { method: "PUT", body });
@@ -364,15 +400,15 @@ describe("a development cluster", () => {
   });
 
   scenario("a long list has pages, JSON keeps its digits, and regions that agree are drawn once", async () => {
-    await application(`RPUSH long ${[...Array(200).keys()].join(" ")} '{"id":9007199254740993,"to":["a,b"]}'`);
+    await application(`RPUSH long ${[...Array(101).keys()].join(" ")} '{"id":9007199254740993,"to":["a,b"]}'`);
     await until("all regions have the list", async () => (await (await fetch(`${cluster.url}/v1/keys/redis/long`)).json()).agreement === "same");
     await openKey("redis", "long");
     await sees("us-east, eu-west, moon");
     assert.equal(await page.locator(".parts li").count(), 100);
     await press("Next");
-    await sees("101 to 200");
+    await sees("101 to 102");
     assert.equal(await page.locator(".parts .data").first().innerText(), "100");
-    await page.keyboard.press("Enter");
+    assert.equal(await page.locator(":focus").innerText(), "Next");
     assert.equal(await page.locator(".json").innerText(), `{\n  "id": 9007199254740993,\n  "to": [\n    "a,b"\n  ]\n}`);
     await isAccessible();
   });
