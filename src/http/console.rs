@@ -19,7 +19,7 @@ use super::request::web_pages::refuse_foreign;
 use super::response::{empty, json, with_type};
 
 /// An edit must fit into one write of a strong keyspace.
-const EDIT_LIMIT: BodyLimit = BodyLimit::new(1 << 20, "edit");
+const EDIT_LIMIT: BodyLimit = BodyLimit::new(1 << 20, "key edit");
 
 const HEADERS: [(&str, &str); 6] = [
     (

@@ -8,6 +8,7 @@ local types = { value = "string", field = "hash", member = "set", score = "zset"
 local found = call("TYPE").ok
 -- An added element must not bring back a key that has expired.
 if found == "none" and part ~= "value" then return false end
+if part == "key" and olds == 1 and not holds(found == "string" and call("GET")) then return false end
 if part == "key" then return ttl == "0" and call("PERSIST") or call("EXPIRE", ttl) end
 if found ~= "none" and found ~= types[part] then return false end
 

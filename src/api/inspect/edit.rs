@@ -12,8 +12,6 @@ use crate::api::sizes::{check_name, check_sizes};
 use crate::api::{Api, ClientWrite, Error, ErrorKind, NodeHandle, Privilege, RequestContext};
 use crate::metrics::Op;
 
-const SCRIPT: &str = include_str!("edit.lua");
-
 impl<N: NodeHandle> Api<N> {
     /// Applies an edit if its condition holds. That reveals data, so the caller must also be allowed to read.
     pub(crate) async fn edit(
@@ -34,7 +32,7 @@ impl<N: NodeHandle> Api<N> {
         let reply = match (&*edit.part, edit.old.len(), edit.new.len(), edit.ttl_s) {
             _ if edit.database >= DATABASES => return Err(invalid()),
             ("key", 1, 0, None) => self.delete_unchanged(&edit, request).await?,
-            ("key", 0, 0, Some(_))
+            ("key", 0 | 1, 0, Some(_))
             | ("value" | "field" | "member" | "score" | "item", 0 | 1, 0 | 1, None)
             | ("entry", 0, _, None)
             | ("entry", _, 0, None) => self.run_edit(&edit, script(&edit), None, request).await?,
@@ -144,8 +142,9 @@ impl<N: NodeHandle> Api<N> {
 }
 
 fn script(edit: &KeyEdit) -> Vec<Bytes> {
-    let mut command = vec!["EVAL".into(), SCRIPT.into(), "1".into(), edit.key.0.clone()];
-    command.extend([edit.part.clone().into(), edit.name.0.clone()]);
+    let mut command = vec!["EVAL".into(), include_str!("edit.lua").into(), "1".into()];
+    command.extend([edit.key.0.clone(), edit.part.clone().into()]);
+    command.push(edit.name.0.clone());
     command.push(edit.ttl_s.unwrap_or(0).to_string().into());
     command.push(edit.old.len().to_string().into());
     command.extend(edit.old.iter().chain(&edit.new).map(|text| text.0.clone()));

@@ -55,10 +55,7 @@ export const checkbox = (label, props) => h("label.checkbox", null, h("input", {
 export const checkboxes = (legend, name, values, chosen) =>
   h("fieldset", null, h("legend", null, legend), values.map((value) => checkbox(value, { name, value, checked: chosen.includes(value) })));
 
-/**
- * A consequence that the user must accept before the form is sent.
- * @param {string} text
- */
+/** @param {string} text a consequence that the user must accept before the form is sent */
 export function caution(text) {
   return h("div.caution", { key: text }, icon("warning"), h("div", null, h("p", { role: "alert" }, text), checkbox("I understand", { required: true })));
 }

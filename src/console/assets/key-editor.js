@@ -57,10 +57,10 @@ export function removePart(target, part) {
 
 /** @type {(target: Target, part?: Part) => void} without a part, of a whole Redis key */
 export const setTtl = (target, part) => {
-  const body = [input("Expires in", "amount", "", { type: "number", min: 1 }), select("Unit", "unit", UNITS, "3600"), h("p", null, "Leave it empty to remove the time to live.")];
-  const edit = part ? conditionOf(target, part) : { part: "key", old: [] };
+  const body = [input("Expires in", "amount", "", { type: "number", min: 0, required: true }), select("Unit", "unit", UNITS, "3600"), h("p", null, "0 removes the time to live.")];
+  const edit = part ? conditionOf(target, part) : { part: "key", old: valuesOf(target.parts).flatMap(({ value = "", is_cut }) => (is_cut ? [] : [value])) };
   const words = { title: edit.name ? `Time to live of ${asName(edit.name)} in` : "Time to live of", verb: "Save", body };
-  ask(target, words, (field) => ({ ...edit, new: edit.old, ttl_s: Number(field("amount")) * Number(field("unit")) }));
+  ask(target, words, (field) => ({ ...edit, new: part && edit.old, ttl_s: Number(field("amount")) * Number(field("unit")) }));
 };
 
 /**

@@ -1,6 +1,6 @@
 // Dialogs that create, change and drop a keyspace.
 
-import { request } from "./api.js";
+import { RequestError, request } from "./api.js";
 import { h } from "./dom.js";
 import { caution, checkbox, checkboxes, input, openForm, select } from "./form.js";
 
@@ -65,8 +65,13 @@ export function editKeyspace(cluster, old) {
       old && leaving.length > 0 && caution(`The keyspace will no longer be stored in ${leaving.join(", ")}.${isStrong ? "" : " Writes there are refused at once."}`),
     ];
   };
-  const path = old ? `/v1/keyspaces/${old.name}` : "/v1/keyspaces";
-  openForm({ title: old ? `Change keyspace ${old.name}` : "New keyspace", verb: old ? "Save" : "Create", body, submit: (data) => request(path, changes(data)) });
+  const submit = async (/** @type {FormData} */ data) => {
+    const options = changes(data);
+    const now = old && options.regions ? /** @type {{keyspaces: Settings[]}} */ (await request("/v1/keyspaces")).keyspaces.find(({ name }) => name === old.name) : old;
+    if (now?.regions.join() !== old?.regions.join()) throw new RequestError(409, "Its regions have changed meanwhile. Cancel, and look at them again.");
+    return request(old ? `/v1/keyspaces/${old.name}` : "/v1/keyspaces", options);
+  };
+  openForm({ title: old ? `Change keyspace ${old.name}` : "New keyspace", verb: old ? "Save" : "Create", body, submit });
 }
 
 /** @param {Settings} keyspace */
@@ -79,11 +84,7 @@ export function dropKeyspace({ name, tokens, default: isDefault }) {
   openForm({ title: `Drop keyspace ${name}?`, verb: "Drop", isDestructive: true, body, submit: () => request(`/v1/keyspaces/${name}`, undefined, "DELETE") });
 }
 
-/**
- * An amount in the first unit that needs no rounding.
- * @param {Figure | undefined} amount
- * @param {Record<string, number>} units
- */
+/** @type {(amount: Figure | undefined, units: Record<string, number>) => string} in the first unit that needs no rounding */
 function withUnit(amount, units) {
   const unit = Object.keys(units).find((name) => Number(amount) % units[name] === 0);
   return amount && unit ? Number(amount) / units[unit] + unit : "";

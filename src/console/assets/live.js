@@ -35,7 +35,7 @@ export const watchPlayground = () => /** @type {Live<Playground>} */ (watch("/v1
 export function watchKey(path) {
   const poll = /** @type {Poll & Live<Comparison>} */ (watch(path, 1500));
   const isLarge = poll.data?.regions.some(({ size = 0, parts = [] }) => size > 200 || parts.some((part) => part.is_cut));
-  poll.everyMs = isLarge ? 30000 : 1500;
+  poll.everyMs = !isLarge ? 1500 : poll.data?.agreement === "different" ? 5000 : 30000;
   return poll;
 }
 

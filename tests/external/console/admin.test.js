@@ -157,6 +157,16 @@ describe("a development cluster below the path of a proxy", () => {
     await cluster.post("/v1/tokens", { name: "worker", replaces: rotated, token: rotated });
   });
 
+  scenario("a change of regions does not undo that of a colleague", async () => {
+    await press("Change locks");
+    await until("the colleague's change is taken", () => cluster.post("/v1/keyspaces/locks", { regions: ["eu-west", "moon", "us-east"] }));
+    await until("the node has it", async () => (await settings("locks")).regions[0] === "eu-west");
+    await field("Led from").selectOption("us-east");
+    await press("Save");
+    await page.getByText("Its regions have changed meanwhile").waitFor();
+    await confirm("Cancel");
+  });
+
   scenario("the activity has the changes, and the slow commands of another region", async () => {
     await redis("CONFIG SET slowlog-log-slower-than 0");
     await redis("SET page <b>slow</b>", "cache");

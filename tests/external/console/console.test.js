@@ -375,7 +375,7 @@ describe("a development cluster", () => {
       await isSaved();
       await copy("us-east").getByText(shown, { exact: true }).waitFor({ state: "detached" });
     }
-    for (const [hours, summary] of [["10", "stream · expires in 10 h"], ["", "stream"]]) {
+    for (const [hours, summary] of [["10", "stream · expires in 10 h"], ["0", "stream"]]) {
       await press("Time to live");
       await isSaved({ "Expires in": hours });
       await sees(summary, copy("us-east"));
@@ -383,6 +383,13 @@ describe("a development cluster", () => {
     await press("Add entry");
     await application("DEL stream");
     await isRefused({ Field: "late" });
+    await application("SET mutex mine");
+    await openKey("redis", "mutex");
+    await press("Time to live");
+    await isSaved({ "Expires in": "1" });
+    await press("Time to live");
+    await application("SET mutex theirs EX 600");
+    await isRefused({ "Expires in": "0" });
   });
 
   scenario("patterns find keys, different keys look different, and the empty key opens", async () => {
