@@ -394,7 +394,8 @@ async fn pipes_are_imported_and_exported_without_a_checkpoint() {
             "p1,",
         ),
         ("sterna export - --format csv | grep -c ,", 0, "4"),
-        ("sterna import - --key id < /dev/null", 2, "--format"),
+        ("echo id | sterna import - --key id", 2, "--format"),
+        ("sterna import - --key id < /dev/null", 2, "is empty"),
         (
             "printf 'id\\n1\\n' | sterna import - --key id --format csv --resume",
             2,
