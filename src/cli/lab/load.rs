@@ -65,10 +65,8 @@ impl Load {
                 )));
             }
         };
-        let (nodes, keyspace) = (
-            endpoints(topology, protocol)?,
-            self.keyspace(topology, protocol)?,
-        );
+        let nodes = endpoints(topology, protocol)?;
+        let keyspace = self.keyspace(topology, protocol)?;
         let is_chosen =
             |one: &&RegionNodes| self.regions.is_empty() || self.regions.contains(&one.region);
         let (mix, distribution) = mix(&self.workload)?;
@@ -141,12 +139,8 @@ impl Load {
     }
 
     fn consistency(&self, keyspace: &Keyspace, protocol: Protocol) -> Result<Option<Consistency>> {
-        let problem = match self
-            .consistency
-            .as_deref()
-            .map(str::parse::<Consistency>)
-            .transpose()
-        {
+        let level = self.consistency.as_deref().map(str::parse::<Consistency>);
+        let problem = match level.transpose() {
             Err(error) => error.to_string(),
             Ok(Some(_)) if protocol != Protocol::Http => {
                 "Redis clients choose no level: leave `consistency` out".to_owned()
@@ -172,14 +166,9 @@ impl Load {
 
     /// Says what is run, given the plan of this load.
     pub(super) fn describe(&self, plan: &Plan, topology: &Topology) -> String {
-        let Self {
-            workload,
-            keys,
-            value_bytes,
-            concurrency,
-            ..
-        } = self;
-        let keys = format!("{keys} keys, {:?}", plan.workload.distribution).to_lowercase();
+        let (workload, value_bytes, concurrency) =
+            (&self.workload, self.value_bytes, self.concurrency);
+        let keys = format!("{} keys, {:?}", self.keys, plan.workload.distribution).to_lowercase();
         let requests = match plan.protocol {
             Protocol::Http => format!("HTTP, {keys}"),
             Protocol::Redis => format!("Redis GET and SET, {keys}"),
@@ -193,16 +182,12 @@ impl Load {
             (None, _) => "one request after the other".to_owned(),
         };
         let keyspace = &plan.keyspace;
-        let usual = topology
-            .keyspace_named(keyspace)
-            .map_or(Consistency::Regional, |it| {
-                if it.is_strong && it.consistency == Consistency::Regional {
-                    Consistency::Strong
-                } else {
-                    it.consistency
-                }
-            });
-        let level = plan.consistency.unwrap_or(usual);
+        let stored = topology.keyspace_named(keyspace);
+        let level = plan.consistency.or(stored.map(|it| it.consistency));
+        let level = match (level, stored.is_some_and(|it| it.is_strong)) {
+            (Some(Consistency::Regional), true) => Consistency::Strong,
+            (level, _) => level.unwrap_or(Consistency::Regional),
+        };
         let regions = Vec::from_iter(plan.regions.iter().map(|it| it.region.as_str())).join(", ");
         format!(
             "Workload {workload} ({requests}) with values of {value_bytes} bytes, in keyspace {keyspace} at consistency {level}. \

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use sterna_client::Client;
-use sterna_core::Consistency;
+use sterna_core::Consistency::{AllRegions, Strong};
 use sterna_wire::header;
 use sterna_wire::json::Leaders;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -39,30 +39,16 @@ impl<'a> Probes<'a> {
         network: &'a Network<'a>,
         topology: &'a Topology,
     ) -> Result<Self> {
-        let clients = topology.regions.iter().map(|region| {
-            let nodes = region.nodes.iter().map(|node| {
-                (
-                    node.http.as_str(),
-                    client.at(&node.http).with_timeout(Some(TIMEOUT)),
-                )
-            });
-            (region.name.as_str(), nodes.collect())
-        });
-        let (probes, start) = (
-            Self {
-                network,
-                clients: clients.collect(),
-            },
-            Instant::now(),
-        );
-        while let Err(error) = try_join_all(
-            network
-                .regions
-                .iter()
-                .map(|region| probes.prepare_region(region)),
-        )
-        .await
-        {
+        let client = client.clone().with_timeout(Some(TIMEOUT));
+        let mut clients = BTreeMap::new();
+        for region in &topology.regions {
+            let addresses = region.nodes.iter().map(|node| node.http.as_str());
+            let nodes = addresses.map(|address| (address, client.at(address)));
+            clients.insert(region.name.as_str(), nodes.collect());
+        }
+        let (probes, start) = (Self { network, clients }, Instant::now());
+        let prepare = |region: &&'a str| probes.prepare_region(region);
+        while let Err(error) = try_join_all(network.regions.iter().map(prepare)).await {
             if start.elapsed() > PREPARE_MAX {
                 return Err(CommandError::Stopped(format!(
                     "the cluster does not get ready: {error}"
@@ -75,15 +61,11 @@ impl<'a> Probes<'a> {
 
     async fn prepare_region(&self, region: &str) -> Result<()> {
         let strong = led_by(region);
+        let path = format!("/v1/leaders/{strong}");
         for (address, client) in self.of(region) {
-            let Leaders { leaders, .. } = client
-                .get_json(&format!("/v1/leaders/{strong}"))
-                .await?
-                .body;
+            let Leaders { leaders, .. } = client.get_json(&path).await?.body;
             if leaders == [Some((*address).to_owned())] {
-                let everywhere = client
-                    .clone()
-                    .with_consistency(Some(Consistency::AllRegions));
+                let everywhere = client.clone().with_consistency(Some(AllRegions));
                 let writes = (0..KEYS).map(async |key| {
                     client.put(&strong, &[key], value()).await?;
                     everywhere.put(DEFAULT_KEYSPACE, &[key], value()).await
@@ -119,7 +101,7 @@ impl<'a> Probes<'a> {
     }
 
     async fn time(&self, case: Case<'_>, here: &Client, there: &Client) -> Result<f64> {
-        let keyspace = &if case.level == Consistency::Strong {
+        let keyspace = &if case.level == Strong {
             led_by(case.other)
         } else {
             DEFAULT_KEYSPACE.to_owned()
@@ -133,10 +115,8 @@ impl<'a> Probes<'a> {
             Operation::Session => {
                 let token = there.put(keyspace, key, value).await?.session;
                 start = Instant::now();
-                here.with_header(header::SESSION, token)?
-                    .get(keyspace, key)
-                    .await?
-                    .is_some()
+                let here = here.with_header(header::SESSION, token)?;
+                here.get(keyspace, key).await?.is_some()
             }
             Operation::Lag => {
                 let earliest = start + Duration::from_secs_f64(case.limit_ms(self.network) / 1e3);
