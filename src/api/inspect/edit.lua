@@ -1,7 +1,9 @@
 -- Applies a `KeyEdit` to a Redis key. Replies with null if the element is not the expected one.
 local key, part, name, ttl, olds = KEYS[1], ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
 local old, new = { unpack(ARGV, 5, 4 + olds) }, { unpack(ARGV, 5 + olds) }
+---@type fun(command: string, ...: string): any
 local function call(command, ...) return redis.call(command, key, ...) end
+---@type fun(found: string|false): boolean
 local function holds(found) return (found or nil) == old[1] end
 
 local types = { value = "string", field = "hash", member = "set", score = "zset", item = "list", entry = "stream" }
