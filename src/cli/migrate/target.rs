@@ -214,13 +214,12 @@ impl Target {
 
     /// Opens a connection. Fails without retries if no node answers.
     pub(super) async fn open(&self) -> Result<TargetClient<'_>> {
-        let connection = self.connect(0).await.map_err(|error| {
+        let mut client = self.client();
+        let connection = client.reconnect().await.map_err(|error| {
             CommandError::Stopped(format!("{error}\n--redis-endpoint names another address"))
         })?;
-        Ok(TargetClient {
-            connection: Some(connection),
-            ..self.client()
-        })
+        client.connection = Some(connection);
+        Ok(client)
     }
 
     /// A client that connects for its first batch, with retries.
@@ -230,6 +229,8 @@ impl Target {
             connection: None,
             answered_at: Instant::now(),
             failures: 0,
+            name: format!("sterna-move-{:016x}", fastrand::u64(..)),
+            is_unsettled: false,
             replay: None,
         }
     }
@@ -334,6 +335,10 @@ pub(super) struct TargetClient<'a> {
     connection: Option<Connection>,
     answered_at: Instant,
     failures: usize,
+    /// The name of its connections in `CLIENT LIST`.
+    name: String,
+    /// Whether a broken connection may still deliver commands.
+    is_unsettled: bool,
     /// What [`Self::write`] has sent since its last `DEL`, unless that is too much.
     replay: Option<Batch>,
 }
@@ -411,6 +416,7 @@ impl TargetClient<'_> {
                 Ok(replies) => return Ok(replies),
                 Err(error) => error,
             };
+            self.is_unsettled |= may_be_done;
             if may_be_done && batch.is_once_only {
                 return Err(CommandError::Stopped(format!(
                     "it is not known which of the last commands Sterna has done: {error}"
@@ -432,7 +438,7 @@ impl TargetClient<'_> {
         let is_fresh = self.connection.is_some() && self.answered_at.elapsed() < PROBE_AFTER;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.target.connect(self.failures).await?,
+            None => self.reconnect().await?,
         };
         if batch.is_once_only && !is_fresh {
             let reply = connection.call(&["EXISTS", &self.target.prefix]).await?;
@@ -440,6 +446,27 @@ impl TargetClient<'_> {
                 return Err(io::Error::other(text));
             }
         }
+        Ok(connection)
+    }
+
+    /// Connects. Fails while a node still serves a broken connection, whose commands could run after those of the new one.
+    async fn reconnect(&mut self) -> io::Result<Connection> {
+        let mut connection = self.target.connect(self.failures).await?;
+        if self.is_unsettled {
+            let Reply::Bulk(list) = connection.call(&["CLIENT", "LIST"]).await? else {
+                return Err(io::Error::other("the node does not list its clients"));
+            };
+            let list = String::from_utf8_lossy(&list);
+            let old = list.lines().find(|line| line.contains(&self.name));
+            if let Some(id) = old.and_then(|line| line.strip_prefix("id=")?.split(' ').next()) {
+                connection.call(&["CLIENT", "KILL", "ID", id]).await?;
+                return Err(io::Error::other(
+                    "a node still serves the broken connection",
+                ));
+            }
+            self.is_unsettled = false;
+        }
+        connection.call(&["CLIENT", "SETNAME", &self.name]).await?;
         Ok(connection)
     }
 

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -405,8 +405,8 @@ async fn an_idle_move_goes_on_at_another_node() {
 }
 
 /// Relays connections to `target`. Cuts the first one on which a batch begins in the middle of a list, after 10 ms of silence.
-/// The node gets that batch a little later.
-fn cut_within_a_list(target: String, has_cut: &'static AtomicBool) -> String {
+/// `held` gets the node's side of that connection, and the batch.
+fn cut_within_a_list(target: String, held: &'static Mutex<Option<(TcpStream, Vec<u8>)>>) -> String {
     let listener = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let relay = move |mut client: TcpStream, mut node: TcpStream| -> io::Result<()> {
@@ -415,10 +415,10 @@ fn cut_within_a_list(target: String, has_cut: &'static AtomicBool) -> String {
             let text = String::from_utf8_lossy(&buffer[..count]);
             let word = |at| text.lines().nth(at);
             let is_within = word(2) == Some("SELECT") && word(7) == Some("RPUSH");
-            if is_within && !has_cut.swap(true, Ordering::Relaxed) {
+            if is_within && held.lock().unwrap().is_none() {
+                *held.lock().unwrap() = Some((node, buffer[..count].to_vec()));
                 thread::sleep(Duration::from_millis(10));
-                client.shutdown(Shutdown::Both)?;
-                thread::sleep(Duration::from_millis(30));
+                return client.shutdown(Shutdown::Both);
             }
             node.write_all(&buffer[..count])?;
         }
@@ -437,7 +437,7 @@ fn cut_within_a_list(target: String, has_cut: &'static AtomicBool) -> String {
 
 #[tokio::test]
 async fn an_import_of_short_lists_goes_on_after_a_batch_with_an_unknown_outcome() {
-    static HAS_CUT: AtomicBool = AtomicBool::new(false);
+    static HELD: Mutex<Option<(TcpStream, Vec<u8>)>> = Mutex::new(None);
     let Some(program) = programs().into_iter().next() else {
         return;
     };
@@ -447,10 +447,14 @@ async fn an_import_of_short_lists_goes_on_after_a_batch_with_an_unknown_outcome(
         "for i = 1, 400 do redis.call('rpush', ('k'):rep(i), 1, 2, 3) end
         for i = 1, 3000 do redis.call('rpush', 'longer', i) end",
     );
-    let relay = cut_within_a_list(sterna.cluster.redis_address(NODE), &HAS_CUT);
+    let relay = cut_within_a_list(sterna.cluster.redis_address(NODE), &HELD);
     let line = format!("import {} --redis-endpoint {relay}", source.save());
     sterna.run(0, &line);
-    assert!(HAS_CUT.swap(false, Ordering::Relaxed));
+    // The batch arrives after the import has ended. These calls may fail, because the import has closed that connection.
+    let (mut node, batch) = HELD.lock().unwrap().take().unwrap();
+    _ = node.write_all(&batch);
+    _ = node.shutdown(Shutdown::Write);
+    _ = node.read_to_end(&mut Vec::new());
     assert_same(&mut theirs, &mut sterna.client());
 
     let after_silence = sterna.run(2, &format!("{line} --patience 5ms"));
