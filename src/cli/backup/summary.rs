@@ -26,7 +26,7 @@ impl Summary {
             self.name_bytes = self.name_bytes.max(content.name_bytes());
             self.value_bytes = self.value_bytes.max(content.value_bytes());
         }
-        // These are most records, and rarely replace another one. If they do, both are written.
+        // The elements of a full backup get no marks, which keeps the index small. One that occurs twice is written twice, in order.
         if is_of_full_backup && record.content().is_some() {
             return Ok(());
         }

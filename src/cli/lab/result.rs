@@ -37,7 +37,7 @@ pub(super) struct Results {
     pub(super) links: Vec<LinkPoint>,
     pub(super) nodes: Vec<NodePoint>,
     /// The measured round-trip times between regions.
-    pub(super) round_trips: Vec<RoundTrip>,
+    pub(super) round_trips: Vec<MeasuredLink>,
     /// Versions that lost to a concurrent one.
     pub(super) conflicts: u64,
     /// Bytes of all successful writes.
@@ -131,7 +131,7 @@ pub(super) struct NodePoint {
 
 /// The round-trip time of a link.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct RoundTrip {
+pub(super) struct MeasuredLink {
     pub(super) a: String,
     pub(super) b: String,
     /// The time that the topology configures.

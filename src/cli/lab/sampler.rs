@@ -11,7 +11,7 @@ use sterna_core::Duration;
 use sterna_wire::StageTotals;
 use sterna_wire::json::Status;
 
-use super::result::{LinkPoint, Machine, NodePoint, RoundTrip, StagePoint};
+use super::result::{LinkPoint, Machine, MeasuredLink, NodePoint, StagePoint};
 use super::round_trips::links;
 use crate::placement::{Region, Topology};
 
@@ -183,7 +183,7 @@ impl Sampler {
     }
 
     /// The round-trip times that the nodes have measured: the shortest between two regions.
-    pub(super) async fn round_trips(&self) -> Vec<RoundTrip> {
+    pub(super) async fn round_trips(&self) -> Vec<MeasuredLink> {
         let mut measured: BTreeMap<(String, String), f64> = BTreeMap::new();
         for status in self.statuses().await {
             for peer in status.peers.iter().filter(|peer| peer.up) {
@@ -199,7 +199,7 @@ impl Sampler {
             let (a, b) = (a.name.clone(), b.name.clone());
             let found = |a: &String, b: &String| measured.get(&(a.clone(), b.clone())).copied();
             let measured_ms = found(&a, &b)?.min(found(&b, &a)?);
-            Some(RoundTrip {
+            Some(MeasuredLink {
                 wanted_ms: rtt.as_secs_f64() * 1e3,
                 measured_ms,
                 a,

@@ -350,7 +350,7 @@ impl TargetClient<'_> {
     /// from there.
     pub(super) async fn write(&mut self, batch: &Batch) -> Result<()> {
         let replay = self.replay.take().map(|it| it.followed_by(batch));
-        // A batch that runs late would append to the rewritten key. So the replay pauses first, and never follows a long silence.
+        // A silent node may be frozen, and could append to the rewritten key when it wakes. So there is no replay after a timeout.
         let until = Instant::now() + self.target.patience.min(SILENCE_MAX);
         let refusals = match (self.call(batch).await, &replay) {
             (Err(_), Some(replay)) if batch.is_once_only && Instant::now() < until => {
