@@ -49,6 +49,7 @@ impl ClientWrite {
             | WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::Tables(_)
             | WriteOp::Flush(_) => None,
         }
     }
@@ -83,6 +84,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
+        | WriteOp::Tables(_)
         | WriteOp::Flush(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
@@ -103,6 +105,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
+        | WriteOp::Tables(_)
         | WriteOp::Flush(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,

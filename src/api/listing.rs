@@ -182,6 +182,7 @@ impl PartitionPage {
             | Data::Field(..)
             | Data::Feed(_)
             | Data::Inspection(_)
+            | Data::Table(_)
             | Data::Size(_) => return None,
         })
     }

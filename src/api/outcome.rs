@@ -40,6 +40,7 @@ impl WriteKind {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Edit(_)
+            | WriteOp::Tables(_)
             | WriteOp::Flush(_) => false,
         };
         match (adds, write.condition) {

@@ -40,6 +40,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
+        | WriteOp::Tables(_)
         | WriteOp::Flush(_) => Ok(()),
     }
 }

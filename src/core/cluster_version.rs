@@ -104,6 +104,8 @@ pub enum Feature {
     GroupGenerations,
     /// Conditional edits of all elements, and pages of an inspection.
     Edits,
+    /// Keyspaces for tables.
+    Tables,
 }
 
 impl Feature {
@@ -144,6 +146,7 @@ impl Feature {
             | Self::Generations
             | Self::GroupGenerations
             | Self::Edits
+            | Self::Tables
             | Self::TokenKeyspaces => 8,
         }
     }

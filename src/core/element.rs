@@ -19,7 +19,7 @@ pub enum Collection {
     Map,
 }
 
-/// Which element of a client's key a record holds. The variants from [`Element::Expiry`] on occur only in Redis keyspaces.
+/// Which element of a client's key a record holds. The variants from [`Element::Expiry`] to [`Element::Birth`] occur only in Redis keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Element {
     /// The value.
@@ -48,6 +48,8 @@ pub enum Element {
     Floor,
     /// In a cache: the last creation of a collection of this type. Since cluster version 8.
     Birth(KeyType),
+    /// An item of a table. Its sort key is the name. Since cluster version 8.
+    TableItem(Bytes),
 }
 
 /// Elements sort in storage order.
@@ -75,7 +77,8 @@ impl Element {
             | Self::Member(name)
             | Self::AddedScore(name)
             | Self::Score(name)
-            | Self::Item(name) => name,
+            | Self::Item(name)
+            | Self::TableItem(name) => name,
             Self::Value
             | Self::Clear(_)
             | Self::Counter
@@ -102,6 +105,7 @@ impl Element {
             Self::AddedScore(_) => ADDED_SCORE,
             Self::Score(_) => SCORE,
             Self::Item(_) => ITEM,
+            Self::TableItem(_) => TABLE_ITEM,
         })
     }
 
@@ -143,6 +147,7 @@ impl Element {
             (ADDED_SCORE, _) => Self::AddedScore(name_bytes()),
             (SCORE, _) => Self::Score(name_bytes()),
             (ITEM, _) => Self::Item(name_bytes()),
+            (TABLE_ITEM, _) => Self::TableItem(name_bytes()),
             _ => return None,
         })
     }
@@ -222,7 +227,8 @@ impl KeyType {
             | Element::Conflict(_)
             | Element::Expiry
             | Element::Floor
-            | Element::Birth(_) => None,
+            | Element::Birth(_)
+            | Element::TableItem(_) => None,
         }
     }
 }
@@ -249,6 +255,7 @@ pub(crate) const EXPIRY: u8 = 8;
 pub(crate) const ADDED_SCORE: u8 = 9;
 pub(crate) const SCORE: u8 = 10;
 pub(crate) const ITEM: u8 = 11;
+const TABLE_ITEM: u8 = 12;
 
 /// The length of the keyspace, with which stored keys begin.
 pub(crate) const KEYSPACE_BYTES: usize = 4;

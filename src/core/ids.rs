@@ -106,6 +106,8 @@ pub enum KeyspaceKind {
     Http,
     /// Redis keys, each with one type and one expiry. Requests [are evaluated](PartitionId::is_evaluated).
     Redis,
+    /// [Tables](crate::tables). Writes are evaluated. Since cluster version 8.
+    Tables,
 }
 
 /// A partition: a range of the tokens or slots of one keyspace. Each has its own placement, Raft groups and digests.
@@ -117,6 +119,7 @@ pub enum KeyspaceKind {
 /// | `i` | number `i` of an HTTP keyspace with as many partitions as the cluster says |
 /// | `0x4000 + n + i` | number `i` of an HTTP keyspace with `partitions = n` |
 /// | `0x8000 + n + i` | number `i` of a Redis keyspace with `partitions = n` |
+/// | `0xC000 + n + i` | number `i` of a keyspace for tables with `partitions = n` |
 /// | [`PartitionId::ONLY`] | all keys of a Redis keyspace without `partitions` |
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct PartitionId {
@@ -133,6 +136,7 @@ impl PartitionId {
     pub const COUNT_MAX: u16 = 4096;
     const HTTP: u16 = 0x4000;
     const REDIS: u16 = 0x8000;
+    const TABLES: u16 = 0xC000;
 
     /// The indexes in a keyspace with `partitions = count`. That is a power of two, up to [`PartitionId::COUNT_MAX`].
     pub fn indexes(kind: KeyspaceKind, count: u16) -> RangeInclusive<u16> {
@@ -140,6 +144,7 @@ impl PartitionId {
             + match kind {
                 KeyspaceKind::Http => Self::HTTP,
                 KeyspaceKind::Redis => Self::REDIS,
+                KeyspaceKind::Tables => Self::TABLES,
             };
         first..=first + (count - 1)
     }
@@ -150,7 +155,8 @@ impl PartitionId {
         let place = sum.checked_ilog2().map(|bit| (sum - (1 << bit), 1 << bit));
         match self.index {
             Self::ONLY => (KeyspaceKind::Redis, None),
-            Self::REDIS..Self::ONLY => (KeyspaceKind::Redis, place),
+            Self::TABLES..Self::ONLY => (KeyspaceKind::Tables, place),
+            Self::REDIS..Self::TABLES => (KeyspaceKind::Redis, place),
             Self::HTTP..Self::REDIS => (KeyspaceKind::Http, place),
             _ => (KeyspaceKind::Http, None),
         }
@@ -165,7 +171,7 @@ impl PartitionId {
     pub fn is_evaluated(self) -> bool {
         match self.kind() {
             KeyspaceKind::Http => false,
-            KeyspaceKind::Redis => true,
+            KeyspaceKind::Redis | KeyspaceKind::Tables => true,
         }
     }
 
@@ -188,12 +194,12 @@ impl PartitionId {
         }
     }
 
-    /// The partition's token range, as its number and the count of equal ranges. `partitions` is the cluster's default count. Redis
-    /// keyspaces are divided by slots, so each of their partitions spans all tokens.
+    /// The partition's token range, as its number and the count of equal ranges. `partitions` is the cluster's default count. Only HTTP
+    /// keyspaces are divided by ranges: each partition of the others spans all tokens.
     pub fn range(self, partitions: u16) -> (u16, u16) {
         match self.kind() {
             KeyspaceKind::Http => self.place(partitions),
-            KeyspaceKind::Redis => (0, 1),
+            KeyspaceKind::Redis | KeyspaceKind::Tables => (0, 1),
         }
     }
 
@@ -204,11 +210,13 @@ impl PartitionId {
         (self.kind() == KeyspaceKind::Redis).then(|| number * each..(number + 1) * each)
     }
 
-    /// The id under which its records are stored. Partitions with slots have one each, so that their records are not mixed.
+    /// The id under which its records are stored. Partitions that span all tokens have one each, so that their records are not mixed.
     pub fn records(self) -> KeyspaceId {
         match self.kind() {
             KeyspaceKind::Http => self.keyspace,
-            KeyspaceKind::Redis => KeyspaceId(self.keyspace.0.wrapping_add(self.number().into())),
+            KeyspaceKind::Redis | KeyspaceKind::Tables => {
+                KeyspaceId(self.keyspace.0.wrapping_add(self.number().into()))
+            }
         }
     }
 }

@@ -26,6 +26,7 @@ mod request;
 mod slots;
 pub mod state;
 mod store;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 mod time;

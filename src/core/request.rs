@@ -12,6 +12,7 @@ use crate::state::{
     Edit, FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate,
     Life, ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
+use crate::tables::{Effect, TableData, TableRead, TableTask};
 use crate::{
     Collection, Conflict, Dot, Duration, Element, KeyspaceId, RegionId, Timestamp, TrimRange,
     VersionVector, Wall,
@@ -104,6 +105,8 @@ pub enum Operation {
     StopWaiting(u16, Wall),
     /// [`Operation::Inspect`] that skips this many elements. Since cluster version 8.
     InspectFrom(u16, Bytes, u16),
+    /// Reads tables in a partition. Since cluster version 8.
+    TableRead(u16, Box<TableRead>),
 }
 
 impl Operation {
@@ -146,7 +149,7 @@ impl Operation {
         };
         match &**task {
             Task::Commands { batch, .. } | Task::Legacy(batch) => Some(batch),
-            Task::Key(_) => None,
+            Task::Key(_) | Task::Table(_) => None,
         }
     }
 
@@ -160,6 +163,16 @@ impl Operation {
         Some(request)
     }
 
+    pub(crate) fn table_task(&self) -> Option<&TableTask> {
+        let Self::Task(_, task) = self else {
+            return None;
+        };
+        let Task::Table(task) = &**task else {
+            return None;
+        };
+        Some(task)
+    }
+
     /// Whether the operation is a command batch that may block.
     pub fn may_wait(&self) -> bool {
         self.batch().is_some_and(|batch| batch.may_wait)
@@ -168,7 +181,8 @@ impl Operation {
     /// How long a leader may work on the operation after its deadline.
     pub fn grace(&self) -> Duration {
         // The clients of other requests choose their timeouts.
-        let has_fixed_timeout = matches!(self.key_request(), None | Some(KeyRequest::Count(_)));
+        let has_fixed_timeout =
+            self.batch().is_some() || matches!(self.key_request(), Some(KeyRequest::Count(_)));
         let has_grace = matches!(self, Self::Task(..)) && has_fixed_timeout;
         if has_grace {
             LEADER_GRACE
@@ -355,6 +369,8 @@ pub enum Data {
     Feed(FeedAnswer),
     /// The answer to [`Operation::Inspect`].
     Inspection(Box<Inspection>),
+    /// The answer to [`Operation::TableRead`].
+    Table(Box<TableData>),
 }
 
 /// Why a request is invalid.
@@ -474,6 +490,8 @@ pub enum WriteOp {
     Flush(Option<u8>),
     /// A compare-and-set of any element. Since cluster version 8.
     Edit(Box<Edit>),
+    /// Changes tables. The effects name their own keys. Since cluster version 8.
+    Tables(Vec<Effect>),
 }
 
 impl WriteOp {
@@ -490,6 +508,7 @@ impl WriteOp {
             }
             Self::Change(change) => change.size(),
             Self::Edit(edit) => edit.size(),
+            Self::Tables(effects) => effects.iter().map(Effect::size).sum(),
             Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.size(),
             Self::Delete { .. }
             | Self::Add(_)
@@ -505,6 +524,7 @@ impl WriteOp {
             Self::ChangeSet { add, remove } => add.len() + remove.len(),
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
             Self::Change(change) => change.elements(),
+            Self::Tables(effects) => effects.len(),
             Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.elements(),
             Self::Put { .. }
             | Self::Delete { .. }
@@ -527,7 +547,7 @@ impl WriteOp {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),
-            Self::Put { .. } | Self::Add(_) => false,
+            Self::Put { .. } | Self::Add(_) | Self::Tables(_) => false,
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::{BufMut as _, Bytes};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use sterna_consensus::{Persist, Saved};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -63,7 +63,7 @@ pub enum StoreError {
 }
 
 /// A range of stored keys.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Span {
     /// Inclusive.
     pub from: Vec<u8>,
@@ -140,7 +140,7 @@ impl Span {
 }
 
 /// The direction of a scan.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Order {
     /// From the lowest key on.
     Ascending,

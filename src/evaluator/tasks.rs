@@ -77,6 +77,8 @@ pub(crate) fn evaluate(
             Task::Commands { batch, .. } => runner.run_prefix(db, batch)?,
             Task::Legacy(batch) => runner.run_all_or_none(db, batch)?,
             Task::Key(request) => runner.request(db, request)?,
+            // Routing refuses these in a Redis keyspace.
+            Task::Table(_) => Evaluated::Done(TaskOutcome::SendAgain),
         };
         if let (Evaluated::Done(outcome), true) = (&result, db.has_pending_removals()) {
             results.push(Evaluated::Removing(outcome.clone()));

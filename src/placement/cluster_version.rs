@@ -38,6 +38,11 @@ pub(super) fn without_options_above(
     {
         keyspaces.retain(|one| one.get("generation").is_none());
     }
+    if !Feature::Tables.is_in(cluster_version)
+        && let Some(Value::Array(keyspaces)) = file.get_mut("keyspace")
+    {
+        keyspaces.retain(|one| one.get("merge").and_then(Value::as_str) != Some("tables"));
+    }
     if !Feature::Strong.is_in(cluster_version)
         && let Some(Value::Array(keyspaces)) = file.get_mut("keyspace")
     {

@@ -45,7 +45,7 @@ impl Placement {
                 let ranking = match partition.kind() {
                     KeyspaceKind::Http => index,
                     // Hash the name, or all single-partition Redis keyspaces would be on the same nodes.
-                    KeyspaceKind::Redis => {
+                    KeyspaceKind::Redis | KeyspaceKind::Tables => {
                         Token::of(keyspace.name.as_bytes()).partition_index(topology.partitions)
                     }
                 };

@@ -125,6 +125,19 @@ pub enum MergePolicy {
     Siblings,
     /// The data types of Redis. Each merges in its own way.
     Redis,
+    /// Tables for the clients of DynamoDB. Whole items merge by last writer wins.
+    Tables,
+}
+
+impl MergePolicy {
+    /// The data model of a keyspace with this policy.
+    pub fn kind(self) -> KeyspaceKind {
+        match self {
+            Self::Lww | Self::Siblings => KeyspaceKind::Http,
+            Self::Redis => KeyspaceKind::Redis,
+            Self::Tables => KeyspaceKind::Tables,
+        }
+    }
 }
 
 impl fmt::Display for MergePolicy {
@@ -132,6 +145,7 @@ impl fmt::Display for MergePolicy {
         f.write_str(match self {
             Self::Lww => "lww",
             Self::Siblings => "siblings",
+            Self::Tables => "tables",
             Self::Redis => "redis",
         })
     }
@@ -209,11 +223,11 @@ impl Keyspace {
 
     /// The indexes of the keyspace's partitions. `partitions` is [`Topology::partitions`].
     pub fn partitions(&self, partitions: u16) -> RangeInclusive<u16> {
-        match (self.own_partitions, self.merge == MergePolicy::Redis) {
-            (Some(count), true) => PartitionId::indexes(KeyspaceKind::Redis, count),
-            (Some(count), false) => PartitionId::indexes(KeyspaceKind::Http, count),
-            (None, true) => PartitionId::ONLY..=PartitionId::ONLY,
-            (None, false) => 0..=partitions - 1,
+        match (self.own_partitions, self.merge.kind()) {
+            (Some(count), kind) => PartitionId::indexes(kind, count),
+            (None, KeyspaceKind::Tables) => PartitionId::indexes(KeyspaceKind::Tables, 1),
+            (None, KeyspaceKind::Redis) => PartitionId::ONLY..=PartitionId::ONLY,
+            (None, KeyspaceKind::Http) => 0..=partitions - 1,
         }
     }
 
@@ -235,6 +249,7 @@ impl Keyspace {
         match (self.partition_count(partitions), self.merge) {
             (1, _) => 0,
             (count, MergePolicy::Redis) => Slot::of(key).partition(count),
+            (count, MergePolicy::Tables) => sterna_core::tables::partition_of(key, count),
             (count, MergePolicy::Lww | MergePolicy::Siblings) => {
                 Token::of(key).partition_index(count)
             }
@@ -281,6 +296,13 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
+        if self
+            .keyspaces
+            .iter()
+            .any(|it| it.merge == MergePolicy::Tables)
+        {
+            return Feature::Tables.cluster_version();
+        }
         if self.keyspaces.iter().any(|it| it.generation.is_some()) {
             return Feature::Generations.cluster_version();
         }

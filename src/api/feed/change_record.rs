@@ -67,6 +67,7 @@ fn deletion(element: &Element) -> Option<Deletion> {
         Element::Member(member) => Deletion::Member(member.clone()),
         Element::Conflict(_)
         | Element::Expiry
+        | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_)
         | Element::AddedScore(_)

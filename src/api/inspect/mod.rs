@@ -314,6 +314,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
         Element::Clear(_)
         | Element::Conflict(_)
         | Element::Expiry
+        | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_)
         | Element::AddedScore(_)

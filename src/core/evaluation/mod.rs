@@ -15,6 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyTime, Sweepable};
+use crate::tables::{TableOutcome, TableTask};
 use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
 
 pub use eviction::{EvictionReport, EvictionWork, Victim, WriteBudget};
@@ -64,6 +65,8 @@ pub enum Task {
     Legacy(CommandBatch),
     /// A typed request. It gets [`TaskOutcome::Key`].
     Key(KeyRequest),
+    /// A change of tables. It gets [`TaskOutcome::Table`]. Since cluster version 8.
+    Table(TableTask),
 }
 
 impl Task {
@@ -275,6 +278,8 @@ pub enum TaskOutcome {
     Replies(#[serde(with = "reply")] Vec<Reply>),
     /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since cluster version 7.
     Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
+    /// The outcome of [`Task::Table`].
+    Table(Box<TableOutcome>),
 }
 
 /// Evaluates rounds. An implementation may cache what it has read.

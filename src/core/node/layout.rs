@@ -154,6 +154,7 @@ impl Layout {
             | Operation::Inspect(index, _)
             | Operation::InspectFrom(index, ..)
             | Operation::StopWaiting(index, _)
+            | Operation::TableRead(index, _)
             | Operation::SlotFeed(index, _) => *index,
         };
         PartitionId {

@@ -67,6 +67,9 @@ impl Pending {
     /// The approximate size of its write in a log entry, in bytes.
     pub(super) fn size(&self) -> usize {
         let operation = &self.request.operation;
+        if let Some(task) = operation.table_task() {
+            return task.size();
+        }
         match (operation.write(), operation.key_request()) {
             (Some(write), _) => write.key.len() + write.op.size(),
             (_, Some(KeyRequest::Write(write))) => write.key.len() + write.op.size(),

@@ -13,6 +13,7 @@ use crate::state::{
     ReplicationBatch, State, Sweepable,
 };
 use crate::store::{Read, StoreError};
+use crate::tables::TableRead;
 use crate::{Element, KeyspaceId, PartitionId, VersionVector, Wall};
 
 /// The most bytes of members in one answer, which has to fit into a message.
@@ -49,6 +50,9 @@ pub enum Query {
 impl Query {
     /// Whether it reads a single value.
     pub fn is_short(&self) -> bool {
+        if let Self::Client(_, Operation::TableRead(_, read), _) = self {
+            return matches!(&**read, TableRead::Items { keys, .. } if keys.len() == 1);
+        }
         let Self::Client(_, Operation::Read { what, .. }, _) = self else {
             return false;
         };
@@ -158,6 +162,9 @@ fn client(
         Operation::InspectFrom(_, key, offset) => {
             let found = state::inspect(partition, partitions, &key, offset, time, store)?;
             Data::Inspection(Box::new(found))
+        }
+        Operation::TableRead(_, read) => {
+            Data::Table(Box::new(state::tables::read(partition, &read, store)?))
         }
         // The leader handles these without the store.
         Operation::AwaitReplication { .. }

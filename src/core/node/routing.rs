@@ -13,7 +13,7 @@ use crate::request::{
     Consistency, Operation, Outcome, Refusal, Request, Seen, Unavailable, WriteOp,
 };
 use crate::time::micros;
-use crate::{Duration, Feature, Limits, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
 const RELAY_AFTER: Duration = Duration::from_millis(500);
@@ -102,6 +102,10 @@ impl Node {
         if (is_task || request.operation.may_write()) && is_task != partition.is_evaluated() {
             return Err(Refusal::MergePolicy);
         }
+        let has_tables = partition.kind() == KeyspaceKind::Tables;
+        if is_task && request.operation.table_task().is_some() != has_tables {
+            return Err(Refusal::MergePolicy);
+        }
         // The evaluator checks what command batches change.
         if request.operation.batch().is_none()
             && pending.size() > Limits::STRONG_WRITE_BYTES_MAX
@@ -139,6 +143,7 @@ impl Node {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Edit(_)
+            | WriteOp::Tables(_)
             | WriteOp::Flush(_) => (true, true),
         };
         if !names_fit || !is_name(&write.key) {

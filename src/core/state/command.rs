@@ -162,7 +162,7 @@ pub enum Reply {
     Merged {
         /// Versions of this region that lost to concurrent ones, by the winning region.
         lost: BTreeMap<RegionId, u64>,
-        /// The merged records, if the keyspace is evaluated.
+        /// The merged records, in a Redis keyspace.
         changed: Vec<RecordKey>,
     },
     /// A page would leave a gap, or its sender does not know the current incarnations. It was ignored.
@@ -171,7 +171,7 @@ pub enum Reply {
     Repaired {
         /// How many records differed although both regions had their changes.
         records: usize,
-        /// The compared records, if the keyspace is evaluated.
+        /// The compared records, in a Redis keyspace.
         changed: Vec<RecordKey>,
     },
     /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).

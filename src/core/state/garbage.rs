@@ -1,6 +1,6 @@
 //! The indexes of what may be deleted later.
 
-use crate::store::StoreError;
+use crate::store::{Span, StoreError};
 use crate::{PartitionId, Read, Wall};
 
 use super::index::Index;
@@ -17,8 +17,10 @@ pub(super) struct GarbageIndexes {
     pub(super) cleared: Index,
     /// Responses to writes with idempotency keys.
     pub(super) responses: Index,
-    /// Keys that expire, in a Redis keyspace.
+    /// Redis keys and items that expire.
     pub(super) deadlines: Index,
+    /// Tables that are being rebuilt or purged.
+    pub(super) tables: Index,
 }
 
 impl GarbageIndexes {
@@ -29,6 +31,11 @@ impl GarbageIndexes {
             cleared: Index::load(names::all_cleared(partition), CLEARED_IN_MEMORY, store)?,
             responses: Index::load(responses, 1, store)?,
             deadlines: Index::load(deadlines, 1, store)?,
+            tables: Index::load(
+                Span::prefix(&names::unfinished_table(partition, &[])),
+                1,
+                store,
+            )?,
         })
     }
 
@@ -37,15 +44,20 @@ impl GarbageIndexes {
         self.records.refill(store)?;
         self.cleared.refill(store)?;
         self.responses.refill(store)?;
+        self.tables.refill(store)?;
         self.deadlines.refill(store)
     }
 
     /// When [`Command::Sweep`](super::Command::Sweep) has something to do: once
-    /// [`Coverage::collected_at`](crate::Coverage) has reached this time. `None` if there is no garbage. Cleared collections, and
+    /// [`Coverage::collected_at`](crate::Coverage) has reached this time. `None` if there is no garbage. Cleared collections, tables, and
     /// responses up to `responses_until`, are due now.
     pub(super) fn due_at(&self, responses_until: Wall) -> Option<Wall> {
         let record = self.records.first().map(names::time_of);
-        let cleared = self.cleared.first().map(|_| Wall(0));
+        let cleared = self
+            .cleared
+            .first()
+            .or(self.tables.first())
+            .map(|_| Wall(0));
         let response = self.responses.first().map(names::time_of);
         let response = response.map(|at| if at <= responses_until { Wall(0) } else { at });
         [record, cleared, response].into_iter().flatten().min()

@@ -87,7 +87,11 @@ impl StateMachine {
                     let added = Addition::decode(value.clone());
                     let _in_range = self.add_with(element.clone(), 0, added, change, store)?;
                 }
-                Element::Clear(_) | Element::Conflict(_) | Element::Floor | Element::Birth(_) => {}
+                Element::Clear(_)
+                | Element::Conflict(_)
+                | Element::TableItem(_)
+                | Element::Floor
+                | Element::Birth(_) => {}
             }
         }
         for (element, delta) in &wanted.add {
@@ -178,7 +182,11 @@ impl StateMachine {
             Element::Counter | Element::FieldCounter(_) | Element::AddedScore(_) => {
                 self.reset(element, change, store)
             }
-            Element::Clear(_) | Element::Conflict(_) | Element::Floor | Element::Birth(_) => Ok(()),
+            Element::Clear(_)
+            | Element::Conflict(_)
+            | Element::TableItem(_)
+            | Element::Floor
+            | Element::Birth(_) => Ok(()),
         }
     }
 

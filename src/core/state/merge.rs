@@ -208,7 +208,13 @@ impl StateMachine {
         merging: &mut Merging<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
-        if !self.partition.is_evaluated() {
+        if self.is_dropped(key, store)? {
+            return Ok(Merged {
+                has_changed: false,
+                is_live: false,
+            });
+        }
+        if self.partition.kind() != KeyspaceKind::Redis {
             return self.merge_record(key, theirs.clone(), merging, store);
         }
         if let Some(theirs) = theirs
@@ -351,7 +357,10 @@ impl StateMachine {
         let keyspace = self.partition.records();
         let ours = read_record(keyspace, key, store)?;
         if let (Some(Record::Latest(ours)), Some(Record::Latest(theirs))) = (&ours, &theirs)
-            && key.element == Element::Value
+            && match self.partition.kind() {
+                KeyspaceKind::Http | KeyspaceKind::Redis => key.element == Element::Value,
+                KeyspaceKind::Tables => matches!(key.element, Element::TableItem(_)),
+            }
         {
             self.note_conflict(key, ours, theirs, merging, store)?;
         }

@@ -27,6 +27,7 @@ mod merge;
 mod names;
 mod read;
 mod sweep;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -56,6 +57,7 @@ use heads::{Converted, RecordWriter, Recount};
 use key_names::stored_expiry;
 use live::{live_bytes, stored_live_bytes};
 use sweep::{SweptMembers, sweep_cost};
+use tables::{Derivations, RowAudit};
 
 pub use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, is_stream_entry};
 pub use cache::CacheState;
@@ -180,6 +182,7 @@ pub struct StateMachine {
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
     progress: SweepProgress,
+    derivations: Derivations,
     /// The row layout, which may differ between replicas; see [`heads`].
     converted: Converted,
     head_bytes_max: usize,
@@ -200,6 +203,7 @@ impl StateMachine {
             changed_leaves: Vec::new(),
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
+            derivations: Derivations::default(),
             progress: SweepProgress::default(),
             converted: Converted::load(partition, store)?,
             head_bytes_max: HEAD_BYTES_MAX,
@@ -244,7 +248,7 @@ impl StateMachine {
         self.garbage.due_at(self.state.responses_until())
     }
 
-    /// The earliest expiry of any key in a Redis keyspace.
+    /// The earliest expiry of any Redis key or item.
     pub fn earliest_expiry(&self) -> Option<Wall> {
         self.garbage.deadlines.first().map(names::time_of)
     }
@@ -340,6 +344,7 @@ impl StateMachine {
                 Reply::Done
             }
         };
+        self.derivations.flush(self.partition, store);
         self.garbage.refill(store)?;
         Ok(reply)
     }
@@ -374,7 +379,7 @@ impl StateMachine {
         load_record(self.partition.records(), key, store)
     }
 
-    /// Replaces a record, and updates the digest, the size and the list of garbage. Returns whether it changed.
+    /// Replaces a record, and updates the digest, the size, the list of garbage and the derived rows. Returns whether it changed.
     fn replace(
         &mut self,
         key: &RecordKey,
@@ -385,15 +390,20 @@ impl StateMachine {
         let name = key.stored(self.partition.records());
         let before = store.get(ColumnFamily::Records, &name)?;
         let after = record.map(|record| encode_value(ColumnFamily::Records, &name, record));
+        let derived_from = (self.partition.kind() == KeyspaceKind::Tables).then(|| before.clone());
         let row = RowChange {
             name,
             before,
             after,
         };
-        Ok(self.replace_stored(key, row, record, written, store))
+        let has_changed = self.replace_stored(key, row, record, written, store);
+        if let Some(before) = derived_from.filter(|_| has_changed) {
+            self.derive(key, before.as_ref(), record, store)?;
+        }
+        Ok(has_changed)
     }
 
-    /// Like [`StateMachine::replace`], with the stored forms already at hand.
+    /// Like [`StateMachine::replace`], with the stored forms already at hand. It derives no rows.
     fn replace_stored(
         &mut self,
         key: &RecordKey,
@@ -491,7 +501,7 @@ pub(crate) fn rows_to_delete(partition: PartitionId, partitions: u16) -> Vec<(Co
     spans
 }
 
-/// Verifies the checksums, the digest and the counts of a partition, of `partitions` in its keyspace. Of one that is being copied or
+/// Verifies the checksums, the digest, the counts and the derived rows of a partition, of `partitions` in its keyspace. Of one that is being copied or
 /// deleted, it verifies only the checksums. Calls `on_bytes` with the number of bytes read; it may stop the audit.
 pub fn audit(
     partition: PartitionId,
@@ -504,6 +514,7 @@ pub fn audit(
     let mut live = LiveSize::default();
     let store = &Records::open(partition, rows)?;
     let (mut recount, mut counted) = (Recount::default(), Ok(()));
+    let mut derived = RowAudit::default();
     let mut damaged = None;
     let mut is_over = false;
     for (space, span) in spans(partition, partitions) {
@@ -522,6 +533,9 @@ pub fn audit(
                     live.replace(0, stored_live_bytes(&key, name, stored));
                 }
             }
+            if counted.is_ok() {
+                counted = derived.add(partition, (space, name, stored), store);
+            }
             let flow = on_bytes(name.len() + stored.len());
             is_over |= flow.is_break();
             flow
@@ -538,7 +552,8 @@ pub fn audit(
         return Ok(());
     }
     counted.and_then(|()| recount.finish(store))?;
-    if sums.root() == machine.digest().root() && live == machine.state().live {
+    if sums.root() == machine.digest().root() && live == machine.state().live && derived.is_equal()
+    {
         return Ok(());
     }
     // A record is missing, or is an old version.

@@ -15,6 +15,10 @@ const DEADLINE: u8 = b'D';
 const LIVE_SIZE: u8 = b'S';
 const CACHE: u8 = b'F';
 const HEADS: u8 = b'H';
+const CATALOG: u8 = b'A';
+const TABLE: u8 = b'T';
+const UNFINISHED_TABLE: u8 = b'U';
+const INDEX: u8 = b'X';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
 
@@ -129,7 +133,7 @@ pub(super) fn record_of_cleared(name: &[u8]) -> Option<&[u8]> {
     name.get(7..)
 }
 
-/// An index entry: this key expires at this time.
+/// An index entry: this key expires at this time. The item of a table is named by its stored record.
 pub(super) fn deadline(partition: PartitionId, at: Wall, key: &[u8]) -> Vec<u8> {
     timed(DEADLINE, partition, at, key)
 }
@@ -177,6 +181,36 @@ pub(super) fn id_of(name: &[u8]) -> u128 {
         .map_or(0, |id| u128::from_be_bytes(*id))
 }
 
+/// The summary of all tables.
+pub(super) fn catalog(partition: PartitionId) -> Vec<u8> {
+    tagged(CATALOG, partition)
+}
+
+/// What is derived from the table whose items have this prefix.
+pub(super) fn table(partition: PartitionId, prefix: &[u8]) -> Vec<u8> {
+    [&tagged(TABLE, partition), prefix].concat()
+}
+
+/// An index entry: sweeps must rebuild or purge this table.
+pub(super) fn unfinished_table(partition: PartitionId, prefix: &[u8]) -> Vec<u8> {
+    [&tagged(UNFINISHED_TABLE, partition), prefix].concat()
+}
+
+/// The prefix in a name of [`table`] or [`unfinished_table`].
+pub(super) fn table_of(name: &[u8]) -> &[u8] {
+    name.get(7..).unwrap_or_default()
+}
+
+/// What precedes the positions in the rows of a table's index.
+pub(super) fn index(partition: PartitionId, prefix: &[u8], id: u64) -> Vec<u8> {
+    [&tagged(INDEX, partition), prefix, &id.to_be_bytes()].concat()
+}
+
+/// Whether this is the name of a row that is derived from one item.
+pub(super) fn is_derived(name: &[u8]) -> bool {
+    matches!(name, [INDEX | DEADLINE, ..])
+}
+
 /// Everything that all replicas of a partition have in [`ColumnFamily::Meta`](crate::ColumnFamily::Meta), its state last.
 pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
     let tags = [
@@ -188,6 +222,10 @@ pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
         DEADLINE,
         LIVE_SIZE,
         CACHE,
+        CATALOG,
+        TABLE,
+        UNFINISHED_TABLE,
+        INDEX,
         STATE,
     ];
     tags.into_iter()

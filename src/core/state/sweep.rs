@@ -69,6 +69,7 @@ impl StateMachine {
     fn sweep_garbage(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
         self.sweep_records(store)?;
         self.sweep_responses(store)?;
+        self.sweep_tables(store)?;
         let mut budget = SWEEP_BUDGET;
         while budget > 0
             && let Some(entry) = self.garbage.cleared.first().map(<[u8]>::to_vec)

@@ -328,6 +328,11 @@ impl StateMachine {
                 self.update_life(update, *life, change, store)?;
             }
             WriteOp::Edit(edit) => result = self.edit(write, edit, change, store)?,
+            WriteOp::Tables(effects) => {
+                for effect in effects {
+                    self.apply_effect(effect, change, store)?;
+                }
+            }
             WriteOp::Flush(database) => self.note_flush(*database, change.timestamp),
         }
         Ok(result.map(|()| None))

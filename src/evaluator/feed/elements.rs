@@ -63,6 +63,7 @@ impl ElementView {
             | Element::Conflict(_)
             | Element::FieldCounter(_)
             | Element::Expiry
+            | Element::TableItem(_)
             | Element::Floor
             | Element::Birth(_)
             | Element::AddedScore(_) => None,

@@ -86,6 +86,7 @@ fn deletion_of(element: &Element) -> Option<Deletion> {
         | Element::FieldCounter(_)
         | Element::AddedScore(_)
         | Element::Conflict(_)
+        | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_) => {
             return None;

@@ -96,6 +96,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
+        | WriteOp::Tables(_)
         | WriteOp::Flush(_) => {
             return Err(KeyError::Invalid.into());
         }

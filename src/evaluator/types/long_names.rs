@@ -54,6 +54,7 @@ pub(crate) fn name_of(element: &mut Element) -> Option<&mut Bytes> {
         | Element::Counter
         | Element::Conflict(_)
         | Element::Expiry
+        | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_)
         | Element::Item(_) => None,

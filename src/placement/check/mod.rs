@@ -316,6 +316,7 @@ fn merge(source: &Source<'_>, at: &Spanned<String>) -> Result<MergePolicy, Topol
         "lww" => Ok(MergePolicy::Lww),
         "siblings" => Ok(MergePolicy::Siblings),
         "redis" => Ok(MergePolicy::Redis),
+        "tables" => Ok(MergePolicy::Tables),
         "strong" => Err(source.error_at(
             at,
             "`strong` is no merge policy, but an option: write `merge = \"redis\"` or \"lww\", and `strong = true`",
@@ -324,7 +325,7 @@ fn merge(source: &Source<'_>, at: &Spanned<String>) -> Result<MergePolicy, Topol
             at,
             format!(
                 "no merge policy `{other}`: use \"lww\" (the last writer wins), \"siblings\" (concurrent writes are \
-                 kept) or \"redis\" (for Redis clients)"
+                 kept), \"redis\" (for Redis clients) or \"tables\" (for the clients of DynamoDB)"
             ),
         )),
     }

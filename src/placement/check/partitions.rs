@@ -1,7 +1,7 @@
 //! The option `partitions` of a keyspace, and those that need it.
 
 use sterna_core::node::METADATA;
-use sterna_core::{Capacity, Eviction, PartitionId};
+use sterna_core::{Capacity, Eviction, KeyspaceKind, PartitionId};
 use toml::Spanned;
 
 use super::fields::{Source, UniqueNames};
@@ -37,7 +37,7 @@ pub(super) fn count(
         return Err(source.error(span.start, message));
     }
     let Some(at) = &raw.partitions else {
-        return Ok(None);
+        return Ok((merge == MergePolicy::Tables).then_some(1));
     };
     let count: u16 = source.integer("partitions", at, 1, PartitionId::COUNT_MAX.into())?;
     if !count.is_power_of_two() {
@@ -85,7 +85,7 @@ pub(super) fn check_ids<'a>(
 ) -> Result<(), TopologyError> {
     let count = keyspace
         .own_partitions
-        .filter(|_| keyspace.merge == MergePolicy::Redis);
+        .filter(|_| keyspace.merge.kind() != KeyspaceKind::Http);
     for id in (0..count.unwrap_or(1)).map(|number| keyspace.partition(number).records()) {
         if count.is_some() && id == METADATA {
             let message = format!("keyspace `{}` has a reserved id: rename it", keyspace.name);

@@ -132,6 +132,7 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Edit(_)
+            | WriteOp::Tables(_)
             | WriteOp::Flush(_),
             _,
         ) => return None,

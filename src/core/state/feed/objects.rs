@@ -256,6 +256,7 @@ pub(in crate::state) fn register_and_counter(element: &Element) -> Option<(Eleme
         | Element::Member(_)
         | Element::Expiry
         | Element::Item(_)
+        | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_) => None,
     }

@@ -88,7 +88,7 @@ impl<S: Read> Page<'_, S> {
             return Ok(VisibleValue::Nothing);
         };
         let collection = match key.element {
-            Element::Value => {
+            Element::Value | Element::TableItem(_) => {
                 let live = visible_value(&record, Etag(0), self.time.now).live;
                 let visible = Some(live).filter(|live| !live.is_empty());
                 return Ok(visible.map_or(VisibleValue::Nothing, VisibleValue::Values));

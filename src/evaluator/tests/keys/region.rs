@@ -383,7 +383,9 @@ impl Region {
         match outcome {
             TaskOutcome::Replies(replies) => Some((replies.len(), encode_all(&replies, 2))),
             TaskOutcome::Resp(replies) => Some((batch.statements.len(), replies)),
-            other @ (TaskOutcome::SendAgain | TaskOutcome::Key(..)) => panic!("{other:?}"),
+            other @ (TaskOutcome::SendAgain | TaskOutcome::Key(..) | TaskOutcome::Table(_)) => {
+                panic!("{other:?}")
+            }
         }
     }
 

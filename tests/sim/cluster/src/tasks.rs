@@ -86,7 +86,7 @@ pub(crate) fn text(outcome: &TaskOutcome) -> String {
     let bytes = match outcome {
         TaskOutcome::Resp(bytes) => bytes.clone(),
         TaskOutcome::Replies(replies) => encode_all(replies, 2),
-        TaskOutcome::SendAgain | TaskOutcome::Key(..) => Bytes::new(),
+        TaskOutcome::SendAgain | TaskOutcome::Key(..) | TaskOutcome::Table(_) => Bytes::new(),
     };
     String::from_utf8_lossy(&bytes).into_owned()
 }

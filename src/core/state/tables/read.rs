@@ -1,0 +1,239 @@
+//! Reads of tables, from a snapshot of the store.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::state::{entries, load_record, names};
+use crate::store::{ColumnFamily, Span, StoreError, continue_if, load};
+use crate::tables::{
+    Definition, IndexKey, ItemKey, RangeQuery, TableData, TableRead, TableRef, TableVersion,
+    primary_key, split_key, table_prefix,
+};
+use crate::{Order, PartitionId, Read, RecordKey, Timestamp};
+
+use super::live;
+use super::rebuild::Catalog;
+use super::rows::{Derivation, Location};
+
+/// Answers a read.
+pub fn read(
+    partition: PartitionId,
+    read: &TableRead,
+    store: &dyn Read,
+) -> Result<TableData, StoreError> {
+    let name = match read {
+        TableRead::Items { keys, bytes_max } => return items(partition, keys, *bytes_max, store),
+        TableRead::Tables { span, limit } => return tables(partition, span, *limit, store),
+        TableRead::Definition(name) => name,
+        TableRead::Range(query) => match derivation(partition, &query.table, store)? {
+            Some(found) if found.is_complete(&query.index) => return page(partition, query, store),
+            Some(_) => return Ok(TableData::Backfilling),
+            None => &query.table.name,
+        },
+        TableRead::Counts(table) => match derivation(partition, table, store)? {
+            Some(found) => return Ok(counts(&found)),
+            None => &table.name,
+        },
+    };
+    definition(partition, name, store).map(TableData::Definition)
+}
+
+/// The partition's definition of a name.
+pub fn definition(
+    partition: PartitionId,
+    name: &str,
+    store: &dyn Read,
+) -> Result<Definition, StoreError> {
+    let Some((value, _)) = item(partition, &Definition::key(name), store)? else {
+        return Ok(Definition::missing(name));
+    };
+    let what = || format!("the definition of table `{name}`");
+    Definition::decode(&value).map_err(|cause| StoreError::Newer {
+        what: what(),
+        cause,
+    })
+}
+
+/// An item, and when it was written.
+pub fn item(
+    partition: PartitionId,
+    key: &RecordKey,
+    store: &dyn Read,
+) -> Result<Option<(Bytes, Timestamp)>, StoreError> {
+    let record = load_record(partition.records(), key, store)?;
+    Ok(record
+        .as_ref()
+        .and_then(live)
+        .map(|(item, written)| (item.clone(), written)))
+}
+
+/// The response that is remembered under an idempotency key.
+pub fn response(
+    partition: PartitionId,
+    id: u128,
+    store: &dyn Read,
+) -> Result<Option<Bytes>, StoreError> {
+    load(
+        store,
+        ColumnFamily::Meta,
+        &names::idempotency(partition, id),
+    )
+}
+
+/// The number of tables.
+pub fn table_count(partition: PartitionId, store: &dyn Read) -> Result<u32, StoreError> {
+    Ok(Catalog::load(partition, store)?.count)
+}
+
+/// The derivation of a table, unless the partition has another version.
+fn derivation(
+    partition: PartitionId,
+    table: &TableRef,
+    store: &dyn Read,
+) -> Result<Option<Derivation>, StoreError> {
+    let name = names::table(partition, &table_prefix(table));
+    let found: Option<Derivation> = load(store, ColumnFamily::Meta, &name)?;
+    Ok(found.filter(|found| found.revision == table.version.revision))
+}
+
+fn items(
+    partition: PartitionId,
+    keys: &[(TableRef, ItemKey)],
+    bytes_max: usize,
+    store: &dyn Read,
+) -> Result<TableData, StoreError> {
+    let (mut items, mut bytes, mut checked) = (Vec::with_capacity(keys.len()), 0, None);
+    for (table, key) in keys {
+        if checked.replace(table) != Some(table) && derivation(partition, table, store)?.is_none() {
+            return definition(partition, &table.name, store).map(TableData::Definition);
+        }
+        let found = item(partition, &key.record(table), store)?.map(|(item, _)| item);
+        bytes += found.as_ref().map_or(0, Bytes::len);
+        items.push(found);
+        if bytes >= bytes_max {
+            break;
+        }
+    }
+    Ok(TableData::Items(items))
+}
+
+fn page(
+    partition: PartitionId,
+    query: &RangeQuery,
+    store: &dyn Read,
+) -> Result<TableData, StoreError> {
+    let (mut rows, mut bytes, mut is_full) = (Vec::new(), 0, false);
+    let (prefix, range) = (
+        table_prefix(&query.table).into(),
+        (&query.index, &query.span, query.order),
+    );
+    scan_index(partition, &prefix, range, store, &mut |position, found| {
+        bytes += found.item.len();
+        rows.push((Bytes::copy_from_slice(position), found.item));
+        is_full = rows.len() >= query.limit || bytes >= query.bytes_max;
+        continue_if(!is_full)
+    })?;
+    Ok(TableData::Page { rows, is_full })
+}
+
+fn counts(derivation: &Derivation) -> TableData {
+    let primary = IndexKey::PRIMARY;
+    let indexes = [&primary].into_iter().chain(&derivation.schema.indexes);
+    let ids = indexes
+        .filter(|index| derivation.is_complete(index))
+        .map(IndexKey::id);
+    let count = |id| (id, derivation.counts.get(&id).copied().unwrap_or_default());
+    TableData::Counts(ids.map(count).collect())
+}
+
+fn tables(
+    partition: PartitionId,
+    span: &Span,
+    limit: usize,
+    store: &dyn Read,
+) -> Result<TableData, StoreError> {
+    let mut tables = Vec::new();
+    let rows = under(&names::table(partition, &[]), span);
+    entries(
+        store,
+        ColumnFamily::Meta,
+        &rows,
+        |row, Derivation { revision, .. }| {
+            continue_if(tables.len() < limit)?;
+            if let Some((name, generation, _)) = split_key(names::table_of(row)) {
+                let (name, version) = (
+                    name.to_owned(),
+                    TableVersion {
+                        generation,
+                        revision,
+                    },
+                );
+                let is_wanted = version.is_live() && span.contains(name.as_bytes());
+                tables.extend(is_wanted.then_some(TableRef { name, version }));
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    Ok(TableData::Tables(
+        tables,
+        Catalog::load(partition, store)?.digest,
+    ))
+}
+
+/// An item that an index has led to.
+pub(super) struct Indexed {
+    pub(super) location: Location,
+    pub(super) item: Bytes,
+    pub(super) written: Timestamp,
+}
+
+/// Visits positions and items in the table with this prefix. Deleted items have no rows, so their tombstones cost nothing.
+pub(super) fn scan_index(
+    partition: PartitionId,
+    prefix: &Bytes,
+    (index, span, order): (&IndexKey, &Span, Order),
+    store: &dyn Read,
+    visit: &mut dyn FnMut(&[u8], Indexed) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
+    let (space, rows) = (
+        ColumnFamily::Meta,
+        names::index(partition, prefix, index.id()),
+    );
+    let mut follow = |name: &[u8]| {
+        let damaged = || StoreError::Damaged {
+            space,
+            name: name.to_vec(),
+        };
+        let position = name.get(rows.len()..).unwrap_or_default();
+        let key = primary_key(position).ok_or_else(damaged)?;
+        let location = Location {
+            prefix: prefix.clone(),
+            key,
+        };
+        let (item, written) = item(partition, &location.record(), store)?.ok_or_else(damaged)?;
+        Ok(visit(
+            position,
+            Indexed {
+                location,
+                item,
+                written,
+            },
+        ))
+    };
+    let mut flow = Ok(ControlFlow::Continue(()));
+    store.scan(space, &under(&rows, span), order, &mut |name, _| {
+        flow = follow(name);
+        *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+    })?;
+    flow.map(drop)
+}
+
+/// The names that consist of a prefix, and something in a span.
+fn under(prefix: &[u8], span: &Span) -> Span {
+    let whole = |rest: &Vec<u8>| [prefix, rest].concat();
+    Span::prefix(prefix).within(&Span {
+        from: whole(&span.from),
+        to: span.to.as_ref().map(whole),
+    })
+}

@@ -1,0 +1,194 @@
+//! Brings a partition in line with a new definition: sweeps rebuild the rows of a changed table, and purge the items of a dropped one.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::state::index::names_in;
+use crate::state::sweep::{SWEEP_BUDGET, sweep_cost};
+use crate::state::{StateMachine, names};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
+use crate::tables::{Definition, IndexKey, Schema, TableVersion, split_key, table_prefix};
+use crate::{Element, Order, PartitionId, Read, Wall};
+
+use super::read::{Indexed, scan_index};
+use super::rows::{Derivation, Rebuild};
+
+/// Summarizes the tables that exist, so that partitions can compare their definitions.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Catalog {
+    pub(super) count: u32,
+    pub(super) digest: u64,
+}
+
+impl Catalog {
+    pub(super) fn load(
+        partition: PartitionId,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        Ok(load(store, ColumnFamily::Meta, &names::catalog(partition))?.unwrap_or_default())
+    }
+
+    /// Adds or subtracts a table, if it exists.
+    fn add(&mut self, sign: i32, prefix: &[u8], derivation: &Derivation) {
+        if derivation.revision > 0 && !derivation.is_dropped() {
+            self.count = self.count.saturating_add_signed(sign);
+            self.digest ^= xxh3_64_with_seed(prefix, derivation.revision.into());
+        }
+    }
+}
+
+impl Rebuild {
+    fn between(old: Schema, new: &Schema) -> Option<Self> {
+        (old != *new).then(|| Self {
+            old,
+            new: new.clone(),
+            cursor: Vec::new(),
+        })
+    }
+}
+
+impl StateMachine {
+    /// The record of a definition has changed. Small tables are rebuilt or purged at once.
+    pub(super) fn follow_definition(
+        &mut self,
+        definition: Definition,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let Definition { table, schema, .. } = definition;
+        let (partition, own) = (self.partition, Bytes::from(table_prefix(&table)));
+        self.derivations.open(partition, &own, store)?;
+        self.derivations.flush(partition, store);
+        let mut catalog = Catalog::load(partition, store)?;
+        let generations = names::table(partition, &[table.name.as_bytes(), &[0]].concat());
+        for name in names_in(
+            ColumnFamily::Meta,
+            &Span::prefix(&generations),
+            usize::MAX,
+            store,
+        )? {
+            let prefix = Bytes::copy_from_slice(names::table_of(&name));
+            let derivation = self.derivations.open(partition, &prefix, store)?;
+            catalog.add(-1, &prefix, derivation);
+            if split_key(&prefix)
+                .is_some_and(|(_, generation, _)| table.version.has_dropped(generation))
+            {
+                derivation.revision = TableVersion::DROPPED;
+            } else if prefix == own {
+                derivation.revision = table.version.revision;
+                let old = std::mem::replace(&mut derivation.schema, schema.clone());
+                let running = derivation.rebuild.take();
+                derivation.rebuild = running.or_else(|| Rebuild::between(old, &schema));
+            }
+            catalog.add(1, &prefix, derivation);
+            self.advance_table(&prefix, store)?;
+        }
+        save(
+            store,
+            ColumnFamily::Meta,
+            names::catalog(partition),
+            &catalog,
+        );
+        Ok(())
+    }
+
+    /// Goes on with the first table that is not done.
+    pub(in crate::state) fn sweep_tables(
+        &mut self,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let first = self.garbage.tables.first().map(names::table_of);
+        first
+            .map(Bytes::copy_from_slice)
+            .map_or(Ok(()), |prefix| self.advance_table(&prefix, store))
+    }
+
+    /// Does one step of a table's purge or rebuild, and notes whether another must follow.
+    fn advance_table(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<(), StoreError> {
+        let is_left = if self
+            .derivations
+            .open(self.partition, prefix, store)?
+            .is_dropped()
+        {
+            self.purge_some(prefix, store)?
+        } else {
+            self.rebuild_some(prefix, store)?
+        };
+        let entry = names::unfinished_table(self.partition, prefix);
+        if is_left {
+            self.garbage.tables.add(entry, store);
+        } else {
+            self.garbage.tables.remove(entry, store);
+        }
+        Ok(())
+    }
+
+    fn purge_some(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
+        let cursor = &mut self.derivations.open(self.partition, prefix, store)?.purged;
+        let (items, is_left) = next_items(self.partition, prefix, cursor, store)?;
+        for found in items {
+            self.replace(&found.location.record(), None, Wall(0), store)?;
+        }
+        if !is_left {
+            self.derivations.0.remove(prefix);
+            store.set(
+                ColumnFamily::Meta,
+                names::table(self.partition, prefix),
+                None,
+            );
+        }
+        Ok(is_left)
+    }
+
+    fn rebuild_some(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
+        let partition = self.partition;
+        let mut derivation = self.derivations.open(partition, prefix, store)?.clone();
+        let Some(mut rebuild) = derivation.rebuild.take() else {
+            return Ok(false);
+        };
+        let (items, is_left) = next_items(partition, prefix, &mut rebuild.cursor, store)?;
+        for found in items {
+            let rows = |schema| {
+                found
+                    .location
+                    .rows(partition, schema, (&found.item, found.written))
+            };
+            let (old, new) = (rows(&rebuild.old), rows(&rebuild.new));
+            derivation.recount(&old, &new);
+            self.replace_rows(&old, &new, store);
+        }
+        derivation.rebuild = if is_left {
+            Some(rebuild)
+        } else {
+            Rebuild::between(rebuild.new, &derivation.schema)
+        };
+        let is_left = derivation.rebuild.is_some();
+        self.derivations.0.insert(prefix.clone(), derivation);
+        Ok(is_left)
+    }
+}
+
+/// Moves a cursor over as many items as one step may change. Returns them, and whether more may follow.
+fn next_items(
+    partition: PartitionId,
+    prefix: &Bytes,
+    cursor: &mut Vec<u8>,
+    store: &impl Read,
+) -> Result<(Vec<Indexed>, bool), StoreError> {
+    let (mut items, mut spent) = (Vec::new(), 0);
+    let range = (
+        &IndexKey::PRIMARY,
+        &Span::prefix(&[]).after(cursor),
+        Order::Ascending,
+    );
+    let mut visit = |position: &[u8], found: Indexed| -> ControlFlow<()> {
+        position.clone_into(cursor);
+        spent += sweep_cost(&Element::Value, found.item.len());
+        items.push(found);
+        continue_if(spent < SWEEP_BUDGET)
+    };
+    scan_index(partition, prefix, range, store, &mut visit)?;
+    Ok((items, spent >= SWEEP_BUDGET))
+}

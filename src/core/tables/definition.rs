@@ -1,0 +1,190 @@
+//! The definition of a table, and what it derives from the attributes of an item.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{Element, RecordKey, Timestamp, Wall, codec};
+
+/// The format version of encoded definitions.
+const VERSION: u8 = 1;
+/// As in DynamoDB, an item never expires if its time is more than five years in the past. Programs write 0 for "never".
+const EXPIRY_AGE_MICROS_MAX: u64 = 5 * 365 * 86_400 * 1_000_000;
+
+/// Orders the definitions of a name. The default precedes them all, and means that there is none.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct TableVersion {
+    /// When the table was created, in microseconds since 1970. Tables of earlier generations are dropped.
+    pub generation: u64,
+    /// Rises with each change of the table.
+    pub revision: u32,
+}
+
+impl TableVersion {
+    /// The revision of a table that is dropped, although some partitions may not know that yet.
+    pub const DROPPING: u32 = u32::MAX - 1;
+    /// The last revision: all partitions of all regions know of the drop, so the name is free.
+    pub const DROPPED: u32 = u32::MAX;
+
+    /// Whether the table exists.
+    pub fn is_live(self) -> bool {
+        (1..Self::DROPPING).contains(&self.revision)
+    }
+
+    /// Whether the table of this name and of some generation is dropped.
+    pub fn has_dropped(self, generation: u64) -> bool {
+        let revision = Self::DROPPING;
+        self >= Self {
+            generation,
+            revision,
+        }
+    }
+
+    /// The timestamp of the definition's record. So the greatest version wins, whichever region has written it last.
+    pub(crate) fn timestamp(self) -> Timestamp {
+        Timestamp {
+            micros: self.generation,
+            logical: self.revision,
+        }
+    }
+}
+
+/// A table in one version.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct TableRef {
+    /// The name. It has no zero byte.
+    pub name: String,
+    /// The version.
+    pub version: TableVersion,
+}
+
+/// The definition of a table, or the tombstone of a dropped one.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Definition {
+    /// The name and the version.
+    pub table: TableRef,
+    /// The request that has made this version. Its retries recognize their success by that.
+    pub request: u128,
+    /// What is derived from the items.
+    pub schema: Schema,
+    /// What clients have declared. The core does not read it.
+    pub description: Bytes,
+}
+
+impl Definition {
+    /// Stands for the definition of a name that never had a table.
+    pub fn missing(name: &str) -> Self {
+        let table = TableRef {
+            name: name.to_owned(),
+            ..TableRef::default()
+        };
+        Self {
+            table,
+            ..Self::default()
+        }
+    }
+
+    /// The key of the record with a table's definition.
+    pub fn key(name: &str) -> RecordKey {
+        RecordKey::new(Bytes::copy_from_slice(name.as_bytes()), Element::Value)
+    }
+
+    /// The value of its record.
+    pub fn encode(&self) -> Bytes {
+        // Encoding our own types cannot fail.
+        codec::encode(VERSION, self).unwrap_or_default().into()
+    }
+
+    /// Decodes the value of its record.
+    pub fn decode(value: &[u8]) -> Result<Self, codec::CodingError> {
+        codec::decode(VERSION, value)
+    }
+}
+
+/// What a partition derives from each item of a table.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Schema {
+    /// The secondary indexes. Those with equal keys share their rows.
+    pub indexes: BTreeSet<IndexKey>,
+    /// The attribute that says when an item expires, in seconds since 1970.
+    pub expiry: Option<String>,
+}
+
+impl Schema {
+    /// When an encoded item expires, given when it was written.
+    pub fn deadline(&self, item: &[u8], written: Timestamp) -> Option<Wall> {
+        let micros = micros_of(attribute(item, self.expiry.as_ref()?)?)?;
+        (written.micros.saturating_sub(micros) <= EXPIRY_AGE_MICROS_MAX).then_some(Wall(micros))
+    }
+}
+
+/// The attributes by which an index sorts items, before their primary keys. The primary index has none.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct IndexKey(pub Vec<KeyAttribute>);
+
+impl IndexKey {
+    /// The index that has all items of a table.
+    pub const PRIMARY: Self = Self(Vec::new());
+
+    /// Identifies the index within its table. The primary one has 0.
+    pub fn id(&self) -> u64 {
+        self.0.iter().fold(0, |id, attribute| {
+            let id = xxh3_64_with_seed(attribute.name.as_bytes(), id);
+            let [high, low] = attribute.bytes_max.to_be_bytes();
+            xxh3_64_with_seed(&[attribute.kind, high, low], id)
+        })
+    }
+
+    /// The encoded values of these attributes in an encoded item. `None` if the item is not in the index: a region that did not know the
+    /// index may have accepted any value.
+    pub fn values<'a>(&self, item: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+        let value = |key: &KeyAttribute| attribute(item, &key.name).filter(|it| key.accepts(it));
+        self.0.iter().map(value).collect()
+    }
+}
+
+/// An attribute of a key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct KeyAttribute {
+    /// The name.
+    pub name: String,
+    /// The first byte of its encoded values: `S`, `N` or `B`. The others sort like the value.
+    pub kind: u8,
+    /// The longest value.
+    pub bytes_max: u16,
+}
+
+impl KeyAttribute {
+    /// Whether an encoded value has the right type, and is neither empty nor too long.
+    pub fn accepts(&self, value: &[u8]) -> bool {
+        let payload = value.strip_prefix(&[self.kind]);
+        payload.is_some_and(|it| (1..=self.bytes_max.into()).contains(&it.len()))
+    }
+}
+
+/// Finds an attribute in an encoded item, which is a sequence of names and values, each after its length.
+fn attribute<'a>(mut item: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
+    loop {
+        let ((name, value), rest) = postcard::take_from_bytes::<(&[u8], &[u8])>(item).ok()?;
+        if name == wanted.as_bytes() {
+            return Some(value);
+        }
+        item = rest;
+    }
+}
+
+/// Converts an encoded, positive number of seconds. It has an exponent and decimal digits.
+fn micros_of(value: &[u8]) -> Option<u64> {
+    /// The exponent byte of a number with one digit before the point.
+    const ONE: usize = 130;
+    let [b'N', 0x81, exponent, digits @ ..] = value else {
+        return None;
+    };
+    let places = (usize::from(*exponent) + 7).checked_sub(ONE)?;
+    let mut digits = digits.iter().chain(std::iter::repeat(&b'0')).take(places);
+    digits.try_fold(0_u64, |sum, digit| {
+        sum.checked_mul(10)?.checked_add((digit & 0xf).into())
+    })
+}

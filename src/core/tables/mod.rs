@@ -1,0 +1,16 @@
+//! What the core knows of tables: definitions, the keys of items, and requests. It knows no expressions. Since cluster version 8.
+//!
+//! An item is one record, and merges by last writer wins. Each partition also has a record with the [`Definition`] of each table, and
+//! [derives rows](crate::state::tables) from both.
+
+mod definition;
+mod key;
+mod request;
+
+pub use definition::{Definition, IndexKey, KeyAttribute, Schema, TableRef, TableVersion};
+pub use key::{ItemKey, SortRange, partition_of, position, query_span, segment_span};
+pub(crate) use key::{primary_key, split_key, table_prefix};
+pub use request::{
+    Action, ActionKind, ActionResult, Count, Effect, Idempotency, RangeQuery, Returns, TableData,
+    TableOutcome, TableRead, TableTask,
+};

@@ -1,0 +1,231 @@
+//! What nodes ask a partition of a keyspace for tables, and its answers. Items are encoded.
+//!
+//! A request for items names the version of each table that its sender knows. A partition with another version does nothing.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{Order, RecordKey, Span};
+
+use super::{Definition, IndexKey, ItemKey, TableRef};
+
+/// A read from one snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TableRead {
+    /// Gets [`TableData::Items`].
+    Items {
+        /// The keys.
+        keys: Vec<(TableRef, ItemKey)>,
+        /// The answer ends after this many bytes.
+        bytes_max: usize,
+    },
+    /// Gets [`TableData::Page`].
+    Range(RangeQuery),
+    /// Gets [`TableData::Counts`].
+    Counts(TableRef),
+    /// Gets the [`TableData::Definition`] of a name.
+    Definition(String),
+    /// Gets [`TableData::Tables`].
+    Tables {
+        /// The names.
+        span: Span,
+        /// The most tables to return.
+        limit: usize,
+    },
+}
+
+/// Asks for items in the order of an index.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RangeQuery {
+    /// The table.
+    pub table: TableRef,
+    /// The index.
+    pub index: IndexKey,
+    /// The [positions](super::position).
+    pub span: Span,
+    /// The direction.
+    pub order: Order,
+    /// The page is full with this many items, at least 1.
+    pub limit: usize,
+    /// The page is also full after this many bytes of items.
+    pub bytes_max: usize,
+}
+
+/// The answer to a [`TableRead`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TableData {
+    /// The items of the first keys.
+    Items(Vec<Option<Bytes>>),
+    /// Items in order.
+    Page {
+        /// Their positions, and the items.
+        rows: Vec<(Bytes, Bytes)>,
+        /// Whether more may follow.
+        is_full: bool,
+    },
+    /// The index is being built.
+    Backfilling,
+    /// The sizes of the indexes that are complete, by [`IndexKey::id`].
+    Counts(BTreeMap<u64, Count>),
+    /// The partition's definition. It also answers any read that names another version.
+    Definition(Definition),
+    /// Tables that exist, and a digest of the names and versions of all that do.
+    Tables(Vec<TableRef>, u64),
+}
+
+/// The size of an index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Count {
+    /// The number of its items.
+    pub items: u64,
+    /// Their encoded size.
+    pub bytes: u64,
+}
+
+/// A task for the evaluator.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TableTask {
+    /// Does all actions, or none. They concern different items.
+    Write(Vec<Action>, Option<Idempotency>),
+    /// Makes this the next definition, if the present one has the version that it names.
+    Define(Definition),
+    /// Takes this definition, unless the partition has a later one.
+    Adopt(Definition),
+}
+
+impl TableTask {
+    /// Its approximate size, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Write(actions, _) => actions.iter().map(Action::size).sum(),
+            Self::Define(definition) | Self::Adopt(definition) => definition.description.len(),
+        }
+    }
+}
+
+/// A write of one item.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Action {
+    /// The table.
+    pub table: TableRef,
+    /// The item.
+    pub key: ItemKey,
+    /// What to do.
+    pub kind: ActionKind,
+    /// The condition and the update in the client's JSON. Empty if there is neither.
+    pub expressions: Bytes,
+    /// Which items [`ActionResult::Done`] has.
+    pub returns: Returns,
+    /// Whether [`ActionResult::ConditionFailed`] has the item.
+    pub returns_on_failure: bool,
+}
+
+impl Action {
+    /// Its approximate size, in bytes.
+    pub fn size(&self) -> usize {
+        let item = match &self.kind {
+            ActionKind::Put(item) | ActionKind::Update(item) => item.len(),
+            ActionKind::Delete | ActionKind::Check => 0,
+        };
+        item + self.key.partition.len() + self.key.sort.len() + self.expressions.len()
+    }
+}
+
+/// What an [`Action`] does if its condition holds.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ActionKind {
+    /// Replaces the item by this valid one.
+    Put(Bytes),
+    /// Updates the item. If there is none, it begins with this one, which has only the key.
+    Update(Bytes),
+    /// Deletes the item.
+    Delete,
+    /// Nothing.
+    Check,
+}
+
+/// What an [`Action`] returns of its item.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Returns {
+    /// Nothing.
+    Nothing,
+    /// The item before.
+    AllOld,
+    /// The item afterwards.
+    AllNew,
+    /// The updated attributes before.
+    UpdatedOld,
+    /// The updated attributes afterwards.
+    UpdatedNew,
+}
+
+/// Lets a partition recognize the attempts of one write, and give them all the same results.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Idempotency {
+    /// Identifies the call, with all its automatic retries.
+    pub request: u128,
+    /// Whether an earlier attempt may still be on its way. Then a failure is remembered, too, so that it is final.
+    pub is_retry: bool,
+    /// The hashes of a token that the application has chosen, and of its request. Unlike a call, it may succeed after it has failed.
+    pub token: Option<(u128, u64)>,
+}
+
+/// The outcome of a [`TableTask`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TableOutcome {
+    /// The result of each action. Nothing was written unless all are [`ActionResult::Done`].
+    Written(Vec<ActionResult>),
+    /// The partition's definition after the task. It also answers a write that names another version.
+    Definition(Definition),
+    /// Another request had the same token.
+    TokenReused,
+    /// The items would have more than this many bytes together.
+    TooLarge(usize),
+    /// The keyspace has too many tables.
+    TooManyTables,
+    /// The leader's disk is nearly full.
+    DiskFull,
+}
+
+/// The result of an [`Action`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ActionResult {
+    /// The action is possible.
+    Done {
+        /// What [`Action::returns`] asks for.
+        attributes: Option<Bytes>,
+        /// The size of the largest item that it has read or written.
+        bytes: usize,
+    },
+    /// The condition does not hold.
+    ConditionFailed(Option<Bytes>),
+    /// The update is impossible, for this reason.
+    Invalid(String),
+}
+
+/// A change in the log. Those of one [`Write`](crate::Write) share their timestamp, so that concurrent transactions never end mixed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Effect {
+    /// Replaces or deletes an item.
+    Item(RecordKey, Option<Bytes>),
+    /// Removes the present version of an item, and no later one that another region may have.
+    Expire(RecordKey),
+    /// Replaces a definition by a later one.
+    Define(Definition),
+    /// Keeps a response under an idempotency key for ten minutes, in this region.
+    Remember(u128, Bytes),
+}
+
+impl Effect {
+    /// Its approximate size, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Item(key, item) => key.size() + item.as_ref().map_or(0, Bytes::len),
+            Self::Expire(key) => key.size(),
+            Self::Define(definition) => definition.description.len(),
+            Self::Remember(_, response) => response.len(),
+        }
+    }
+}
