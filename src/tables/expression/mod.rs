@@ -1,0 +1,23 @@
+//! Conditions, updates, projections and key conditions.
+//!
+//! [`parser`] builds their trees from expressions, and [`legacy`] from the parameters that preceded expressions.
+
+mod condition;
+mod key_condition;
+mod legacy;
+mod lexer;
+mod operand;
+mod parser;
+mod path;
+mod placeholders;
+mod projection;
+mod request;
+#[cfg(test)]
+mod tests;
+mod update;
+
+pub use condition::Condition;
+pub use key_condition::{KeyCondition, KeyRange, SortRange};
+pub use projection::Projection;
+pub use request::{ReadExpressions, ReadKind, WriteExpressions, WriteKind};
+pub use update::Update;
