@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use sterna_core::evaluation::Evaluate as _;
+use sterna_core::evaluation::Evaluate;
 use sterna_core::node::{
     self, Applier, ClockReading, DiskId, Input, Node, NodeConfig, Output, ProcessId, Publication,
     RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
@@ -13,8 +13,8 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::state::Size;
 use sterna_core::{
-    Consistency, Duration, KeyspaceId, Limits, Memory, NodeId, Outcome, PartitionId, RegionId,
-    Request, Time, Unavailable, Wall,
+    Consistency, Duration, KeyspaceId, KeyspaceKind, Limits, Memory, NodeId, Outcome, PartitionId,
+    RegionId, Request, Time, Unavailable, Wall,
 };
 use sterna_evaluator::Evaluator;
 use tokio::sync::Semaphore;
@@ -58,6 +58,7 @@ struct MemoryNode {
     core: Node,
     applier: Applier,
     evaluator: Evaluator,
+    tables: sterna_tables::Evaluator,
     store: Memory,
     time: Time,
     wall: Wall,
@@ -93,6 +94,7 @@ impl MemoryNode {
             core,
             applier,
             evaluator: Evaluator::default(),
+            tables: sterna_tables::Evaluator::default(),
             store,
             time: Time(0),
             wall: present.wall,
@@ -147,9 +149,13 @@ impl MemoryNode {
                         inputs.push_back(Input::Answered(number, partition, answer));
                     }
                     Output::Evaluate(number, partition, round) => {
-                        let found = self
-                            .evaluator
-                            .evaluate(partition, number, *round, &self.store);
+                        let evaluator: &mut dyn Evaluate =
+                            if partition.kind() == KeyspaceKind::Tables {
+                                &mut self.tables
+                            } else {
+                                &mut self.evaluator
+                            };
+                        let found = evaluator.evaluate(partition, number, *round, &self.store);
                         let found = found.unwrap();
                         inputs.push_back(Input::Evaluated(number, partition, found));
                     }
@@ -182,6 +188,22 @@ impl Fake {
         topology.regions.truncate(1);
         for keyspace in &mut topology.keyspaces {
             (keyspace.is_strong, keyspace.regions) = (true, vec![RegionId::of("us")]);
+        }
+        Self::of(topology)
+    }
+
+    /// A node that also has the keyspaces `tables` and `wide` for tables, with 1 and 4 partitions.
+    pub(crate) fn with_tables() -> Arc<Self> {
+        let mut topology = topology(Limits::default());
+        for (name, partitions) in [("tables", 1), ("wide", 4)] {
+            topology.keyspaces.push(Keyspace {
+                id: KeyspaceId::of(name),
+                name: name.to_owned(),
+                merge: MergePolicy::Tables,
+                regions: vec![RegionId::of("us")],
+                own_partitions: Some(partitions),
+                ..topology.keyspaces[0].clone()
+            });
         }
         Self::of(topology)
     }

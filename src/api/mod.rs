@@ -28,6 +28,7 @@ mod secrets;
 mod session_token;
 mod sizes;
 mod slow_commands;
+mod tables;
 mod wait;
 
 pub(crate) use access::{Caller, Privilege};

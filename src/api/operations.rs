@@ -27,6 +27,7 @@ use super::rates::Rates;
 use super::request::{RequestContext, RequestOptions};
 use super::sizes::check_elements;
 use super::slow_commands::SlowCommands;
+use super::tables::TableCaches;
 
 /// Executes the requests of clients, with one version of the topology. All clones share limits and metrics.
 #[derive(Clone, Debug)]
@@ -43,6 +44,7 @@ pub(crate) struct Api<N> {
     pub(crate) rates: Arc<Rates>,
     /// Set by the Redis endpoint, if the node has one.
     pub(crate) slow_log: Arc<OnceLock<Arc<dyn SlowCommands>>>,
+    pub(super) table_caches: Arc<TableCaches>,
     started: Instant,
 }
 
@@ -67,6 +69,7 @@ impl<N: NodeHandle> Api<N> {
             audit: audit.map(Arc::new),
             rates: Arc::default(),
             slow_log: Arc::default(),
+            table_caches: Arc::default(),
             started: Instant::now(),
         })
     }

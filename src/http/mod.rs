@@ -120,11 +120,16 @@ pub(crate) async fn serve<N: NodeHandle>(
         links: options.links,
     };
     let console = Console::new(api.clone(), options.playground);
+    let repairs = stop.run_until_cancelled(api.clone().repair_tables());
     let http = HttpApi::new(api, &console, Arc::new(settings));
     let server = HttpServer {
         service: Arc::new(HttpService::new(http, stop.clone())),
         limits: options.limits,
     };
     let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
-    tokio::join!(for_clients, stop.run_until_cancelled(console.run()));
+    tokio::join!(
+        for_clients,
+        repairs,
+        stop.run_until_cancelled(console.run())
+    );
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use sterna_core::evaluation::{EvalRound, Evaluate as _};
 use sterna_core::node::Input;
-use sterna_core::{PartitionId, StoreError, Time};
+use sterna_core::{KeyspaceKind, PartitionId, StoreError, Time};
 use sterna_evaluator::{Evaluator, Garbage, Sizes};
 use tokio::time::Instant;
 
@@ -61,6 +61,7 @@ impl Evaluators {
         self.threads.push(sender);
         let thread = EvaluatorThread {
             evaluator: Evaluator::with_clock(script_clock).with_sizes(self.sizes),
+            tables: sterna_tables::Evaluator::default(),
             budget: Arc::clone(&self.budget),
             counted_bytes: 0,
             shared,
@@ -120,6 +121,7 @@ impl CacheBudget {
 /// Evaluates rounds on the newest snapshot.
 struct EvaluatorThread {
     evaluator: Evaluator,
+    tables: sterna_tables::Evaluator,
     budget: Arc<CacheBudget>,
     /// This thread's part of [`CacheBudget::used`].
     counted_bytes: usize,
@@ -137,7 +139,10 @@ impl EvaluatorThread {
                     }
                     free(self.evaluator.take_discarded());
                 }
-                Request::Forget(partition) => free(self.evaluator.forget(partition)),
+                Request::Forget(partition) => {
+                    self.tables.forget(partition);
+                    free(self.evaluator.forget(partition));
+                }
                 Request::Stop => return,
             }
             let bytes = self.evaluator.cached_bytes();
@@ -154,10 +159,17 @@ impl EvaluatorThread {
     ) -> Result<(), StoreError> {
         let (evaluator, snapshot) = (&mut self.evaluator, self.shared.snapshots.load());
         evaluator.limit_cache(self.budget.limit(self.counted_bytes));
-        let before = evaluator.expired_keys();
-        let outcome = evaluator.evaluate(partition, number, round, &*snapshot)?;
-        let expired = &self.shared.counters.expired_keys;
-        expired.fetch_add(evaluator.expired_keys() - before, Relaxed);
+        let before = evaluator.expired_keys() + self.tables.expired_items();
+        let outcome = if partition.kind() == KeyspaceKind::Tables {
+            self.tables.evaluate(partition, number, round, &*snapshot)?
+        } else {
+            evaluator.evaluate(partition, number, round, &*snapshot)?
+        };
+        let expired = evaluator.expired_keys() + self.tables.expired_items() - before;
+        self.shared
+            .counters
+            .expired_keys
+            .fetch_add(expired, Relaxed);
         self.shared
             .send(Input::Evaluated(number, partition, outcome));
         Ok(())

@@ -1,16 +1,23 @@
 //! Internal to the Sterna server, without a stable interface: tables for clients of DynamoDB.
 //!
 //! An [`Item`] consists of named [`Value`]s. [`ReadExpressions`] and [`WriteExpressions`] parse what a request says about items.
+//! A [`Coordinator`] on the client's node asks the partitions, and the [`Evaluator`] of a partition's leader turns writes into effects.
 //! The package does no I/O.
 
+mod coordinator;
 mod error;
+mod evaluator;
 mod expression;
 pub mod parameters;
+mod table;
 mod value;
 
+pub use coordinator::{Attempt, Coordinator, Freshness, Page, Partitions, Status, TableCache};
 pub use error::{Error, ErrorKind};
+pub use evaluator::Evaluator;
 pub use expression::{
     Condition, KeyCondition, KeyRange, Projection, ReadExpressions, ReadKind, SortRange, Update,
     WriteExpressions, WriteKind,
 };
+pub use table::{Attribute, Description, Index, KeySchema, KeyType, Table};
 pub use value::{ITEM_BYTES_MAX, Item, Number, ScalarType, Value};

@@ -1,0 +1,241 @@
+//! Connects the [`Coordinator`] of tables to this node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures_util::future::{BoxFuture, FutureExt as _};
+use futures_util::stream::{self, StreamExt as _};
+use sterna_core::tables::TableRead;
+use sterna_core::{
+    Consistency, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session, WhenBehind,
+};
+use sterna_tables::{Attempt, Coordinator, Freshness, Partitions, TableCache};
+use tokio::time::Instant;
+
+use crate::metrics::Op;
+use crate::placement::{Keyspace, MergePolicy};
+
+use super::outcome::outcome_label;
+use super::{
+    Api, Caller, Error, ErrorKind, NodeHandle, OptionNames, Privilege, RequestContext,
+    RequestOptions,
+};
+
+/// How often a leader compares its definitions with those of partition 0.
+const REPAIR_EVERY: Duration = Duration::from_secs(2);
+/// The most partitions that a node repairs at a time.
+const CONCURRENT_REPAIRS: usize = 16;
+/// The time limit of each request to a partition. It outlasts an election in a strong keyspace.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The clients of tables have none of these options, so no error names them.
+const OPTION_NAMES: OptionNames = OptionNames {
+    session: "",
+    staleness_max: "",
+    regional: "",
+    context: "",
+    idempotency_key: "",
+};
+
+/// The definitions that this node has used, by keyspace.
+#[derive(Debug, Default)]
+pub(super) struct TableCaches(Mutex<BTreeMap<KeyspaceId, Arc<TableCache>>>);
+
+/// The partitions of a keyspace for tables. The access to single tables is not checked here.
+pub(crate) struct Tables<'a, N> {
+    api: &'a Api<N>,
+    request: &'a RequestContext<'a>,
+    cache: Arc<TableCache>,
+    /// Whether metrics count its requests.
+    is_for_client: bool,
+}
+
+impl RequestOptions {
+    /// The options of all calls for tables.
+    pub(crate) fn for_tables() -> Self {
+        Self {
+            consistency: None,
+            timeout: Some(TIMEOUT),
+            session: Session::default(),
+            staleness_max: None,
+            wait: None,
+            when_behind: WhenBehind::Refuse,
+            names: &OPTION_NAMES,
+        }
+    }
+}
+
+impl<N: NodeHandle> Api<N> {
+    /// The tables in a request's keyspace.
+    pub(crate) fn tables<'a>(&'a self, request: &'a RequestContext<'a>) -> Tables<'a, N> {
+        let mut caches = self
+            .table_caches
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let cache = Arc::clone(caches.entry(request.keyspace.id).or_default());
+        Tables {
+            api: self,
+            request,
+            cache,
+            is_for_client: true,
+        }
+    }
+
+    /// Finishes what failed coordinators have left in the partitions that this node leads, for as long as it is polled.
+    pub(crate) async fn repair_tables(mut self) -> ! {
+        loop {
+            tokio::time::sleep(REPAIR_EVERY).await;
+            self = self.refreshed().unwrap_or(self);
+            let (keyspaces, view) = (&self.topology.keyspaces, self.node.view());
+            let exists = |id: &KeyspaceId| keyspaces.iter().any(|keyspace| keyspace.id == *id);
+            self.table_caches
+                .0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .retain(|id, _| exists(id));
+            let mut repairs = Vec::new();
+            for keyspace in keyspaces
+                .iter()
+                .filter(|it| it.merge == MergePolicy::Tables)
+            {
+                let leads = |number: &u16| {
+                    view.leaders.get(&keyspace.partition(*number)) == Some(&self.node.node())
+                };
+                let led = (0..self.partition_count(keyspace)).filter(leads);
+                repairs.extend(led.map(|number| self.repair(keyspace, number).boxed()));
+            }
+            stream::iter(repairs)
+                .buffer_unordered(CONCURRENT_REPAIRS)
+                .count()
+                .await;
+        }
+    }
+
+    async fn repair(&self, keyspace: &Keyspace, partition: u16) {
+        let (caller, options) = (Caller::Anybody, RequestOptions::for_tables());
+        let request = RequestContext::new(
+            &caller,
+            Privilege::Write,
+            keyspace,
+            options,
+            self.node.now(),
+        );
+        let tables = Tables {
+            is_for_client: false,
+            ..self.tables(&request)
+        };
+        let coordinator = tables.coordinator(Attempt {
+            request: fastrand::u128(..),
+            is_retry: false,
+        });
+        if let Err(error) = coordinator.repair_definitions(partition).await {
+            tracing::debug!(
+                keyspace = keyspace.name,
+                partition,
+                error = error.message,
+                "cannot repair tables now"
+            );
+        }
+    }
+}
+
+impl<N: NodeHandle> Tables<'_, N> {
+    pub(crate) fn coordinator(&self, attempt: Attempt) -> Coordinator<'_> {
+        Coordinator::new(self, &self.cache, attempt)
+    }
+
+    /// The regions that accept writes by themselves.
+    fn regions(&self) -> impl Iterator<Item = RegionId> {
+        let keyspace = self.request.keyspace;
+        let all = keyspace.regions.iter().copied();
+        all.filter(|region| !keyspace.is_strong && !keyspace.closing.contains(region))
+    }
+}
+
+impl<N: NodeHandle> Partitions for Tables<'_, N> {
+    fn count(&self) -> u16 {
+        self.api.partition_count(self.request.keyspace)
+    }
+
+    fn deciding_region(&self) -> Option<RegionId> {
+        let home = self.api.node.revision().home();
+        let region = self.regions().find(|region| *region == home);
+        region
+            .or_else(|| self.regions().next())
+            .filter(|region| *region != self.api.own_region)
+    }
+
+    fn other_regions(&self) -> Vec<RegionId> {
+        self.regions()
+            .filter(|region| *region != self.api.own_region)
+            .collect()
+    }
+
+    fn call(
+        &self,
+        region: Option<RegionId>,
+        operation: Operation,
+        freshness: Freshness,
+    ) -> BoxFuture<'_, Outcome> {
+        let op = if let Operation::TableRead(_, read) = &operation {
+            if matches!(**read, TableRead::Items { .. }) {
+                Op::Get
+            } else {
+                Op::List
+            }
+        } else {
+            Op::Evaluate
+        };
+        let consistency = (freshness == Freshness::Consistent).then_some(Consistency::Regional);
+        let request = Request {
+            region,
+            consistency,
+            ..self.request.to_request(operation)
+        };
+        Box::pin(async move {
+            let start = Instant::now();
+            let outcome = self.api.node.call(request, self.request.timeout).await;
+            if self.is_for_client {
+                self.api
+                    .metrics
+                    .observe(op, outcome_label(&outcome), start.elapsed());
+            }
+            outcome
+        })
+    }
+
+    fn error(&self, outcome: &Outcome) -> sterna_tables::Error {
+        self.api.error(outcome, self.request).into()
+    }
+}
+
+/// SDKs retry throttling and the errors with a status from 500 on.
+impl From<Error> for sterna_tables::Error {
+    fn from(error: Error) -> Self {
+        use sterna_tables::ErrorKind as Kind;
+        let kind = match error.kind {
+            ErrorKind::Unauthorized => Kind::UnrecognizedClient,
+            ErrorKind::Forbidden => Kind::AccessDenied,
+            ErrorKind::NoKeyspace | ErrorKind::KeyspaceElsewhere => Kind::ResourceNotFound,
+            ErrorKind::Overloaded => Kind::Throttling,
+            ErrorKind::NotYet | ErrorKind::Unavailable => Kind::ServiceUnavailable,
+            ErrorKind::UnknownOutcome | ErrorKind::Internal => Kind::InternalServerError,
+            ErrorKind::KeyEmpty
+            | ErrorKind::KeySize
+            | ErrorKind::ValueSize
+            | ErrorKind::BadLevel
+            | ErrorKind::BadCursor
+            | ErrorKind::BadSession
+            | ErrorKind::ConditionFailed
+            | ErrorKind::TooManySiblings
+            | ErrorKind::CounterRange
+            | ErrorKind::IdempotencyKeyReused
+            | ErrorKind::TooManyParts
+            | ErrorKind::WrongType
+            | ErrorKind::PositionLost
+            | ErrorKind::Unsupported => Kind::Validation,
+        };
+        Self::new(kind, error.message)
+    }
+}

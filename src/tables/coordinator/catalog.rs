@@ -1,0 +1,268 @@
+//! Creates, changes, drops and finds tables.
+//!
+//! Partition 0 of the deciding region gives each definition its version. From there it is copied to the other partitions, and each
+//! replicates it to the other regions like an item. A copy is harmless at any time, because the greatest version wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use sterna_core::tables::{
+    Count, Definition, TableData, TableOutcome, TableRead, TableRef, TableTask, TableVersion,
+};
+use sterna_core::{RegionId, Span};
+
+use crate::{Description, Error, ErrorKind, Table};
+
+use super::{
+    Coordinator, Freshness, RESTARTS_MAX, Target, changing, gather, lock, not_found, wrong_answer,
+};
+
+/// Where a node looks for tables first.
+pub(super) const OWN_CATALOG: Target = (None, 0);
+
+/// A table in the own region.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Status {
+    /// The table. It is being deleted unless its version is live.
+    pub table: Arc<Table>,
+    /// The sizes of the indexes that are complete in all partitions, by [their ids](sterna_core::tables::IndexKey::id).
+    pub counts: BTreeMap<u64, Count>,
+}
+
+impl Coordinator<'_> {
+    /// Creates or changes a table. `change` gets its present description, if it exists.
+    pub async fn define(
+        &self,
+        name: &str,
+        change: &(dyn Fn(Option<Description>) -> Result<Description, Error> + Sync),
+    ) -> Result<Arc<Table>, Error> {
+        let mut present = self.decided(name).await?;
+        for _ in 0..RESTARTS_MAX {
+            if present.request == self.attempt.request {
+                break;
+            }
+            present = self.finish_drop(present).await;
+            let version = present.table.version;
+            if version.revision == TableVersion::DROPPING {
+                let message = format!(
+                    "Table {name} is being deleted. Its name is free when all regions have heard of that"
+                );
+                return Err(Error::new(ErrorKind::ResourceInUse, message));
+            }
+            let table = version
+                .is_live()
+                .then(|| Table::of(present.clone()))
+                .transpose()?;
+            let next = change(table.map(|it| it.description))?
+                .to_definition(present.table.clone(), self.attempt.request);
+            if version.is_live() && next.description == present.description {
+                return self.publish(present).await;
+            }
+            let TableOutcome::Definition(found) =
+                self.send(self.decider(), TableTask::Define(next)).await?
+            else {
+                return Err(wrong_answer());
+            };
+            present = found;
+        }
+        if present.request != self.attempt.request {
+            return Err(changing(name));
+        }
+        self.publish(present).await
+    }
+
+    /// Drops a table, unless `check` refuses. Returns it, unless an earlier attempt has already dropped it.
+    pub async fn drop_table(
+        &self,
+        name: &str,
+        check: fn(&Description) -> Result<(), Error>,
+    ) -> Result<Option<Table>, Error> {
+        let mut definition = self.decided(name).await?;
+        let version = definition.table.version;
+        if !version.is_live() && version.revision != TableVersion::DROPPING {
+            return (definition.request == self.attempt.request)
+                .then_some(None)
+                .ok_or_else(|| not_found(name));
+        }
+        (definition.table.version.revision, definition.request) =
+            (TableVersion::DROPPING, self.attempt.request);
+        let table = Table::of(definition.clone())?;
+        check(&table.description)?;
+        self.adopt(self.decider(), &definition).await?;
+        drop(self.publish(definition.clone()).await);
+        self.finish_drop(definition).await;
+        Ok(Some(table))
+    }
+
+    /// The present state of a table. After any error, the caller asks [`Coordinator::must_restart`].
+    pub async fn status(&self, name: &str) -> Result<Status, Error> {
+        let definition = self.finish_drop(self.look_up(name).await?).await;
+        if definition.table.version.revision == TableVersion::DROPPING {
+            return Ok(Status {
+                table: Arc::new(Table::of(definition)?),
+                counts: BTreeMap::new(),
+            });
+        }
+        let cached = lock(&self.cache.0).get(name).cloned();
+        let table = match cached.filter(|it| it.reference().version > definition.table.version) {
+            // Another partition is ahead.
+            Some(later) => later,
+            None => self.remember(definition)?,
+        };
+        lock(&self.progress).tables = vec![Arc::clone(&table)];
+        let read = TableRead::Counts(table.reference().clone());
+        let reads = (0..self.partitions.count())
+            .map(|partition| self.read(partition, &read, Freshness::Consistent).boxed());
+        let mut sums: Option<BTreeMap<u64, Count>> = None;
+        for data in gather(reads.collect()).await? {
+            let TableData::Counts(mut counts) = data else {
+                return Err(wrong_answer());
+            };
+            if let Some(sums) = &sums {
+                counts.retain(|index, count| {
+                    let Some(sum) = sums.get(index) else {
+                        return false;
+                    };
+                    (count.items, count.bytes) = (count.items + sum.items, count.bytes + sum.bytes);
+                    true
+                });
+            }
+            sums = Some(counts);
+        }
+        Ok(Status {
+            table,
+            counts: sums.unwrap_or_default(),
+        })
+    }
+
+    /// The first names in a span of the tables that the own region knows.
+    pub async fn table_names(&self, span: Span, limit: usize) -> Result<Vec<String>, Error> {
+        let (tables, _) = self.tables(0, span, limit).await?;
+        Ok(tables.into_iter().map(|table| table.name).collect())
+    }
+
+    /// Makes a partition and partition 0 agree on all tables, in case a coordinator has failed. The partition's leader calls it regularly.
+    pub async fn repair_definitions(&self, partition: u16) -> Result<(), Error> {
+        let all = |partition, limit| self.tables(partition, Span::prefix(&[]), limit);
+        if partition == 0 || all(0, 0).await?.1 == all(partition, 0).await?.1 {
+            return Ok(());
+        }
+        let (first, own) = (
+            all(0, usize::MAX).await?.0,
+            all(partition, usize::MAX).await?.0,
+        );
+        for TableRef { name, .. } in first.symmetric_difference(&own) {
+            for (from, to) in [(0, partition), (partition, 0)] {
+                self.adopt((None, to), &self.definition((None, from), name).await?)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The definition in the own region. If that has no such table, it may be new, so the deciding region must say.
+    pub(super) async fn look_up(&self, name: &str) -> Result<Definition, Error> {
+        let own = self.definition(OWN_CATALOG, name).await?;
+        if own.table.version.is_live() || self.decider() == OWN_CATALOG {
+            return Ok(own);
+        }
+        let decided = self.decided(name).await?;
+        if decided.table.version <= own.table.version {
+            return Ok(own);
+        }
+        self.adopt(OWN_CATALOG, &decided).await.map(|()| decided)
+    }
+
+    pub(super) async fn definition(&self, target: Target, name: &str) -> Result<Definition, Error> {
+        let read = TableRead::Definition(name.to_owned());
+        let TableData::Definition(definition) =
+            self.ask(target, read, Freshness::Consistent).await?
+        else {
+            return Err(wrong_answer());
+        };
+        Ok(definition)
+    }
+
+    /// Ensures that a partition has this definition, or a later one.
+    pub(super) async fn adopt(&self, target: Target, definition: &Definition) -> Result<(), Error> {
+        self.send(target, TableTask::Adopt(definition.clone()))
+            .await
+            .map(drop)
+    }
+
+    fn decider(&self) -> Target {
+        (self.partitions.deciding_region(), 0)
+    }
+
+    async fn decided(&self, name: &str) -> Result<Definition, Error> {
+        let found = self.definition(self.decider(), name).await;
+        found.map_err(|cause| {
+            let message = format!(
+                "The region that decides about tables does not answer about {name}: {}",
+                cause.message
+            );
+            Error::new(cause.kind, message)
+        })
+    }
+
+    /// Copies a decided definition to the own region and the cache. Partitions that miss it get it with their next request, or by a repair.
+    async fn publish(&self, definition: Definition) -> Result<Arc<Table>, Error> {
+        drop(self.copy(&definition, &[None]).await);
+        self.remember(definition)
+    }
+
+    /// Frees the name of a dropped table, if all partitions of all regions take the drop. Otherwise one could acknowledge writes to the
+    /// old table while a new one exists. Returns the definition afterwards.
+    async fn finish_drop(&self, definition: Definition) -> Definition {
+        let others = self.partitions.other_regions().into_iter().map(Some);
+        let regions = Vec::from_iter(others.chain([None]));
+        if definition.table.version.revision != TableVersion::DROPPING
+            || self.copy(&definition, &regions).await.is_err()
+        {
+            return definition;
+        }
+        let mut freed = Definition {
+            table: definition.table,
+            request: definition.request,
+            ..Definition::default()
+        };
+        freed.table.version.revision = TableVersion::DROPPED;
+        // If this fails, the next call for the name comes here again.
+        drop(self.copy(&freed, &regions).await);
+        freed
+    }
+
+    /// Gives a definition to all partitions of some regions.
+    async fn copy(
+        &self,
+        definition: &Definition,
+        regions: &[Option<RegionId>],
+    ) -> Result<(), Error> {
+        let mut copies = Vec::new();
+        for partition in 0..self.partitions.count() {
+            copies.extend(
+                regions
+                    .iter()
+                    .map(|region| self.adopt((*region, partition), definition).boxed()),
+            );
+        }
+        gather(copies).await.map(drop)
+    }
+
+    async fn tables(
+        &self,
+        partition: u16,
+        span: Span,
+        limit: usize,
+    ) -> Result<(BTreeSet<TableRef>, u64), Error> {
+        let read = TableRead::Tables { span, limit };
+        let TableData::Tables(tables, digest) = self
+            .ask((None, partition), read, Freshness::Consistent)
+            .await?
+        else {
+            return Err(wrong_answer());
+        };
+        Ok((tables.into_iter().collect(), digest))
+    }
+}

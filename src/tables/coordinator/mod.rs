@@ -1,0 +1,294 @@
+//! What the client's node does for a call: it finds definitions, asks partitions, retries, and merges answers.
+//!
+//! The functions are asynchronous, but wait for nothing except [`Partitions::call`]. So simulators can run them.
+
+mod catalog;
+mod items;
+mod range;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use sterna_core::evaluation::{Task, TaskOutcome};
+use sterna_core::tables::{
+    Definition, ItemKey, TableData, TableOutcome, TableRead, TableRef, TableTask, partition_of,
+};
+use sterna_core::{Data, Operation, Outcome, RegionId, Unavailable};
+
+use crate::evaluator::TABLES_MAX;
+use crate::{Error, ErrorKind, Table};
+
+pub use catalog::Status;
+pub use range::Page;
+
+/// The most partitions that one call asks at a time.
+const CONCURRENT_PARTITIONS: usize = 64;
+/// How often a call begins again because a table has changed.
+const RESTARTS_MAX: usize = 16;
+
+/// The partitions of a keyspace, as one node reaches them. `None` is the node's own region.
+pub trait Partitions: Sync {
+    /// Their number.
+    fn count(&self) -> u16;
+
+    /// The region that decides about definitions. In a strong keyspace, that is the own one.
+    fn deciding_region(&self) -> Option<RegionId>;
+
+    /// The other regions that accept writes by themselves. A strong keyspace has none.
+    fn other_regions(&self) -> Vec<RegionId>;
+
+    /// Sends a request, and waits for a limited time.
+    fn call(
+        &self,
+        region: Option<RegionId>,
+        operation: Operation,
+        freshness: Freshness,
+    ) -> BoxFuture<'_, Outcome>;
+
+    /// The error for a request that has failed. Only [`Outcome::Unknown`] and bugs are an [`ErrorKind::InternalServerError`].
+    fn error(&self, outcome: &Outcome) -> Error;
+}
+
+/// The consistency of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Freshness {
+    /// That of the keyspace.
+    Default,
+    /// Linearizable in the region, or in a strong keyspace.
+    Consistent,
+}
+
+/// The tables of one keyspace that a node has used. They may be outdated: partitions notice that.
+#[derive(Debug, Default)]
+pub struct TableCache(Mutex<BTreeMap<String, Arc<Table>>>);
+
+/// One attempt of a client's call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Attempt {
+    /// The same in all attempts of the call, and in no other call. It is random if the client does not identify its calls.
+    pub request: u128,
+    /// Whether the client may have made an earlier attempt.
+    pub is_retry: bool,
+}
+
+/// Coordinates one attempt. That may change one definition, or make one [`Coordinator::write`].
+pub struct Coordinator<'a> {
+    partitions: &'a dyn Partitions,
+    cache: &'a TableCache,
+    attempt: Attempt,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The tables that the call has used since it last began.
+    tables: Vec<Arc<Table>>,
+    /// Whether a partition had a later version of one.
+    is_outdated: bool,
+    restarts: usize,
+}
+
+/// A partition in a region.
+type Target = (Option<RegionId>, u16);
+
+impl<'a> Coordinator<'a> {
+    /// Begins an attempt.
+    pub fn new(partitions: &'a dyn Partitions, cache: &'a TableCache, attempt: Attempt) -> Self {
+        Self {
+            partitions,
+            cache,
+            attempt,
+            progress: Mutex::default(),
+        }
+    }
+
+    /// The table with this name, perhaps from the cache. After any error, the caller asks [`Coordinator::must_restart`].
+    pub async fn table(&self, name: &str) -> Result<Arc<Table>, Error> {
+        let table = match self.used_table(name) {
+            Some(used) => return Ok(used),
+            None => lock(&self.cache.0).get(name).cloned(),
+        };
+        let table = match table {
+            Some(cached) => cached,
+            None => self.remember(Box::pin(self.look_up(name)).await?)?,
+        };
+        lock(&self.progress).tables.push(Arc::clone(&table));
+        Ok(table)
+    }
+
+    /// Whether an outdated definition may have caused an error. Then nothing was written, and the call must begin again.
+    pub async fn must_restart(&self, error: &Error) -> bool {
+        let Progress {
+            tables,
+            mut is_outdated,
+            restarts,
+        } = std::mem::take(&mut *lock(&self.progress));
+        lock(&self.progress).restarts = restarts + 1;
+        for table in tables
+            .iter()
+            .filter(|_| error.kind == ErrorKind::Validation)
+        {
+            let known = table.reference();
+            if let Ok(present) = self.definition(catalog::OWN_CATALOG, &known.name).await
+                && present.table.version > known.version
+            {
+                is_outdated = true;
+                drop(self.remember(present));
+            }
+        }
+        is_outdated && restarts < RESTARTS_MAX && error.kind != ErrorKind::InternalServerError
+    }
+
+    fn used_table(&self, name: &str) -> Option<Arc<Table>> {
+        let progress = lock(&self.progress);
+        progress
+            .tables
+            .iter()
+            .find(|it| it.reference().name == name)
+            .cloned()
+    }
+
+    /// Updates the cache. Fails if the table does not exist.
+    fn remember(&self, definition: Definition) -> Result<Arc<Table>, Error> {
+        let (TableRef { name, version }, mut cache) =
+            (definition.table.clone(), lock(&self.cache.0));
+        if !version.is_live() {
+            cache.remove(&name);
+            return Err(not_found(&name));
+        }
+        if cache.len() > TABLES_MAX as usize {
+            // Some were dropped through other nodes.
+            cache.clear();
+        }
+        let table = Arc::new(Table::of(definition)?);
+        cache.insert(name, Arc::clone(&table));
+        Ok(table)
+    }
+
+    /// A partition has another version of a table. Succeeds once the partition has ours, and fails if ours is outdated.
+    async fn reconcile(&self, partition: u16, theirs: Definition) -> Result<(), Error> {
+        let ours = self
+            .used_table(&theirs.table.name)
+            .ok_or_else(wrong_answer)?;
+        if theirs.table.version < ours.reference().version {
+            return self.adopt((None, partition), &ours.definition).await;
+        }
+        if !theirs.table.version.is_live() {
+            // Otherwise the call would find the table there again.
+            self.adopt(catalog::OWN_CATALOG, &theirs).await?;
+        }
+        lock(&self.progress).is_outdated = true;
+        drop(self.remember(theirs));
+        Err(changing(&ours.reference().name))
+    }
+
+    /// Reads in the own region, from tables in the versions that this call uses.
+    async fn read(
+        &self,
+        partition: u16,
+        read: &TableRead,
+        mut freshness: Freshness,
+    ) -> Result<TableData, Error> {
+        loop {
+            let data = self.ask((None, partition), read.clone(), freshness).await?;
+            let TableData::Definition(theirs) = data else {
+                return Ok(data);
+            };
+            Box::pin(self.reconcile(partition, theirs)).await?;
+            // A follower may still lack the definition.
+            freshness = Freshness::Consistent;
+        }
+    }
+
+    async fn ask(
+        &self,
+        (region, partition): Target,
+        read: TableRead,
+        freshness: Freshness,
+    ) -> Result<TableData, Error> {
+        let operation = Operation::TableRead(partition, Box::new(read));
+        let outcome = self.partitions.call(region, operation, freshness).await;
+        let Outcome::Read(Data::Table(data), _) = outcome else {
+            return Err(self.partitions.error(&outcome));
+        };
+        Ok(*data)
+    }
+
+    /// Sends a task once. Its outcome is [`TableOutcome::Written`], [`TableOutcome::Definition`], or an error.
+    async fn send(
+        &self,
+        (region, partition): Target,
+        task: TableTask,
+    ) -> Result<TableOutcome, Error> {
+        let operation = Operation::Task(partition, Box::new(Task::Table(task)));
+        let outcome = self
+            .partitions
+            .call(region, operation, Freshness::Consistent)
+            .await;
+        let Outcome::Evaluated(TaskOutcome::Table(outcome)) = outcome else {
+            return Err(self.partitions.error(&outcome));
+        };
+        Err(match *outcome {
+            TableOutcome::Written(_) | TableOutcome::Definition(_) => return Ok(*outcome),
+            TableOutcome::TokenReused => Error::new(
+                ErrorKind::IdempotentParameterMismatch,
+                "Another request has used this ClientRequestToken in the last ten minutes",
+            ),
+            TableOutcome::TooLarge(bytes) => Error::validation(format!(
+                "The size of the items that one request writes and returns cannot exceed {bytes} bytes in this keyspace"
+            )),
+            TableOutcome::TooManyTables => Error::new(
+                ErrorKind::LimitExceeded,
+                format!(
+                    "A keyspace can have {TABLES_MAX} tables: delete some, or use another keyspace"
+                ),
+            ),
+            TableOutcome::DiskFull => self
+                .partitions
+                .error(&Outcome::Unavailable(Unavailable::DiskFull)),
+        })
+    }
+
+    fn partition_of(&self, table: &TableRef, key: &ItemKey) -> u16 {
+        match self.partitions.count() {
+            1 => 0,
+            count => partition_of(&key.record(table).key, count),
+        }
+    }
+}
+
+/// Runs requests concurrently, until one fails. The results are in their order.
+async fn gather<T>(requests: Vec<BoxFuture<'_, Result<T, Error>>>) -> Result<Vec<T>, Error> {
+    stream::iter(requests)
+        .buffered(CONCURRENT_PARTITIONS)
+        .try_collect()
+        .await
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The error for a table that does not exist. Applications match its text.
+pub(crate) fn not_found(name: &str) -> Error {
+    Error::new(
+        ErrorKind::ResourceNotFound,
+        format!("Requested resource not found: Table: {name} not found"),
+    )
+}
+
+fn changing(name: &str) -> Error {
+    Error::new(
+        ErrorKind::ServiceUnavailable,
+        format!("Nothing happened: the definition of table {name} keeps changing. Try again"),
+    )
+}
+
+fn wrong_answer() -> Error {
+    Error::new(
+        ErrorKind::InternalServerError,
+        "A partition has answered another request: please report this bug",
+    )
+}

@@ -1,0 +1,119 @@
+//! The store with the effects that are evaluated, but not applied yet.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sterna_core::state::tables;
+use sterna_core::tables::{Definition, Effect};
+use sterna_core::{PartitionId, Read, RecordKey, StoreError, Timestamp, Write, WriteOp};
+
+/// The last effects, each with the number of its round.
+#[derive(Debug, Default)]
+pub(super) struct Unapplied {
+    items: BTreeMap<RecordKey, (u64, Option<Bytes>)>,
+    /// Those that the current round has read from the store have the number 0.
+    definitions: BTreeMap<String, (u64, Arc<Definition>)>,
+    responses: BTreeMap<u128, (u64, Bytes)>,
+}
+
+impl Unapplied {
+    pub(super) fn forget_up_to(&mut self, round: u64) {
+        self.items.retain(|_, (number, _)| *number > round);
+        self.definitions.retain(|_, (number, _)| *number > round);
+        self.responses.retain(|_, (number, _)| *number > round);
+    }
+}
+
+/// What one round reads and writes.
+pub(super) struct Overlay<'a> {
+    pub(super) partition: PartitionId,
+    pub(super) store: &'a dyn Read,
+    pub(super) writes: Vec<Write>,
+    pub(super) written_bytes: usize,
+    pub(super) read_bytes: usize,
+    round: u64,
+    unapplied: &'a mut Unapplied,
+}
+
+impl<'a> Overlay<'a> {
+    pub(super) fn new(
+        partition: PartitionId,
+        round: u64,
+        unapplied: &'a mut Unapplied,
+        store: &'a dyn Read,
+    ) -> Self {
+        Self {
+            partition,
+            store,
+            writes: Vec::new(),
+            written_bytes: 0,
+            read_bytes: 0,
+            round,
+            unapplied,
+        }
+    }
+
+    pub(super) fn definition(&mut self, name: &str) -> Result<Arc<Definition>, StoreError> {
+        let known = &mut self.unapplied.definitions;
+        if let Some((_, definition)) = known.get(name) {
+            return Ok(Arc::clone(definition));
+        }
+        let stored = Arc::new(tables::definition(self.partition, name, self.store)?);
+        known.insert(name.to_owned(), (0, Arc::clone(&stored)));
+        Ok(stored)
+    }
+
+    pub(super) fn item(&mut self, key: &RecordKey) -> Result<Option<Bytes>, StoreError> {
+        match self.unapplied.items.get(key) {
+            Some((_, item)) => Ok(item.clone()),
+            None => Ok(self.unchanged_item(key)?.map(|(item, _)| item)),
+        }
+    }
+
+    /// A stored item and when it was written, unless an effect replaces it.
+    pub(super) fn unchanged_item(
+        &mut self,
+        key: &RecordKey,
+    ) -> Result<Option<(Bytes, Timestamp)>, StoreError> {
+        if self.unapplied.items.contains_key(key) {
+            return Ok(None);
+        }
+        let stored = tables::item(self.partition, key, self.store)?;
+        self.read_bytes += stored.as_ref().map_or(0, |(item, _)| item.len());
+        Ok(stored)
+    }
+
+    pub(super) fn response(&self, id: u128) -> Result<Option<Bytes>, StoreError> {
+        match self.unapplied.responses.get(&id) {
+            Some((_, response)) => Ok(Some(response.clone())),
+            None => tables::response(self.partition, id, self.store),
+        }
+    }
+
+    /// Makes effects one change of the round.
+    pub(super) fn commit(&mut self, effects: Vec<Effect>) {
+        let Unapplied {
+            items,
+            definitions,
+            responses,
+        } = self.unapplied;
+        for effect in &effects {
+            self.written_bytes += effect.size();
+            match effect.clone() {
+                Effect::Item(key, item) => drop(items.insert(key, (self.round, item))),
+                Effect::Expire(key) => drop(items.insert(key, (self.round, None))),
+                Effect::Define(next) => {
+                    drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))))
+                }
+                Effect::Remember(id, response) => {
+                    drop(responses.insert(id, (self.round, response)))
+                }
+            }
+        }
+        if !effects.is_empty() {
+            self.writes
+                .push(Write::new(Bytes::new(), WriteOp::Tables(effects)));
+        }
+    }
+}
