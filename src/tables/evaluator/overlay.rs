@@ -104,10 +104,10 @@ impl<'a> Overlay<'a> {
                 Effect::Item(key, item) => drop(items.insert(key, (self.round, item))),
                 Effect::Expire(key) => drop(items.insert(key, (self.round, None))),
                 Effect::Define(next) => {
-                    drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))))
+                    drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))));
                 }
                 Effect::Remember(id, response) => {
-                    drop(responses.insert(id, (self.round, response)))
+                    drop(responses.insert(id, (self.round, response)));
                 }
             }
         }
