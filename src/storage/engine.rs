@@ -19,6 +19,7 @@ use super::buffer::Change;
 use super::damage::{COMMIT, DataState};
 use super::error::{engine_error, file_error};
 use super::file::{self, STORE};
+use super::gaps::{self, Gaps};
 use super::tail::{Tail, TailFile};
 use super::{CacheSize, Error, journal, release};
 
@@ -41,6 +42,7 @@ pub(super) struct Engine {
     database: Database,
     keyspaces: Keyspaces,
     tail: TailFile,
+    gaps: Gaps,
 }
 
 /// The engine's tables.
@@ -88,6 +90,7 @@ impl Engine {
             database,
             keyspaces,
             tail,
+            gaps: Gaps::default(),
         })
     }
 
@@ -102,7 +105,11 @@ impl Engine {
             .database
             .batch()
             .durability(Some(PersistMode::SyncData));
+        self.gaps.begin_version();
         for (space, (name, value)) in changes {
+            if space == gaps::SPACE && value.is_some() {
+                self.gaps.note_put(&name);
+            }
             let keyspace = self.keyspaces.get(space);
             match value {
                 Some(value) => batch.insert(keyspace, name, value),
@@ -150,6 +157,7 @@ impl Engine {
         EngineSnapshot {
             snapshot: self.database.snapshot(),
             keyspaces: self.keyspaces.clone(),
+            gaps: self.gaps.newest(),
         }
     }
 }
@@ -262,6 +270,7 @@ fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
 pub(super) struct EngineSnapshot {
     snapshot: fjall::Snapshot,
     keyspaces: Keyspaces,
+    gaps: Gaps,
 }
 
 impl EngineSnapshot {
@@ -291,18 +300,20 @@ impl Read for EngineSnapshot {
         order: Order,
         visit: Visit<'_>,
     ) -> Result<(), StoreError> {
-        if span.is_empty() {
-            return Ok(());
-        }
-        let keyspace = self.keyspaces.get(space);
-        for entry in order.arrange(self.snapshot.range::<&[u8], _>(keyspace, span.bounds())) {
-            let (name, value) = entry.into_inner().map_err(unreadable(space, &span.from))?;
-            // Copied: the engine's slice would keep a whole block in memory.
-            if visit(&name, &Bytes::copy_from_slice(&value)).is_break() {
-                break;
+        self.gaps.scan((space, span, order), visit, |span, visit| {
+            if span.is_empty() {
+                return Ok(());
             }
-        }
-        Ok(())
+            let keyspace = self.keyspaces.get(space);
+            for entry in order.arrange(self.snapshot.range::<&[u8], _>(keyspace, span.bounds())) {
+                let (name, value) = entry.into_inner().map_err(unreadable(space, &span.from))?;
+                // Copied: the engine's slice would keep a whole block in memory.
+                if visit(&name, &Bytes::copy_from_slice(&value)).is_break() {
+                    break;
+                }
+            }
+            Ok(())
+        })
     }
 }
 

@@ -15,6 +15,7 @@ mod engine;
 mod error;
 mod evaluate;
 pub(crate) mod file;
+mod gaps;
 mod identity;
 mod journal;
 mod lock;

@@ -9,6 +9,7 @@ use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit, overlay};
 
 use super::buffer::WriteBuffer;
 use super::engine::EngineSnapshot;
+use super::gaps::{self, Gaps};
 use super::lock::lock;
 use super::staged::Batch;
 
@@ -22,6 +23,8 @@ pub(super) struct Snapshot {
     sealed: Arc<WriteBuffer>,
     /// Has all buffers before `sealed`, and none after it.
     pub(super) database: Arc<EngineSnapshot>,
+    /// These include what the buffers delete. The database needs its own, because a scan reads it ahead of the buffers.
+    gaps: Gaps,
     pub(super) accesses: Arc<AccessCounters>,
 }
 
@@ -51,14 +54,16 @@ impl Read for Snapshot {
         visit: Visit<'_>,
     ) -> Result<(), StoreError> {
         self.accesses.scans.fetch_add(1, Relaxed);
-        let [active, sealed] = [&self.active, &self.sealed].map(|buffer| {
-            buffer
-                .range(*self.batch, space, span, order)
-                .map(|(name, value)| (name, value.map(Bytes::from_owner)))
-        });
-        overlay(order, active, visit, |visit| {
-            overlay(order, sealed, visit, |visit| {
-                self.database.scan(space, span, order, visit)
+        self.gaps.scan((space, span, order), visit, |span, visit| {
+            let [active, sealed] = [&self.active, &self.sealed].map(|buffer| {
+                buffer
+                    .range(*self.batch, space, span, order)
+                    .map(|(name, value)| (name, value.map(Bytes::from_owner)))
+            });
+            overlay(order, active, visit, |visit| {
+                overlay(order, sealed, visit, |visit| {
+                    self.database.scan(space, span, order, visit)
+                })
             })
         })
     }
@@ -78,6 +83,7 @@ impl SnapshotPublisher {
             active: Arc::default(),
             sealed: Arc::default(),
             database: Arc::new(database),
+            gaps: Gaps::default(),
             accesses: Arc::default(),
         });
         Self {
@@ -101,13 +107,20 @@ impl SnapshotPublisher {
             .iter()
             .find_map(Weak::upgrade)
             .map_or(0, |batch| *batch);
+        last.gaps.begin_version();
         for changes in parts {
+            for (name, value) in changes.get(&gaps::SPACE).into_iter().flatten() {
+                if value.is_some() {
+                    last.gaps.note_put(&name.1);
+                }
+            }
             let rows = changes.values().map(|rows| rows.len() as u64).sum();
             last.accesses.rows_written.fetch_add(rows, Relaxed);
             last.active.write(batch, changes, oldest_read);
         }
         self.newest.rcu(|last| Snapshot {
             batch: Arc::new(batch),
+            gaps: last.gaps.newest(),
             ..Snapshot::clone(last)
         });
     }
@@ -140,10 +153,9 @@ mod tests {
 
     use super::super::tail::Tail;
     use super::*;
+    use crate::storage::gaps::SPACE;
     use crate::storage::staged::OrderedName;
     use crate::storage::tests::{new_engine, seeded_rng};
-
-    const SPACE: ColumnFamily = ColumnFamily::Records;
 
     /// Names that differ early or late, or only in how many zeros they end with.
     fn name(rng: &mut fastrand::Rng) -> Vec<u8> {
