@@ -2,12 +2,13 @@
 //!
 //! An [`Item`] consists of named [`Value`]s. [`ReadExpressions`] and [`WriteExpressions`] parse what a request says about items.
 //! A [`Coordinator`] on the client's node asks the partitions, and the [`Evaluator`] of a partition's leader turns writes into effects.
-//! The package does no I/O.
+//! [`execute`] answers a call with all of these. The package does no I/O.
 
 mod coordinator;
 mod error;
 mod evaluator;
 mod expression;
+mod operations;
 pub mod parameters;
 mod table;
 mod value;
@@ -19,5 +20,6 @@ pub use expression::{
     Condition, KeyCondition, KeyRange, Projection, ReadExpressions, ReadKind, SortRange, Update,
     WriteExpressions, WriteKind,
 };
-pub use table::{Attribute, Description, Index, KeySchema, KeyType, Table};
+pub use operations::{Call, Operation, Response, check_table_name, execute};
+pub use table::{Attribute, Description, Index, KeySchema, Table};
 pub use value::{ITEM_BYTES_MAX, Item, Number, ScalarType, Value};

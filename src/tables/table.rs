@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use sterna_core::tables::{Definition, IndexKey, ItemKey, KeyAttribute, Schema, TableRef};
 
-use crate::{Error, ErrorKind, Item, Value};
+use crate::{Error, ErrorKind, Item, ScalarType, Value};
 
 /// The longest partition key, in bytes.
 const PARTITION_KEY_BYTES_MAX: u16 = 2_048;
@@ -71,6 +71,12 @@ pub struct Description {
 }
 
 impl Description {
+    /// The attributes in the keys of the table and its indexes, with repetitions.
+    pub(crate) fn key_attributes(&self) -> impl Iterator<Item = &Attribute> {
+        let indexes = self.indexes.iter().flat_map(|it| it.key.attributes());
+        self.key.attributes().chain(indexes)
+    }
+
     /// The definition with this description.
     pub fn to_definition(&self, table: TableRef, request: u128) -> Definition {
         let indexes = self.indexes.iter().map(|index| index.key.index_key());
@@ -105,6 +111,20 @@ pub struct Index {
     pub settings: Map<String, serde_json::Value>,
 }
 
+impl Index {
+    pub(crate) const LOCAL_LIST: &str = "LocalSecondaryIndexes";
+    pub(crate) const GLOBAL_LIST: &str = "GlobalSecondaryIndexes";
+
+    /// The member of requests and responses that lists indexes of this kind.
+    pub(crate) fn list_name(&self) -> &'static str {
+        if self.is_local {
+            Self::LOCAL_LIST
+        } else {
+            Self::GLOBAL_LIST
+        }
+    }
+}
+
 /// The key of a table or an index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeySchema {
@@ -118,33 +138,35 @@ pub struct KeySchema {
 impl KeySchema {
     /// The key of a secondary index, as the core knows it.
     pub fn index_key(&self) -> IndexKey {
-        let partition = self.partition.limited(PARTITION_KEY_BYTES_MAX);
-        let sort = self.sort.iter().map(|it| it.limited(SORT_KEY_BYTES_MAX));
+        let (partition, sort) = self.limits();
         IndexKey([partition].into_iter().chain(sort).collect())
     }
 
     /// Checks and encodes the values that an item has for this key.
     pub fn of_item(&self, item: &Item) -> Result<ItemKey, Error> {
-        let value = |attribute: &Attribute, bytes_max| {
-            let missing = || {
-                invalid(format_args!(
-                    "Missing the key {} in the item",
-                    attribute.name
-                ))
-            };
+        let value = |key: KeyAttribute| {
+            let missing = || format!("Missing the key {} in the item", key.name);
+            let value = item.get(&key.name);
             encode_key(
-                &attribute.limited(bytes_max),
-                item.get(&attribute.name).ok_or_else(missing)?,
+                &key,
+                value.ok_or_else(|| Error::invalid_parameter(&missing()))?,
             )
         };
-        let sort = self
-            .sort
-            .as_ref()
-            .map(|sort| value(sort, SORT_KEY_BYTES_MAX));
+        let (partition, sort) = self.limits();
         Ok(ItemKey {
-            partition: value(&self.partition, PARTITION_KEY_BYTES_MAX)?,
-            sort: sort.transpose()?.unwrap_or_default(),
+            partition: value(partition)?,
+            sort: sort.map(value).transpose()?.unwrap_or_default(),
         })
+    }
+
+    pub(crate) fn attributes(&self) -> impl Iterator<Item = &Attribute> {
+        [&self.partition].into_iter().chain(&self.sort)
+    }
+
+    /// The partition key and the sort key, with the limits of their values.
+    pub(crate) fn limits(&self) -> (KeyAttribute, Option<KeyAttribute>) {
+        let sort = self.sort.as_ref().map(|it| it.limited(SORT_KEY_BYTES_MAX));
+        (self.partition.limited(PARTITION_KEY_BYTES_MAX), sort)
     }
 }
 
@@ -155,7 +177,7 @@ pub struct Attribute {
     pub name: String,
     /// The type.
     #[serde(rename = "type")]
-    pub kind: KeyType,
+    pub kind: ScalarType,
 }
 
 impl Attribute {
@@ -166,18 +188,6 @@ impl Attribute {
             bytes_max,
         }
     }
-}
-
-/// The types that keys can have.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[repr(u8)]
-pub enum KeyType {
-    /// A string.
-    S = b'S',
-    /// A number.
-    N = b'N',
-    /// Bytes.
-    B = b'B',
 }
 
 /// Checks the limits of an item, and its values for the keys of indexes. An update may keep what the item had `before` an index existed.
@@ -195,28 +205,21 @@ pub(crate) fn check_attributes(
     item.check()
 }
 
-fn encode_key(key: &KeyAttribute, value: &Value) -> Result<Bytes, Error> {
-    let (encoded, name) = (value.encode(), &key.name);
+pub(crate) fn encode_key(key: &KeyAttribute, value: &Value) -> Result<Bytes, Error> {
+    let (encoded, name, limit) = (value.encode(), &key.name, key.bytes_max);
     if key.accepts(&encoded) {
-        Ok(encoded.into())
-    } else if encoded.first() != Some(&key.kind) {
-        Err(invalid(format_args!(
-            "Type mismatch for key {name}, expected: {}",
-            char::from(key.kind)
-        )))
+        return Ok(encoded.into());
+    }
+    let cause = if encoded.first() != Some(&key.kind) {
+        let (expected, actual) = (char::from(key.kind), value.type_name());
+        format!("Type mismatch for key {name} expected: {expected} actual: {actual}")
     } else if encoded.len() == 1 {
         let kind = if key.kind == b'S' { "string" } else { "binary" };
-        Err(invalid(format_args!(
+        format!(
             "The AttributeValue for a key attribute cannot contain an empty {kind} value. Key: {name}"
-        )))
+        )
     } else {
-        Err(invalid(format_args!(
-            "Size of key {name} has exceeded the maximum size limit of {} bytes",
-            key.bytes_max
-        )))
-    }
-}
-
-fn invalid(why: std::fmt::Arguments<'_>) -> Error {
-    Error::validation(format!("One or more parameter values were invalid: {why}"))
+        format!("Size of key {name} has exceeded the maximum size limit of {limit} bytes")
+    };
+    Err(Error::invalid_parameter(&cause))
 }

@@ -11,6 +11,8 @@ pub(crate) use item::check_name;
 pub use item::{ITEM_BYTES_MAX, Item};
 pub use number::Number;
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::Error;
 
 /// The deepest level of a value. The attributes of an item are at level 1.
@@ -37,15 +39,19 @@ pub enum Value {
     Set(ScalarType, Vec<Self>),
 }
 
-/// The types that keys and the members of sets can have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The types that keys and the members of sets can have. A discriminant is the first byte of encoded values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[repr(u8)]
 pub enum ScalarType {
     /// `S`
-    String,
+    #[serde(rename = "S")]
+    String = b'S',
     /// `N`
-    Number,
+    #[serde(rename = "N")]
+    Number = b'N',
     /// `B`
-    Binary,
+    #[serde(rename = "B")]
+    Binary = b'B',
 }
 
 impl ScalarType {

@@ -1,0 +1,197 @@
+//! Turns the parameters of `CreateTable` and `UpdateTable` into a description.
+
+use crate::parameters::{Json, Object, array, boolean, get, object, string};
+use crate::{Attribute, Description, Error, ErrorKind, Index, KeySchema, ScalarType};
+
+use super::input::{check_length, choice, missing, optional, required, strings, variant};
+use super::limits::{GLOBAL_INDEXES_MAX, check_unique};
+use super::operation::{NO_POLICIES, NO_REPLICAS, NO_STREAMS};
+use super::{settings, tags};
+
+#[derive(Clone, Copy)]
+enum IndexChange {
+    Create,
+    Update,
+    Delete,
+}
+
+const INDEX_CHANGES: [(&str, IndexChange); 3] = [
+    ("Create", IndexChange::Create),
+    ("Update", IndexChange::Update),
+    ("Delete", IndexChange::Delete),
+];
+
+pub(super) fn create(request: &Object) -> Result<Description, Error> {
+    check_supported(request)?;
+    let defined = required(request, "AttributeDefinitions", attributes)?;
+    let mut table = Description {
+        key: key(request, &defined)?,
+        indexes: Vec::new(),
+        time_to_live: None,
+        tags: optional(request, "Tags", tags::parse)?.unwrap_or_default(),
+        settings: Object::new(),
+    };
+    settings::update_table(&mut table, request)?;
+    for (list, is_local) in [(Index::LOCAL_LIST, true), (Index::GLOBAL_LIST, false)] {
+        let Some(entries) = optional(request, list, array)? else {
+            continue;
+        };
+        check_length(list, entries.len(), 1..=usize::MAX)?;
+        for entry in entries {
+            table.indexes.push(Index {
+                is_local,
+                ..index(object(entry)?, &defined)?
+            });
+        }
+    }
+    table.check()?;
+    if let Some(Attribute { name, .. }) = defined
+        .iter()
+        .find(|it| table.key_attributes().all(|used| used != *it))
+    {
+        return Err(Error::invalid_parameter(&format!(
+            "Some AttributeDefinitions are not used in any KeySchema: {name}"
+        )));
+    }
+    settings::check_billing(&table).map(|()| table)
+}
+
+pub(super) fn update(table: &mut Description, request: &Object) -> Result<(), Error> {
+    check_supported(request)?;
+    let mut given = request.iter().filter(|(_, json)| !json.is_null());
+    if given.all(|(name, _)| name == "TableName" || name == "AttributeDefinitions") {
+        return Err(Error::validation(
+            "At least one setting or GlobalSecondaryIndexUpdates is required",
+        ));
+    }
+    settings::update_table(table, request)?;
+    let mut defined = optional(request, "AttributeDefinitions", attributes)?.unwrap_or_default();
+    defined.extend(table.key_attributes().cloned());
+    for entry in optional(request, "GlobalSecondaryIndexUpdates", array)?.unwrap_or_default() {
+        change_index(&mut table.indexes, object(entry)?, &defined)?;
+    }
+    if table.indexes.iter().filter(|it| !it.is_local).count() > GLOBAL_INDEXES_MAX {
+        let message = format!("A table can have {GLOBAL_INDEXES_MAX} global secondary indexes");
+        return Err(Error::new(ErrorKind::LimitExceeded, message));
+    }
+    settings::check_billing(table)
+}
+
+fn change_index(
+    indexes: &mut Vec<Index>,
+    entry: &Object,
+    defined: &[Attribute],
+) -> Result<(), Error> {
+    let (change, request) = variant(entry, &INDEX_CHANGES)?;
+    let name = required(request, "IndexName", string)?;
+    match (
+        change,
+        indexes
+            .iter_mut()
+            .find(|it| it.name == name && !it.is_local),
+    ) {
+        (IndexChange::Create, None) => indexes.push(index(request, defined)?),
+        (IndexChange::Update, Some(index)) => index.settings.extend(settings::throughput(request)?),
+        (IndexChange::Delete, Some(_)) => indexes.retain(|it| it.name != name),
+        (IndexChange::Create, Some(_)) => {
+            return Err(Error::validation(format!(
+                "Attempting to create an index which already exists: {name}"
+            )));
+        }
+        (IndexChange::Update | IndexChange::Delete, None) => {
+            let message = format!("Requested resource not found: Global index: {name} not found");
+            return Err(Error::new(ErrorKind::ResourceNotFound, message));
+        }
+    }
+    Ok(())
+}
+
+fn check_supported(request: &Object) -> Result<(), Error> {
+    if let Some(stream) = optional(request, "StreamSpecification", object)?
+        && required(stream, "StreamEnabled", boolean)?
+    {
+        return Err(Error::validation(NO_STREAMS));
+    }
+    for (name, advice) in [
+        ("ReplicaUpdates", NO_REPLICAS),
+        ("MultiRegionConsistency", NO_REPLICAS),
+        ("ResourcePolicy", NO_POLICIES),
+    ] {
+        if get(request, name).is_some() {
+            return Err(Error::validation(advice));
+        }
+    }
+    Ok(())
+}
+
+fn attributes(list: &Json) -> Result<Vec<Attribute>, Error> {
+    let mut attributes = Vec::new();
+    for entry in array(list)? {
+        let name = required(object(entry)?, "AttributeName", string)?.to_owned();
+        let kind = choice(object(entry)?, "AttributeType", &["S", "N", "B"])?;
+        let kind = kind
+            .and_then(ScalarType::from_name)
+            .ok_or_else(|| missing("AttributeType"))?;
+        attributes.push(Attribute { name, kind });
+    }
+    check_unique(
+        "name in AttributeDefinitions",
+        attributes.iter().map(|it| &it.name),
+    )?;
+    Ok(attributes)
+}
+
+fn key(request: &Object, defined: &[Attribute]) -> Result<KeySchema, Error> {
+    let mut elements = Vec::new();
+    for entry in required(request, "KeySchema", array)? {
+        let name = required(object(entry)?, "AttributeName", string)?;
+        let undefined = || {
+            Error::invalid_parameter(&format!(
+                "Key attribute {name} is not defined in AttributeDefinitions"
+            ))
+        };
+        let attribute = defined
+            .iter()
+            .find(|it| it.name == name)
+            .ok_or_else(undefined)?;
+        elements.push((required(object(entry)?, "KeyType", string)?, attribute));
+    }
+    let (partition, sort) = match elements[..] {
+        [("HASH", partition)] => (partition.clone(), None),
+        [("HASH", partition), ("RANGE", sort)] => (partition.clone(), Some(sort.clone())),
+        [("HASH", _), ("HASH", _)] | [_, _, _, ..] => {
+            return Err(Error::validation(
+                "Invalid KeySchema: Sterna does not support multi-attribute keys. Join the values in one HASH and one RANGE attribute",
+            ));
+        }
+        _ => {
+            return Err(Error::validation(
+                "Invalid KeySchema: It must have a HASH key, which a RANGE key may follow",
+            ));
+        }
+    };
+    Ok(KeySchema { partition, sort })
+}
+
+fn index(request: &Object, defined: &[Attribute]) -> Result<Index, Error> {
+    Ok(Index {
+        name: required(request, "IndexName", string)?.to_owned(),
+        is_local: false,
+        key: key(request, defined)?,
+        projection: projection(required(request, "Projection", object)?)?,
+        settings: settings::throughput(request)?,
+    })
+}
+
+fn projection(request: &Object) -> Result<Option<Vec<String>>, Error> {
+    let kind = choice(request, "ProjectionType", &["ALL", "KEYS_ONLY", "INCLUDE"])?;
+    match (kind, optional(request, "NonKeyAttributes", strings)?) {
+        (None, _) => Err(missing("ProjectionType")),
+        (Some("ALL"), None) => Ok(None),
+        (Some("KEYS_ONLY"), None) => Ok(Some(Vec::new())),
+        (Some("INCLUDE"), Some(names)) if !names.is_empty() => Ok(Some(names)),
+        _ => Err(Error::invalid_parameter(
+            "ProjectionType must be INCLUDE if and only if there are NonKeyAttributes",
+        )),
+    }
+}

@@ -1,0 +1,173 @@
+//! The operations that are supported, and advice about the others.
+
+use crate::{Error, ErrorKind};
+
+pub(super) const NO_STREAMS: &str = "Sterna does not support DynamoDB Streams: use its change feed";
+pub(super) const NO_REPLICAS: &str =
+    "Sterna does not support replicas of single tables: a table is in all regions of its keyspace";
+pub(super) const NO_POLICIES: &str =
+    "Sterna does not support resource policies: use an access token with a prefix";
+
+/// Words in the names of unsupported operations, and what to use instead.
+const ADVICE: [(&[&str], &str); 6] = [
+    (
+        &["Execute"],
+        "Sterna does not support PartiQL: use Query, Scan and the operations for items",
+    ),
+    (&["Stream", "GetRecords", "GetShardIterator"], NO_STREAMS),
+    (
+        &["Backup", "Restore"],
+        "use `sterna backup` and `sterna restore`",
+    ),
+    (
+        &["Import", "Export"],
+        "use `sterna import` and `sterna export`",
+    ),
+    (&["GlobalTable", "Replica"], NO_REPLICAS),
+    (&["ResourcePolicy"], NO_POLICIES),
+];
+
+/// An operation of DynamoDB's protocol.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Operation {
+    /// Reads an item.
+    GetItem,
+    /// Replaces an item.
+    PutItem,
+    /// Changes attributes of an item.
+    UpdateItem,
+    /// Deletes an item.
+    DeleteItem,
+    /// Reads items with one partition key, in order.
+    Query,
+    /// Reads all items of a table or index.
+    Scan,
+    /// Reads items independently.
+    BatchGetItem,
+    /// Replaces and deletes items independently.
+    BatchWriteItem,
+    /// Reads items from one snapshot.
+    TransactGetItems,
+    /// Writes several items, or none.
+    TransactWriteItems,
+    /// Creates a table.
+    CreateTable,
+    /// Returns the keys, indexes, settings and size of a table.
+    DescribeTable,
+    /// Changes global indexes and settings.
+    UpdateTable,
+    /// Drops a table.
+    DeleteTable,
+    /// Returns the names of tables.
+    ListTables,
+    /// Turns expiry on or off.
+    UpdateTimeToLive,
+    /// Returns the attribute by which items expire.
+    DescribeTimeToLive,
+    /// Adds tags to a table.
+    TagResource,
+    /// Removes tags from a table.
+    UntagResource,
+    /// Returns the tags of a table.
+    ListTagsOfResource,
+    /// Returns quotas of capacity, which have no effect.
+    DescribeLimits,
+}
+
+impl Operation {
+    /// All operations.
+    pub const ALL: [Self; 21] = [
+        Self::GetItem,
+        Self::PutItem,
+        Self::UpdateItem,
+        Self::DeleteItem,
+        Self::Query,
+        Self::Scan,
+        Self::BatchGetItem,
+        Self::BatchWriteItem,
+        Self::TransactGetItems,
+        Self::TransactWriteItems,
+        Self::CreateTable,
+        Self::DescribeTable,
+        Self::UpdateTable,
+        Self::DeleteTable,
+        Self::ListTables,
+        Self::UpdateTimeToLive,
+        Self::DescribeTimeToLive,
+        Self::TagResource,
+        Self::UntagResource,
+        Self::ListTagsOfResource,
+        Self::DescribeLimits,
+    ];
+
+    /// Finds an operation by DynamoDB's name for it.
+    pub fn named(name: &str) -> Result<Self, Error> {
+        Self::ALL
+            .into_iter()
+            .find(|it| it.name() == name)
+            .ok_or_else(|| {
+                let is_in_name = |word: &&str| name.contains(word);
+                let message = match ADVICE
+                    .iter()
+                    .find(|(words, _)| words.iter().any(is_in_name))
+                {
+                    Some((_, advice)) => format!("Unsupported operation {name}; {advice}"),
+                    None => format!("Unsupported operation {name}"),
+                };
+                Error::new(ErrorKind::UnknownOperation, message)
+            })
+    }
+
+    /// DynamoDB's name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::GetItem => "GetItem",
+            Self::PutItem => "PutItem",
+            Self::UpdateItem => "UpdateItem",
+            Self::DeleteItem => "DeleteItem",
+            Self::Query => "Query",
+            Self::Scan => "Scan",
+            Self::BatchGetItem => "BatchGetItem",
+            Self::BatchWriteItem => "BatchWriteItem",
+            Self::TransactGetItems => "TransactGetItems",
+            Self::TransactWriteItems => "TransactWriteItems",
+            Self::CreateTable => "CreateTable",
+            Self::DescribeTable => "DescribeTable",
+            Self::UpdateTable => "UpdateTable",
+            Self::DeleteTable => "DeleteTable",
+            Self::ListTables => "ListTables",
+            Self::UpdateTimeToLive => "UpdateTimeToLive",
+            Self::DescribeTimeToLive => "DescribeTimeToLive",
+            Self::TagResource => "TagResource",
+            Self::UntagResource => "UntagResource",
+            Self::ListTagsOfResource => "ListTagsOfResource",
+            Self::DescribeLimits => "DescribeLimits",
+        }
+    }
+
+    /// Whether it changes items or a table.
+    pub fn is_write(self) -> bool {
+        self.changes_table()
+            || matches!(
+                self,
+                Self::PutItem
+                    | Self::UpdateItem
+                    | Self::DeleteItem
+                    | Self::BatchWriteItem
+                    | Self::TransactWriteItems
+            )
+    }
+
+    /// Whether it changes the definition of a table.
+    pub fn changes_table(self) -> bool {
+        matches!(
+            self,
+            Self::CreateTable
+                | Self::UpdateTable
+                | Self::DeleteTable
+                | Self::UpdateTimeToLive
+                | Self::TagResource
+                | Self::UntagResource
+        )
+    }
+}

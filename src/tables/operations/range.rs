@@ -1,0 +1,291 @@
+//! `Query` and `Scan`. `Limit` and the size of a page count before the filter, so the client's node can apply that.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use sterna_core::tables::{self, IndexKey, RangeQuery, position, query_span, segment_span};
+use sterna_core::{Order, Span};
+
+use crate::parameters::{Object, boolean, string};
+use crate::table::encode_key;
+use crate::{
+    Description, Error, Freshness, Index, Item, KeySchema, Page, Projection, ReadExpressions,
+    ReadKind, SortRange, Value,
+};
+
+use super::capacity::{Capacity, read_units};
+use super::context::Context;
+use super::input::{self, choice, integer, optional, parse};
+use super::response::{Builder, Response, decode};
+
+/// A page ends after this many bytes of items.
+const PAGE_BYTES: usize = 1 << 20;
+/// The most segments of a scan.
+const SEGMENTS_MAX: u32 = 1_000_000;
+
+/// What the client gets of the items that pass the filter.
+#[derive(Clone, Copy)]
+enum Select<'a> {
+    All,
+    /// The attributes that the index projects.
+    Projected,
+    Specific(&'a Projection),
+    Count,
+}
+
+/// A table, or one of its indexes.
+struct View<'a> {
+    primary: &'a KeySchema,
+    index: Option<&'a Index>,
+}
+
+pub(super) async fn read(context: &mut Context<'_>, kind: ReadKind) -> Result<Response, Error> {
+    let request = parse(context.call.body)?;
+    let (mut capacity, name) = (Capacity::of(&request)?, context.table_name(&request)?);
+    let (expressions, freshness) = (
+        ReadExpressions::parse(&request, kind)?,
+        input::freshness(&request)?,
+    );
+    let limit = integer(&request, "Limit", 1..=u32::MAX)?.unwrap_or(u32::MAX) as usize;
+    let order = match (kind, optional(&request, "ScanIndexForward", boolean)?) {
+        (ReadKind::Query, Some(false)) => Order::Descending,
+        _ => Order::Ascending,
+    };
+    let table = context.coordinator.table(name).await?;
+    let view = View::new(&table.description, &request)?;
+    if view.is_global() && freshness == Freshness::Consistent {
+        return Err(Error::validation(
+            "Consistent reads are not supported on global secondary indexes",
+        ));
+    }
+    let select = view.select(&request, &expressions)?;
+    let (mut span, partition_key) = view.span(&request, &expressions)?;
+    if let Some(start) = optional(&request, "ExclusiveStartKey", Item::from_json)? {
+        span = view.resume(span, &start, order)?;
+    }
+    drop(request);
+    let query = RangeQuery {
+        table: table.reference().clone(),
+        index: view.index_key(),
+        span,
+        order,
+        limit,
+        bytes_max: PAGE_BYTES,
+    };
+    let page = context
+        .coordinator
+        .range(query, partition_key, freshness)
+        .await?;
+    let (builder, bytes) = view.respond(&page, &expressions, select)?;
+    capacity.add(&table.reference().name, read_units(bytes, freshness));
+    let consumed = capacity.reports(view.index).and_then(|mut it| it.pop());
+    Ok(builder.with_optional("ConsumedCapacity", consumed).finish())
+}
+
+impl<'a> View<'a> {
+    fn new(table: &'a Description, request: &Object) -> Result<Self, Error> {
+        let find = |name| {
+            let index = table.indexes.iter().find(|it| it.name == name);
+            index.ok_or_else(|| {
+                Error::validation(format!(
+                    "The table does not have the specified index: {name}"
+                ))
+            })
+        };
+        let index = optional(request, "IndexName", string)?
+            .map(find)
+            .transpose()?;
+        Ok(Self {
+            primary: &table.key,
+            index,
+        })
+    }
+
+    fn select<'e>(
+        &self,
+        request: &Object,
+        expressions: &'e ReadExpressions,
+    ) -> Result<Select<'e>, Error> {
+        let allowed = [
+            "ALL_ATTRIBUTES",
+            "ALL_PROJECTED_ATTRIBUTES",
+            "SPECIFIC_ATTRIBUTES",
+            "COUNT",
+        ];
+        let is_partial = self
+            .index
+            .is_some_and(|it| !it.is_local && it.projection.is_some());
+        let refuse = |cause: &str| Err(Error::invalid_parameter(cause));
+        match (
+            choice(request, "Select", &allowed)?,
+            &expressions.projection,
+        ) {
+            (None | Some("SPECIFIC_ATTRIBUTES"), Some(projection)) => {
+                if is_partial
+                    && let Some(name) = projection.attributes().iter().find(|it| !self.projects(it))
+                {
+                    return refuse(&format!(
+                        "The global secondary index does not project {name}"
+                    ));
+                }
+                Ok(Select::Specific(projection))
+            }
+            (_, Some(_)) | (Some("SPECIFIC_ATTRIBUTES"), None) => refuse(
+                "Select must be SPECIFIC_ATTRIBUTES if and only if there is AttributesToGet or a ProjectionExpression",
+            ),
+            (Some("ALL_ATTRIBUTES"), None) if is_partial => refuse(
+                "Select type ALL_ATTRIBUTES needs a global secondary index whose projection type is ALL",
+            ),
+            (Some("ALL_PROJECTED_ATTRIBUTES"), None) if self.index.is_none() => {
+                refuse("Select type ALL_PROJECTED_ATTRIBUTES needs an IndexName")
+            }
+            (Some("ALL_ATTRIBUTES"), None) => Ok(Select::All),
+            (Some("COUNT"), None) => Ok(Select::Count),
+            (_, None) => Ok(Select::Projected),
+        }
+    }
+
+    /// The positions to read, and the table's partition key if they all have the same.
+    fn span(
+        &self,
+        request: &Object,
+        expressions: &ReadExpressions,
+    ) -> Result<(Span, Option<Bytes>), Error> {
+        let Some(condition) = &expressions.key_condition else {
+            return Ok((segment(request)?, None));
+        };
+        let KeySchema { partition, sort } = self.key();
+        let sort = sort.as_ref().map(|it| (it.name.as_str(), it.kind));
+        expressions.check_query_filter(&partition.name, sort.map(|(name, _)| name))?;
+        let range = condition.resolve((&partition.name, partition.kind), sort)?;
+        let (sort, bounds) = match &range.sort {
+            SortRange::Prefix(prefix) => (
+                tables::SortRange::Prefix(prefix.encode()),
+                [Bound::Included(prefix), Bound::Unbounded],
+            ),
+            SortRange::Bounds(low, high) => {
+                let (low, high) = (low.as_ref(), high.as_ref());
+                (
+                    tables::SortRange::Between(low.map(Value::encode), high.map(Value::encode)),
+                    [low, high],
+                )
+            }
+        };
+        let (partition_limits, sort_limits) = self.key().limits();
+        for bound in bounds {
+            if let (Some(limits), Bound::Included(value) | Bound::Excluded(value)) =
+                (&sort_limits, bound)
+            {
+                encode_key(limits, value)?;
+            }
+        }
+        let value = encode_key(&partition_limits, &range.partition)?;
+        Ok((
+            query_span(&value, &sort),
+            (*partition == self.primary.partition).then_some(value),
+        ))
+    }
+
+    /// The rest of a span after an `ExclusiveStartKey`.
+    fn resume(&self, span: Span, start: &Item, order: Order) -> Result<Span, Error> {
+        let invalid = |cause: &str| {
+            Error::validation(format!(
+                "The provided starting key is invalid: ExclusiveStartKey {cause}"
+            ))
+        };
+        let (encoded, has_only_keys) = (
+            start.encode(),
+            start.iter().all(|(name, _)| self.is_key(name)),
+        );
+        let values = self.index_key().values(&encoded).filter(|_| has_only_keys);
+        let (Some(values), Ok(key)) = (values, self.primary.of_item(start)) else {
+            return Err(invalid("does not match the schema"));
+        };
+        let start = position(&values, &key);
+        if !span.contains(&start) {
+            return Err(invalid("is outside the key condition or the Segment"));
+        }
+        Ok(match order {
+            Order::Ascending => span.after(&start),
+            Order::Descending => span.before(&start),
+        })
+    }
+
+    /// The response for a page, and the size of the items before the filter.
+    fn respond(
+        &self,
+        page: &Page,
+        expressions: &ReadExpressions,
+        select: Select<'_>,
+    ) -> Result<(Builder, usize), Error> {
+        let (mut items, mut count, mut bytes) = (Vec::new(), 0_usize, 0);
+        for stored in &page.items {
+            let mut item = decode(stored)?;
+            // Through a local index, filters and projections see the whole item.
+            if self.is_global() {
+                item.retain(|name| self.projects(name));
+            }
+            bytes += item.size();
+            if expressions
+                .filter
+                .as_ref()
+                .is_some_and(|it| !it.holds(&item))
+            {
+                continue;
+            }
+            count += 1;
+            match select {
+                Select::All => {}
+                Select::Projected => item.retain(|name| self.projects(name)),
+                Select::Specific(projection) => item = projection.apply(&item),
+                Select::Count => continue,
+            }
+            items.push(item);
+        }
+        let mut builder = Builder::new()
+            .with_optional("Items", (!matches!(select, Select::Count)).then_some(items))
+            .with("Count", &count)
+            .with("ScannedCount", &page.items.len());
+        if let Some(last) = page.items.last().filter(|_| page.is_full) {
+            let mut key = decode(last)?;
+            key.retain(|name| self.is_key(name));
+            builder = builder.with("LastEvaluatedKey", &key);
+        }
+        Ok((builder, bytes))
+    }
+
+    fn key(&self) -> &KeySchema {
+        self.index.map_or(self.primary, |index| &index.key)
+    }
+
+    fn index_key(&self) -> IndexKey {
+        self.index
+            .map_or(IndexKey::PRIMARY, |it| it.key.index_key())
+    }
+
+    fn is_global(&self) -> bool {
+        self.index.is_some_and(|index| !index.is_local)
+    }
+
+    fn is_key(&self, name: &str) -> bool {
+        let mut keys = self.primary.attributes().chain(self.key().attributes());
+        keys.any(|it| it.name == name)
+    }
+
+    fn projects(&self, name: &str) -> bool {
+        let included = self.index.and_then(|index| index.projection.as_ref());
+        included.is_none_or(|names| self.is_key(name) || names.iter().any(|it| it == name))
+    }
+}
+
+fn segment(request: &Object) -> Result<Span, Error> {
+    let count = integer(request, "TotalSegments", 1..=SEGMENTS_MAX)?;
+    let last = count.unwrap_or(SEGMENTS_MAX) - 1;
+    match (integer(request, "Segment", 0..=last)?, count) {
+        (Some(segment), Some(count)) => Ok(segment_span(segment, count)),
+        (None, None) => Ok(segment_span(0, 1)),
+        _ => Err(Error::validation(
+            "Segment and TotalSegments must be given together",
+        )),
+    }
+}

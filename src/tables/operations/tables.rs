@@ -1,0 +1,153 @@
+//! The operations that create, describe, change, drop and list tables.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::json;
+use sterna_core::Span;
+use sterna_core::tables::{Count, IndexKey};
+
+use crate::parameters::{boolean, object, string};
+use crate::{Description, Error, ErrorKind, Status};
+
+use super::context::Context;
+use super::describe::table_description;
+use super::input::{integer, optional, required};
+use super::limits::{check_attribute_name, check_table_name};
+use super::response::{Builder, Response};
+use super::{declaration, settings};
+
+/// The most names in a page of `ListTables`.
+const NAMES_MAX: u32 = 100;
+
+pub(super) async fn create(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let (name, description) = (
+        context.table_name(&request)?,
+        declaration::create(&request)?,
+    );
+    let change = |present: Option<Description>| match present {
+        Some(_) => Err(Error::new(
+            ErrorKind::ResourceInUse,
+            format!("Table already exists: {name}"),
+        )),
+        None => Ok(description.clone()),
+    };
+    let table = context.coordinator.define(name, &change).await?;
+    // The first indexes need no backfill.
+    let indexes = table.definition.schema.indexes.iter().map(IndexKey::id);
+    let counts = indexes
+        .chain([IndexKey::PRIMARY.id()])
+        .map(|id| (id, Count::default()))
+        .collect();
+    Ok(respond(
+        context,
+        "TableDescription",
+        &Status { table, counts },
+    ))
+}
+
+pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let status = context
+        .coordinator
+        .status(context.table_name(&request)?)
+        .await?;
+    Ok(respond(context, "Table", &status))
+}
+
+pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let name = context.table_name(&request)?;
+    let table = context
+        .alter(name, &|it| declaration::update(it, &request))
+        .await?;
+    // The change has succeeded, even if a partition does not report its sizes.
+    let counts = context
+        .coordinator
+        .status(name)
+        .await
+        .map(|it| it.counts)
+        .unwrap_or_default();
+    Ok(respond(
+        context,
+        "TableDescription",
+        &Status { table, counts },
+    ))
+}
+
+pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let name = context.table_name(&request)?;
+    let Some(table) = context
+        .coordinator
+        .drop_table(name, settings::check_unprotected)
+        .await?
+    else {
+        let description = json!({"TableName": name, "TableStatus": "DELETING"});
+        return Ok(Response::of(&json!({"TableDescription": description})));
+    };
+    let (table, counts) = (Arc::new(table), BTreeMap::new());
+    Ok(respond(
+        context,
+        "TableDescription",
+        &Status { table, counts },
+    ))
+}
+
+pub(super) async fn list(context: &Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let limit = integer(&request, "Limit", 1..=NAMES_MAX)?.unwrap_or(NAMES_MAX) as usize;
+    let mut span = Span::prefix(context.prefix());
+    if let Some(start) = optional(&request, "ExclusiveStartTableName", string)? {
+        check_table_name(start)?;
+        span = span.after(start.as_bytes());
+    }
+    let mut names = context.coordinator.table_names(span, limit + 1).await?;
+    let has_more = names.len() > limit;
+    names.truncate(limit);
+    Ok(Builder::new()
+        .with("TableNames", &names)
+        .with_optional("LastEvaluatedTableName", names.last().filter(|_| has_more))
+        .finish())
+}
+
+/// Unlike DynamoDB, this accepts a call that changes nothing: some libraries send one whenever they start.
+pub(super) async fn update_time_to_live(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let name = context.table_name(&request)?;
+    let specification = required(&request, "TimeToLiveSpecification", object)?;
+    let attribute = required(specification, "AttributeName", string)?;
+    let is_enabled = required(specification, "Enabled", boolean)?;
+    check_attribute_name(attribute)?;
+    let edit = |table: &mut Description| {
+        if let Some(other) = table.time_to_live.as_ref().filter(|it| *it != attribute) {
+            return Err(Error::validation(format!(
+                "TimeToLive is active on a different AttributeName: {other}"
+            )));
+        }
+        table.time_to_live = is_enabled.then(|| attribute.to_owned());
+        Ok(())
+    };
+    context.alter(name, &edit).await?;
+    Ok(Response::of(
+        &json!({"TimeToLiveSpecification": specification}),
+    ))
+}
+
+pub(super) async fn describe_time_to_live(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request = context.table_request()?;
+    let status = context
+        .coordinator
+        .status(context.table_name(&request)?)
+        .await?;
+    let description = match &status.table.description.time_to_live {
+        Some(name) => json!({"TimeToLiveStatus": "ENABLED", "AttributeName": name}),
+        None => json!({"TimeToLiveStatus": "DISABLED"}),
+    };
+    Ok(Response::of(&json!({"TimeToLiveDescription": description})))
+}
+
+fn respond(context: &Context<'_>, member: &str, status: &Status) -> Response {
+    Response::of(&json!({member: table_description(status, context.call.region)}))
+}

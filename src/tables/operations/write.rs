@@ -1,0 +1,301 @@
+//! `PutItem`, `UpdateItem`, `DeleteItem`, `BatchWriteItem` and `TransactWriteItems`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use sterna_core::tables::{Action, ActionKind, ActionResult, Returns};
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
+
+use crate::parameters::{Object, string};
+use crate::{Error, ErrorKind, Item, WriteExpressions, WriteKind};
+
+use super::capacity::{Capacity, TRANSACTION_FACTOR, write_units};
+use super::context::Context;
+use super::input::{
+    TRANSACTION_ITEMS_MAX, check_distinct, check_length, choice, deserialize, parse, primary_key,
+    required, variant,
+};
+use super::response::{Builder, Response, decode, text};
+
+/// The most writes in a batch.
+const BATCH_WRITES_MAX: usize = 25;
+/// The most bytes of items and expressions in a transaction, or in a single write.
+const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+/// The longest `ClientRequestToken`.
+const TOKEN_CHARS_MAX: usize = 36;
+/// Applications match this text.
+const CONDITION_FAILED: &str = "The conditional request failed";
+
+const BATCH_VERBS: [(&str, Verb); 2] = [("PutRequest", Verb::Put), ("DeleteRequest", Verb::Delete)];
+const TRANSACTION_VERBS: [(&str, Verb); 4] = [
+    ("Put", Verb::Put),
+    ("Update", Verb::Update),
+    ("Delete", Verb::Delete),
+    ("ConditionCheck", Verb::Check),
+];
+
+/// What a request does to an item.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Verb {
+    Put,
+    Update,
+    Delete,
+    Check,
+}
+
+/// A batch or transaction. Its writes are parsed one at a time, to save memory.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Writes<'a> {
+    #[serde(borrow)]
+    request_items: Option<BTreeMap<String, Vec<&'a RawValue>>>,
+    transact_items: Option<Vec<&'a RawValue>>,
+    client_request_token: Option<String>,
+    return_consumed_capacity: Option<String>,
+}
+
+/// What an action has contributed to the cancellation of its transaction.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Reason<'a> {
+    code: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    item: Option<Box<RawValue>>,
+}
+
+pub(super) async fn item(context: &mut Context<'_>, verb: Verb) -> Result<Response, Error> {
+    let request = parse(context.call.body)?;
+    let (mut capacity, name) = (
+        Capacity::of(&request)?,
+        context.table_name(&request)?.to_owned(),
+    );
+    choice(&request, "ReturnItemCollectionMetrics", &["SIZE", "NONE"])?;
+    let actions = vec![action(context, &name, verb, &request).await?];
+    drop(request);
+    check_size(&actions)?;
+    let mut results = context.coordinator.write(actions, None).await?;
+    let unknown = || Error::new(ErrorKind::InternalServerError, "The write has no result");
+    let builder = match results.pop().ok_or_else(unknown)? {
+        ActionResult::Done { attributes, bytes } => {
+            capacity.add(&name, write_units(bytes));
+            let attributes = attributes.as_deref().map(decode).transpose()?;
+            Builder::new()
+                .with_optional("Attributes", attributes.filter(|it| !it.is_empty()))
+                .with_optional("ConsumedCapacity", capacity.of_table())
+        }
+        ActionResult::ConditionFailed(item) => {
+            Builder::error(ErrorKind::ConditionalCheckFailed, CONDITION_FAILED)
+                .with_optional("Item", item.as_deref().map(decode).transpose()?)
+        }
+        ActionResult::Invalid(message) => Builder::error(ErrorKind::Validation, &message),
+    };
+    Ok(builder.finish())
+}
+
+pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request: Writes<'_> = deserialize(context.call.body)?;
+    drop(request.transact_items);
+    let mut capacity = Capacity::new(request.return_consumed_capacity.as_deref())?;
+    let tables = request.request_items.unwrap_or_default();
+    for count in tables
+        .values()
+        .map(Vec::len)
+        .chain([tables.values().map(Vec::len).sum()])
+    {
+        check_length("RequestItems", count, 1..=BATCH_WRITES_MAX)?;
+    }
+    let (mut actions, mut origins) = (Vec::new(), Vec::new());
+    for (label, entries) in &tables {
+        let name = context.resolve(label)?;
+        for entry in entries {
+            let parsed = parse(entry.get().as_bytes())?;
+            let (verb, write) = variant(&parsed, &BATCH_VERBS)?;
+            let action = action(context, name, verb, write).await?;
+            if !action.expressions.is_empty() || action.returns != Returns::Nothing {
+                return Err(Error::validation(
+                    "A batch cannot have conditions or return values",
+                ));
+            }
+            actions.push(action);
+            origins.push((label, name, entry));
+        }
+    }
+    check_distinct(actions.iter().map(|it| (&it.table, &it.key)))?;
+    let results = context.coordinator.write_batch(actions).await?;
+    let mut unprocessed: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (index, (label, name, entry)) in origins.into_iter().enumerate() {
+        if let Some(ActionResult::Done { bytes, .. }) = results.get(&index) {
+            capacity.add(name, write_units(*bytes));
+        } else {
+            unprocessed.entry(label).or_default().push(entry);
+        }
+    }
+    Ok(Builder::new()
+        .with("UnprocessedItems", &unprocessed)
+        .with_optional("ConsumedCapacity", capacity.of_tables())
+        .finish())
+}
+
+pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, Error> {
+    let request: Writes<'_> = deserialize(context.call.body)?;
+    drop(request.request_items);
+    let mut capacity = Capacity::new(request.return_consumed_capacity.as_deref())?;
+    let token = request
+        .client_request_token
+        .map(|token| token_id(context.call.caller, &token))
+        .transpose()?;
+    let entries = request.transact_items.unwrap_or_default();
+    check_length("TransactItems", entries.len(), 1..=TRANSACTION_ITEMS_MAX)?;
+    let (mut actions, mut names, mut hash) = (Vec::new(), Vec::new(), 0);
+    for entry in entries {
+        let entry = parse(entry.get().as_bytes())?;
+        // Parsing has sorted the members, whose order may differ when a client repeats a transaction.
+        hash = xxh3_64_with_seed(&serde_json::to_vec(&entry).unwrap_or_default(), hash);
+        let (verb, write) = variant(&entry, &TRANSACTION_VERBS)?;
+        match verb {
+            Verb::Update => required(write, "UpdateExpression", string).map(drop)?,
+            Verb::Check => required(write, "ConditionExpression", string).map(drop)?,
+            Verb::Put | Verb::Delete => {}
+        }
+        let name = context.table_name(write)?;
+        actions.push(action(context, name, verb, write).await?);
+        names.push(name.to_owned());
+    }
+    check_distinct(actions.iter().map(|it| (&it.table, &it.key)))?;
+    check_size(&actions)?;
+    let results = context
+        .coordinator
+        .write(actions, token.map(|id| (id, hash)))
+        .await?;
+    for (name, result) in names.iter().zip(&results) {
+        let ActionResult::Done { bytes, .. } = result else {
+            return cancellation(&results);
+        };
+        capacity.add(name, write_units(*bytes) * TRANSACTION_FACTOR);
+    }
+    Ok(Builder::new()
+        .with_optional("ConsumedCapacity", capacity.of_tables())
+        .finish())
+}
+
+/// Checks a write as far as that is possible without the stored item.
+async fn action(
+    context: &Context<'_>,
+    name: &str,
+    verb: Verb,
+    request: &Object,
+) -> Result<Action, Error> {
+    let item = required(
+        request,
+        if verb == Verb::Put { "Item" } else { "Key" },
+        Item::from_json,
+    )?;
+    let kind = if verb == Verb::Update {
+        WriteKind::Update
+    } else {
+        WriteKind::Condition
+    };
+    let WriteExpressions { condition, update } = WriteExpressions::parse(request, kind)?;
+    let (expressions, returns) = (
+        WriteExpressions::source(request, kind),
+        returns(request, verb)?,
+    );
+    let on_failure = choice(
+        request,
+        "ReturnValuesOnConditionCheckFailure",
+        &["NONE", "ALL_OLD"],
+    )?;
+    if condition.is_some() || returns != Returns::Nothing {
+        context.check_read("A write with a condition or ReturnValues")?;
+    }
+    let table = context.coordinator.table(name).await?;
+    let key = if verb == Verb::Put {
+        table.check_item(&item)?
+    } else {
+        primary_key(&table, &item)?
+    };
+    if let Some(update) = update {
+        update.check_key(&item)?;
+    }
+    let kind = match verb {
+        Verb::Put => ActionKind::Put(item.encode()),
+        Verb::Update => ActionKind::Update(item.encode()),
+        Verb::Delete => ActionKind::Delete,
+        Verb::Check => ActionKind::Check,
+    };
+    Ok(Action {
+        table: table.reference().clone(),
+        key,
+        kind,
+        expressions,
+        returns,
+        returns_on_failure: on_failure == Some("ALL_OLD"),
+    })
+}
+
+fn returns(request: &Object, verb: Verb) -> Result<Returns, Error> {
+    let allowed: &[_] = if verb == Verb::Update {
+        &["NONE", "ALL_OLD", "ALL_NEW", "UPDATED_OLD", "UPDATED_NEW"]
+    } else {
+        &["NONE", "ALL_OLD"]
+    };
+    Ok(match choice(request, "ReturnValues", allowed)? {
+        Some("ALL_OLD") => Returns::AllOld,
+        Some("ALL_NEW") => Returns::AllNew,
+        Some("UPDATED_OLD") => Returns::UpdatedOld,
+        Some("UPDATED_NEW") => Returns::UpdatedNew,
+        _ => Returns::Nothing,
+    })
+}
+
+fn check_size(actions: &[Action]) -> Result<(), Error> {
+    if actions.iter().map(Action::size).sum::<usize>() > TRANSACTION_BYTES_MAX {
+        return Err(Error::validation(
+            "The size of the items and expressions in this request cannot exceed 4 MB",
+        ));
+    }
+    Ok(())
+}
+
+fn token_id(caller: &str, token: &str) -> Result<u128, Error> {
+    check_length(
+        "ClientRequestToken",
+        token.chars().count(),
+        1..=TOKEN_CHARS_MAX,
+    )?;
+    Ok(xxh3_128(
+        format!("token {} {caller}{token}", caller.len()).as_bytes(),
+    ))
+}
+
+fn cancellation(results: &[ActionResult]) -> Result<Response, Error> {
+    let mut reasons = Vec::new();
+    for result in results {
+        let (code, message, item) = match result {
+            ActionResult::Done { .. } => ("None", None, None),
+            ActionResult::ConditionFailed(item) => (
+                "ConditionalCheckFailed",
+                Some(CONDITION_FAILED),
+                item.as_deref(),
+            ),
+            ActionResult::Invalid(message) => ("ValidationError", Some(message.as_str()), None),
+        };
+        let item = item.map(decode).transpose()?.as_ref().map(text);
+        reasons.push(Reason {
+            code,
+            message,
+            item,
+        });
+    }
+    // Libraries search this text for the codes.
+    let codes = Vec::from_iter(reasons.iter().map(|it| it.code)).join(", ");
+    let message = format!(
+        "Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]"
+    );
+    Ok(Builder::error(ErrorKind::TransactionCanceled, &message)
+        .with("CancellationReasons", &reasons)
+        .finish())
+}
