@@ -5,17 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::tables::TableRead;
 use sterna_core::{
     Consistency, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session, WhenBehind,
 };
 use sterna_tables::{Attempt, Coordinator, Freshness, Partitions, TableCache};
-use tokio::time::Instant;
 
-use crate::metrics::Op;
 use crate::placement::{Keyspace, MergePolicy};
 
-use super::outcome::outcome_label;
 use super::{
     Api, Caller, Error, ErrorKind, NodeHandle, OptionNames, Privilege, RequestContext,
     RequestOptions,
@@ -46,8 +42,6 @@ pub(crate) struct Tables<'a, N> {
     api: &'a Api<N>,
     request: &'a RequestContext<'a>,
     cache: Arc<TableCache>,
-    /// Whether metrics count its requests.
-    is_for_client: bool,
 }
 
 impl RequestOptions {
@@ -78,7 +72,6 @@ impl<N: NodeHandle> Api<N> {
             api: self,
             request,
             cache,
-            is_for_client: true,
         }
     }
 
@@ -121,10 +114,7 @@ impl<N: NodeHandle> Api<N> {
             options,
             self.node.now(),
         );
-        let tables = Tables {
-            is_for_client: false,
-            ..self.tables(&request)
-        };
+        let tables = self.tables(&request);
         let coordinator = tables.coordinator(Attempt {
             request: fastrand::u128(..),
             is_retry: false,
@@ -178,31 +168,13 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
         operation: Operation,
         freshness: Freshness,
     ) -> BoxFuture<'_, Outcome> {
-        let op = if let Operation::TableRead(_, read) = &operation {
-            if matches!(**read, TableRead::Items { .. }) {
-                Op::Get
-            } else {
-                Op::List
-            }
-        } else {
-            Op::Evaluate
-        };
         let consistency = (freshness == Freshness::Consistent).then_some(Consistency::Regional);
         let request = Request {
             region,
             consistency,
             ..self.request.to_request(operation)
         };
-        Box::pin(async move {
-            let start = Instant::now();
-            let outcome = self.api.node.call(request, self.request.timeout).await;
-            if self.is_for_client {
-                self.api
-                    .metrics
-                    .observe(op, outcome_label(&outcome), start.elapsed());
-            }
-            outcome
-        })
+        Box::pin(self.api.node.call(request, self.request.timeout))
     }
 
     fn error(&self, outcome: &Outcome) -> sterna_tables::Error {

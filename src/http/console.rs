@@ -11,6 +11,7 @@ use crate::api::{Caller, NodeHandle, RequestContext};
 use crate::console::{FILES, inspect};
 
 use super::data::list::{ListParameters, page_response};
+use super::dynamodb::refuse_tables;
 use super::http_api::HttpApi;
 use super::problem::{Code, Problem};
 use super::request::body::BodyLimit;
@@ -107,6 +108,7 @@ pub(super) async fn compare<N: NodeHandle>(
     uri: &Uri,
 ) -> Result<Response, Problem> {
     let keyspace = http.api.keyspace(&decode_name(keyspace)?)?;
+    refuse_tables(keyspace)?;
     let mut key = Bytes::from(decode(key)?.into_owned());
     let (mut database, mut offset) = (0, 0);
     for (name, value) in query_bytes(uri)? {

@@ -19,6 +19,7 @@ use crate::console::Console;
 use crate::placement::ALL_REGIONS;
 
 use super::dev::links::LinkControl;
+use super::dynamodb::refuse_tables;
 use super::problem::{EtagHex, Problem};
 use super::request::options::{OptionHeader, OptionHeaders};
 use super::request::path::decode_name;
@@ -80,6 +81,19 @@ impl<N: NodeHandle> HttpApi<N> {
     pub(crate) fn refreshed(&self) -> Option<Self> {
         let api = self.api.refreshed()?;
         Some(Self::new(api, &self.console, Arc::clone(&self.settings)))
+    }
+
+    /// [`Self::request_context`] for a route that works on keys, which a keyspace for tables lacks.
+    pub(crate) fn key_context<'a>(
+        &'a self,
+        caller: &'a Caller,
+        segment: &str,
+        options: &OptionHeaders,
+        allowed: &[OptionHeader],
+    ) -> Result<RequestContext<'a>, Problem> {
+        let request = self.request_context(caller, segment, options, allowed)?;
+        refuse_tables(request.keyspace)?;
+        Ok(request)
     }
 
     /// Looks up the keyspace of a path segment and checks the request's headers. Those that are not `allowed` are refused.

@@ -4,11 +4,13 @@
 //! limit: connections, bytes in flight, headers, bodies, items, and time.
 //!
 //! [`server`] passes a request to its handler in [`data`], [`admin`], [`dev`] or [`console`]; [`routes`] has the table.
+//! [`dynamodb`] serves tables on the same port.
 
 mod admin;
 mod console;
 mod data;
 mod dev;
+mod dynamodb;
 mod http_api;
 mod problem;
 mod request;
@@ -33,6 +35,7 @@ use server::connection::HttpServer;
 use server::service::HttpService;
 
 pub use dev::links::{LinkControl, NoLink};
+pub(crate) use dynamodb::PATH as DYNAMODB_PATH;
 pub use request::web_pages::{AllowedHosts, host_name};
 
 /// Settings of the HTTP server.

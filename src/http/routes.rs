@@ -296,7 +296,11 @@ impl Route {
         }
         let context = |allowed: &[OptionHeader]| {
             let keyspace = keyspace.unwrap_or_default();
-            http.request_context(caller, keyspace, &options, allowed)
+            if matches!(endpoint, Endpoint::Changes | Endpoint::WriteChanges) {
+                http.request_context(caller, keyspace, &options, allowed)
+            } else {
+                http.key_context(caller, keyspace, &options, allowed)
+            }
         };
         match endpoint {
             Endpoint::Key => Err(Problem::new(

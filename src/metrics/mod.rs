@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use prometheus::core::Collector;
 use prometheus::{
-    Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntGauge, Opts, Registry, TextEncoder,
+    Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
+    TextEncoder,
 };
 use sterna_core::node::View;
 use sterna_core::{NodeId, RegionId};
@@ -100,12 +101,14 @@ impl OutcomeLabel {
     ];
 }
 
-/// What the API and its endpoints count. All series exist from the start, so that counting takes no lock and no memory.
+/// What the API and its endpoints count. Nearly all series exist from the start, so that counting takes no lock and no memory.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
     latencies: BTreeMap<(Op, OutcomeLabel), Histogram>,
     siblings: Histogram,
+    /// Its series appear with their first use, because most pairs of an operation and an error never occur.
+    dynamodb_calls: IntCounterVec,
     /// Connections refused because too many were open.
     pub(crate) connections_refused: IntCounter,
     pub(crate) connections: IntGauge,
@@ -160,6 +163,12 @@ impl Metrics {
         );
         let siblings = Histogram::with_opts(options.buckets(SIBLING_BUCKETS.to_vec()))?;
         registry.register(Box::new(siblings.clone()))?;
+        let options = Opts::new(
+            "sterna_dynamodb_calls_total",
+            "Calls of DynamoDB clients. The outcome is `ok` or the type of the error.",
+        );
+        let dynamodb_calls = IntCounterVec::new(options, &["operation", "outcome"])?;
+        registry.register(Box::new(dynamodb_calls.clone()))?;
         let connections_refused = IntCounter::new(
             "sterna_connections_refused_total",
             "Client connections refused because too many were open.",
@@ -177,6 +186,7 @@ impl Metrics {
             registry,
             latencies,
             siblings,
+            dynamodb_calls,
             connections_refused,
             connections,
             redis: RedisStats::default(),
@@ -191,6 +201,13 @@ impl Metrics {
         if let Some(histogram) = self.latencies.get(&(op, outcome)) {
             histogram.observe(latency.as_secs_f64());
         }
+    }
+
+    /// Counts a call for tables. The labels are static, so that clients cannot create series.
+    pub(crate) fn on_dynamodb_call(&self, operation: &'static str, outcome: &'static str) {
+        self.dynamodb_calls
+            .with_label_values(&[operation, outcome])
+            .inc();
     }
 
     /// Records the number of concurrent values that a read found.

@@ -11,7 +11,7 @@ use sterna_core::node::{
     LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId, UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
-use sterna_core::{Disk, Duration, Limits, NO_CLUSTER_VERSION, NodeId};
+use sterna_core::{Disk, Duration, KeyspaceKind, Limits, NO_CLUSTER_VERSION, NodeId};
 use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -97,8 +97,8 @@ pub enum StartError {
     },
     /// The topology file was edited in a way that would hide the data of a keyspace.
     #[error(
-        "keyspace `{0}` has data that was stored with another value of `strong` or `partitions`, which can never change: undo that in \
-         the topology file. To convert the keyspace, add one with another name, and fill it with `sterna restore --as`"
+        "keyspace `{0}` has data that was stored with another value of `strong`, `partitions` or `merge`, which can never change: undo \
+         that in the topology file. To convert the keyspace, add one with another name, and fill it with `sterna restore --as`"
     )]
     OtherKind(String),
     /// The data directory cannot be written.
@@ -355,12 +355,17 @@ async fn claim_store(data: DataDir, stop: CancellationToken) {
     }
 }
 
-/// The name of a keyspace whose data this disk has under another id.
+/// The name of a keyspace whose data this disk has under another id, or that has changed to or from tables.
 fn changed_keyspace(topology: &Topology, disk: &impl Disk) -> Option<String> {
     let stored = disk.partitions();
     let is_stored = |id| stored.iter().any(|partition| partition.keyspace == id);
     let mut keyspaces = topology.keyspaces.iter();
-    let changed = keyspaces.find(|keyspace| keyspace.other_ids().any(is_stored))?;
+    let changed = keyspaces.find(|keyspace| {
+        let has_tables = keyspace.merge.kind() == KeyspaceKind::Tables;
+        let mut own = stored.iter().filter(|it| it.keyspace == keyspace.id);
+        own.any(|it| (it.kind() == KeyspaceKind::Tables) != has_tables)
+            || keyspace.other_ids().any(is_stored)
+    })?;
     Some(changed.name.clone())
 }
 

@@ -287,7 +287,7 @@ impl Revision {
         if next.cluster_version() > self.cluster_version {
             return Err(ChangeError::Impossible(format!(
                 "{file} needs cluster version {} (Redis clients need 4; strong keyspaces, `partitions` of a keyspace, `redis_cluster`, \
-                 values above 4 MiB and locations need 7; `region_peer` needs 8), but the cluster version is {}, so that \
+                 values above 4 MiB and locations need 7; tables and `region_peer` need 8), but the cluster version is {}, so that \
                  nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.cluster_version(),
                 self.cluster_version

@@ -121,6 +121,16 @@ impl BenchArgs {
         warn_if_obsolete("--spread", self.spread.is_some());
         let client = self.target.client()?;
         let status = client.status().await?;
+        let name = self.target.keyspace.name();
+        if status
+            .keyspaces
+            .iter()
+            .any(|it| it.name == name && it.merge == "tables")
+        {
+            return Err(CommandError::usage(format!(
+                "keyspace `{name}` has tables instead of keys: choose another, or use a benchmark for DynamoDB"
+            )));
+        }
         if let Some(path) = &self.check_ack_log {
             let scope = check::Scope {
                 keyspace: self.target.keyspace.name(),

@@ -22,6 +22,7 @@ use crate::cli::signals::stop_signal;
 use crate::cli::topology::file::read_topology;
 use crate::cli::{CommandError, Exit, Result};
 use crate::console::Playground;
+use crate::http::DYNAMODB_PATH;
 use crate::net::make_ca;
 use crate::node::{RunningNode, StartMode};
 use crate::placement::{MergePolicy, NodeDescriptor, Revision, Topology};
@@ -191,8 +192,13 @@ fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, Strin
 
 /// Names the data directory, and a command to try for each region.
 fn greeting(topology: &Topology, data: &Path) -> String {
-    let keyspaces = topology.keyspaces.first();
-    let keyspace = keyspaces.map_or("default", |keyspace| keyspace.name.as_str());
+    let (tables, others): (Vec<_>, Vec<_>) = topology
+        .keyspaces
+        .iter()
+        .partition(|it| it.merge == MergePolicy::Tables);
+    let keyspace = others
+        .first()
+        .map_or("default", |keyspace| keyspace.name.as_str());
     let mut text = format!("cluster {}: data in {}", topology.cluster, data.display());
     let mut option = "-X PUT --data-binary hello ";
     for region in &topology.regions {
@@ -209,6 +215,13 @@ fn greeting(topology: &Topology, data: &Path) -> String {
     }
     for (label, command) in redis_examples(topology) {
         text += &format!("\n  {label:<14} {command}");
+    }
+    if let Some((keyspace, node)) = tables.first().zip(topology.nodes().next()) {
+        let url = format!("http://{}{DYNAMODB_PATH}{}", node.http, keyspace.name);
+        text += &format!(
+            "\n  {:<14} aws dynamodb list-tables --endpoint-url {url} --region x --no-sign-request",
+            "tables"
+        );
     }
     text
 }

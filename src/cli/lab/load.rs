@@ -133,6 +133,9 @@ impl Load {
             Some(found) if is_redis && found.merge != MergePolicy::Redis => {
                 format!("the keyspace `{name}` is not for Redis clients")
             }
+            Some(found) if found.merge == MergePolicy::Tables => {
+                format!("the keyspace `{name}` has tables, and a load needs one with keys")
+            }
             Some(found) => return Ok(found),
         };
         Err(CommandError::usage(format!("{problem}: correct the load")))

@@ -69,7 +69,7 @@ pub(crate) fn explain_deferred(
     writeln!(
         out,
         "the cluster version is {}, so that nodes can go back to an earlier release. Options in {file} that need a higher one, such \
-         as Redis keyspaces, take effect with `sterna upgrade finish`",
+         as keyspaces for tables, take effect with `sterna upgrade finish`",
         revision.cluster_version
     )
 }

@@ -18,6 +18,7 @@ use super::plan::ask;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit, Result};
+use crate::http::DYNAMODB_PATH;
 use crate::placement::{Keyspace, KeyspaceOptions, Topology, units};
 
 const PATH: &str = "/v1/keyspaces";
@@ -30,6 +31,7 @@ const PATH: &str = "/v1/keyspaces";
 #[command(after_help = "Examples:
   sterna keyspace create sessions --redis --partitions 16 --max-size 10GB --evict
   sterna keyspace create locks --redis --strong
+  sterna keyspace create shop --tables
   sterna keyspace set sessions --max-size 20GB --ttl 1d
   sterna keyspace drop sessions")]
 pub(crate) struct KeyspaceCommandArgs {
@@ -41,7 +43,7 @@ pub(crate) struct KeyspaceCommandArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 enum Action {
-    /// Create an empty keyspace. Without --redis or --siblings, it is for HTTP clients, and the last writer wins
+    /// Create an empty keyspace. Without --redis, --tables or --siblings, it is for HTTP clients, and the last writer wins
     Create {
         /// Its name: a-z, 0-9, - and _
         name: String,
@@ -80,14 +82,17 @@ struct Kind {
     /// For Redis clients, and HTTP clients too
     #[arg(long)]
     redis: bool,
+    /// For clients of DynamoDB: tables with sort keys, queries and indexes
+    #[arg(long, conflicts_with_all = ["redis", "siblings"])]
+    tables: bool,
     /// Keep concurrent writes until a client resolves them
     #[arg(long, conflicts_with_all = ["redis", "strong"])]
     siblings: bool,
     /// The regions agree on each write, so locks hold worldwide. A write takes a round trip between regions
     #[arg(long)]
     strong: bool,
-    /// A power of two. With more than one, the keys of a Redis transaction or script need a common {tag} [default: the cluster's, or 1
-    /// with --redis]
+    /// A power of two. With more than one, the keys of a Redis transaction or script need a common {tag}, and the items of a transaction
+    /// the same table and partition key [default: the cluster's, or 1 with --redis or --tables]
     #[arg(long, value_name = "N")]
     partitions: Option<u16>,
 }
@@ -116,7 +121,8 @@ struct Settings {
     /// Replicas in each region [default: 3, or 1 if a region has fewer nodes]
     #[arg(long, value_name = "N")]
     replication: Option<u16>,
-    /// For HTTP keyspaces: the consistency level of requests that choose none: eventual, regional or all_regions
+    /// For HTTP keyspaces: the consistency level of requests that choose none: eventual, regional or all_regions. For tables: that of
+    /// reads without ConsistentRead
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<Consistency>,
     /// For HTTP keyspaces: how long to keep values that lost to concurrent ones, such as 7d, or `none`
@@ -211,6 +217,7 @@ impl KeyspaceCommandArgs {
                 let merge = kind
                     .redis
                     .then_some("redis")
+                    .or(kind.tables.then_some("tables"))
                     .or(kind.siblings.then_some("siblings"));
                 let mut options = given([
                     ("name", Some(json!(name))),
@@ -222,6 +229,12 @@ impl KeyspaceCommandArgs {
                 let after = post(client, PATH, options).await?;
                 if let Some(tokens) = tokens_of(client, name).await? {
                     writeln!(out, "note: these tokens already lead to it: {tokens}")?;
+                }
+                if kind.tables {
+                    writeln!(
+                        out,
+                        "note: its endpoint URL is that of any node, followed by {DYNAMODB_PATH}{name}"
+                    )?;
                 }
                 (name, after)
             }

@@ -405,7 +405,7 @@ mod tests {
     fn check_counts() {
         let path = regions_dir().join("local.toml");
         let wanted = format!(
-            "{}: ok, cluster local: 3 regions, 9 nodes, 5 keyspaces, 16 partitions\n\
+            "{}: ok, cluster local: 3 regions, 9 nodes, 6 keyspaces, 16 partitions\n\
              without us-east, keyspace strong goes on after about 2 s, and loses nothing; eu-west leads\n\
              without eu-west, keyspace strong goes on, and loses nothing; us-east still leads\n\
              without ap-northeast, keyspace strong goes on, and loses nothing; us-east still leads\n",
@@ -439,7 +439,7 @@ mod tests {
                 .count()
         };
         assert_eq!(
-            has(&["us-east-1", "127.0.0.1:7101", "127.0.0.1:7151", "38"]),
+            has(&["us-east-1", "127.0.0.1:7101", "127.0.0.1:7151", "39"]),
             1
         );
         assert_eq!(has(&["ap-northeast ┆", "152.4", "204.4"]), 1);

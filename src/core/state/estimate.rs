@@ -2,7 +2,8 @@
 
 use crate::element::split_stored;
 use crate::store::StoreError;
-use crate::{Listed, PartitionId, Read, Token, Wall};
+use crate::tables::{IndexKey, TableData, TableRead};
+use crate::{KeyspaceKind, Listed, PartitionId, Read, Span, Token, Wall};
 
 use super::list::ItemReader;
 use super::walk::{Next, token_of, walk};
@@ -25,8 +26,11 @@ pub fn estimate_size(
     partitions: u16,
     keys_max: usize,
     now: Wall,
-    store: &(impl Read + ?Sized),
+    store: &impl Read,
 ) -> Result<Size, StoreError> {
+    if partition.kind() == KeyspaceKind::Tables {
+        return size_of_tables(partition, store);
+    }
     let records_max = keys_max * RECORDS_PER_KEY;
     let key_records_max = records_max / 8;
     let mut reader = ItemReader::new(partition, Listed::Keys, now, store)?;
@@ -63,6 +67,23 @@ pub fn estimate_size(
         keys: extrapolate(sample.keys, range, end),
         bytes: extrapolate(sample.bytes, range, end),
     })
+}
+
+/// Tables count their items, so they need no sample. Each item counts as a key.
+fn size_of_tables(partition: PartitionId, store: &dyn Read) -> Result<Size, StoreError> {
+    let read = |what| super::tables::read(partition, &what, store);
+    let (mut size, span, limit) = (Size::default(), Span::prefix(&[]), usize::MAX);
+    if let TableData::Tables(tables, _) = read(TableRead::Tables { span, limit })? {
+        for table in tables {
+            if let TableData::Counts(counts) = read(TableRead::Counts(table))?
+                && let Some(count) = counts.get(&IndexKey::PRIMARY.id())
+            {
+                size.keys += count.items;
+                size.bytes += count.bytes;
+            }
+        }
+    }
+    Ok(size)
 }
 
 /// The amount in a whole partition, given the amount before the token `end`.

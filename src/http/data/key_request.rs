@@ -30,10 +30,10 @@ pub(crate) struct KeyRequest<'a, N> {
 }
 
 impl<'a, N: NodeHandle> KeyRequest<'a, N> {
-    /// See [`HttpApi::request_context`].
+    /// See [`HttpApi::key_context`].
     pub(crate) fn context(&self, allowed: &[OptionHeader]) -> Result<RequestContext<'a>, Problem> {
         self.http
-            .request_context(self.caller, self.path.keyspace, self.options, allowed)
+            .key_context(self.caller, self.path.keyspace, self.options, allowed)
     }
 
     pub(crate) fn key(&self) -> Result<Bytes, Problem> {

@@ -1,4 +1,4 @@
-//! Dispatches requests: key paths directly, everything else through the router.
+//! Dispatches requests: key paths and calls for tables directly, everything else through the router.
 //!
 //! The router would decode keys as UTF-8, copy path parameters and box each handler's future. Keys are any bytes, and
 //! their path is the hot one.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use axum::Router;
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Body as _, Incoming};
 use hyper::service::Service;
@@ -22,6 +22,7 @@ use crate::api::{Caller, Client, Entry, Error, ErrorKind, NodeHandle, Privilege}
 use crate::http::console::serve_page;
 use crate::http::data::key_request::KeyRequest;
 use crate::http::data::{collection, counter, key};
+use crate::http::dynamodb::{self, CallSummary};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::Problem;
 use crate::http::request::options::OptionHeaders;
@@ -80,12 +81,17 @@ impl<N: NodeHandle> HttpService<N> {
         });
         let caller = dispatcher.caller(&request, client);
         let sender = caller.clone().unwrap_or(Caller::Anybody);
-        let result =
-            match caller.and_then(|caller| api.rates.count_request(&caller).map(|()| caller)) {
+        let caller = caller.and_then(|caller| api.rates.count_request(&caller).map(|()| caller));
+        let (mut response, call) = if dynamodb::is_call(&request) {
+            let (response, call) = Box::pin(dynamodb::answer(api, request, caller)).await;
+            (response, Some(call))
+        } else {
+            let result = match caller {
                 Ok(caller) => dispatcher.try_answer(request, caller).await,
                 Err(error) => Err(error.into()),
             };
-        let mut response = result.unwrap_or_else(IntoResponse::into_response);
+            (result.unwrap_or_else(IntoResponse::into_response), None)
+        };
         let sent = response.body().size_hint().lower();
         if let Some((log, method, uri)) = audited {
             let status = response.status();
@@ -93,7 +99,11 @@ impl<N: NodeHandle> HttpService<N> {
             let is_key =
                 KeyPath::parse(uri.path()).is_some() || uri.path().starts_with("/v1/batch/");
             let is_change = !is_key && ![Method::GET, Method::HEAD].contains(&method);
-            if log.has_all || is_rejected || is_change {
+            if log.has_all
+                || call
+                    .as_ref()
+                    .map_or(is_rejected || is_change, |it| it.is_notable)
+            {
                 log.add(&Entry {
                     at: Utc(api.node.now()).to_string(),
                     who: sender.name().unwrap_or("-"),
@@ -102,6 +112,7 @@ impl<N: NodeHandle> HttpService<N> {
                         method: method.as_str(),
                         path: uri.path(),
                         status: status.as_u16(),
+                        call,
                     },
                 });
             }
@@ -128,6 +139,8 @@ struct AuditedRequest<'a> {
     method: &'a str,
     path: &'a str,
     status: u16,
+    #[serde(flatten)]
+    call: Option<CallSummary<'a>>,
 }
 
 impl<N: NodeHandle> Dispatcher<N> {
@@ -141,7 +154,7 @@ impl<N: NodeHandle> Dispatcher<N> {
     fn caller(&self, request: &Request<RequestBody>, client: &Client) -> Result<Caller, Error> {
         let headers = request.headers();
         let caller = if self.http.api.is_controlled {
-            self.identify(headers, client.admin.as_deref())?
+            self.identify(request, client.admin.as_deref())?
         } else {
             Caller::Anybody
         };
@@ -163,7 +176,7 @@ impl<N: NodeHandle> Dispatcher<N> {
     /// Authenticates a request by its certificate or token.
     fn identify(
         &self,
-        headers: &HeaderMap,
+        request: &Request<RequestBody>,
         certificate: Option<&AdminCertificate>,
     ) -> Result<Caller, Error> {
         let unauthorized = |message| Error::new(ErrorKind::Unauthorized, message);
@@ -172,7 +185,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         if let Some(Ok(caller)) = administrator {
             return Ok(caller);
         }
-        let Some(value) = headers.get(header::AUTHORIZATION) else {
+        let Some(value) = request.headers().get(header::AUTHORIZATION) else {
             let refused = administrator.and_then(Result::err);
             let why = refused.unwrap_or_else(|| {
                 unauthorized(
@@ -186,6 +199,9 @@ impl<N: NodeHandle> Dispatcher<N> {
         match text {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
                 api.token_holder(token)
+            }
+            _ if dynamodb::is_call(request) => {
+                api.token_holder(dynamodb::token(request.headers())?)
             }
             Some(_) | None => Err(unauthorized(
                 "send the token as `Authorization: Bearer TOKEN`",

@@ -18,3 +18,4 @@ mod semantics;
 mod sessions;
 mod siblings;
 mod status;
+mod tables;

@@ -227,8 +227,10 @@ fn keyspaces(
         let id = raw
             .generation
             .map_or(id, |generation| id.with_generation(generation));
-        if merge == MergePolicy::Redis {
-            check_redis(source, raw)?;
+        match merge {
+            MergePolicy::Redis => check_redis(source, raw)?,
+            MergePolicy::Tables => check_tables(source, raw)?,
+            MergePolicy::Lww | MergePolicy::Siblings => {}
         }
         let mut listed = keyspace_regions(source, raw, regions)?;
         let replication = if is_strong {
@@ -287,6 +289,33 @@ fn check_redis(source: &Source<'_>, raw: &RawKeyspace) -> Result<(), TopologyErr
         }
     }
     Ok(())
+}
+
+/// Rejects options that tables would ignore.
+fn check_tables(source: &Source<'_>, raw: &RawKeyspace) -> Result<(), TopologyError> {
+    let all_regions = raw
+        .consistency
+        .as_ref()
+        .filter(|at| at.get_ref().parse() == Ok(Consistency::AllRegions));
+    let (span, message) = if let Some(at) = &raw.ttl_s {
+        (
+            at.span(),
+            "`ttl_s` has no effect on tables: leave it out, and call UpdateTimeToLive for each table",
+        )
+    } else if let Some(at) = &raw.conflicts_kept_s {
+        (
+            at.span(),
+            "tables do not keep items that lose to concurrent writes: leave `conflicts_kept_s` out",
+        )
+    } else if let Some(at) = all_regions {
+        (
+            at.span(),
+            "calls for tables cannot wait for all regions: use `regional` or `eventual`, or a new keyspace with `strong = true`",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(source.error(span.start, message))
 }
 
 /// The regions that have the keyspace, in the order of the file.

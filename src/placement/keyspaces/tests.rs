@@ -291,3 +291,31 @@ fn the_name_of_a_strong_keyspace_leads_to_no_other() {
         assert!(refused.unwrap_err().to_string().contains("would mean both"));
     }
 }
+
+#[test]
+fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
+    for (name, options, why) in [
+        ("tables", json!({"ttl_s": 60}), "UpdateTimeToLive"),
+        ("tables", json!({"conflicts_kept_s": 60}), "do not keep"),
+        (
+            "tables",
+            json!({"consistency": "all_regions"}),
+            "cannot wait",
+        ),
+        ("tables", json!({"max_bytes": "1GB"}), "needs a keyspace"),
+        (
+            "tables",
+            json!({"merge": "redis", "partitions": 1}),
+            "can never change",
+        ),
+        ("redis", json!({"merge": "tables"}), "can never change"),
+    ] {
+        let error = command(&cluster(), name, set(options)).unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
+    let old = cluster().at_version(7, 7).unwrap();
+    assert_eq!(old.topology().unwrap().keyspace_named("tables"), None);
+    let error = command(&old, "shop", create(json!({"merge": "tables"}))).unwrap_err();
+    assert!(error.to_string().contains("upgrade finish"), "{error}");
+    assert_eq!(old.with_version(CLUSTER_VERSION), cluster());
+}

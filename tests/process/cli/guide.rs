@@ -50,7 +50,7 @@ async fn the_recipes_of_the_guide_print_what_it_shows() {
     }
     let _turn = MANY_NODES.lock().await;
     // This cluster has 28 partitions fewer than that of the pages.
-    let pages = PAGES.replace("38 partitions, 342 replicas", "10 partitions, 90 replicas");
+    let pages = PAGES.replace("39 partitions, 351 replicas", "11 partitions, 99 replicas");
     let [topology, guide] = with_free_ports([&local_topology(), &pages]);
     let cluster = ProcessCluster::launch_dev(&topology).await;
     cluster.write("regions/local.toml", topology);

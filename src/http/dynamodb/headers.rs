@@ -1,0 +1,80 @@
+//! The headers of DynamoDB's protocol, and those that the SDKs of AWS add.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use sterna_tables::{Attempt, Call, Error, ErrorKind, Operation};
+use xxhash_rust::xxh3::Xxh3Default;
+
+use crate::api;
+
+pub(super) static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+static SESSION_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
+/// The same in all attempts of a call.
+static INVOCATION_ID: HeaderName = HeaderName::from_static("amz-sdk-invocation-id");
+/// Such as `attempt=2; max=10`.
+static REQUEST: HeaderName = HeaderName::from_static("amz-sdk-request");
+/// Older SDKs send the number of earlier attempts first, as in `1/25/500`.
+static RETRY: HeaderName = HeaderName::from_static("amz-sdk-retry");
+static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
+
+pub(super) fn operation(headers: &HeaderMap) -> Result<Operation, Error> {
+    match text(headers, &TARGET).and_then(|it| it.strip_prefix("DynamoDB_20120810.")) {
+        Some(name) => Operation::named(name),
+        None => Err(Error::new(
+            ErrorKind::UnknownOperation,
+            "X-Amz-Target must be DynamoDB_20120810.OPERATION: streams and other services are not supported",
+        )),
+    }
+}
+
+/// Finds an access token in the credentials. Signatures cannot be checked, because nodes store only the hashes of secrets.
+pub(crate) fn token(headers: &HeaderMap) -> Result<&str, api::Error> {
+    let authorization = text(headers, &header::AUTHORIZATION).unwrap_or_default();
+    let key_id = authorization
+        .split_once("Credential=")
+        .and_then(|(_, scope)| scope.split('/').next());
+    // The environment may also give the client a session token of AWS.
+    let mut candidates = text(headers, &SESSION_TOKEN).into_iter().chain(key_id);
+    candidates.find(|it| it.starts_with("sterna.")).ok_or_else(|| {
+        api::Error::new(api::ErrorKind::Unauthorized, "this node needs a token from `sterna token create`: give it to the client as AWS_SESSION_TOKEN, or as the access key id")
+    })
+}
+
+/// Identifies a write, so that its retries have no further effect. Another caller or body with the same id is another write.
+pub(super) fn attempt(headers: &HeaderMap, call: &Call<'_>) -> Attempt {
+    let id = text(headers, &INVOCATION_ID).filter(|id| !id.is_empty() && call.operation.is_write());
+    let Some(id) = id else {
+        return Attempt {
+            request: fastrand::u128(..),
+            is_retry: false,
+        };
+    };
+    let mut hash = Xxh3Default::new();
+    for part in [id, call.caller, call.operation.name()] {
+        hash.update(part.as_bytes());
+        hash.update(&[0]);
+    }
+    hash.update(call.body);
+    let is_first = match text(headers, &REQUEST) {
+        Some(fields) => fields.split(';').any(|field| field.trim() == "attempt=1"),
+        None => text(headers, &RETRY).is_some_and(|counts| counts.starts_with("0/")),
+    };
+    Attempt {
+        request: hash.digest128(),
+        is_retry: !is_first,
+    }
+}
+
+/// A random id, which SDKs show in their errors, and the checksum of a response's body.
+pub(super) fn of_response(body: &[u8]) -> [(HeaderName, HeaderValue); 2] {
+    let mut checksum = flate2::Crc::new();
+    checksum.update(body);
+    [
+        (REQUEST_ID.clone(), fastrand::u64(..).into()),
+        (CHECKSUM.clone(), checksum.sum().into()),
+    ]
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}

@@ -1,0 +1,269 @@
+//! The endpoint for clients of DynamoDB, described in `docs/reference/dynamodb.md`.
+//!
+//! It finds the keyspace of a call, limits its memory, and passes its JSON to [`sterna_tables::execute`]. Every error has DynamoDB's form,
+//! because SDKs decide by the type whether to retry.
+
+mod headers;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{Method, Request, StatusCode};
+use axum::response::Response;
+use serde::Serialize;
+use sterna_tables::{Call, Error, ErrorKind, ITEM_BYTES_MAX, Operation, execute};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use crate::api::{self, Api, Budget, Caller, NodeHandle, Privilege, RequestOptions, region_name};
+use crate::metrics::{Op, OutcomeLabel};
+use crate::placement::{Keyspace, MergePolicy};
+
+use super::problem::{Code, Problem};
+use super::request::body::{BodyLimit, BufferedBody, SMALL_BYTES, with_permit};
+use super::request::unread_body::RequestBody;
+use super::response::with_type;
+
+pub(super) use headers::token;
+
+/// The path of an endpoint URL that names its keyspace, without that name.
+pub(crate) const PATH: &str = "/v1/dynamodb/";
+/// The keyspace of clients that choose none. The name is fixed, so that no change of the topology redirects them.
+const DEFAULT_KEYSPACE: &str = "tables";
+const BODY_LIMIT: BodyLimit = BodyLimit::new(16 << 20, "request");
+
+/// What the audit log says about a call.
+#[derive(Default, Serialize)]
+pub(super) struct CallSummary<'a> {
+    keyspace: Option<&'a str>,
+    operation: Option<&'static str>,
+    table: Option<String>,
+    error: Option<&'static str>,
+    /// Whether access was denied, or the call changes a table's definition.
+    #[serde(skip)]
+    pub(super) is_notable: bool,
+}
+
+/// A response with its share of the memory budget.
+type Reply = (sterna_tables::Response, Option<OwnedSemaphorePermit>);
+
+/// Whether a request is meant for this endpoint, even if its path or operation is wrong.
+pub(super) fn is_call<B>(request: &Request<B>) -> bool {
+    request.method() == Method::POST
+        && (request.headers().contains_key(&headers::TARGET)
+            || request.uri().path().starts_with(PATH))
+}
+
+/// Refuses to treat a keyspace for tables as one with keys and values.
+pub(super) fn refuse_tables(keyspace: &Keyspace) -> Result<(), Problem> {
+    if keyspace.merge != MergePolicy::Tables {
+        return Ok(());
+    }
+    let name = &keyspace.name;
+    let message = format!(
+        "keyspace `{name}` has tables instead of keys: use a client of DynamoDB, and end its endpoint URL with {PATH}{name}. See docs/tables.md"
+    );
+    Err(Problem::new(api::ErrorKind::Unsupported, message))
+}
+
+/// Answers a call. `caller` is an error if its token is invalid or has exceeded its rate.
+pub(super) async fn answer<N: NodeHandle>(
+    api: &Api<N>,
+    request: Request<RequestBody>,
+    caller: Result<Caller, api::Error>,
+) -> (Response, CallSummary<'_>) {
+    let (parts, body) = request.into_parts();
+    let mut summary = CallSummary::default();
+    let result = async {
+        let operation = headers::operation(&parts.headers);
+        summary.operation = operation.as_ref().ok().map(|it| it.name());
+        let caller = caller?;
+        let keyspace = keyspace(api, &caller, parts.uri.path())?;
+        summary.keyspace = Some(&keyspace.name);
+        let operation = operation?;
+        summary.is_notable = operation.changes_table();
+        Endpoint {
+            api,
+            caller: &caller,
+            keyspace,
+        }
+        .call(operation, &parts, body)
+        .await
+    };
+    let (reply, permit) = result.await.unwrap_or_else(|error| (error.into(), None));
+    (summary.table, summary.error) = (reply.table, reply.error.map(ErrorKind::name));
+    summary.is_notable |= matches!(
+        reply.error,
+        Some(ErrorKind::AccessDenied | ErrorKind::UnrecognizedClient)
+    );
+    api.metrics.on_dynamodb_call(
+        summary.operation.unwrap_or("other"),
+        summary.error.unwrap_or("ok"),
+    );
+
+    let headers = headers::of_response(&reply.body);
+    let mut response = with_type(
+        Body::from(with_permit(reply.body.into(), permit)),
+        "application/x-amz-json-1.0",
+    );
+    response.headers_mut().extend(headers);
+    if let Some(kind) = reply.error {
+        *response.status_mut() =
+            StatusCode::from_u16(kind.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    }
+    (response, summary)
+}
+
+/// The keyspace in the path, or else the first one of the token, or else the default one.
+fn keyspace<'a, N: NodeHandle>(
+    api: &'a Api<N>,
+    caller: &Caller,
+    path: &str,
+) -> Result<&'a Keyspace, Error> {
+    let not_found = |cause: &str| {
+        let message = format!(
+            "{cause}: end the endpoint URL with {PATH}NAME, where NAME is a keyspace for tables. `sterna keyspace create NAME --tables` makes one"
+        );
+        Error::new(ErrorKind::ResourceNotFound, message)
+    };
+    let name = match path.trim_end_matches('/') {
+        "" => caller
+            .token()
+            .and_then(|token| token.keyspace.as_deref())
+            .unwrap_or(DEFAULT_KEYSPACE),
+        path => path
+            .strip_prefix(PATH)
+            .ok_or_else(|| not_found("No such path"))?,
+    };
+    caller.check(Privilege::Authenticated, Some(name))?;
+    match api.keyspace(name) {
+        Ok(keyspace) if keyspace.merge == MergePolicy::Tables => Ok(keyspace),
+        Ok(_) => Err(not_found(&format!("Keyspace `{name}` is not for tables"))),
+        Err(error) if error.kind == api::ErrorKind::NoKeyspace => {
+            Err(not_found(&format!("There is no keyspace `{name}`")))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// A keyspace for tables, and a caller who may use it.
+struct Endpoint<'a, N> {
+    api: &'a Api<N>,
+    caller: &'a Caller,
+    keyspace: &'a Keyspace,
+}
+
+impl<N: NodeHandle> Endpoint<'_, N> {
+    async fn call(
+        self,
+        operation: Operation,
+        parts: &Parts,
+        body: RequestBody,
+    ) -> Result<Reply, Error> {
+        let Self {
+            api,
+            caller,
+            keyspace,
+        } = self;
+        // The operation checks the permissions, which depend on its parameters.
+        let request = api.request(
+            caller,
+            Privilege::Authenticated,
+            keyspace,
+            RequestOptions::for_tables(),
+        )?;
+        let body = read_body(body, &api.budget).await?;
+        if operation.is_write() {
+            // A write may return an item, and can only be throttled before it happens.
+            api.budget.check(ITEM_BYTES_MAX)?;
+        }
+        let call = Call {
+            operation,
+            body: &body.bytes,
+            access: &caller.command_access(),
+            region: region_name(&api.topology, api.own_region),
+            caller: caller.name().unwrap_or_default(),
+        };
+        let (tables, start) = (api.tables(&request), Instant::now());
+        let reply = execute(
+            &tables.coordinator(headers::attempt(&parts.headers, &call)),
+            call,
+        )
+        .await;
+        api.metrics.observe(
+            op_label(operation),
+            outcome_label(reply.error),
+            start.elapsed(),
+        );
+        drop(body);
+        let permit = (reply.body.len() > SMALL_BYTES).then(|| api.budget.reserve(reply.body.len()));
+        match permit.transpose() {
+            Ok(permit) => Ok((reply, permit)),
+            Err(full) if operation.is_write() => Err(Error::new(
+                ErrorKind::InternalServerError,
+                format!("The write may have happened, but {}", full.message),
+            )),
+            Err(full) => Err(full.into()),
+        }
+    }
+}
+
+/// Reads a body. Its permit also covers the parsed JSON.
+async fn read_body(body: RequestBody, budget: &Budget) -> Result<BufferedBody, Error> {
+    let mut body = BODY_LIMIT.read(body, budget).await.map_err(|problem| {
+        let Code::Api(kind) = problem.code else {
+            // The body was slow or cut off, which another attempt may not be.
+            return Error::new(ErrorKind::ServiceUnavailable, problem.message);
+        };
+        api::Error::new(kind, problem.message).into()
+    })?;
+    if let Some(permit) = &mut body.permit {
+        let bytes = parsed_size(&body.bytes);
+        if bytes + permit.num_permits() + ITEM_BYTES_MAX > budget.bytes_max() {
+            return Err(Error::validation(
+                "The request has too many values for this node's memory: send fewer items at a time",
+            ));
+        }
+        permit.merge(budget.reserve(bytes)?);
+    }
+    Ok(body)
+}
+
+/// Estimates the memory of parsed JSON. Each attribute value is an object, which takes far more than its text.
+fn parsed_size(json: &[u8]) -> usize {
+    let (mut size, mut is_in_string, mut bytes) = (2 * json.len(), false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            _ if is_in_string => {}
+            // A node of a B-tree, a short vector, and one more element of either.
+            b'{' => size += 640,
+            b'[' => size += 128,
+            b',' => size += 64,
+            _ => {}
+        }
+    }
+    size
+}
+
+fn op_label(operation: Operation) -> Op {
+    if matches!(operation, Operation::Query | Operation::Scan) {
+        Op::List
+    } else if operation == Operation::DeleteItem {
+        Op::Delete
+    } else if operation.is_write() {
+        Op::Put
+    } else {
+        Op::Get
+    }
+}
+
+fn outcome_label(error: Option<ErrorKind>) -> OutcomeLabel {
+    match error {
+        None => OutcomeLabel::Ok,
+        Some(ErrorKind::Throttling) => OutcomeLabel::Overloaded,
+        Some(ErrorKind::ServiceUnavailable) => OutcomeLabel::Unavailable,
+        Some(ErrorKind::InternalServerError) => OutcomeLabel::Unknown,
+        Some(_) => OutcomeLabel::Refused,
+    }
+}
