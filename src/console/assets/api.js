@@ -33,17 +33,18 @@ export function setToken(token) {
  * @param {string} path
  * @param {object} [body]
  * @param {keyof TIMEOUT_MS} [method]
+ * @param {string} [tableRead] an operation of DynamoDB that changes nothing
  * @returns {Promise<unknown>}
  */
-export async function request(path, body, method = body ? "POST" : "GET") {
+export async function request(path, body, method = body ? "POST" : "GET", tableRead) {
   const token = sessionStorage.getItem(TOKEN);
-  const doubt = method === "GET" ? "" : " The change may still have been made.";
+  const doubt = method === "GET" || tableRead ? "" : " The change may still have been made.";
   let response, text;
   try {
     response = await fetch(BASE + path, {
       method,
       body: body && stringify(body),
-      headers: token === null ? {} : { Authorization: `Bearer ${token}` },
+      headers: { ...(token !== null && { Authorization: `Bearer ${token}` }), ...(tableRead && { "X-Amz-Target": `DynamoDB_20120810.${tableRead}` }) },
       signal: AbortSignal.timeout(TIMEOUT_MS[method]),
     });
     text = await response.text();
@@ -52,13 +53,13 @@ export async function request(path, body, method = body ? "POST" : "GET") {
   }
   const answer = response.status === 204 ? {} : parse(text);
   if (response.ok && answer) return answer;
-  throw new RequestError(response.status, answer?.error?.message ?? `Unexpected answer with status ${response.status}.${doubt}`);
+  throw new RequestError(response.status, answer?.error?.message ?? answer?.message ?? `Unexpected answer with status ${response.status}.${doubt}`);
 }
 
 /**
  * Counters have up to 128 bits, so large integers become `bigint`.
  * @param {string} text
- * @returns {{error?: {message: string}} | null}
+ * @returns {{error?: {message: string}, message?: string} | null}
  */
 function parse(text) {
   /** @type {(name: string, value: unknown, context?: {source?: string}) => unknown} */

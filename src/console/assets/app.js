@@ -13,6 +13,7 @@ import { overview } from "./overview.js";
 import { playground, withSwitches } from "./playground.js";
 import { region } from "./region.js";
 import { signIn, signOut } from "./sign-in.js";
+import { tables } from "./tables.js";
 import { tokens } from "./tokens.js";
 import { badge, button, heading, icon, pending } from "./widgets.js";
 
@@ -25,6 +26,7 @@ const VIEWS = [
   { name: "region", title: "Regions", draw: region },
   { name: "keyspaces", title: "Keyspaces", draw: keyspaces, isOffered: (access) => access.read },
   { name: "keys", title: "Keys", draw: keys, isOffered: (access) => access.read },
+  { name: "tables", title: "Tables", draw: tables, isOffered: (access) => access.read },
   { name: "tokens", title: "Tokens", draw: tokens, isOffered: (access) => access.admin },
   { name: "activity", title: "Activity", draw: activity, isOffered: (access) => access.admin },
   { name: "playground", title: "Playground", draw: playground, isOffered: hasPlayground },

@@ -6,9 +6,10 @@ import { caution, checkbox, checkboxes, input, openForm, select } from "./form.j
 
 /** @import { Cluster, Figure, Settings } from "./types.js" */
 
-export const POLICIES = { redis: "Redis types", lww: "Last writer wins", siblings: "Keeps siblings" };
+export const POLICIES = { redis: "Redis types", lww: "Last writer wins", siblings: "Keeps siblings", tables: "Tables" };
 const EVICTIONS = { noeviction: "Refuse writes", "allkeys-lru": "Evict any keys", "volatile-lru": "Evict keys that expire" };
-const LEVELS = { eventual: "eventual", regional: "regional", all_regions: "all_regions" };
+const TABLE_LEVELS = { eventual: "eventual", regional: "regional" };
+const LEVELS = { ...TABLE_LEVELS, all_regions: "all_regions" };
 const SIZES = { GB: 1e9, GiB: 2 ** 30, MB: 1e6, MiB: 2 ** 20, kB: 1e3, B: 1 };
 const TIMES = { d: 86400, h: 3600, m: 60, s: 1 };
 
@@ -55,8 +56,8 @@ export function editKeyspace(cluster, old) {
       isStrong && select("Led from", "leader", Object.fromEntries(chosen.map((name) => [name, name]))),
       !old && input("Partitions", "partitions", "", { type: "number", min: 1, placeholder: "Default" }),
       input("Replicas in a region", "replication", shown.replication, { type: "number", min: 1, placeholder: "Default" }),
-      input("Default time to live", "ttl_s", shown.ttl_s, { placeholder: "None (e.g. 30d)" }),
-      merge !== "redis" && !isStrong && select("Consistency", "consistency", LEVELS, shown.consistency),
+      merge !== "tables" && input("Default time to live", "ttl_s", shown.ttl_s, { placeholder: "None (e.g. 30d)" }),
+      merge !== "redis" && !isStrong && select("Consistency", "consistency", merge === "tables" ? TABLE_LEVELS : LEVELS, shown.consistency),
       merge === "redis" && input("Size limit", "max_bytes", shown.max_bytes, { placeholder: "None (e.g. 10GB)" }),
       hasLimit && select("When full", "eviction", EVICTIONS, shown.eviction),
       !old && h("p.muted", null, "Name, Kind, Strong and Partitions cannot change later.", merge === "redis" && !cluster.regions.some(({ nodes }) => nodes.some((node) => node.redis)) && " No node serves Redis clients yet."),

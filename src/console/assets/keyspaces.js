@@ -7,6 +7,7 @@ import { keysAddress } from "./keys.js";
 import { POLICIES, dropKeyspace, editKeyspace } from "./keyspace-editor.js";
 import { watchKeyspaces, watchSettings } from "./live.js";
 import { progress } from "./progress.js";
+import { tablesAddress } from "./tables.js";
 import { badge, button, card, heading, pending, regionLink, table } from "./widgets.js";
 
 /** @import { Cluster, Context, Keyspace, Partition, Settings } from "./types.js" */
@@ -46,7 +47,7 @@ function summaryRow({ name, merge, strong, regions, keys, bytes: size, max_bytes
   ];
   return [
     [button(name, () => document.getElementById(`keyspace-${name}`)?.focus(), { class: "jump" }), fill && badge(fill.severity, fill.kind === "keyspace_full" ? "Full" : "Nearly full")],
-    strong ? `Strong, ${merge === "redis" ? "Redis" : "HTTP"}` : POLICIES[merge],
+    strong ? `Strong, ${merge === "redis" ? "Redis" : merge === "tables" ? merge : "HTTP"}` : POLICIES[merge],
     regions.length === cluster.regions.length ? "All" : regions.map((region) => region.name).join(", "),
     count(keys),
     bytes(size),
@@ -61,12 +62,14 @@ function summaryRow({ name, merge, strong, regions, keys, bytes: size, max_bytes
  * @param {Cluster} cluster
  */
 function keyspaceCard(keyspace, cluster) {
+  const hasTables = keyspace.merge === "tables";
+  const [unit, browse, address] = hasTables ? ["Items", "Browse tables", tablesAddress] : ["Keys", "Browse keys", keysAddress];
   const facts = [
-    keyspace.strong ? ["Strong", keyspace.merge === "redis" ? POLICIES.redis : "Nothing merges"] : ["Merge", POLICIES[keyspace.merge]],
+    keyspace.strong ? ["Strong", keyspace.merge === "redis" ? POLICIES.redis : "Nothing merges"] : ["Merge", POLICIES[hasTables ? "lww" : keyspace.merge]],
     ["Consistency", keyspace.consistency],
     keyspace.strong ? ["Led from", leadingRegions(keyspace, cluster).join(", ") || badge("critical", "No leader")] : ["Replicas in a region", keyspace.replication],
     ["Partitions", keyspace.partitions],
-    ["Keys, about", count(keyspace.keys)],
+    [`${unit}, about`, count(keyspace.keys)],
     ["Size, about", bytes(keyspace.bytes)],
     ...(keyspace.eviction === null ? [] : [["Limit", bytes(keyspace.max_bytes)], ["Eviction", keyspace.eviction]]),
     ...(keyspace.ttl_ms === null ? [] : [["Default time to live", duration(keyspace.ttl_ms)]]),
@@ -75,9 +78,9 @@ function keyspaceCard(keyspace, cluster) {
   const legend = h("ul.legend", null, h("li", null, h("span.cell.leader"), "leader"), h("li", null, h("span.cell.follower"), "follower"));
   return card(
     keyspace.name,
-    h("a", { href: keysAddress({ keyspace: keyspace.name }), "aria-label": `Browse keys of ${keyspace.name}` }, "Browse keys"),
+    h("a", { href: address({ keyspace: keyspace.name }), "aria-label": `${browse} of ${keyspace.name}` }, browse),
     h("dl.facts", null, facts.map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value)))),
-    h("div.keyspace", null, h("div", null, table(`Regions of ${keyspace.name}`, ["Region", ">Keys", ">Size", "Partitions"], rows), legend), busiest(keyspace)),
+    h("div.keyspace", null, h("div", null, table(`Regions of ${keyspace.name}`, ["Region", `>${unit}`, ">Size", "Partitions"], rows), legend), !hasTables && busiest(keyspace)),
     keyspace.regions.some(({ cache }) => cache) && h("div.costs", null, use(keyspace)),
     keyspace.strong && h("div.costs", null, costs(keyspace, cluster)),
   );

@@ -80,7 +80,7 @@
  *
  * @typedef {object} Keyspace
  * @property {string} name
- * @property {"lww" | "siblings" | "redis"} merge
+ * @property {"lww" | "siblings" | "redis" | "tables"} merge
  * @property {boolean} strong
  * @property {{name: string, write_ms: Figure, if_lost: "goes_on" | "stops" | "lost"}[]} strong_regions
  * @property {string} consistency

@@ -9,6 +9,7 @@ import { dev, secure, until } from "./cluster.js";
 const KEY = `<script>alert(1)</script>"><img src=x onerror=alert(2)>`;
 const VALUE = `"><img src=x onerror=alert(3)><script>alert(4)</script>`;
 const SIBLINGS = `[[keyspace]]\nname = "siblings"\nmerge = "siblings"\nreplication = 1\n`;
+const TABLES = `[[keyspace]]\nname = "tables"\nmerge = "tables"\n`;
 
 let browser, cluster, page, errors;
 
@@ -77,7 +78,7 @@ async function type(region, command, reply) {
 
 describe("a development cluster", () => {
   before(async () => {
-    cluster = await dev(readFileSync(new URL("topology.toml", import.meta.url), "utf8") + SIBLINGS);
+    cluster = await dev(readFileSync(new URL("topology.toml", import.meta.url), "utf8") + SIBLINGS + TABLES);
     ({ page, errors } = await open(browser, cluster.url));
   });
   after(async () => {
@@ -281,6 +282,30 @@ describe("a development cluster", () => {
     assert.equal(await element("j2").locator(":focus").count(), 1);
     await page.evaluate(() => (location.hash = "#/keys/dropped/large"));
     await sees("There is no keyspace dropped that you may read.");
+  });
+
+  scenario("a table shows its indexes, pages of items, and the items of one partition key", async () => {
+    const call = async (operation, body) => {
+      const response = await fetch(cluster.url, { method: "POST", headers: { "X-Amz-Target": `DynamoDB_20120810.${operation}` }, body: JSON.stringify({ TableName: "orders", ...body }) });
+      assert.ok(response.ok, await response.text());
+    };
+    const key = (AttributeName) => [{ AttributeName, KeyType: "HASH" }];
+    await call("CreateTable", {
+      BillingMode: "PAY_PER_REQUEST",
+      KeySchema: key("id"),
+      AttributeDefinitions: ["id", VALUE].map((AttributeName) => ({ AttributeName, AttributeType: "S" })),
+      GlobalSecondaryIndexes: [{ IndexName: "other", KeySchema: key(VALUE), Projection: { ProjectionType: "ALL" } }],
+    });
+    await Promise.all([KEY, ...Array(26).keys()].map((id) => call("PutItem", { Item: { id: { S: String(id) }, total: { N: "12345678901234567890.5" } } })));
+    await show(page, "Tables");
+    await page.getByRole("link", { name: "orders" }).click();
+    await sees(`${VALUE} (S)`);
+    await press("Next");
+    await sees("Page 2: 2 items");
+    await page.getByLabel("Partition key").fill(KEY);
+    await press("Search");
+    for (const text of ["Page 1: 1 item", JSON.stringify(KEY), "total: 12345678901234567890.5"]) await sees(text);
+    await isAccessible();
   });
 
   for (const keyspace of ["redis", "strong"]) {
