@@ -15,4 +15,5 @@ mod hostile;
 mod migrate;
 mod redis;
 mod strong;
+mod tables;
 mod upgrade;

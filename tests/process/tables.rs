@@ -1,0 +1,259 @@
+//! Tables on real nodes, while leaders are killed and regions are cut off.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use serde_json::{Value, json};
+
+use crate::harness::{HttpClient, ProcessCluster, assert_has, expect_exit, topology, until};
+
+/// `wide` loses a partition with any node.
+const KEYSPACES: &str = r#"
+[[keyspace]]
+name = "tables"
+merge = "tables"
+
+[[keyspace]]
+name = "wide"
+merge = "tables"
+partitions = 4
+replication = 1
+"#;
+
+/// A client of the table `orders`, which has the key `id`.
+#[derive(Clone)]
+struct Orders {
+    address: String,
+    keyspace: &'static str,
+}
+
+impl Orders {
+    fn at(cluster: &ProcessCluster, node: &str, keyspace: &'static str) -> Self {
+        Self {
+            address: cluster.endpoint(node),
+            keyspace,
+        }
+    }
+
+    fn attempt(&self, (id, number): (u64, u32), operation: &str, mut body: Value) -> (u16, Value) {
+        body["TableName"] = json!("orders");
+        let head = format!(
+            "POST /v1/dynamodb/{}\nx-amz-target: DynamoDB_20120810.{operation}\namz-sdk-invocation-id: {id}\namz-sdk-request: attempt={number}",
+            self.keyspace
+        );
+        let response = HttpClient::connect(&self.address)
+            .unwrap()
+            .send(&head, &body.to_string());
+        (response.status, response.json())
+    }
+
+    /// Retries as an SDK does, after this many earlier attempts.
+    async fn retry(&self, (id, mut attempts): (u64, u32), operation: &str, body: Value) -> Value {
+        let mut last = (0, Value::Null);
+        until(operation, async || {
+            attempts += 1;
+            last = self.attempt((id, attempts), operation, body.clone());
+            last.0 < 500
+        })
+        .await;
+        last.1
+    }
+
+    /// Makes a call that must succeed.
+    async fn call(&self, operation: &str, body: Value) -> Value {
+        let reply = self.retry((fastrand::u64(..), 0), operation, body).await;
+        assert!(reply["__type"].is_null(), "{operation}: {reply}");
+        reply
+    }
+
+    async fn create(&self) {
+        let table = json!({
+            "BillingMode": "PAY_PER_REQUEST",
+            "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+            "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+        });
+        self.call("CreateTable", table).await;
+    }
+
+    async fn create_index(&self) {
+        let index = json!({"IndexName": "by-shop", "KeySchema": [{"AttributeName": "shop", "KeyType": "HASH"}], "Projection": {"ProjectionType": "ALL"}});
+        let change = json!({
+            "AttributeDefinitions": [{"AttributeName": "shop", "AttributeType": "S"}],
+            "GlobalSecondaryIndexUpdates": [{"Create": index}],
+        });
+        self.call("UpdateTable", change).await;
+    }
+
+    /// Writes an item for each character.
+    async fn put(&self, ids: &str, mut item: Value) {
+        for id in ids.chars() {
+            item["id"] = json!({"S": id});
+            self.call("PutItem", json!({"Item": item})).await;
+        }
+    }
+
+    fn query(&self) -> (u16, Value) {
+        let query = json!({"IndexName": "by-shop", "KeyConditionExpression": "shop = :s", "ExpressionAttributeValues": {":s": {"S": "x"}}});
+        self.attempt((0, 1), "Query", query)
+    }
+
+    /// Waits until the index has exactly these items for the shop `x`.
+    async fn finds(&self, ids: &str) {
+        until(&format!("the index has {ids}"), async || {
+            let (_, page) = self.query();
+            let items = page["Items"].as_array().into_iter().flatten();
+            let mut found = Vec::from_iter(items.filter_map(|item| item["id"]["S"].as_str()));
+            found.sort_unstable();
+            found.concat() == ids
+        })
+        .await;
+    }
+
+    /// Adds 1 to a counter, and returns the sum.
+    async fn add(&self, counter: &str, attempts: (u64, u32)) -> u64 {
+        let update = json!({"Key": {"id": {"S": counter}}, "UpdateExpression": "ADD n :n", "ExpressionAttributeValues": {":n": {"N": "1"}}, "ReturnValues": "ALL_NEW"});
+        let reply = self.retry(attempts, "UpdateItem", update).await;
+        reply["Attributes"]["n"]["N"]
+            .as_str()
+            .unwrap()
+            .parse()
+            .unwrap()
+    }
+}
+
+/// Kills the leader of `tables` while a client of another node counts. Returns both nodes.
+async fn count_while_the_leader_dies(
+    cluster: &mut ProcessCluster,
+    counter: &'static str,
+) -> [String; 2] {
+    let mut leader = None;
+    until("there is a leader", async || {
+        leader = cluster.get("us-1", "leaders/tables")["leaders"][0]
+            .as_str()
+            .map(str::to_owned);
+        leader.is_some()
+    })
+    .await;
+    let (leader, others): (Vec<_>, Vec<_>) = cluster
+        .nodes()
+        .into_iter()
+        .partition(|node| Some(cluster.endpoint(node)) == leader);
+    let (sum, is_killed) = (
+        Arc::new(AtomicU64::new(0)),
+        Arc::new(AtomicBool::new(false)),
+    );
+    let (orders, shared) = (
+        Orders::at(cluster, &others[0], "tables"),
+        (Arc::clone(&sum), Arc::clone(&is_killed)),
+    );
+    let runtime = tokio::runtime::Handle::current();
+    let client = std::thread::spawn(move || {
+        let (sum, is_killed) = shared;
+        while !is_killed.load(Relaxed) {
+            let next = sum.fetch_add(1, Relaxed) + 1;
+            assert_eq!(runtime.block_on(orders.add(counter, (next, 0))), next);
+        }
+    });
+    until("the client counts", async || sum.load(Relaxed) > 10).await;
+    cluster.kill(&leader);
+    is_killed.store(true, Relaxed);
+    client.join().unwrap();
+    let orders = Orders::at(cluster, &others[1], "tables");
+    assert_eq!(orders.add(counter, (5, 1)).await, 5, "a late retry");
+    assert_eq!(orders.add(counter, (0, 0)).await, sum.load(Relaxed) + 1);
+    [leader[0].clone(), others[0].clone()]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_counts_once_and_gives_no_short_pages_while_nodes_die() {
+    let text = topology("tables", &[("us", 3)]) + KEYSPACES;
+    let mut cluster = ProcessCluster::launch(&text).await;
+    let wide = Orders::at(&cluster, "us-1", "wide");
+    wide.create().await;
+    wide.create_index().await;
+    wide.put("abcdefgh", json!({"shop": {"S": "x"}})).await;
+    let now_ms = cluster.get("us-1", "cluster")["at_ms"].as_u64().unwrap();
+    wide.put(
+        "z",
+        json!({"shop": {"S": "x"}, "ends": {"N": (now_ms / 1000 - 600).to_string()}}),
+    )
+    .await;
+    wide.finds("abcdefghz").await;
+    wide.call(
+        "UpdateTimeToLive",
+        json!({"TimeToLiveSpecification": {"Enabled": true, "AttributeName": "ends"}}),
+    )
+    .await;
+    Orders::at(&cluster, "us-2", "tables").create().await;
+
+    let [dead, _] = count_while_the_leader_dies(&mut cluster, "first").await;
+    cluster.rejoin(&[dead]).await;
+    let [dead, alive] = count_while_the_leader_dies(&mut cluster, "second").await;
+    let (status, page) = Orders::at(&cluster, &alive, "wide").query();
+    assert_eq!(status, 503, "{page}");
+
+    // With one partition, a keyspace for Redis clients would have the same id.
+    cluster.write(
+        "redis.toml",
+        text.replacen("merge = \"tables\"", "merge = \"redis\"\npartitions = 1", 1),
+    );
+    assert_has(
+        &expect_exit(2, &mut cluster.serve_with(&dead, "redis.toml", "certs")),
+        &["`tables` has data", "`merge`"],
+    );
+    cluster.rejoin(&[dead]).await;
+    wide.finds("abcdefgh").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_share_a_lock_and_an_index_from_the_time_of_a_cut_also_after_a_restart() {
+    let mut cluster =
+        ProcessCluster::launch_dev(&topology("tables", &[("us", 1), ("eu", 1), ("ap", 1)])).await;
+    assert_has(
+        &cluster.succeed("us-1", "keyspace create shop --tables --partitions 2"),
+        &["/v1/dynamodb/shop"],
+    );
+    cluster.succeed("us-1", "keyspace create locks --tables --strong");
+    for command in ["get a", "put a b", "ls", "bench"] {
+        assert_has(
+            &cluster.expect(2, "us-1", &format!("{command} --keyspace shop")),
+            &["DynamoDB"],
+        );
+    }
+
+    let [us, eu] = ["us-1", "eu-1"].map(|node| Orders::at(&cluster, node, "locks"));
+    eu.create().await;
+    let lock =
+        json!({"Item": {"id": {"S": "lock"}}, "ConditionExpression": "attribute_not_exists(id)"});
+    eu.call("PutItem", lock.clone()).await;
+    assert_has(
+        &us.retry((1, 0), "PutItem", lock).await.to_string(),
+        &["ConditionalCheckFailed"],
+    );
+
+    let [us, eu] = ["us-1", "eu-1"].map(|node| Orders::at(&cluster, node, "shop"));
+    eu.create().await;
+    cluster.succeed("us-1", "link cut eu");
+    us.put("abc", json!({"shop": {"S": "x"}})).await;
+    us.create_index().await;
+    eu.put("def", json!({"shop": {"S": "x"}})).await;
+    // This region does not know yet that the attribute must be a string.
+    eu.put("c", json!({"shop": {"N": "1"}})).await;
+    us.finds("abc").await;
+    cluster.succeed("us-1", "link heal");
+    eu.finds("abdef").await;
+
+    cluster.kill(&["dev"]);
+    cluster.start_dev();
+    cluster.ready_all(&cluster.nodes()).await;
+    for node in cluster.nodes() {
+        let orders = Orders::at(&cluster, &node, "shop");
+        orders.finds("abdef").await;
+        assert_eq!(orders.call("Scan", json!({})).await["Count"], 6);
+    }
+    cluster.retry("us-1", "verify").await;
+    until("the items are counted", async || {
+        cluster.get("eu-1", "cluster/keyspaces")["keyspaces"][1]["keys"] == 6
+    })
+    .await;
+}
