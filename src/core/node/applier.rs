@@ -8,7 +8,9 @@ use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::codec::{self, CodingError};
 use crate::replicate::LocalState;
-use crate::state::{Command, HEAD_BYTES_MAX, Records, Reply, State, StateMachine, SweepProgress};
+use crate::state::{
+    Command, HEAD_BYTES_MAX, Records, Reply, SWEEP_BUDGET, State, StateMachine, SweepProgress,
+};
 use crate::store::{ColumnFamily, Disk, Read, Store, StoreError};
 use crate::{PartitionId, Wall};
 
@@ -151,6 +153,7 @@ pub struct Applier {
     /// The partitions that may have records to [convert](Self::convert).
     converting: BTreeSet<PartitionId>,
     head_bytes_max: usize,
+    rebuild_budget: usize,
 }
 
 impl Applier {
@@ -193,6 +196,7 @@ impl Applier {
                 machines,
                 converting,
                 head_bytes_max: HEAD_BYTES_MAX,
+                rebuild_budget: SWEEP_BUDGET,
             },
             found,
         ))
@@ -281,6 +285,14 @@ impl Applier {
         }
     }
 
+    /// Applies [`StateMachine::limit_rebuilds`] to all partitions.
+    pub fn limit_rebuilds(&mut self, items: usize) {
+        self.rebuild_budget = items;
+        for machine in self.machines.values_mut() {
+            machine.limit_rebuilds(items);
+        }
+    }
+
     /// Whether [`Applier::convert`] has something to do.
     pub fn is_converting(&self) -> bool {
         !self.converting.is_empty()
@@ -334,6 +346,7 @@ impl Applier {
     fn reopen(&mut self, partition: PartitionId, store: &impl Read) -> Result<(), StoreError> {
         let mut machine = StateMachine::open(partition, self.partitions, store)?;
         machine.limit_heads(self.head_bytes_max);
+        machine.limit_rebuilds(self.rebuild_budget);
         self.machines.insert(partition, machine);
         Ok(())
     }

@@ -209,6 +209,8 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         if self.is_dropped(key, store)? {
+            // The sender ignores our record, too. So a tombstone that stayed here would keep the regions different.
+            self.replace(key, None, Wall(0), store)?;
             return Ok(Merged {
                 has_changed: false,
                 is_live: false,

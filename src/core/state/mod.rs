@@ -183,6 +183,8 @@ pub struct StateMachine {
     swept: Option<SweptMembers>,
     progress: SweepProgress,
     derivations: Derivations,
+    /// What one step of a table's rebuild or purge spends.
+    rebuild_budget: usize,
     /// The row layout, which may differ between replicas; see [`heads`].
     converted: Converted,
     head_bytes_max: usize,
@@ -204,6 +206,7 @@ impl StateMachine {
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
             derivations: Derivations::default(),
+            rebuild_budget: SWEEP_BUDGET,
             progress: SweepProgress::default(),
             converted: Converted::load(partition, store)?,
             head_bytes_max: HEAD_BYTES_MAX,
@@ -213,6 +216,11 @@ impl StateMachine {
     /// Replaces [`HEAD_BYTES_MAX`], which changes no result.
     pub fn limit_heads(&mut self, bytes_max: usize) {
         self.head_bytes_max = bytes_max;
+    }
+
+    /// Lets tests rebuild and purge tables in steps of this many items. All replicas need the same number.
+    pub fn limit_rebuilds(&mut self, items: usize) {
+        self.rebuild_budget = items;
     }
 
     /// Whether [`StateMachine::convert`] has something to do.

@@ -10,13 +10,15 @@ use crate::{Element, RecordKey, Timestamp, Wall, codec};
 
 /// The format version of encoded definitions.
 const VERSION: u8 = 1;
+/// Generations are multiples of this.
+const GENERATION_STEP: u64 = 1_000;
 /// As in DynamoDB, an item never expires if its time is more than five years in the past. Programs write 0 for "never".
 const EXPIRY_AGE_MICROS_MAX: u64 = 5 * 365 * 86_400 * 1_000_000;
 
 /// Orders the definitions of a name. The default precedes them all, and means that there is none.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct TableVersion {
-    /// When the table was created, in microseconds since 1970. Tables of earlier generations are dropped.
+    /// When the table was created, in microseconds since 1970, rounded up to a millisecond. Tables of earlier generations are dropped.
     pub generation: u64,
     /// Rises with each change of the table.
     pub revision: u32,
@@ -42,10 +44,19 @@ impl TableVersion {
         }
     }
 
+    /// The generation of a table that is created after this version.
+    pub fn next_generation(self, now: Wall) -> u64 {
+        now.0
+            .max(self.generation + 1)
+            .next_multiple_of(GENERATION_STEP)
+    }
+
     /// The timestamp of the definition's record. So the greatest version wins, whichever region has written it last.
+    ///
+    /// It lies in 1970. Otherwise a generation from a wrong clock would hold back the replication of each region that adopts it.
     pub(crate) fn timestamp(self) -> Timestamp {
         Timestamp {
-            micros: self.generation,
+            micros: self.generation / GENERATION_STEP,
             logical: self.revision,
         }
     }
@@ -187,4 +198,67 @@ fn micros_of(value: &[u8]) -> Option<u64> {
     digits.try_fold(0_u64, |sum, digit| {
         sum.checked_mul(10)?.checked_add((digit & 0xf).into())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_positive_number_of_the_last_five_years_or_the_future_is_a_deadline() {
+        let schema = Schema {
+            expiry: Some("t".to_owned()),
+            ..Schema::default()
+        };
+        let written = Timestamp::at(Wall(1_700_000_000_000_000));
+        let cases: [(&str, &[u8], _); 10] = [
+            ("1.8e9", b"N\x81\x8b18", Some(1_800_000_000_000_000)),
+            (
+                "a fraction",
+                b"N\x81\x8b18000000001234567",
+                Some(1_800_000_000_123_456),
+            ),
+            (
+                "five years ago",
+                b"N\x81\x8b154232",
+                Some(1_542_320_000_000_000),
+            ),
+            ("a second earlier", b"N\x81\x8b1542319999", None),
+            (
+                "milliseconds by mistake",
+                b"N\x81\x8e17",
+                Some(1_700_000_000_000_000_000),
+            ),
+            ("1e125", b"N\x81\xff1", None),
+            ("1e-130", b"N\x81\x001", None),
+            ("zero", b"N\x80", None),
+            ("-1.8e9", b"N\x7f\x74\xce\xc7\xff", None),
+            ("a string", b"S1800000000", None),
+        ];
+        for (what, value, micros) in cases {
+            let item = [
+                b"\x01a\x01T\x01t",
+                &[u8::try_from(value.len()).unwrap()][..],
+                value,
+            ]
+            .concat();
+            assert_eq!(schema.deadline(&item, written), micros.map(Wall), "{what}");
+            assert_eq!(Schema::default().deadline(&item, written), None);
+        }
+    }
+
+    #[test]
+    fn a_new_table_wins_against_its_predecessor_whatever_the_clock_says() {
+        let dropped = TableVersion {
+            generation: 5_000,
+            revision: TableVersion::DROPPED,
+        };
+        for now in [0, 5_000, 5_001, 9_999] {
+            let next = TableVersion {
+                generation: dropped.next_generation(Wall(now)),
+                revision: 1,
+            };
+            assert!(next.timestamp() > dropped.timestamp());
+        }
+    }
 }

@@ -155,3 +155,96 @@ pub fn segment_span(segment: u32, count: u32) -> Span {
         to: start(u128::from(segment) + 1),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeBounds as _;
+
+    use super::*;
+
+    /// All short strings of the bytes that the escaping uses, in order.
+    fn values() -> Vec<Vec<u8>> {
+        let bytes = [0, 1, 2, 255];
+        let pairs = bytes
+            .into_iter()
+            .flat_map(|first| bytes.map(|second| vec![first, second]));
+        let mut all = Vec::from_iter(
+            pairs
+                .chain(bytes.map(|byte| vec![byte]))
+                .chain([Vec::new()]),
+        );
+        all.sort();
+        all
+    }
+
+    fn key(partition: &[u8], sort: &[u8]) -> ItemKey {
+        ItemKey {
+            partition: partition.to_vec().into(),
+            sort: sort.to_vec().into(),
+        }
+    }
+
+    #[test]
+    fn positions_sort_like_their_values_and_lead_back_to_their_keys() {
+        let (table, mut positions) = (crate::tables::Definition::missing("t").table, Vec::new());
+        for partition in values() {
+            for key in values().iter().map(|sort| key(&partition, sort)) {
+                let indexed = position(&[b"\0"], &key);
+                assert_eq!(primary_key(&indexed).as_ref(), Some(&key));
+                assert_eq!(primary_key(&position(&[], &key)).as_ref(), Some(&key));
+                assert_eq!(ItemKey::of_record(&key.record(&table)), Some(("t", 0, key)));
+                positions.push(indexed);
+            }
+        }
+        assert!(positions.is_sorted_by(|one, next| one < next));
+    }
+
+    #[test]
+    fn the_span_of_a_query_has_exactly_its_items() {
+        let check = |range: SortRange, is_wanted: &dyn Fn(&Vec<u8>) -> bool| {
+            let span = query_span(b"p", &range);
+            for sort in values() {
+                let [primary, secondary] = [
+                    position(&[], &key(b"p", &sort)),
+                    position(&[b"p", &sort], &key(b"\xff", b"")),
+                ];
+                assert_eq!(
+                    [span.contains(&primary), span.contains(&secondary)],
+                    [is_wanted(&sort); 2],
+                    "{sort:?} in {range:?}"
+                );
+                assert!(!span.contains(&position(&[], &key(b"p\0", &sort))));
+            }
+        };
+        for value in values() {
+            check(SortRange::Prefix(value.clone()), &|sort| {
+                sort.starts_with(&value)
+            });
+            let bounds = [
+                Bound::Included(value.clone()),
+                Bound::Excluded(value),
+                Bound::Unbounded,
+            ];
+            for (lower, upper) in bounds
+                .iter()
+                .flat_map(|lower| bounds.iter().map(move |upper| (lower, upper)))
+            {
+                let range = (lower.clone(), upper.clone());
+                check(SortRange::Between(lower.clone(), upper.clone()), &|sort| {
+                    range.contains(sort)
+                });
+            }
+        }
+    }
+
+    #[test]
+    fn segments_have_no_gaps() {
+        for count in [1, 2, 3, 1_000] {
+            let mut next = Some(vec![0; 8]);
+            for Span { from, to } in (0..count).map(|segment| segment_span(segment, count)) {
+                assert_eq!(std::mem::replace(&mut next, to), Some(from));
+            }
+            assert_eq!(next, None);
+        }
+    }
+}

@@ -134,7 +134,7 @@ fn next_version(present: TableVersion, request: u128, round: &EvalRound) -> Tabl
     let (generation, revision) = if present.is_live() {
         (present.generation, present.revision)
     } else {
-        (round.time.now.0.max(present.generation + 1), 0)
+        (present.next_generation(round.time.now), 0)
     };
     let low_bits = u32::try_from(request & u128::from(REVISION_REQUEST_BITS)).unwrap_or(0);
     let revision = (revision | REVISION_REQUEST_BITS).saturating_add(1 + low_bits);

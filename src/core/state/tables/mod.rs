@@ -8,6 +8,8 @@
 mod read;
 mod rebuild;
 mod rows;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::state::index::names_in;
-use crate::state::sweep::{SWEEP_BUDGET, sweep_cost};
+use crate::state::sweep::sweep_cost;
 use crate::state::{StateMachine, names};
 use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
 use crate::tables::{Definition, IndexKey, Schema, TableVersion, split_key, table_prefix};
@@ -127,7 +127,8 @@ impl StateMachine {
 
     fn purge_some(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
         let cursor = &mut self.derivations.open(self.partition, prefix, store)?.purged;
-        let (items, is_left) = next_items(self.partition, prefix, cursor, store)?;
+        let (items, is_left) =
+            next_items(self.partition, prefix, (cursor, self.rebuild_budget), store)?;
         for found in items {
             self.replace(&found.location.record(), None, Wall(0), store)?;
         }
@@ -148,7 +149,8 @@ impl StateMachine {
         let Some(mut rebuild) = derivation.rebuild.take() else {
             return Ok(false);
         };
-        let (items, is_left) = next_items(partition, prefix, &mut rebuild.cursor, store)?;
+        let step = (&mut rebuild.cursor, self.rebuild_budget);
+        let (items, is_left) = next_items(partition, prefix, step, store)?;
         for found in items {
             let rows = |schema| {
                 found
@@ -174,7 +176,7 @@ impl StateMachine {
 fn next_items(
     partition: PartitionId,
     prefix: &Bytes,
-    cursor: &mut Vec<u8>,
+    (cursor, budget): (&mut Vec<u8>, usize),
     store: &impl Read,
 ) -> Result<(Vec<Indexed>, bool), StoreError> {
     let (mut items, mut spent) = (Vec::new(), 0);
@@ -187,8 +189,8 @@ fn next_items(
         position.clone_into(cursor);
         spent += sweep_cost(&Element::Value, found.item.len());
         items.push(found);
-        continue_if(spent < SWEEP_BUDGET)
+        continue_if(spent < budget)
     };
     scan_index(partition, prefix, range, store, &mut visit)?;
-    Ok((items, spent >= SWEEP_BUDGET))
+    Ok((items, spent >= budget))
 }

@@ -1,0 +1,262 @@
+//! The formats of tables, their scrub, and merges. The region simulator tests the rest.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use sterna_consensus::Position;
+
+use crate::state::{audit, names, read_record};
+use crate::tables::{
+    ActionResult, Definition, Effect, IndexKey, ItemKey, KeyAttribute, Schema, TableOutcome,
+    TableRef, TableVersion,
+};
+use crate::{
+    ColumnFamily, Command, KeyspaceId, Memory, Origin, PartitionId, Read as _, RecordKey, RegionId,
+    Rules, Span, StateMachine, Store as _, Timestamp, Wall, Write, WriteOp, codec,
+};
+
+const PARTITION: PartitionId = PartitionId {
+    keyspace: KeyspaceId(1),
+    index: 0xC001,
+};
+const NOW: u64 = 1_700_000_000_000_000;
+/// `a` is the string "x\0", and `t` is the number 1,800,000,000.
+const ITEM: &[u8] = b"\x01a\x03Sx\0\x01t\x05N\x81\x8b18";
+
+struct Replica {
+    machine: StateMachine,
+    store: Memory,
+}
+
+impl Replica {
+    fn new(region: u32) -> Self {
+        let store = Memory::default();
+        let mut replica = Self {
+            machine: StateMachine::open(PARTITION, 1, &store).unwrap(),
+            store,
+        };
+        replica.machine.limit_rebuilds(1);
+        let origin = Origin {
+            region: RegionId(region),
+            incarnation: 1,
+        };
+        replica.apply(&Command::StartIncarnation { origin });
+        replica.apply(&Command::Raise { cluster_version: 8 });
+        replica
+    }
+
+    fn apply(&mut self, command: &Command) {
+        let at = Position {
+            term: 1,
+            index: self.machine.state().last_applied.index + 1,
+        };
+        self.machine.apply(at, command, &mut self.store).unwrap();
+        self.machine.save(&mut self.store);
+    }
+
+    fn repair_from(&mut self, other: &Self, key: RecordKey) {
+        let record = read_record(PARTITION.records(), &key, &other.store).unwrap();
+        let mut sender = other.machine.state().coverage.clone();
+        sender
+            .incarnations
+            .extend(&self.machine.state().coverage.incarnations);
+        self.apply(&Command::Repair {
+            records: vec![(key, record)],
+            sender,
+            rules: Rules::default(),
+        });
+    }
+
+    /// The records, and the rows with one of these tags.
+    fn rows(&self, tags: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        let mut rows = BTreeMap::new();
+        let meta = tags
+            .iter()
+            .map(|tag| (ColumnFamily::Meta, Span::prefix(&[*tag])));
+        for (space, span) in meta.chain([(ColumnFamily::Records, Span::prefix(&[]))]) {
+            let read = self.store.range(space, &span, &mut |name, value| {
+                rows.insert(name.to_vec(), value.to_vec());
+                ControlFlow::Continue(())
+            });
+            read.unwrap();
+        }
+        rows
+    }
+}
+
+fn write(effects: Vec<Effect>) -> Command {
+    let writes = vec![Write::new(Bytes::new(), WriteOp::Tables(effects))];
+    Command::Write {
+        clock: Timestamp::at(Wall(NOW)),
+        rules: Rules::default(),
+        writes,
+    }
+}
+
+/// From revision 2 on, the table has an index and expiry.
+fn definition(revision: u32) -> Definition {
+    let index = IndexKey(vec![KeyAttribute {
+        name: "a".to_owned(),
+        kind: b'S',
+        bytes_max: 2_048,
+    }]);
+    let schema = Schema {
+        indexes: [index].into(),
+        expiry: Some("t".to_owned()),
+    };
+    Definition {
+        table: TableRef {
+            name: "orders".to_owned(),
+            version: TableVersion {
+                generation: NOW,
+                revision,
+            },
+        },
+        request: 7,
+        schema: if revision > 1 {
+            schema
+        } else {
+            Schema::default()
+        },
+        description: "{}".into(),
+    }
+}
+
+fn define(revision: u32) -> Command {
+    write(vec![Effect::Define(definition(revision))])
+}
+
+fn key(number: u8) -> RecordKey {
+    ItemKey {
+        partition: "Sp".into(),
+        sort: vec![b'B', number].into(),
+    }
+    .record(&definition(1).table)
+}
+
+fn put_items(count: u8) -> Command {
+    write(
+        (0..count)
+            .map(|number| Effect::Item(key(number), Some(ITEM.into())))
+            .collect(),
+    )
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The file has each log entry, and then the rows that it deletes and writes.
+#[test]
+fn log_entries_and_rows_have_their_recorded_bytes() {
+    let done = ActionResult::Done {
+        attributes: Some(ITEM.into()),
+        bytes: 14,
+    };
+    let results = vec![
+        done,
+        ActionResult::ConditionFailed(None),
+        ActionResult::Invalid("why".to_owned()),
+    ];
+    let remember = |id, outcome: TableOutcome| {
+        Effect::Remember(id, codec::encode(1, &(9_u64, outcome)).unwrap().into())
+    };
+    let log = [
+        define(1),
+        put_items(4),
+        define(2),
+        Command::Sweep,
+        write(vec![Effect::Expire(key(0)), Effect::Item(key(3), None)]),
+        Command::Sweep,
+        Command::Sweep,
+        write(vec![
+            remember(1, TableOutcome::Written(results)),
+            remember(2, TableOutcome::TooLarge(1)),
+        ]),
+        define(TableVersion::DROPPING),
+        Command::Sweep,
+        define(TableVersion::DROPPED),
+    ];
+    let (mut replica, mut text, mut before) = (
+        Replica::new(1),
+        String::new(),
+        BTreeMap::<Vec<u8>, _>::new(),
+    );
+    for command in log {
+        let entry = codec::encode(1, &command).unwrap();
+        replica.apply(&codec::decode(1, &entry).unwrap());
+        let after = replica.rows(b"ADEITUX");
+        writeln!(text, "{}", hex(&entry)).unwrap();
+        for name in before.keys().filter(|name| !after.contains_key(*name)) {
+            writeln!(text, "  - {}", hex(name)).unwrap();
+        }
+        for (name, value) in after
+            .iter()
+            .filter(|(name, value)| before.get(*name) != Some(*value))
+        {
+            writeln!(text, "  + {}={}", hex(name), hex(value)).unwrap();
+        }
+        before = after;
+    }
+    assert!(
+        text == include_str!("../../../../tests/fixtures/level-8-tables.txt"),
+        "the bytes are now:\n{text}"
+    );
+}
+
+#[test]
+fn the_scrub_finds_a_missing_or_surplus_row_also_during_a_rebuild() {
+    let mut replica = Replica::new(1);
+    for command in [define(1), put_items(3), define(2)] {
+        replica.apply(&command);
+    }
+    let is_sound =
+        |store: &Memory| audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(())).is_ok();
+    assert!(is_sound(&replica.store));
+    let mut derived = replica.rows(b"DX");
+    derived.retain(|name, _| names::is_derived(name));
+    // The rebuild has reached one of the three items.
+    assert_eq!(derived.len(), 5);
+    for name in derived.into_keys() {
+        let surplus = [&name[..], b"x"].concat();
+        for (name, value) in [(name, None), (surplus, Some(Bytes::new()))] {
+            let mut store = replica.store.clone();
+            store.set(ColumnFamily::Meta, name.clone(), value);
+            assert!(!is_sound(&store), "{name:?}");
+        }
+    }
+}
+
+/// Regions adopt definitions directly, and hold back messages with timestamps from the future.
+#[test]
+fn a_table_that_was_created_with_a_wrong_clock_has_no_future_timestamp() {
+    let (mut sender, mut receiver, mut definition) =
+        (Replica::new(1), Replica::new(2), definition(1));
+    definition.table.version.generation = 2 * NOW;
+    sender.apply(&write(vec![Effect::Define(definition.clone())]));
+    receiver.repair_from(&sender, Definition::key("orders"));
+    assert_eq!(
+        super::definition(PARTITION, "orders", &receiver.store),
+        Ok(definition)
+    );
+    assert!(receiver.machine.state().closed_timestamp.micros <= NOW);
+}
+
+/// No collection removes it while a third region is away, or if its change was lost.
+#[test]
+fn anti_entropy_removes_a_tombstone_of_a_dropped_table_that_the_other_region_ignores() {
+    let (mut one, mut other) = (Replica::new(1), Replica::new(2));
+    for command in [
+        define(1),
+        write(vec![Effect::Item(key(0), None)]),
+        define(TableVersion::DROPPING),
+    ] {
+        one.apply(&command);
+    }
+    other.repair_from(&one, Definition::key("orders"));
+    other.repair_from(&one, key(0));
+    one.repair_from(&other, key(0));
+    assert_eq!(one.rows(b""), other.rows(b""));
+}
