@@ -4,3 +4,5 @@
 pub mod history;
 pub mod mutation;
 pub mod programs;
+#[cfg(feature = "tables")]
+pub mod tables;

@@ -13,7 +13,7 @@ use sterna_core::{
 };
 use sterna_test_support::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
 
-use crate::layout::{CACHE, KEYSPACE, TASKS, partition_count, partitions_of};
+use crate::layout::{CACHE, KEYSPACE, TABLES, TASKS, partition_count, partitions_of};
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
 use crate::strong::{self, Strong};
 use crate::{cache, tasks};
@@ -105,6 +105,9 @@ impl Simulation {
         let region = self.region_of(id);
         if self.regions.is_absent(region) {
             return Ok(());
+        }
+        if self.layout.keyspaces.contains_key(&TABLES) && self.rng.bool() {
+            return self.call_tables(id, self.clients.must_succeed);
         }
         let key = self.rng.choice(keys()).unwrap_or_default();
         self.clients.last_request += 1;

@@ -18,6 +18,8 @@ pub(crate) const TASKS: KeyspaceId = KeyspaceId(2);
 pub(crate) const QUEUES: KeyspaceId = KeyspaceId(20);
 /// It has a limit. Half of the layouts with own partitions have it.
 pub(crate) const CACHE: KeyspaceId = KeyspaceId(50);
+/// It has tables.
+pub(crate) const TABLES: KeyspaceId = KeyspaceId(70);
 
 /// Draws one to five regions. More regions have fewer nodes, to limit the duration of a run.
 pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
@@ -109,7 +111,8 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
 
 /// The partitions that clients use.
 pub(crate) fn partitions(layout: &Layout) -> impl Iterator<Item = PartitionId> + use<> {
-    let all = [KEYSPACE, TASKS, QUEUES, CACHE].map(|keyspace| partitions_of(layout, keyspace));
+    let all =
+        [KEYSPACE, TASKS, QUEUES, CACHE, TABLES].map(|keyspace| partitions_of(layout, keyspace));
     all.into_iter().flatten()
 }
 

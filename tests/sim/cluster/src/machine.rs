@@ -1,6 +1,7 @@
 //! A simulated machine: a disk, and a process that may be down.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -133,6 +134,8 @@ pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) applier: Applier,
     pub(crate) evaluator: Evaluator,
+    pub(crate) table_evaluator: sterna_tables::Evaluator,
+    pub(crate) table_cache: Arc<sterna_tables::TableCache>,
     pub(crate) tasks: Vec<StoreOp>,
     /// When the writer has started its current batch.
     pub(crate) writer_busy_since: Option<u64>,

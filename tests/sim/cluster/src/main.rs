@@ -11,6 +11,7 @@ mod mutants;
 mod regions;
 mod simulation;
 mod strong;
+mod tables;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -32,7 +33,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// region never returns. In every fourth seed they have their own numbers of partitions, and Redis keys go by slots.
 ///
 /// Half of the seeds have Redis connections, whose replies must be true: nothing is done twice, late or by half. In half, the
-/// evaluator treats nearly all keys as large.
+/// evaluator treats nearly all keys as large. A fifth of the seeds have tables, whose clients retry as an SDK does.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -52,6 +53,9 @@ struct Arguments {
     /// Give all seeds Redis connections.
     #[arg(long)]
     connections: bool,
+    /// Give all seeds tables.
+    #[arg(long)]
+    tables: bool,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -72,6 +76,7 @@ fn main() -> ExitCode {
         strong,
         partitions,
         connections,
+        tables,
         trace,
         record,
         without_rules,
@@ -88,6 +93,9 @@ fn main() -> ExitCode {
         }
         if connections {
             drawn = drawn.with_connections();
+        }
+        if tables {
+            drawn = drawn.with_tables();
         }
         match simulation::run_seed(drawn, trace, &mut recorded) {
             Ok(outcomes) => {
@@ -135,7 +143,8 @@ mod tests {
             Seed::new(720_079, false).with_connections(),
         ];
         let strong = (100..170).map(|seed| Seed::new(seed, true));
-        for seed in usual.chain(trims).chain(strong) {
+        let tables = (80..92).map(|seed| Seed::new(seed, seed % 4 == 0));
+        for seed in usual.chain(trims).chain(strong).chain(tables) {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {
                     for (what, count) in counts {
@@ -161,6 +170,7 @@ mod tests {
             "denied",
             "evaluated in further partitions",
             "evicted",
+            "failed table conditions",
             "followed claims",
             "frozen processes",
             "full disks",
@@ -175,8 +185,10 @@ mod tests {
             "regions removed",
             "regions without stores",
             "replaced",
+            "retried table writes",
             "snapshots",
             "stopped nodes",
+            "table reads",
             "unknown",
             "wiped disks",
             "wrong clocks",

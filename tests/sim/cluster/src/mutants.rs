@@ -243,4 +243,22 @@ const RULES: &[Rule] = &[
         "region.chain([&RegionId::ALL])",
         "region",
     ),
+    rule(
+        "tables: a successful write is remembered",
+        "../tables/evaluator/mod.rs",
+        "Some(success_id)",
+        "None",
+    ),
+    rule(
+        "tables: the failure of a retry is final",
+        "../tables/evaluator/mod.rs",
+        "is_retry.then_some(request)",
+        "None",
+    ),
+    rule(
+        "tables: snapshots have the unfinished rebuilds",
+        "state/names.rs",
+        "        UNFINISHED_TABLE,\n",
+        "",
+    ),
 ];

@@ -185,6 +185,7 @@ impl Simulation {
             returns_at: self.now + self.rng.u64(0..2 * SECOND),
         });
         self.announce_layout();
+        self.tables.on_region_removed(region);
         self.count("regions removed");
         Ok(())
     }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use fastrand::Rng;
 use sterna_consensus::{Config, WriteId};
 use sterna_core::codec;
-use sterna_core::evaluation::{EvalRound, Evaluate as _};
+use sterna_core::evaluation::{EvalRound, Evaluate};
 use sterna_core::node::{
     self, Applied, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node,
     NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId,
@@ -21,10 +22,11 @@ use sterna_test_support::history::SimResult;
 use crate::clients::Clients;
 use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
-use crate::layout::{QUEUES, TASKS, draw_layout, partitions};
+use crate::layout::{QUEUES, TABLES, TASKS, draw_layout, partitions};
 use crate::machine::{Disk, Machine, Process, Transfer};
 use crate::regions::RegionChanges;
 use crate::strong::Strong;
+use crate::tables::{self, Tables};
 
 /// The start of simulated time, in microseconds.
 pub(crate) const BEGIN: u64 = 1_000_000_000_000;
@@ -57,6 +59,8 @@ enum Event {
     ReadSnapshot(PartitionId, NodeId, u32),
     /// The Redis connection with this number goes on.
     Connection(usize),
+    /// The coordinators of tables go on.
+    Tables,
 }
 
 pub(crate) struct Simulation {
@@ -73,6 +77,7 @@ pub(crate) struct Simulation {
     pub(crate) regions: RegionChanges,
     pub(crate) clients: Clients,
     pub(crate) connections: Connections,
+    pub(crate) tables: Tables,
     /// The evaluators treat nearly all keys as large.
     is_tiny: bool,
     /// If the keyspaces of the clients are strong.
@@ -98,6 +103,7 @@ pub(crate) struct Seed {
     /// The keyspaces have the option `partitions`.
     has_own_partitions: bool,
     has_connections: bool,
+    has_tables: bool,
 }
 
 impl Seed {
@@ -108,12 +114,20 @@ impl Seed {
             // Every fourth seed. A third of them is strong.
             has_own_partitions: matches!(number % 12, 3 | 4 | 10),
             has_connections: number % 24 >= 12,
+            has_tables: number % 100 >= 80,
         }
     }
 
     pub(crate) fn with_connections(self) -> Self {
         Self {
             has_connections: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn with_tables(self) -> Self {
+        Self {
+            has_tables: true,
             ..self
         }
     }
@@ -195,7 +209,7 @@ impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
         let mut layout = Layout {
-            cluster_version: if seed.has_own_partitions || seed.has_connections {
+            cluster_version: if seed.has_own_partitions || seed.has_connections || seed.has_tables {
                 CLUSTER_VERSION
             } else {
                 first_version(seed.number)
@@ -207,6 +221,9 @@ impl Simulation {
             layout
                 .keyspaces
                 .extend(placed.map(|placed| (QUEUES, placed)));
+        }
+        if seed.has_tables {
+            tables::add_keyspace(&mut layout, &mut rng);
         }
         let strong = seed.is_strong.then(|| Strong::draw(&mut layout, &mut rng));
         let machines = layout.nodes.iter().map(|(&id, &region)| {
@@ -244,6 +261,7 @@ impl Simulation {
             regions: RegionChanges::default(),
             clients: Clients::new(BEGIN),
             connections: Connections::default(),
+            tables: Tables::default(),
             is_tiny: rng.bool(),
             strong,
             states: BTreeMap::new(),
@@ -420,10 +438,12 @@ impl Simulation {
                 let Some(process) = &mut machine.process else {
                     return Ok(());
                 };
-                let evaluation =
-                    process
-                        .evaluator
-                        .evaluate(partition, number, *batch, &machine.disk);
+                let evaluator: &mut dyn Evaluate = if partition.keyspace == TABLES {
+                    &mut process.table_evaluator
+                } else {
+                    &mut process.evaluator
+                };
+                let evaluation = evaluator.evaluate(partition, number, *batch, &machine.disk);
                 let evaluation = evaluation.map_err(|error| error.to_string())?;
                 self.input(id, Input::Evaluated(number, partition, evaluation))
             }
@@ -431,6 +451,7 @@ impl Simulation {
                 self.read_snapshot(id, partition, to, chunk)
             }
             Event::Connection(number) => self.drive_connection(number),
+            Event::Tables => self.drive_tables(id),
         }
     }
 
@@ -485,6 +506,10 @@ impl Simulation {
                 }
                 Output::Reply(attempt, outcome) if self.connections.has_attempt(attempt) => {
                     self.on_attempt_ended(id, attempt, outcome);
+                }
+                Output::Reply(request, outcome) if self.tables.has_request(id, request) => {
+                    self.tables.on_reply(id, request, outcome);
+                    self.schedule_within(100, id, Event::Tables);
                 }
                 Output::Reply(send_request, outcome) => {
                     self.on_reply(id, send_request, &outcome)?;
@@ -677,7 +702,8 @@ impl Simulation {
             let is_strong = self.layout.is_strong(done.partition.keyspace);
             let group = if is_strong { RegionId::ALL } else { region };
             let key = (group, done.partition, done.state.last_applied.index);
-            if done.root != *self.states.entry(key).or_insert(done.root) {
+            let hash = done.root ^ tables::hash_rows(done.partition, &self.machine(id)?.disk)?;
+            if hash != *self.states.entry(key).or_insert(hash) {
                 return Err(format!(
                     "{} differs from the other replicas at {key:?}",
                     id.0
@@ -777,6 +803,7 @@ impl Simulation {
         let (node, mut applier) = opened.map_err(|error| error.to_string())?;
         let region = machine.region;
         applier.limit_heads(self.rng.choice([0, 100, 300, HEAD_BYTES_MAX]).unwrap_or(0));
+        applier.limit_rebuilds(1);
         let found: Vec<_> = partitions(&self.layout)
             .filter_map(|partition| node.applied(partition).cloned())
             .collect();
@@ -802,6 +829,8 @@ impl Simulation {
             node,
             applier,
             evaluator: Evaluator::default().with_sizes(sizes),
+            table_evaluator: sterna_tables::Evaluator::default(),
+            table_cache: Arc::default(),
             tasks: Vec::new(),
             writer_busy_since: None,
             log_queue: Vec::new(),
@@ -896,6 +925,7 @@ impl Simulation {
             }
         }
         self.end_connections(id)?;
+        self.tables.on_process_ended(id);
         self.on_lost_client(id)
     }
 
@@ -932,11 +962,13 @@ impl Simulation {
             self.run(100 * MILLISECOND)?;
             let is_quiet = self.clients.unanswered().is_none()
                 && self.connections.are_idle()
+                && self.tables.are_idle()
                 && self.regions.are_complete();
             if is_quiet && self.is_equal() && self.is_within_limit() {
                 self.count_evictions();
                 self.audit()?;
                 self.check_queues()?;
+                self.check_tables()?;
                 return self.check_history();
             }
         }
@@ -948,6 +980,9 @@ impl Simulation {
         }
         if !self.connections.are_idle() {
             return Err("a connection waits for ever".to_owned());
+        }
+        if !self.tables.are_idle() {
+            return Err("a coordinator waits for ever".to_owned());
         }
         Err(format!("the regions still differ: {}", self.describe()))
     }

@@ -7,6 +7,7 @@ mod mutants;
 mod network;
 mod reader;
 mod simulation;
+mod tables;
 
 use std::process::ExitCode;
 
@@ -22,7 +23,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// recovered from an old state. When all faults have ended, all regions must be equal and match the history of
 /// acknowledged writes.
 ///
-/// Each seed runs twice: with writes of HTTP clients, and with commands of Redis clients.
+/// Each seed runs three times: with writes of HTTP clients, with commands of Redis clients, and with tables in up to four partitions.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 struct Arguments {
@@ -41,7 +42,7 @@ struct Arguments {
     /// Run only the clients of this protocol.
     #[arg(long, value_enum)]
     only: Option<Protocol>,
-    /// Remove one rule for the life of Redis keys at a time from a copy of the source, and count the seeds that fail
+    /// Remove one rule for Redis keys or tables at a time from a copy of the source, and count the seeds that fail
     /// without it. With NAME, only rules whose name contains it.
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
     without_rules: Option<String>,
@@ -51,6 +52,7 @@ struct Arguments {
 enum Protocol {
     Http,
     Redis,
+    Tables,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
@@ -76,7 +78,10 @@ fn main() -> ExitCode {
         let result = match only {
             Some(Protocol::Http) => simulation::run_seed(seed, output),
             Some(Protocol::Redis) => keys::run_seed(seed, output),
-            None => keys::run_seed(seed, output).and_then(|()| simulation::run_seed(seed, output)),
+            Some(Protocol::Tables) => tables::run_seed(seed, output),
+            None => [keys::run_seed, simulation::run_seed, tables::run_seed]
+                .iter()
+                .try_for_each(|run| run(seed, output)),
         };
         if let Err(why) = result {
             failed += 1;

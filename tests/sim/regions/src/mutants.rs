@@ -1,4 +1,4 @@
-//! The rules for the life of a Redis key that `--without-rules` removes, one at a time. The numbers are those in
+//! The rules for the life of a Redis key, and for tables, that `--without-rules` removes, one at a time. The numbers are those in
 //! `docs/internals/replication.md`. Some need `--seeds 3000`. Clauses that seeds rarely reach have tests in `keys/tests.rs`.
 
 use sterna_test_support::mutation::{Mutants, Rule, rule};
@@ -237,5 +237,107 @@ const RULES: &[Rule] = &[
         "core/state/cache.rs",
         "!is_known",
         "false",
+    ),
+    rule(
+        "tables: an unknown table does not count as dropped",
+        "core/state/tables/mod.rs",
+        "version.has_dropped(generation)",
+        "version.has_dropped(generation) || version.generation < generation",
+    ),
+    rule(
+        "tables: writes follow the cursor of a rebuild",
+        "core/state/tables/mod.rs",
+        "derivation.schema_at(&location)",
+        "derivation.rebuild.as_ref().map_or(&derivation.schema, |it| &it.new)",
+    ),
+    rule(
+        "tables: a definition waits for the running rebuild",
+        "core/state/tables/rebuild.rs",
+        "running.or_else(|| Rebuild::between(old, &schema))",
+        "running.map(|it| Rebuild { new: schema.clone(), ..it }).or(Rebuild::between(old, &schema))",
+    ),
+    rule(
+        "tables: an expiry removes only its version",
+        "tables/evaluator/mod.rs",
+        "Effect::Expire(key)",
+        "Effect::Item(key, None)",
+    ),
+    rule(
+        "tables: an outdated deadline removes nothing",
+        "tables/evaluator/mod.rs",
+        "definition.schema.deadline(&item, written) == Some(deadline.at)",
+        "true",
+    ),
+    rule(
+        "tables: an index does not answer while it is built",
+        "core/state/tables/rows.rs",
+        "has(&it.old) && has(&it.new)",
+        "has(&it.new)",
+    ),
+    rule(
+        "tables: a name is free when all partitions have the drop",
+        "tables/coordinator/catalog.rs",
+        "self.copy(&definition, &regions).await.is_err()",
+        "false",
+    ),
+    rule(
+        "tables: a write names the version of its table",
+        "tables/evaluator/mod.rs",
+        "definition.table.version != action.table.version",
+        "definition.table.version < action.table.version",
+    ),
+    rule(
+        "tables: a page does not pass a short answer",
+        "tables/coordinator/range.rs",
+        "it.rows.is_empty() && it.rest.is_some()",
+        "page.items.is_empty()",
+    ),
+    rule(
+        "tables: the items of a transaction share a timestamp",
+        "core/state/tables/mod.rs",
+        "change.version(replaced, item.clone())",
+        "{ change.timestamp = change.timestamp.next(); change.version(replaced, item.clone()) }",
+    ),
+    rule(
+        "tables: merges ignore the items of dropped tables",
+        "core/state/merge.rs",
+        "self.is_dropped(key, store)?",
+        "false",
+    ),
+    rule(
+        "tables: leaders repair definitions",
+        "tables/coordinator/catalog.rs",
+        "partition == 0",
+        "true",
+    ),
+    rule(
+        "tables: a retry gets the remembered response",
+        "tables/evaluator/overlay.rs",
+        "tables::response(self.partition, id, self.store)",
+        "Ok(None)",
+    ),
+    rule(
+        "tables: the evaluator sees its unapplied items",
+        "tables/evaluator/overlay.rs",
+        "drop(items.insert(key, (self.round, item)))",
+        "()",
+    ),
+    rule(
+        "tables: the evaluator sees its unapplied expiries",
+        "tables/evaluator/overlay.rs",
+        "drop(items.insert(key, (self.round, None)))",
+        "()",
+    ),
+    rule(
+        "tables: the evaluator sees its unapplied definitions",
+        "tables/evaluator/overlay.rs",
+        "drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))))",
+        "()",
+    ),
+    rule(
+        "tables: the evaluator sees its unapplied responses",
+        "tables/evaluator/overlay.rs",
+        "drop(responses.insert(id, (self.round, response)))",
+        "()",
     ),
 ];

@@ -23,7 +23,7 @@ pub(super) const PARTITION: PartitionId = PartitionId {
 };
 
 /// A round without command batches, for an evaluator that knows nothing yet.
-pub(super) fn round(region: RegionId, time: KeyTime) -> EvalRound {
+pub(crate) fn round(region: RegionId, time: KeyTime) -> EvalRound {
     EvalRound {
         region,
         tasks: Vec::new(),

@@ -18,6 +18,7 @@ use sterna_core::{CLUSTER_VERSION, Eviction, Feature};
 
 use crate::network::{Network, Output, SimResult, settings};
 
+pub(crate) use client::round;
 use client::{Kind, PARTITION};
 use commands::Commands;
 use regions::Regions;

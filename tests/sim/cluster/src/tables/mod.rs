@@ -1,0 +1,278 @@
+//! Clients of tables. The real coordinator serves them, and they retry as an SDK does: on any node, and also while their previous
+//! attempt still runs. What they ask and must see is in [`bank`].
+
+mod bank;
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::ControlFlow;
+
+use fastrand::Rng;
+use sterna_core::node::{Input, Layout, RequestId};
+use sterna_core::{
+    ColumnFamily, Duration, KeyspaceKind, NodeId, Outcome, PartitionId, Read, RegionId, Request,
+    Session, Span, Time, WhenBehind,
+};
+use sterna_tables::{Attempt, Error, ErrorKind};
+use sterna_test_support::history::SimResult;
+use sterna_test_support::tables::{self, Call, Keyspace, Responder};
+
+use crate::layout::{KEYSPACE, TABLES, partition_count, partitions_of};
+use crate::simulation::{BEGIN, SECOND, Simulation};
+
+use bank::{Answer, Ledger, Work};
+
+/// The requests of other clients have lower numbers.
+const FIRST_REQUEST: u64 = 1 << 50;
+const DECIDING_REGION: RegionId = RegionId(1);
+const ATTEMPTS_MAX: u8 = 5;
+
+/// A call without a final answer.
+struct Client {
+    /// See [`Simulation::group_of`].
+    group: RegionId,
+    work: Work,
+    began: u64,
+    attempts: u8,
+    must_succeed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Tables {
+    clients: BTreeMap<u64, Client>,
+    /// The running coordinators, by node, call and attempt.
+    attempts: BTreeMap<(NodeId, u64, u8), Call<Answer>>,
+    requests: BTreeMap<(NodeId, RequestId), Responder>,
+    last_call: u64,
+    last_request: u64,
+    ledger: Ledger,
+}
+
+impl Tables {
+    pub(crate) fn has_request(&self, node: NodeId, id: RequestId) -> bool {
+        self.requests.contains_key(&(node, id))
+    }
+
+    pub(crate) fn on_reply(&mut self, node: NodeId, id: RequestId, outcome: Outcome) {
+        self.requests
+            .remove(&(node, id))
+            .unwrap_or_default()
+            .send(outcome);
+    }
+
+    pub(crate) fn on_process_ended(&mut self, node: NodeId) {
+        self.attempts.retain(|(at, ..), _| *at != node);
+        self.requests.retain(|(at, _), _| *at != node);
+    }
+
+    /// A region that leaves forgets its responses, so its clients must not retry when it returns.
+    pub(crate) fn on_region_removed(&mut self, region: RegionId) {
+        self.clients.retain(|_, client| client.group != region);
+    }
+
+    pub(crate) fn are_idle(&self) -> bool {
+        self.attempts.is_empty()
+    }
+}
+
+/// Adds a keyspace for tables, with the replicas of the first keyspace.
+pub(crate) fn add_keyspace(layout: &mut Layout, rng: &mut Rng) {
+    if let Some(mut keyspace) = layout.keyspaces.get(&KEYSPACE).cloned() {
+        let indexes = PartitionId::indexes(KeyspaceKind::Tables, rng.u16(1..=2));
+        keyspace.replicas = indexes
+            .zip(keyspace.replicas.values().cloned().cycle())
+            .collect();
+        layout.keyspaces.insert(TABLES, keyspace);
+    }
+}
+
+/// A hash of what the replicas of a partition for tables must share, but their digest lacks: derived rows, and responses.
+pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<u128> {
+    let mut hasher = DefaultHasher::new();
+    for tag in b"ADEITUX".iter().filter(|_| partition.keyspace == TABLES) {
+        let prefix = [
+            &[*tag][..],
+            &TABLES.0.to_be_bytes(),
+            &partition.index.to_be_bytes(),
+        ]
+        .concat();
+        let read = store.range(
+            ColumnFamily::Meta,
+            &Span::prefix(&prefix),
+            &mut |name, value| {
+                (name, value).hash(&mut hasher);
+                ControlFlow::Continue(())
+            },
+        );
+        read.map_err(|error| error.to_string())?;
+    }
+    Ok(hasher.finish().into())
+}
+
+impl Simulation {
+    /// Gives a node a new call, or the retry of one that has failed or is slow.
+    pub(crate) fn call_tables(&mut self, node: NodeId, must_succeed: bool) -> SimResult {
+        let (group, keyspace) = (self.group_of(self.region_of(node)), self.tables_at(node)?);
+        let Tables {
+            clients,
+            attempts,
+            last_call,
+            ledger,
+            ..
+        } = &mut self.tables;
+        let mut open = clients
+            .iter()
+            .rev()
+            .filter(|(_, it)| it.group == group && it.attempts < ATTEMPTS_MAX);
+        let number = open
+            .next()
+            .filter(|_| self.rng.bool())
+            .map_or(*last_call + 1, |(number, _)| *number);
+        let client = clients.entry(number).or_insert_with(|| {
+            let work = Work::draw(&mut self.rng);
+            *last_call = number;
+            ledger.on_call(number, group, &work);
+            let must_succeed = must_succeed && self.regions.are_complete();
+            Client {
+                group,
+                work,
+                began: self.now,
+                attempts: 0,
+                must_succeed,
+            }
+        });
+        let (attempt, work) = (
+            Attempt {
+                request: number.into(),
+                is_retry: client.attempts > 0,
+            },
+            client.work.clone(),
+        );
+        client.attempts += 1;
+        let call = Call::new(keyspace, attempt, async move |it| {
+            work.run(it, group, number).await
+        });
+        attempts.insert((node, number, client.attempts), call);
+        self.drive_tables(node)
+    }
+
+    fn tables_at(&mut self, node: NodeId) -> SimResult<Keyspace> {
+        let (own, is_regional) = (self.region_of(node), self.strong.is_none());
+        let is_other = |region: &RegionId| is_regional && *region != own;
+        let mut other_regions =
+            Vec::from_iter(self.layout.nodes.values().copied().filter(is_other));
+        other_regions.dedup();
+        let process = self.machine(node)?.process.as_ref().ok_or("no process")?;
+        Ok(Keyspace {
+            cache: process.table_cache.clone(),
+            count: partition_count(&self.layout, TABLES),
+            deciding_region: Some(DECIDING_REGION).filter(is_other),
+            other_regions,
+        })
+    }
+
+    /// Lets the coordinators of a node go on.
+    pub(crate) fn drive_tables(&mut self, node: NodeId) -> SimResult {
+        let own = self
+            .tables
+            .attempts
+            .iter_mut()
+            .filter(|((at, ..), _)| *at == node);
+        for (key, (requests, result)) in Vec::from_iter(own.map(|(key, call)| (*key, call.poll())))
+        {
+            requests
+                .into_iter()
+                .try_for_each(|request| self.send_for_tables(node, request))?;
+            if let Some(result) = result {
+                self.trace(|| format!("the attempt {key:?} ends with {result:?}"));
+                self.tables.attempts.remove(&key);
+                self.on_table_result(key.1, key.2, result)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn send_for_tables(&mut self, node: NodeId, request: tables::Request) -> SimResult {
+        self.tables.last_request += 1;
+        let id = RequestId(FIRST_REQUEST + self.tables.last_request);
+        self.tables.requests.insert((node, id), request.responder);
+        let request = Box::new(Request {
+            region: request.region,
+            keyspace: TABLES,
+            operation: request.operation,
+            consistency: None,
+            session: Session::default(),
+            fresh_as_of: None,
+            wait: Duration::ZERO,
+            when_behind: WhenBehind::Refuse,
+        });
+        let (arrived, timeout) = (
+            Time(self.now - BEGIN),
+            if self.strong.is_some() { 3 } else { 1 } * SECOND,
+        );
+        self.input(
+            node,
+            Input::Request {
+                id,
+                request,
+                arrived,
+                deadline: Time(arrived.0 + timeout),
+            },
+        )
+    }
+
+    fn on_table_result(
+        &mut self,
+        number: u64,
+        attempt: u8,
+        result: Result<Answer, Error>,
+    ) -> SimResult {
+        let Tables {
+            clients, ledger, ..
+        } = &mut self.tables;
+        // A client listens only to its last attempt.
+        let Some(client) = clients.get(&number).filter(|it| it.attempts == attempt) else {
+            return Ok(());
+        };
+        let what = match result {
+            Ok(Answer::Accounts(accounts)) => {
+                ledger.check(client.group, client.began, &accounts)?;
+                "table reads"
+            }
+            Ok(Answer::Defined) => "table definitions",
+            Ok(Answer::Booked) => {
+                ledger.on_booked(number, self.now);
+                if attempt > 1 {
+                    "retried table writes"
+                } else {
+                    "table writes"
+                }
+            }
+            Ok(Answer::Refused) => {
+                ledger.on_refused(number);
+                "failed table conditions"
+            }
+            Err(error) if client.must_succeed || error.kind.status() < 500 => {
+                return Err(format!("{:?} fails: {error}", client.work));
+            }
+            Err(error) if attempt == 1 && error.kind == ErrorKind::ServiceUnavailable => {
+                ledger.on_refused(number);
+                "unavailable tables"
+            }
+            Err(_) => return Ok(()),
+        };
+        clients.remove(&number);
+        self.count(what);
+        Ok(())
+    }
+
+    /// Checks the accounts that are stored in the end.
+    pub(crate) fn check_tables(&self) -> SimResult {
+        let mut stores = Vec::new();
+        for partition in partitions_of(&self.layout, TABLES) {
+            let holder = self.holder(partition).ok_or("no replica has the tables")?;
+            stores.push((partition, &holder.disk));
+        }
+        self.tables.ledger.check_stored(&stores)
+    }
+}

@@ -1,0 +1,199 @@
+//! Reads all indexes of a table through a coordinator, and compares them with what the records give.
+
+use std::ops::{Bound, RangeBounds as _};
+
+use fastrand::Rng;
+use sterna_core::tables::{Count, IndexKey, ItemKey, RangeQuery, SortRange, position, query_span};
+use sterna_core::{Order, RegionId, Span, Token};
+use sterna_tables::{Coordinator, Error, ErrorKind, Freshness, Item, KeySchema, Status};
+use sterna_test_support::tables::{Call, integer, number};
+
+use crate::network::SimResult;
+
+use super::calls::SORT_KEYS;
+use super::cluster::Cluster;
+
+/// A query or a scan.
+#[derive(Clone, Debug)]
+struct Question {
+    key: KeySchema,
+    /// For a query: the partition key, and the range of sort keys.
+    only: Option<(i64, (Bound<i64>, Bound<i64>))>,
+    first_page: RangeQuery,
+}
+
+pub(super) fn check(cluster: &mut Cluster, region: RegionId, name: &'static str) -> SimResult {
+    let Some(Status { table, counts }) = status(cluster, region, name)? else {
+        return Ok(());
+    };
+    let (mut items, reference) = (Vec::new(), table.reference());
+    for partition in &mut cluster.partitions {
+        let stored = partition.stored(region)?;
+        for key in stored.keys()? {
+            if ItemKey::of_record(&key).is_some_and(|(.., own)| own.record(reference) == key) {
+                items.extend(stored.item(&key)?);
+            }
+        }
+    }
+    let secondary = table
+        .description
+        .indexes
+        .iter()
+        .map(|it| (&it.key, it.key.index_key()));
+    for (key, index) in secondary.chain([(&table.description.key, IndexKey::PRIMARY)]) {
+        let count = counts.get(&index.id());
+        let mut orders = [Order::Ascending, Order::Descending];
+        cluster.rng.shuffle(&mut orders);
+        for (only, order) in [None, Some(draw_range(&mut cluster.rng, key))]
+            .into_iter()
+            .zip(orders)
+        {
+            let (limit, bytes_max) = (cluster.rng.usize(1..8), cluster.rng.usize(1..600));
+            let first_page = RangeQuery {
+                table: reference.clone(),
+                index: index.clone(),
+                span: span(only),
+                order,
+                limit,
+                bytes_max,
+            };
+            let question = Question {
+                key: key.clone(),
+                only,
+                first_page,
+            };
+            let (expected, asked) = (question.expected(&items), question.clone());
+            let call = Call::new(
+                cluster.keyspace(region),
+                cluster.first_attempt(),
+                async move |it| asked.ask(it).await,
+            );
+            match cluster.finish(region, call)? {
+                Ok(found) if found == expected => {}
+                Err(error)
+                    if error.message.contains("backfilling")
+                        && count.is_none()
+                        && !cluster.is_calm =>
+                {
+                    continue;
+                }
+                found => {
+                    return Err(format!(
+                        "an index answers {found:?}, not {expected:?}, to {question:?}"
+                    ));
+                }
+            }
+            let bytes = expected.iter().map(|item| item.encode().len() as u64).sum();
+            if only.is_none()
+                && count
+                    != Some(&Count {
+                        items: expected.len() as u64,
+                        bytes,
+                    })
+            {
+                return Err(format!("an index counts {count:?} for {expected:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The table, if it exists. All partitions of the region then have its definition, so further reads change nothing.
+fn status(
+    cluster: &mut Cluster,
+    region: RegionId,
+    name: &'static str,
+) -> SimResult<Option<Status>> {
+    let call = Call::new(
+        cluster.keyspace(region),
+        cluster.first_attempt(),
+        async move |it| it.status(name).await,
+    );
+    match cluster.finish(region, call)? {
+        Err(error) if cluster.is_calm && error.kind != ErrorKind::ResourceNotFound => {
+            Err(format!("{name} has no status: {error}"))
+        }
+        status => Ok(status
+            .ok()
+            .filter(|it| it.table.reference().version.is_live())),
+    }
+}
+
+fn draw_range(rng: &mut Rng, key: &KeySchema) -> (i64, (Bound<i64>, Bound<i64>)) {
+    let bounds = [(); 2].map(|()| match (rng.choice(SORT_KEYS), rng.u8(..4), &key.sort) {
+        (Some(value), 0, Some(_)) => Bound::Included(value),
+        (Some(value), 1, Some(_)) => Bound::Excluded(value),
+        _ => Bound::Unbounded,
+    });
+    (rng.i64(0..2), bounds.into())
+}
+
+fn span(only: Option<(i64, (Bound<i64>, Bound<i64>))>) -> Span {
+    let Some((partition, (lower, upper))) = only else {
+        return Span::prefix(&[]);
+    };
+    let encode = |value| number(value).encode();
+    query_span(
+        &encode(partition),
+        &SortRange::Between(lower.map(encode), upper.map(encode)),
+    )
+}
+
+impl Question {
+    /// Reads all pages. As with a client, the last item is the cursor.
+    async fn ask(&self, coordinator: &Coordinator<'_>) -> Result<Vec<Item>, Error> {
+        let (mut query, mut items) = (self.first_page.clone(), Vec::new());
+        let table = coordinator.table(&query.table.name).await?;
+        let local = self
+            .only
+            .filter(|_| self.key.partition == table.description.key.partition);
+        loop {
+            let partition_key = local.map(|(value, _)| number(value).encode().into());
+            let page = coordinator
+                .range(query.clone(), partition_key, Freshness::Default)
+                .await?;
+            items.extend(page.items.iter().filter_map(|item| Item::decode(item)));
+            let Some((encoded, last)) =
+                page.items.last().zip(items.last()).filter(|_| page.is_full)
+            else {
+                return Ok(items);
+            };
+            let values = query.index.values(encoded).unwrap_or_default();
+            let cursor = position(&values, &table.description.key.of_item(last)?);
+            query.span = match query.order {
+                Order::Ascending => query.span.after(&cursor),
+                Order::Descending => query.span.before(&cursor),
+            };
+        }
+    }
+
+    /// Filters and sorts the items of the table, without the encoding of positions.
+    fn expected(&self, items: &[Item]) -> Vec<Item> {
+        let rank = |item: &Item| {
+            let value = |name: &str| item.get(name).and_then(integer);
+            let partition = value(&self.key.partition.name)?;
+            let sort = self
+                .key
+                .sort
+                .as_ref()
+                .map_or(Some(0), |it| value(&it.name))?;
+            let is_wanted = self
+                .only
+                .is_none_or(|(only, range)| only == partition && range.contains(&sort));
+            is_wanted.then(|| {
+                (
+                    Token::of(&number(partition).encode()).0,
+                    sort,
+                    value("p"),
+                    value("s"),
+                )
+            })
+        };
+        let mut ranked = Vec::from_iter(items.iter().filter_map(|item| Some((rank(item)?, item))));
+        ranked.sort();
+        if self.first_page.order == Order::Descending {
+            ranked.reverse();
+        }
+        ranked.into_iter().map(|(_, item)| item.clone()).collect()
+    }
+}

@@ -1,0 +1,207 @@
+//! Runs the coordinator of tables without a runtime, so that a simulator decides the fate of each request.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use futures_channel::oneshot;
+use futures_util::future::{BoxFuture, FutureExt as _, LocalBoxFuture};
+use sterna_core::tables::{Action, ActionKind, Returns};
+use sterna_core::{Operation, Outcome, RegionId};
+use sterna_tables::{
+    Attempt, Attribute, Coordinator, Description, Error, ErrorKind, Freshness, Index, Item,
+    KeySchema, KeyType, Partitions, Table, TableCache, Value,
+};
+
+/// What a node knows of a keyspace. See [`Partitions`].
+pub struct Keyspace {
+    /// The number of partitions.
+    pub count: u16,
+    /// `None` is the node's own region.
+    pub deciding_region: Option<RegionId>,
+    /// The other regions that accept writes.
+    pub other_regions: Vec<RegionId>,
+    /// The node's cache.
+    pub cache: Arc<TableCache>,
+}
+
+/// A request of a coordinator to a partition.
+pub struct Request {
+    /// `None` is the node's own region.
+    pub region: Option<RegionId>,
+    /// A read or a task.
+    pub operation: Operation,
+    /// Takes the outcome.
+    pub responder: Responder,
+}
+
+/// Answers a request. If it is dropped, the outcome is unknown. Nobody waits for the default one.
+#[derive(Default)]
+pub struct Responder(Option<oneshot::Sender<Outcome>>);
+
+impl Responder {
+    /// Gives the outcome to the coordinator, if that still exists.
+    pub fn send(self, outcome: Outcome) {
+        drop(self.0.map(|sender| sender.send(outcome)));
+    }
+}
+
+/// An attempt of a client's call. To drop it kills its coordinator.
+pub struct Call<T> {
+    future: LocalBoxFuture<'static, Result<T, Error>>,
+    requests: Receiver<Request>,
+}
+
+impl<T: 'static> Call<T> {
+    /// As in a node, `work` begins again if it has used an outdated definition.
+    pub fn new(
+        keyspace: Keyspace,
+        attempt: Attempt,
+        work: impl AsyncFn(&Coordinator<'_>) -> Result<T, Error> + 'static,
+    ) -> Self {
+        let (sender, requests) = channel();
+        let future = Box::pin(async move {
+            let outbox = Outbox { keyspace, sender };
+            let coordinator = Coordinator::new(&outbox, &outbox.keyspace.cache, attempt);
+            loop {
+                match work(&coordinator).await {
+                    Err(error) if coordinator.must_restart(&error).await => {}
+                    result => return result,
+                }
+            }
+        });
+        Self { future, requests }
+    }
+
+    /// Goes on as far as the outcomes allow. Returns the new requests, and in the end the result.
+    pub fn poll(&mut self) -> (Vec<Request>, Option<Result<T, Error>>) {
+        let result = self.future.as_mut().now_or_never();
+        (self.requests.try_iter().collect(), result)
+    }
+}
+
+struct Outbox {
+    keyspace: Keyspace,
+    sender: Sender<Request>,
+}
+
+impl Partitions for Outbox {
+    fn count(&self) -> u16 {
+        self.keyspace.count
+    }
+
+    fn deciding_region(&self) -> Option<RegionId> {
+        self.keyspace.deciding_region
+    }
+
+    fn other_regions(&self) -> Vec<RegionId> {
+        self.keyspace.other_regions.clone()
+    }
+
+    fn call(
+        &self,
+        region: Option<RegionId>,
+        operation: Operation,
+        _: Freshness,
+    ) -> BoxFuture<'_, Outcome> {
+        let (sender, outcome) = oneshot::channel();
+        let responder = Responder(Some(sender));
+        drop(self.sender.send(Request {
+            region,
+            operation,
+            responder,
+        }));
+        outcome.map(|it| it.unwrap_or(Outcome::Unknown)).boxed()
+    }
+
+    fn error(&self, outcome: &Outcome) -> Error {
+        let kind = if *outcome == Outcome::Unknown {
+            ErrorKind::InternalServerError
+        } else {
+            ErrorKind::ServiceUnavailable
+        };
+        Error::new(kind, format!("{outcome:?}"))
+    }
+}
+
+/// A table whose items have the keys of [`key`].
+pub fn description() -> Description {
+    Description {
+        key: key_schema("p", Some("s")),
+        indexes: Vec::new(),
+        time_to_live: None,
+        tags: [].into(),
+        settings: [].into_iter().collect(),
+    }
+}
+
+/// Adds an index over numbers, or removes it if it exists.
+pub fn toggle_index(description: &mut Description, partition: &str, sort: Option<&str>) {
+    let key = key_schema(partition, sort);
+    if description
+        .indexes
+        .extract_if(.., |it| it.key == key)
+        .count()
+        == 0
+    {
+        let name = format!("{partition}-{}", sort.unwrap_or_default());
+        description.indexes.push(Index {
+            name,
+            is_local: false,
+            key,
+            projection: None,
+            settings: [].into_iter().collect(),
+        });
+    }
+}
+
+fn key_schema(partition: &str, sort: Option<&str>) -> KeySchema {
+    let attribute = |name: &str| Attribute {
+        name: name.to_owned(),
+        kind: KeyType::N,
+    };
+    KeySchema {
+        partition: attribute(partition),
+        sort: sort.map(attribute),
+    }
+}
+
+/// An item with only a partition key `p`, and a sort key `s`.
+pub fn key(partition: i64, sort: i64) -> Item {
+    Item::from(vec![
+        ("p".to_owned(), number(partition)),
+        ("s".to_owned(), number(sort)),
+    ])
+}
+
+/// Converts an integer.
+pub fn number(integer: impl ToString + Copy) -> Value {
+    integer
+        .to_string()
+        .parse()
+        .map_or(Value::Null, Value::Number)
+}
+
+/// The reverse of [`number`].
+pub fn integer(value: &Value) -> Option<i64> {
+    let Value::Number(number) = value else {
+        return None;
+    };
+    number.to_string().parse().ok()
+}
+
+/// A write of an item that returns nothing.
+pub fn action(
+    table: &Table,
+    item: &Item,
+    kind: ActionKind,
+    expressions: String,
+) -> Result<Action, Error> {
+    Ok(Action {
+        table: table.reference().clone(),
+        key: table.check_item(item)?,
+        kind,
+        expressions: expressions.into(),
+        returns: Returns::Nothing,
+        returns_on_failure: false,
+    })
+}
