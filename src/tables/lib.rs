@@ -17,8 +17,8 @@ pub use coordinator::{Attempt, Coordinator, Freshness, Page, Partitions, Status,
 pub use error::{Error, ErrorKind};
 pub use evaluator::Evaluator;
 pub use expression::{
-    Condition, KeyCondition, KeyRange, Projection, ReadExpressions, ReadKind, SortRange, Update,
-    WriteExpressions, WriteKind,
+    Condition, KeyCondition, Projection, ReadExpressions, ReadKind, Update, WriteExpressions,
+    WriteKind,
 };
 pub use operations::{Call, Operation, Response, check_table_name, execute};
 pub use table::{Attribute, Description, Index, KeySchema, Table};

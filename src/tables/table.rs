@@ -47,6 +47,7 @@ impl Table {
     /// Checks an item that is to be stored, and returns its key.
     pub fn check_item(&self, item: &Item) -> Result<ItemKey, Error> {
         let key = self.description.key.of_item(item)?;
+        item.check()?;
         check_attributes(&self.definition.schema, item, None).map(|()| key)
     }
 }
@@ -190,7 +191,7 @@ impl Attribute {
     }
 }
 
-/// Checks the limits of an item, and its values for the keys of indexes. An update may keep what the item had `before` an index existed.
+/// Checks the values of an item for the keys of indexes. An update may keep what the item had `before` an index existed.
 pub(crate) fn check_attributes(
     schema: &Schema,
     item: &Item,
@@ -202,7 +203,7 @@ pub(crate) fn check_attributes(
             encode_key(key, value)?;
         }
     }
-    item.check()
+    Ok(())
 }
 
 pub(crate) fn encode_key(key: &KeyAttribute, value: &Value) -> Result<Bytes, Error> {

@@ -1,34 +1,20 @@
 //! Key conditions select the range that a query reads.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use bytes::Bytes;
+use sterna_core::tables::{KeyAttribute, SortRange};
 
 use super::condition::{Node, Operator};
 use super::operand::Operand;
 use crate::error::Error;
-use crate::value::{ScalarType, Value};
+use crate::table::{KeySchema, encode_key};
+use crate::value::Value;
 
 /// Conditions on one or two attributes, not yet compared with the key of a table or index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyCondition(BTreeMap<String, (Operator, Vec<Value>)>);
-
-/// The keys that a query reads.
-#[derive(Clone, Debug, PartialEq)]
-pub struct KeyRange {
-    /// The value of the partition key.
-    pub partition: Value,
-    /// The values of the sort key.
-    pub sort: SortRange,
-}
-
-/// A range of sort keys.
-#[derive(Clone, Debug, PartialEq)]
-pub enum SortRange {
-    /// The lower and the upper bound.
-    Bounds(Bound<Value>, Bound<Value>),
-    /// The strings or binary values that begin with this one. Their encodings begin with its encoding.
-    Prefix(Value),
-}
 
 impl KeyCondition {
     pub(super) fn new(node: Node) -> Result<Self, Error> {
@@ -45,39 +31,29 @@ impl KeyCondition {
         Ok(condition)
     }
 
-    /// Returns the range for a table or index whose key attributes have these names and types.
-    pub fn resolve(
-        &self,
-        partition: (&str, ScalarType),
-        sort: Option<(&str, ScalarType)>,
-    ) -> Result<KeyRange, Error> {
-        let (Operator::Eq, [partition]) = self.get(partition)? else {
+    /// Returns the encoded partition key, and the range of sort keys, in a table or index with this key.
+    pub fn resolve(&self, key: &KeySchema) -> Result<(Bytes, SortRange), Error> {
+        let (partition, sort) = key.limits();
+        let (operator, values) = self.get(&partition)?;
+        let (Operator::Eq, [partition]) = (operator, &values[..]) else {
             return Err(unsupported());
         };
-        let sort = if self.0.len() == 1 {
-            SortRange::Bounds(Unbounded, Unbounded)
-        } else {
-            match self.get(sort.ok_or_else(unsupported)?)? {
-                (Operator::Eq, [low @ high]) | (Operator::Between, [low, high]) => {
-                    SortRange::Bounds(Included(low.clone()), Included(high.clone()))
-                }
-                (Operator::Lt, [high]) => SortRange::Bounds(Unbounded, Excluded(high.clone())),
-                (Operator::Le, [high]) => SortRange::Bounds(Unbounded, Included(high.clone())),
-                (Operator::Gt, [low]) => SortRange::Bounds(Excluded(low.clone()), Unbounded),
-                (Operator::Ge, [low]) => SortRange::Bounds(Included(low.clone()), Unbounded),
-                (Operator::BeginsWith, [prefix]) => SortRange::Prefix(prefix.clone()),
-                (operator, _) => return Err(invalid_operator(operator.name())),
+        if self.0.len() == 1 {
+            return Ok((partition.clone(), SortRange::Between(Unbounded, Unbounded)));
+        }
+        let (operator, values) = self.get(&sort.ok_or_else(unsupported)?)?;
+        let sort = match (operator, &values[..]) {
+            (Operator::Eq, [low @ high]) | (Operator::Between, [low, high]) => {
+                SortRange::Between(Included(low.to_vec()), Included(high.to_vec()))
             }
+            (Operator::Lt, [high]) => SortRange::Between(Unbounded, Excluded(high.to_vec())),
+            (Operator::Le, [high]) => SortRange::Between(Unbounded, Included(high.to_vec())),
+            (Operator::Gt, [low]) => SortRange::Between(Excluded(low.to_vec()), Unbounded),
+            (Operator::Ge, [low]) => SortRange::Between(Included(low.to_vec()), Unbounded),
+            (Operator::BeginsWith, [prefix]) => SortRange::Prefix(prefix.to_vec()),
+            (operator, _) => return Err(invalid_operator(operator.name())),
         };
-        Ok(KeyRange {
-            partition: partition.clone(),
-            sort,
-        })
-    }
-
-    /// Returns the attributes that the condition names.
-    pub fn attributes(&self) -> BTreeSet<&str> {
-        self.0.keys().map(String::as_str).collect()
+        Ok((partition.clone(), sort))
     }
 
     fn add(&mut self, mut operator: Operator, mut operands: Vec<Operand>) -> Result<(), Error> {
@@ -127,7 +103,8 @@ impl KeyCondition {
         Ok(())
     }
 
-    fn get(&self, (name, scalar): (&str, ScalarType)) -> Result<(Operator, &[Value]), Error> {
+    fn get(&self, key: &KeyAttribute) -> Result<(Operator, Vec<Bytes>), Error> {
+        let name = &key.name;
         let Some((operator, values)) = self.0.get(name) else {
             return Err(Error::validation(format!(
                 "Query condition missed key schema element: {name}"
@@ -135,13 +112,14 @@ impl KeyCondition {
         };
         if values
             .iter()
-            .any(|value| value.scalar_type() != Some(scalar))
+            .any(|value| value.type_name().as_bytes() != [key.kind])
         {
             return Err(Error::invalid_parameter(
                 "Condition parameter type does not match schema type",
             ));
         }
-        Ok((*operator, values))
+        let encoded = values.iter().map(|value| encode_key(key, value));
+        Ok((*operator, encoded.collect::<Result<_, _>>()?))
     }
 }
 

@@ -17,7 +17,7 @@ mod tests;
 mod update;
 
 pub use condition::Condition;
-pub use key_condition::{KeyCondition, KeyRange, SortRange};
+pub use key_condition::KeyCondition;
 pub use projection::Projection;
 pub use request::{ReadExpressions, ReadKind, WriteExpressions, WriteKind};
 pub use update::Update;

@@ -3,10 +3,11 @@
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use serde_json::json;
+use sterna_core::tables::SortRange;
 
 use super::*;
 use crate::parameters::{Json, Object};
-use crate::{Error, Item, ScalarType, Value};
+use crate::{Error, Item, Value};
 
 fn item() -> Item {
     let json = json!({
@@ -57,9 +58,8 @@ fn range(request: &Object) -> Result<SortRange, Error> {
     let condition = ReadExpressions::parse(request, ReadKind::Query)?
         .key_condition
         .unwrap();
-    Ok(condition
-        .resolve(("n", ScalarType::Number), Some(("s", ScalarType::String)))?
-        .sort)
+    let key = r#"{"partition": {"name": "n", "type": "N"}, "sort": {"name": "s", "type": "S"}}"#;
+    Ok(condition.resolve(&serde_json::from_str(key).unwrap())?.1)
 }
 
 #[track_caller]
@@ -201,16 +201,16 @@ fn projections_keep_the_structure() {
 #[test]
 fn key_conditions_become_ranges() {
     let range = |text| range(&request("KeyConditionExpression", text));
-    let x = || Value::String("x".into());
+    let x = || b"Sx".to_vec();
     for (text, expected) in [
-        ("n = :1", SortRange::Bounds(Unbounded, Unbounded)),
+        ("n = :1", SortRange::Between(Unbounded, Unbounded)),
         (
             "(:x < s) AND (n = :1)",
-            SortRange::Bounds(Excluded(x()), Unbounded),
+            SortRange::Between(Excluded(x()), Unbounded),
         ),
         (
             "n = :1 AND s = :x",
-            SortRange::Bounds(Included(x()), Included(x())),
+            SortRange::Between(Included(x()), Included(x())),
         ),
         ("n = :1 AND begins_with(s, :x)", SortRange::Prefix(x())),
     ] {

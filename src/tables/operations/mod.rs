@@ -15,6 +15,8 @@ mod response;
 mod settings;
 mod tables;
 mod tags;
+#[cfg(test)]
+mod tests;
 mod write;
 
 use futures_util::FutureExt as _;

@@ -1,16 +1,13 @@
 //! `Query` and `Scan`. `Limit` and the size of a page count before the filter, so the client's node can apply that.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
-use sterna_core::tables::{self, IndexKey, RangeQuery, position, query_span, segment_span};
+use sterna_core::tables::{IndexKey, RangeQuery, position, query_span, segment_span};
 use sterna_core::{Order, Span};
 
 use crate::parameters::{Object, boolean, string};
-use crate::table::encode_key;
 use crate::{
     Description, Error, Freshness, Index, Item, KeySchema, Page, Projection, ReadExpressions,
-    ReadKind, SortRange, Value,
+    ReadKind,
 };
 
 use super::capacity::{Capacity, read_units};
@@ -155,31 +152,9 @@ impl<'a> View<'a> {
             return Ok((segment(request)?, None));
         };
         let KeySchema { partition, sort } = self.key();
-        let sort = sort.as_ref().map(|it| (it.name.as_str(), it.kind));
-        expressions.check_query_filter(&partition.name, sort.map(|(name, _)| name))?;
-        let range = condition.resolve((&partition.name, partition.kind), sort)?;
-        let (sort, bounds) = match &range.sort {
-            SortRange::Prefix(prefix) => (
-                tables::SortRange::Prefix(prefix.encode()),
-                [Bound::Included(prefix), Bound::Unbounded],
-            ),
-            SortRange::Bounds(low, high) => {
-                let (low, high) = (low.as_ref(), high.as_ref());
-                (
-                    tables::SortRange::Between(low.map(Value::encode), high.map(Value::encode)),
-                    [low, high],
-                )
-            }
-        };
-        let (partition_limits, sort_limits) = self.key().limits();
-        for bound in bounds {
-            if let (Some(limits), Bound::Included(value) | Bound::Excluded(value)) =
-                (&sort_limits, bound)
-            {
-                encode_key(limits, value)?;
-            }
-        }
-        let value = encode_key(&partition_limits, &range.partition)?;
+        expressions
+            .check_query_filter(&partition.name, sort.as_ref().map(|it| it.name.as_str()))?;
+        let (value, sort) = condition.resolve(self.key())?;
         Ok((
             query_span(&value, &sort),
             (*partition == self.primary.partition).then_some(value),

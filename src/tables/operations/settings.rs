@@ -14,6 +14,18 @@ const PROVISIONED: &str = "ProvisionedThroughput";
 const ON_DEMAND: &str = "OnDemandThroughput";
 const WARM: &str = "WarmThroughput";
 
+impl Description {
+    /// Fails if the table has deletion protection.
+    pub fn check_deletable(&self) -> Result<(), Error> {
+        if is_protected(self) {
+            return Err(Error::validation(
+                "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first.",
+            ));
+        }
+        Ok(())
+    }
+}
+
 /// Stores the settings that a request has for the table itself.
 pub(super) fn update_table(table: &mut Description, request: &Object) -> Result<(), Error> {
     if choice(request, BILLING_MODE, &["PROVISIONED", "PAY_PER_REQUEST"])?
@@ -72,15 +84,6 @@ pub(super) fn check_billing(table: &Description) -> Result<(), Error> {
     if all.any(|it| it.contains_key(PROVISIONED) == is_on_demand(table)) {
         return Err(Error::invalid_parameter(
             "A table and its global indexes must have a ProvisionedThroughput if BillingMode is PROVISIONED, and none if it is PAY_PER_REQUEST",
-        ));
-    }
-    Ok(())
-}
-
-pub(super) fn check_unprotected(table: &Description) -> Result<(), Error> {
-    if is_protected(table) {
-        return Err(Error::validation(
-            "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first.",
         ));
     }
     Ok(())

@@ -11,11 +11,11 @@ use crate::parameters::{boolean, object, string};
 use crate::{Description, Error, ErrorKind, Status};
 
 use super::context::Context;
+use super::declaration;
 use super::describe::table_description;
 use super::input::{integer, optional, required};
 use super::limits::{check_attribute_name, check_table_name};
 use super::response::{Builder, Response};
-use super::{declaration, settings};
 
 /// The most names in a page of `ListTables`.
 const NAMES_MAX: u32 = 100;
@@ -81,7 +81,7 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
     let name = context.table_name(&request)?;
     let Some(table) = context
         .coordinator
-        .drop_table(name, settings::check_unprotected)
+        .drop_table(name, Description::check_deletable)
         .await?
     else {
         let description = json!({"TableName": name, "TableStatus": "DELETING"});

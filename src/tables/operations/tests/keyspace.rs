@@ -1,0 +1,274 @@
+//! A keyspace in memory, and scripts of calls.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use futures_util::future::{BoxFuture, FutureExt as _, ready};
+use sterna_core::evaluation::{
+    Access, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, EvictionWork, RoundOutcome,
+    Task,
+};
+use sterna_core::state::{KeyTime, tables};
+use sterna_core::{
+    CLUSTER_VERSION, Command, Data, KeyspaceId, KeyspaceKind, Memory, Operation, Origin, Outcome,
+    PartitionId, RegionId, Rules, StateMachine, Timestamp, Unavailable, Wall,
+};
+
+use crate::parameters::Json;
+use crate::{
+    Attempt, Call, Coordinator, Error, ErrorKind, Evaluator, Freshness, Partitions, TableCache,
+    execute,
+};
+
+const NOW: Wall = Wall(1_800_000_000_000_000);
+
+/// Abbreviations in scripts. Each may use the later ones.
+const ABBREVIATIONS: [(&str, &str); 10] = [
+    (
+        "$NEW",
+        "'TableName':'new', 'KeySchema':[$HASH], 'AttributeDefinitions':[{'AttributeName':'p','AttributeType':'S'}]",
+    ),
+    ("$BILLING", "'BillingMode':'PAY_PER_REQUEST'"),
+    ("$HASH", "{'AttributeName':'p','KeyType':'HASH'}"),
+    (
+        "$ADD",
+        "$T, 'Key':{$1}, 'UpdateExpression':'ADD n :n', 'ExpressionAttributeValues':{':n':{'N':'1'}}",
+    ),
+    (
+        "$QUERY",
+        "$T, 'KeyConditionExpression':'p = :p', 'ExpressionAttributeValues':{':p':{'S':'a'}}",
+    ),
+    ("$ARN", "'arn:aws:dynamodb:us:000000000000:table/tab'"),
+    ("$T", "'TableName':'tab'"),
+    ("$1", "'p':{'S':'a'}, 's':{'N':'1'}"),
+    ("$2", "'p':{'S':'a'}, 's':{'N':'2'}"),
+    ("'", "\""),
+];
+
+const CREATE: &str = "CreateTable {$T, $BILLING, 'KeySchema':[$HASH, {'AttributeName':'s','KeyType':'RANGE'}],
+    'AttributeDefinitions':[{'AttributeName':'p','AttributeType':'S'}, {'AttributeName':'s','AttributeType':'N'},
+        {'AttributeName':'g','AttributeType':'S'}],
+    'GlobalSecondaryIndexes':[{'IndexName':'global', 'KeySchema':[{'AttributeName':'g','KeyType':'HASH'}],
+        'Projection':{'ProjectionType':'INCLUDE','NonKeyAttributes':['n']}}],
+    'LocalSecondaryIndexes':[{'IndexName':'local', 'KeySchema':[$HASH, {'AttributeName':'g','KeyType':'RANGE'}],
+        'Projection':{'ProjectionType':'KEYS_ONLY'}}]}
+    => {'TableDescription':{'TableStatus':'ACTIVE', 'GlobalSecondaryIndexes':[{'IndexStatus':'ACTIVE'}]}}";
+
+/// What happens to a request for a partition.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Fault {
+    Refused,
+    ReplyLost,
+}
+
+#[derive(Default)]
+pub(super) struct Keyspace {
+    partitions: Vec<Mutex<Partition>>,
+    pub(super) cache: TableCache,
+    pub(super) access: Access,
+    pub(super) caller: &'static str,
+    /// The id of the last call.
+    pub(super) request: u128,
+    /// A partition that refuses all requests.
+    pub(super) down: Option<u16>,
+    /// The faults of the next requests.
+    pub(super) faults: Mutex<VecDeque<Fault>>,
+}
+
+impl Keyspace {
+    /// A keyspace with the table `tab`.
+    pub(super) fn new(count: u16) -> Self {
+        let indexes = PartitionId::indexes(KeyspaceKind::Tables, count);
+        let mut keyspace = Self {
+            partitions: indexes.map(Partition::new).map(Mutex::new).collect(),
+            ..Self::default()
+        };
+        keyspace.run(CREATE);
+        keyspace
+    }
+
+    /// Runs steps of the form `Operation request => expected;`. Expected is a part of the response, or words in an error.
+    #[track_caller]
+    pub(super) fn run(&mut self, script: &str) {
+        for step in script.split(';') {
+            let (call, expected) = step.split_once("=>").unwrap_or((step, "{'__type':null}"));
+            let found = self.answer(call);
+            let is_right = if expected.trim().starts_with('{') {
+                includes(&found, &expand(expected).parse().unwrap())
+            } else {
+                let has = |word| found.to_string().contains(word);
+                found["__type"].is_string() && expected.split_whitespace().all(has)
+            };
+            assert!(is_right, "{call:.500}\nexpected {expected}\nfound {found}");
+        }
+    }
+
+    pub(super) fn answer(&mut self, call: &str) -> Json {
+        let (name, body) = call.trim().split_once(' ').unwrap();
+        self.request += 1;
+        let attempt = Attempt {
+            request: self.request,
+            is_retry: false,
+        };
+        let (coordinator, body) = (Coordinator::new(self, &self.cache, attempt), expand(body));
+        let response = crate::Operation::named(name).map_or_else(Into::into, |operation| {
+            let call = Call {
+                operation,
+                body: body.as_bytes(),
+                access: &self.access,
+                region: "us",
+                caller: self.caller,
+            };
+            let future = execute(&coordinator, call);
+            assert!(size_of_val(&future) < 512);
+            future.boxed().now_or_never().unwrap()
+        });
+        serde_json::from_slice(&response.body).unwrap()
+    }
+
+    /// Lets the partitions build their indexes.
+    pub(super) fn sweep(&self) {
+        for partition in &self.partitions {
+            partition.lock().unwrap().apply(&Command::Sweep);
+        }
+    }
+}
+
+fn expand(text: &str) -> String {
+    ABBREVIATIONS
+        .iter()
+        .fold(text.to_owned(), |text, (short, long)| {
+            text.replace(short, long)
+        })
+}
+
+/// Objects may have further members, unless an empty one is expected. Null stands for a missing member.
+fn includes(found: &Json, expected: &Json) -> bool {
+    match (found, expected) {
+        (Json::Object(_), Json::Object(members)) if !members.is_empty() => {
+            members.iter().all(|(name, it)| includes(&found[name], it))
+        }
+        (Json::Array(a), Json::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| includes(a, b))
+        }
+        _ => found == expected,
+    }
+}
+
+impl Partitions for Keyspace {
+    fn count(&self) -> u16 {
+        self.partitions.len().try_into().unwrap()
+    }
+
+    fn deciding_region(&self) -> Option<RegionId> {
+        None
+    }
+
+    fn other_regions(&self) -> Vec<RegionId> {
+        Vec::new()
+    }
+
+    fn call(
+        &self,
+        _: Option<RegionId>,
+        operation: Operation,
+        _: Freshness,
+    ) -> BoxFuture<'_, Outcome> {
+        let (Operation::TableRead(number, _) | Operation::Task(number, _)) = operation else {
+            panic!("{operation:?}")
+        };
+        let mut partition = self.partitions[usize::from(number)].lock().unwrap();
+        let fault = self.faults.lock().unwrap().pop_front();
+        let is_refused = fault == Some(Fault::Refused) || self.down == Some(number);
+        let outcome = match (is_refused, operation) {
+            (false, Operation::Task(_, task)) => partition.evaluate(*task),
+            (false, Operation::TableRead(_, read)) => {
+                let data = tables::read(partition.id, &read, &partition.store).unwrap();
+                Outcome::Read(Data::Table(data.into()), [].into())
+            }
+            _ => Outcome::Unavailable(Unavailable::NoLeader),
+        };
+        let is_lost = fault == Some(Fault::ReplyLost);
+        ready(if is_lost { Outcome::Unknown } else { outcome }).boxed()
+    }
+
+    fn error(&self, outcome: &Outcome) -> Error {
+        if matches!(outcome, Outcome::Unknown) {
+            return Error::new(ErrorKind::InternalServerError, "unknown");
+        }
+        Error::new(ErrorKind::ServiceUnavailable, "no leader")
+    }
+}
+
+struct Partition {
+    id: PartitionId,
+    machine: StateMachine,
+    store: Memory,
+}
+
+impl Partition {
+    fn new(index: u16) -> Self {
+        let (keyspace, region, store) = (KeyspaceId(1), RegionId::of("us"), Memory::default());
+        let id = PartitionId { keyspace, index };
+        let machine = StateMachine::open(id, 1, &store).unwrap();
+        let mut partition = Self { id, machine, store };
+        let origin = Origin {
+            region,
+            incarnation: 1,
+        };
+        partition.apply(&Command::StartIncarnation { origin });
+        partition.apply(&Command::Raise {
+            cluster_version: CLUSTER_VERSION,
+        });
+        partition
+    }
+
+    fn evaluate(&mut self, task: Task) -> Outcome {
+        let round = EvalRound {
+            region: RegionId::of("us"),
+            tasks: vec![task],
+            cluster_version: CLUSTER_VERSION,
+            time: KeyTime {
+                now: NOW,
+                closed: Wall(0),
+            },
+            changed: None,
+            applied: 0,
+            cancelled: Vec::new(),
+            earliest_expiry: Wall(0),
+            sweep: None,
+            is_single_region: true,
+            is_space_low: false,
+            key_bytes_max: 0,
+            value_bytes_max: 0,
+            effects_bytes_max: EFFECTS_BYTES_MAX,
+            cache: EvictionWork::default(),
+        };
+        let outcome = Evaluator::default().evaluate(self.id, 1, round, &self.store);
+        let Ok(RoundOutcome::Evaluated(mut evaluation)) = outcome else {
+            panic!("{outcome:?}")
+        };
+        let rules = Rules {
+            has_siblings: false,
+            siblings_max: 1,
+            siblings_bytes_max: 1 << 20,
+            conflicts_kept_s: 0,
+        };
+        self.apply(&Command::Write {
+            clock: Timestamp::at(NOW),
+            rules,
+            writes: evaluation.writes,
+        });
+        let Some(Evaluated::Done(outcome)) = evaluation.results.pop() else {
+            panic!("the task is not done")
+        };
+        Outcome::Evaluated(outcome)
+    }
+
+    fn apply(&mut self, command: &Command) {
+        let mut next = self.machine.state().last_applied;
+        next.index += 1;
+        self.machine.apply(next, command, &mut self.store).unwrap();
+        self.machine.save(&mut self.store);
+    }
+}

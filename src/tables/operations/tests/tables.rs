@@ -1,0 +1,111 @@
+//! Changes of tables, and access to them.
+
+use super::keyspace::Keyspace;
+
+const ADD_INDEX: &str = "UpdateTable {$T, 'AttributeDefinitions':[{'AttributeName':'n','AttributeType':'N'}],
+    'GlobalSecondaryIndexUpdates':[{'Create':{'IndexName':'late', 'KeySchema':[{'AttributeName':'n','KeyType':'HASH'}],
+        'Projection':{'ProjectionType':'ALL'}}}]}";
+
+#[test]
+fn tables_keep_their_settings_until_they_are_deleted() {
+    Keyspace::new(4).run("CreateTable {$NEW, 'ProvisionedThroughput':{'ReadCapacityUnits':3,'WriteCapacityUnits':4}, 'DeletionProtectionEnabled':true};
+        CreateTable {$NEW, $BILLING} => ResourceInUse;
+        PutItem {'TableName':'new', 'Item':{$1}};
+        DescribeTable {'TableName':'new'} => {'Table':{'ItemCount':1, 'ProvisionedThroughput':{'ReadCapacityUnits':3}}};
+        ListTables {'Limit':1} => {'TableNames':['new'], 'LastEvaluatedTableName':'new'};
+        ListTables {'Limit':1, 'ExclusiveStartTableName':'new'} => {'TableNames':['tab'], 'LastEvaluatedTableName':null};
+        DeleteTable {'TableName':'new'} => Validation protected;
+        UpdateTable {'TableName':'new', $BILLING, 'DeletionProtectionEnabled':false}
+            => {'TableDescription':{'BillingModeSummary':{$BILLING}, 'ProvisionedThroughput':{'ReadCapacityUnits':0}}};
+        DeleteTable {'TableName':'new'} => {'TableDescription':{'TableStatus':'DELETING'}};
+        DescribeTable {'TableName':'new'} => {'message':'Requested resource not found: Table: new not found'};
+        CreateTable {$NEW, $BILLING};
+        Scan {'TableName':'new'} => {'Count':0}");
+}
+
+#[test]
+fn tags_and_expiry_change_in_a_row() {
+    Keyspace::new(1).run("TagResource {'ResourceArn':$ARN, 'Tags':[{'Key':'a','Value':''}, {'Key':'b','Value':'c'}]};
+        DescribeTimeToLive {$T} => {'TimeToLiveDescription':{'TimeToLiveStatus':'DISABLED'}};
+        UpdateTimeToLive {$T, 'TimeToLiveSpecification':{'AttributeName':'e', 'Enabled':true}};
+        UpdateTimeToLive {$T, 'TimeToLiveSpecification':{'AttributeName':'e', 'Enabled':true}};
+        UpdateTimeToLive {$T, 'TimeToLiveSpecification':{'AttributeName':'f', 'Enabled':false}} => Validation different;
+        UntagResource {'ResourceArn':$ARN, 'TagKeys':['a']};
+        DescribeTimeToLive {$T} => {'TimeToLiveDescription':{'AttributeName':'e'}};
+        ListTagsOfResource {'ResourceArn':$ARN} => {'Tags':[{'Key':'b','Value':'c'}]}");
+}
+
+#[test]
+fn a_description_has_a_size_limit() {
+    let letters = "𝐀".repeat(126);
+    let tags = (0..50).map(|it| format!("{{'Key':'{it}{letters}', 'Value':'{letters}{letters}'}}"));
+    let script = "CreateTable {$NEW, $BILLING, 'Tags':[@]} => Validation 65536";
+    Keyspace::new(1).run(&script.replace('@', &Vec::from_iter(tags).join(",")));
+}
+
+#[test]
+fn refusals_say_what_to_use_instead() {
+    Keyspace::new(1).run("ExecuteStatement {} => UnknownOperation PartiQL Query;
+        DescribeContinuousBackups {} => UnknownOperation `sterna backup`;
+        CreateTable {$NEW, $BILLING, 'StreamSpecification':{'StreamEnabled':true}} => Validation feed;
+        CreateTable {$NEW, $BILLING, 'GlobalSecondaryIndexes':[{'IndexName':'two', 'KeySchema':[$HASH, $HASH]}]} => multi-attribute;
+        UpdateTable {$T, 'ReplicaUpdates':[]} => Validation keyspace;
+        ListTables {} => {'TableNames':['tab']}");
+}
+
+#[test]
+fn a_node_with_an_outdated_definition_begins_again() {
+    for call in [
+        "Scan {$T, 'IndexName':'late'} => {'Count':1}",
+        "PutItem {$T, 'Item':{$2, 'n':{'S':'x'}}} => Validation mismatch",
+        "UpdateItem {$ADD, 'ReturnValues':'ALL_NEW'} => {'Attributes':{'n':{'N':'2'}}}",
+    ] {
+        let mut keyspace = Keyspace::new(4);
+        keyspace.run("UpdateItem {$ADD}");
+        let outdated = std::mem::take(&mut keyspace.cache);
+        keyspace.run(ADD_INDEX);
+        keyspace.sweep();
+        keyspace.cache = outdated;
+        keyspace.run(call);
+    }
+}
+
+#[test]
+fn a_decided_change_succeeds_while_a_partition_is_down() {
+    let mut keyspace = Keyspace::new(4);
+    keyspace.down = Some(3);
+    keyspace.run(ADD_INDEX);
+    keyspace.run("UpdateTable {$T, 'GlobalSecondaryIndexUpdates':[{'Delete':{'IndexName':'global'}}]}
+            => {'TableDescription':{'GlobalSecondaryIndexes':[{'IndexName':'late', 'IndexStatus':'CREATING'}]}};
+        CreateTable {$NEW, $BILLING};
+        DeleteTable {$T}");
+}
+
+#[test]
+fn a_prefix_selects_tables() {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.access.prefix = Some("ne".into());
+    keyspace.run("CreateTable {$NEW, $BILLING};
+        ListTables {} => {'TableNames':['new']};
+        Scan {'TableName':$ARN} => AccessDenied;
+        DeleteTable {$T} => AccessDenied;
+        ListTagsOfResource {'ResourceArn':$ARN} => AccessDenied;
+        BatchGetItem {'RequestItems':{'tab':{'Keys':[{$1}]}}} => AccessDenied;
+        BatchWriteItem {'RequestItems':{'new':[{'PutRequest':{'Item':{$1}}}], 'tab':[{'PutRequest':{'Item':{$1}}}]}} => AccessDenied;
+        TransactGetItems {'TransactItems':[{'Get':{$T, 'Key':{$1}}}]} => AccessDenied;
+        TransactWriteItems {'TransactItems':[{'Update':{$ADD}}]} => AccessDenied;
+        Scan {'TableName':'new'} => {'Count':0}");
+}
+
+#[test]
+fn reads_and_writes_need_their_privileges() {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.access.is_write_only = true;
+    keyspace.run("UpdateItem {$ADD}; CreateTable {$NEW, $BILLING}; DescribeTable {$T};
+        Scan {$T} => AccessDenied;
+        UpdateItem {$ADD, 'ReturnValues':'ALL_OLD'} => AccessDenied;
+        DeleteItem {$T, 'Key':{$1}, 'Expected':{'n':{'Exists':false}}} => AccessDenied;
+        TransactWriteItems {'TransactItems':[{'Update':{$ADD, 'ConditionExpression':'n = s'}}]} => AccessDenied");
+    (keyspace.access.is_write_only, keyspace.access.is_read_only) = (false, true);
+    keyspace.run("Scan {$T}; UpdateItem {$ADD} => AccessDenied; DeleteTable {$T} => AccessDenied");
+}
