@@ -208,6 +208,16 @@ impl Fake {
         Self::of(topology)
     }
 
+    /// A new node like this one, in a cluster without the other region.
+    pub(crate) fn alone(&self) -> Arc<Self> {
+        let mut topology = Topology::clone(&self.topology);
+        topology.regions.truncate(1);
+        for keyspace in &mut topology.keyspaces {
+            keyspace.regions = vec![RegionId::of("us")];
+        }
+        Self::of(topology)
+    }
+
     fn of(topology: Topology) -> Arc<Self> {
         Arc::new(Self {
             node: Mutex::new(MemoryNode::new(&topology)),

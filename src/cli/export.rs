@@ -23,6 +23,7 @@ use crate::cli::transfer::backoff::{Backoff, interrupted};
 use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use crate::cli::transfer::feed::{Feed, START};
 use crate::cli::transfer::format::{Fields, Format};
+use crate::cli::transfer::tables::has_tables;
 use crate::cli::{CommandError, Exit, Result};
 
 /// Values per request.
@@ -161,6 +162,11 @@ impl ExportArgs {
         let begin = progress.cursor.as_deref().unwrap_or(START);
         let mut listing = self.listing.listing(&client).await;
         let keyspace = self.keyspace.name();
+        if !self.all && has_tables(&status, keyspace) {
+            return Err(CommandError::usage(format!(
+                "keyspace `{keyspace}` has tables instead of values: export them with --all"
+            )));
+        }
         let mut feed = if self.all {
             let feed = Feed::new(&listing.client, &status, keyspace, begin, self.patience)?;
             Some(feed.within_region().with_numbers(&status))

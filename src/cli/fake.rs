@@ -165,7 +165,7 @@ impl Fake {
             let replaced = match &line.change {
                 Change::Put { content, .. } => content.deletion(),
                 Change::Delete(deletion) => deletion.clone(),
-                Change::Expire(_) => continue,
+                Change::Expire(_) | Change::Table(..) => continue,
             };
             found.retain(|old| {
                 let is_replaced = match (&replaced, old.content().unwrap().deletion()) {

@@ -3,6 +3,8 @@
 mod change_record;
 mod object_write;
 mod rewind;
+mod table_record;
+mod table_write;
 mod write;
 
 use std::collections::BTreeMap;
@@ -14,7 +16,7 @@ use sterna_core::{
     Consistency, Data, Feature, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
     Operation, Outcome, Session, VersionVector,
 };
-use sterna_wire::change_record::ChangeRecord;
+use sterna_wire::change_record::{ChangeRecord, NewestTables};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -118,6 +120,8 @@ struct PageBuilder {
     records: Vec<ChangeRecord>,
     bytes: usize,
     session: Session,
+    /// The definitions in the page. Each partition reports them, but once is enough.
+    tables: NewestTables,
 }
 
 impl PageBuilder {
@@ -251,7 +255,7 @@ impl<N: NodeHandle> Api<N> {
             };
             has_all_changes &= answer.is_current || answer.next.scan.is_some();
             self.extend_session(&mut page.session, &seen);
-            self.add_to_page(page, position, index, answer, request);
+            self.add_to_page(page, position, index, answer, request)?;
             // A short page is better than one that its client no longer waits for.
             if request.keyspace.is_strong && start.elapsed() > request.timeout / 2 {
                 break;
@@ -300,7 +304,7 @@ impl<N: NodeHandle> Api<N> {
                 answer.next.scan.clone_from(&partition.scan);
                 position.next_partition =
                     u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
-                self.add_to_page(page, position, *index, answer, request);
+                self.add_to_page(page, position, *index, answer, request)?;
             }
         }
         Ok(has_all)
@@ -314,24 +318,23 @@ impl<N: NodeHandle> Api<N> {
         index: usize,
         answer: FeedPage,
         request: &RequestContext<'_>,
-    ) {
-        let sizes = answer
-            .items
-            .iter()
-            .map(|(key, value)| key.size() + value.size());
-        page.bytes += sizes.sum::<usize>();
-        let items = answer.items.into_iter();
-        let records = items.filter_map(|(key, value)| {
-            if has_evaluator(request.keyspace) {
-                sterna_evaluator::change_record_of(&key, value)
-            } else {
-                change_record::of(&self.topology, &key, value)
+    ) -> Result<(), Error> {
+        if request.keyspace.merge == MergePolicy::Tables {
+            page.add_table_records(&answer.items)?;
+        } else {
+            for (key, value) in answer.items {
+                page.bytes += key.size() + value.size();
+                page.records.extend(if has_evaluator(request.keyspace) {
+                    sterna_evaluator::change_record_of(&key, value)
+                } else {
+                    change_record::of(&self.topology, &key, value)
+                });
             }
-        });
-        page.records.extend(records);
+        }
         if let Some(partition) = position.partitions.get_mut(index) {
             *partition = answer.next;
         }
+        Ok(())
     }
 
     /// Reads a page of a partition from any replica that has reached the reader's position.

@@ -143,7 +143,7 @@ fn fit_to_version(change: &mut Change, cluster_version: u16) {
         {
             return remove_generation(&mut name.part);
         }
-        Change::Put { .. } | Change::Expire(_) | Change::Delete(_) => return,
+        Change::Put { .. } | Change::Expire(_) | Change::Delete(_) | Change::Table(..) => return,
     };
     id.origin = id
         .origin

@@ -55,6 +55,8 @@ impl<N: NodeHandle> Api<N> {
         }
         outcomes.extend(if has_evaluator(request.keyspace) {
             self.write_as_commands(valid, request).await
+        } else if request.keyspace.merge == MergePolicy::Tables {
+            self.write_to_tables(valid, request).await
         } else {
             self.write_directly(valid, request).await
         });
@@ -100,6 +102,7 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<RecordWrite, Error> {
         let (ops, expires) = match &record.change {
             _ if record.database > 0 => return Err(ChangeRecordError::OnlyRedis.into()),
+            Change::Table(..) => return Err(ChangeRecordError::OnlyTables.into()),
             Change::Expire(_) => return Err(ChangeRecordError::OnlyRedis.into()),
             Change::Put {
                 content, expires, ..

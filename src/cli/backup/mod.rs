@@ -6,6 +6,7 @@ mod follow;
 mod marks;
 mod recorder;
 pub(super) mod restore;
+mod restore_tables;
 mod restore_target;
 mod segment;
 mod selection;

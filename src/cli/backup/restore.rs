@@ -21,6 +21,7 @@ use super::catalog::{
     Catalog, Keyspace, Manifest, chain, check_records, ends, is_name, load, records,
     unreadable_newest,
 };
+use super::restore_tables;
 use super::restore_target::Target;
 use super::segment::PRECISION_MICROS;
 use super::selection::{Selection, SelectionArgs};
@@ -31,6 +32,7 @@ use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::transfer::eviction_check::EvictionCheck;
 use crate::cli::transfer::feed::{START, check_feed_version};
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
+use crate::cli::transfer::tables::{definitions, row_key};
 use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
 
@@ -48,7 +50,8 @@ const PRINTED_MAX: usize = 20;
 /// The cluster may have other regions, nodes and partitions than before. Its keyspaces must exist, with the same `merge` policy,
 /// and be empty. The whole backup is checked before anything is written.
 ///
-/// With --key or --prefix, only these keys are made as they were, and all others stay as they are.
+/// With --key or --prefix, only these keys are made as they were, and all others stay as they are. In a keyspace for tables, they
+/// select whole tables by name.
 ///
 /// An empty keyspace does not wait for a region that is cut off: that region is named, and gets the data later.
 ///
@@ -166,9 +169,7 @@ impl RestoreArgs {
                 target.catch_up().await?;
             }
         }
-        for job in &jobs {
-            self.make_empty(job).await?;
-        }
+        self.make_all_empty(&jobs, &summaries).await?;
         for (job, summary) in jobs.iter().zip(&summaries) {
             let mut eviction_check = EvictionCheck::new(job.target.keyspace.evicts);
             let Written {
@@ -193,6 +194,7 @@ impl RestoreArgs {
                 )?;
             }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
+            errors.extend(restore_tables::undefined(&summary.tables));
         }
         bar.finish_and_clear();
         for reason in errors.iter().take(PRINTED_MAX) {
@@ -451,6 +453,30 @@ impl RestoreArgs {
         Ok(summary)
     }
 
+    /// Deletes the selected keys and tables, unless one of the tables cannot be replaced.
+    async fn make_all_empty(&self, jobs: &[Job<'_>], summaries: &[Summary]) -> Result<()> {
+        let (mut drops, mut others) = (Vec::new(), Vec::new());
+        for (job, summary) in jobs.iter().zip(summaries) {
+            if job.target.keyspace.merge != "tables" {
+                others.push(job);
+            } else if self.replace || *job.keys != Selection::All {
+                drops.push((
+                    job,
+                    restore_tables::drops(&job.target, job.keys, &summary.tables).await?,
+                ));
+            } else if !job.target.is_empty().await? {
+                return Err(job.has_data());
+            }
+        }
+        for job in others {
+            self.make_empty(job).await?;
+        }
+        for (job, rows) in drops {
+            job.send_all(rows).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes the selected keys. Fails instead if a whole keyspace has data and --replace is not given.
     async fn make_empty(&self, job: &Job<'_>) -> Result<()> {
         // Deletes wait for a full round, so that a few keys are not missing during the whole scan.
@@ -468,11 +494,7 @@ impl RestoreArgs {
                         continue;
                     };
                     if !self.replace && *job.keys == Selection::All {
-                        return Err(CommandError::usage(format!(
-                            "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
-                         with --replace. For some keys only, give --key or --prefix",
-                            job.target.keyspace.name
-                        )));
+                        return Err(job.has_data());
                     }
                     let key = Blob(record.key.clone());
                     let change = Change::Delete(deletion(content, &job.target.keyspace.merge));
@@ -483,7 +505,7 @@ impl RestoreArgs {
                     }
                 }
                 if job.sender.is_full(rows.len(), bytes) {
-                    job.delete(mem::take(&mut rows)).await?;
+                    job.send_all(mem::take(&mut rows)).await?;
                     bytes = 0;
                 }
                 if page.is_current {
@@ -491,7 +513,7 @@ impl RestoreArgs {
                 }
             }
         }
-        job.delete(rows).await
+        job.send_all(rows).await
     }
 
     /// Writes what the selected keys have at the end of the chain.
@@ -505,6 +527,9 @@ impl RestoreArgs {
         let entries = job.chain.iter();
         let mut all = entries.flat_map(|(folder, entry)| records(store, folder, entry, bar));
         let (mut number, mut written) = (0, Written::default());
+        let tables = definitions(&summary.tables);
+        written.count += tables.len() as u64;
+        job.send_all(tables).await?;
         loop {
             let (mut rows, mut bytes) = (Vec::new(), 0);
             while !job.sender.is_full(rows.len(), bytes)
@@ -528,7 +553,7 @@ impl RestoreArgs {
                 bytes += item.len();
                 rows.push(Row {
                     line: number,
-                    key: Blob(record.key),
+                    key: Blob(row_key(&record)),
                     item,
                 });
             }
@@ -584,9 +609,18 @@ impl Job<'_> {
         sent.map_err(|error| self.stopped(&error.to_string()))
     }
 
-    async fn delete(&self, rows: Vec<Row>) -> Result<()> {
+    /// Stops the restore if a row is refused.
+    async fn send_all(&self, rows: Vec<Row>) -> Result<()> {
         let refused = self.send(rows).await?.pop();
         refused.map_or(Ok(()), |(_, reason)| Err(self.stopped(&reason)))
+    }
+
+    fn has_data(&self) -> CommandError {
+        CommandError::usage(format!(
+            "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
+             with --replace. For some keys only, give --key or --prefix",
+            self.target.keyspace.name
+        ))
     }
 
     fn stopped(&self, reason: &str) -> CommandError {

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use sterna_client::internal::{keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 use sterna_core::Consistency;
+use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
 
@@ -128,13 +129,18 @@ impl<'a> Target<'a> {
         if self.skip_cut_off().await.unwrap_or(false) {
             return Ok(());
         }
-        let why = cut_off(&self.client.status().await?, self.other_regions());
-        let why = why.unwrap_or_else(|| error.to_string());
+        let why = self.cut_off().await?.unwrap_or_else(|| error.to_string());
         Err(CommandError::Stopped(format!(
             "nothing was changed: {why}\nrestore when all regions of `{}` are connected. With --consistency regional, what only other \
              regions have is merged with the restored data later",
             self.keyspace.name
         )))
+    }
+
+    /// Says which regions of the keyspace cannot be reached, if any.
+    pub(super) async fn cut_off(&self) -> Result<Option<String>> {
+        let regions = self.keyspace.regions.iter().map(String::as_str);
+        Ok(cut_off(&self.client.status().await?, regions))
     }
 
     /// Gives up the regions that are cut off, if there are any and the keyspace is empty. Returns whether it did.
@@ -156,12 +162,20 @@ impl<'a> Target<'a> {
         Ok(true)
     }
 
-    async fn is_empty(&self) -> Result<bool> {
+    /// Whether the keyspace has nothing but the names of dropped tables.
+    pub(super) async fn is_empty(&self) -> Result<bool> {
         let mut feed = self.feed(START)?;
         loop {
             let page = feed.next().await?;
-            if page.is_current || !page.items.is_empty() {
-                return Ok(page.items.is_empty());
+            let mut records = page
+                .items
+                .iter()
+                .map(|text| serde_json::from_str::<ChangeRecord>(text.get()));
+            let is_empty = records.all(|record| {
+                record.is_ok_and(|it| matches!(it.change, Change::Table(_, TableChange::Drop)))
+            });
+            if page.is_current || !is_empty {
+                return Ok(is_empty);
             }
         }
     }

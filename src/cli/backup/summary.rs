@@ -1,7 +1,7 @@
 //! What a restore must know about all records of a keyspace before it writes the first.
 
 use sterna_evaluator::compaction;
-use sterna_wire::change_record::ChangeRecord;
+use sterna_wire::change_record::{Change, ChangeRecord, NewestTables, TableChange};
 
 use super::marks::Marks;
 use crate::cli::Result;
@@ -15,19 +15,26 @@ pub(super) struct Summary {
     pub(super) name_bytes: usize,
     /// The length of the longest value.
     pub(super) value_bytes: usize,
+    pub(super) tables: NewestTables,
     marks: Marks,
 }
 
 impl Summary {
     pub(super) fn add(&mut self, record: &ChangeRecord, is_of_full_backup: bool) -> Result<()> {
         self.records += 1;
-        self.key_bytes = self.key_bytes.max(record.key.len());
+        let is_element = if let Change::Table(_, change) = &record.change {
+            self.tables.add(self.records, record);
+            matches!(change, TableChange::Item(_, Some(_)))
+        } else {
+            self.key_bytes = self.key_bytes.max(record.key.len());
+            record.content().is_some()
+        };
         if let Some(content) = record.content() {
             self.name_bytes = self.name_bytes.max(content.name_bytes());
             self.value_bytes = self.value_bytes.max(content.value_bytes());
         }
         // The elements of a full backup get no marks, which keeps the index small. One that occurs twice is written twice, in order.
-        if is_of_full_backup && record.content().is_some() {
+        if is_of_full_backup && is_element {
             return Ok(());
         }
         self.marks.insert(compaction::mark(self.records, record))
@@ -39,6 +46,9 @@ impl Summary {
         number: u64,
         record: ChangeRecord,
     ) -> Result<Option<ChangeRecord>> {
+        if self.tables.is_obsolete(number, &record) || self.tables.lacks_definition(&record.key) {
+            return Ok(None);
+        }
         compaction::surviving(number, record, |subject| self.marks.last(subject))
     }
 }

@@ -5,10 +5,12 @@ use std::io::{self, BufRead as _, BufReader, Cursor, Read as _, Write as _};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
+use indicatif::ProgressBar;
 use sterna_wire::rdb;
 
 use super::hints::{refuse_binary, shell_word};
 use super::layout::Text;
+use super::manifest;
 use crate::cli::transfer::checkpoint::is_regular_file;
 use crate::cli::{CommandError, Result};
 
@@ -35,7 +37,7 @@ impl<'a> Input<'a> {
                 "there is no such file: for a server, write redis://HOST:PORT",
             ));
         }
-        let (name, mut rest): (_, Text) = if path == Path::new("-") {
+        let (name, rest): (_, Text) = if path == Path::new("-") {
             ("standard input".to_owned(), Box::new(io::stdin()))
         } else {
             let file = File::open(path).map_err(CommandError::file("open", path))?;
@@ -48,6 +50,16 @@ impl<'a> Input<'a> {
                  `--appendonly yes`, and make a snapshot with `redis-cli --rdb`"
             )));
         }
+        if path.is_dir() && manifest::find(path).is_some() {
+            return Err(CommandError::usage(format!(
+                "{name} is an export of DynamoDB: give --table NAME"
+            )));
+        }
+        Self::of(path, name, rest)
+    }
+
+    /// Reads the beginning of a file that is open already.
+    pub(super) fn of(path: &'a Path, name: String, mut rest: Text) -> Result<Self> {
         let mut head = Vec::new();
         let read = rest.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
         read.map_err(CommandError::file("read", path))?;
@@ -57,6 +69,16 @@ impl<'a> Input<'a> {
             head,
             rest,
         })
+    }
+
+    /// Decompresses gzip while it is read. The bar counts the bytes of the file.
+    pub(super) fn decompressed(self, bar: &ProgressBar) -> Result<Self> {
+        let is_compressed = self.head.starts_with(GZIP_START);
+        let mut whole: Text = Box::new(bar.wrap_read(Cursor::new(self.head).chain(self.rest)));
+        if is_compressed {
+            whole = Box::new(MultiGzDecoder::new(whole));
+        }
+        Self::of(self.path, self.name, whole)
     }
 
     /// Whether this is a file of Redis, by its name or its first bytes. It may be compressed with gzip.

@@ -346,6 +346,10 @@ fn too_long(line: u64) -> io::Error {
 
 /// Key and value of a record.
 fn record(text: &str, form: Form, layout: &Layout, notes: &mut Notes) -> Content {
+    if layout.table.is_some() {
+        // Only the table's definition tells the key.
+        return Ok((Bytes::new(), text.to_owned().into()));
+    }
     let fields = Fields::read(text)?;
     notes.detect_expiry(fields.0.iter().map(|(name, _)| name));
     let encoded = base64_fields(&fields);

@@ -38,10 +38,13 @@ pub(super) struct Layout {
     /// What a backslash means in a CSV or TSV file [default: none]
     #[arg(long, value_enum)]
     pub(super) escapes: Option<Escapes>,
+    /// Write the items of an export or scan of DynamoDB to this table, which must exist. The keyspace is then `tables` by default
+    #[arg(long, conflicts_with_all = ["key", "value", "format", "delimiter", "columns", "escapes"], value_name = "NAME")]
+    pub(super) table: Option<String>,
 }
 
 impl Layout {
-    /// Whether the file has the change records of `sterna export --all`. Then the value of a record is its whole line.
+    /// Whether the value of each record is a change record: a line of `sterna export --all`, or a converted item.
     pub(super) fn has_change_records(&self) -> bool {
         self.key.is_empty()
     }

@@ -3,18 +3,21 @@
 //! Records are written in rounds. A round is complete before the next one is read, so that the last record of a key wins,
 //! and a checkpoint is one number. If a round has several records of a key, only the last is sent.
 
+mod dynamodb;
 mod escapes;
 mod hints;
 mod input;
 mod json;
 mod layout;
+mod manifest;
 mod quote_check;
 mod source;
 mod table;
+mod table_records;
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +25,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 use sterna_wire::change_record::ChangeRecord;
 use sterna_wire::json::{Limits, PutItem, Status};
@@ -38,16 +42,20 @@ use crate::cli::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
+use crate::cli::transfer::tables::has_tables;
 use crate::cli::{CommandError, Exit, Result};
+use dynamodb::TargetTable;
 use input::Input;
 use json::IF_PLAIN;
 use layout::Layout;
+use manifest::DataFile;
 use source::{Record, Source};
 
 /// The HTTP API's limit on records per request.
 const BATCH_MAX: i64 = 1000;
 /// How many errors are printed when a file lists them all.
 const PRINTED_MAX: u64 = 20;
+const ONLY_REDIS: &str = "--check, --partial, --flush, --source-ca and --source-cert are for an RDB file or a redis:// URL";
 
 /// Write the records of a file, or the data of Redis, to a keyspace.
 ///
@@ -56,6 +64,9 @@ const PRINTED_MAX: u64 = 20;
 ///
 /// Without --key, it reads what `sterna export --all` wrote: data of all types, which becomes as it was. Such an import can
 /// be repeated.
+///
+/// With --table, it reads items in DynamoDB's JSON, which may be compressed with gzip: the directory of a full or incremental export
+/// to S3, one of its files, or the output of `aws dynamodb scan`.
 ///
 /// Failed writes are tried again. Other clients should not write the same keys during the import. In a keyspace with
 /// `merge = "siblings"` every record adds a value, and a retry may add it twice.
@@ -79,6 +90,7 @@ Examples:
   consul kv export | sterna import - --format ndjson --key key --value value
   sterna import plain.ndjson --key key --value value      what `sterna export` wrote
   sterna import all.ndjson                                what `sterna export --all` wrote
+  sterna import AWSDynamoDB/0169-2d87 --table orders      an export of DynamoDB
   sterna import dump.rdb --check                          does a snapshot of Redis fit?
   sterna import dump.rdb.gz                               a snapshot may be compressed with gzip
   redis-cli --rdb - | sterna import -                     or come from a pipe
@@ -92,7 +104,7 @@ pub(super) struct ImportArgs {
     #[command(flatten)]
     layout: Layout,
     /// Let the values expire after this time, such as 12h or 30d [default: as the topology file says for the keyspace]
-    #[arg(long, requires = "key", value_parser = duration, value_name = "TIME")]
+    #[arg(long, requires = "key", conflicts_with = "table", value_parser = duration, value_name = "TIME")]
     ttl: Option<Duration>,
     /// Requests that are sent at the same time
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024), value_name = "N")]
@@ -149,12 +161,24 @@ struct Tracker<'a> {
     job: Job,
     progress: Progress,
     files: Option<Files>,
+    /// The files of an import with --table.
+    data_files: Vec<DataFile>,
     bar: ProgressBar,
     notes: &'a mut dyn Write,
 }
 
 impl ImportArgs {
     pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
+        if let Some(table) = &self.layout.table {
+            let mut args = self.clone();
+            args.target
+                .keyspace
+                .given
+                .get_or_insert_with(|| dynamodb::DEFAULT_KEYSPACE.to_owned());
+            // The progress of a directory is kept beside its manifest.
+            args.file = manifest::find(&self.file).unwrap_or(args.file);
+            return Box::pin(args.run_dynamodb(table, out, notes)).await;
+        }
         let input = match migrate::url_of(&self.file) {
             Some(_) => None,
             None => Some(Input::open(&self.file)?),
@@ -165,30 +189,65 @@ impl ImportArgs {
         };
         if self.from_redis != MigrateArgs::default() {
             input.refuse_binary()?;
-            return Err(CommandError::usage(
-                "--check, --partial, --flush, --source-ca and --source-cert are for an RDB file or a redis:// URL",
-            ));
+            return Err(CommandError::usage(ONLY_REDIS));
         }
-        let bar = match std::fs::metadata(&self.file) {
-            Ok(file) if file.is_file() => ProgressBar::new(file.len()),
-            Ok(_) | Err(_) => ProgressBar::no_length(),
+        let bar = progress_bar([self.file.as_path()]);
+        let client = self.target.client()?;
+        // A problem with the file is reported first.
+        let status = client.status().await;
+        let (source, definitions) = match &status {
+            Ok(status) if has_tables(status, self.target.keyspace.name()) => {
+                table_records::open(input, &self.layout, &bar)?
+            }
+            Ok(_) | Err(_) => (Source::open(input, self.layout.clone(), &bar)?, Vec::new()),
         };
-        if let Ok(style) = ProgressStyle::with_template("{bar:30} {bytes} of {total_bytes}") {
-            bar.set_style(style);
+        let status = status?;
+        let (sender, tracker) = (self.sender(&client, &status)?, self.tracker(bar, notes)?);
+        if let Some((line, reason)) = sender.send(definitions).await?.into_iter().min() {
+            return Err(CommandError::Stopped(format!(
+                "no item was written: line {line}: {reason}"
+            )));
         }
-        let mut source = Source::open(input, self.layout.clone(), &bar)?;
+        self.import(source, (sender, &status), tracker, out).await
+    }
+
+    async fn run_dynamodb(
+        &self,
+        table: &str,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit> {
+        if self.from_redis != MigrateArgs::default() {
+            return Err(CommandError::usage(ONLY_REDIS));
+        }
+        let data_files = manifest::data_files(&self.file)?;
+        let bar = progress_bar(data_files.iter().map(|file| file.path.as_path()));
         let client = self.target.client()?;
         let status = client.status().await?;
+        let keyspace = self.target.keyspace.name();
+        if !has_tables(&status, keyspace) {
+            return Err(CommandError::usage(format!(
+                "`{keyspace}` is no keyspace for tables: choose one with -k, or make one with `sterna keyspace create NAME --tables`"
+            )));
+        }
+        let sender = self.sender(&client, &status)?;
+        let table = TargetTable::find(&sender.client, keyspace, table).await?;
+        let source = table.source(data_files.clone(), &self.layout, &bar)?;
+        let tracker = Tracker {
+            data_files,
+            ..self.tracker(bar, notes)?
+        };
+        self.import(source, (sender, &status), tracker, out).await
+    }
+
+    fn sender(&self, client: &Client, status: &Status) -> Result<Sender> {
         let name = self.target.keyspace.name();
-        let keyspace = find_keyspace(&status, name)?;
-        let evicts = keyspace.evicts.filter(|_| self.layout.has_change_records());
-        let mut eviction_check = EvictionCheck::new(evicts);
-        let (_, client) = nearest(&client, &status, name)?;
-        let sender = Sender {
+        let (_, client) = nearest(client, status, name)?;
+        Ok(Sender {
             // Large values may take longer than the node's default. To write them again would make the cluster slower still.
             client: client.or_timeout(request_timeout(self.patience)),
             path: if self.layout.has_change_records() {
-                check_feed_version(&status)?;
+                check_feed_version(status)?;
                 keyspace_path("changes", name)
             } else {
                 keyspace_path("batch", name) + "/put"
@@ -196,13 +255,27 @@ impl ImportArgs {
             batch: self.batch,
             concurrency: self.concurrency,
             patience: self.patience,
-        };
-        let mut tracker = self.tracker(bar, notes)?;
+        })
+    }
+
+    /// Writes all records of the source, cleans up, and reports.
+    async fn import(
+        &self,
+        mut source: Source,
+        (sender, status): (Sender, &Status),
+        mut tracker: Tracker<'_>,
+        out: &mut dyn Write,
+    ) -> Result<Exit> {
+        let name = self.target.keyspace.name();
+        let evicts = find_keyspace(status, name)?
+            .evicts
+            .filter(|_| self.layout.has_change_records());
+        let mut eviction_check = EvictionCheck::new(evicts);
         let (start, written_before) = (Instant::now(), tracker.progress.written);
         let result = self
             .copy(
                 &sender,
-                &status,
+                status,
                 &mut source,
                 &mut tracker,
                 &mut eviction_check,
@@ -217,7 +290,7 @@ impl ImportArgs {
             return Err(CommandError::Stopped(message));
         }
         if evicts.is_some() {
-            let feed = Feed::new(&sender.client, &status, name, START, self.patience)?;
+            let feed = Feed::new(&sender.client, status, name, START, self.patience)?;
             match eviction_check
                 .delete_incomplete(feed.within_region(), &sender)
                 .await
@@ -319,6 +392,7 @@ impl ImportArgs {
             job,
             progress,
             files,
+            data_files: Vec::new(),
             bar,
             notes,
         })
@@ -474,6 +548,8 @@ impl Tracker<'_> {
         let printed_max = self.files.as_ref().map_or(u64::MAX, |_| PRINTED_MAX);
         let mut text = String::new();
         for (line, error) in &errors {
+            let (file, line) = dynamodb::locate(&self.data_files, *line);
+            let error = file.map_or_else(|| error.clone(), |file| format!("{file}: {error}"));
             self.progress.errors += 1;
             if self.progress.errors <= printed_max {
                 let print = || writeln!(self.notes, "line {line}: {error}");
@@ -497,4 +573,15 @@ impl Tracker<'_> {
         }
         checkpoint::save(&files.checkpoint, &self.job, &self.progress)
     }
+}
+
+/// A bar for the bytes of some files. With a pipe, it has no length.
+fn progress_bar<'a>(paths: impl IntoIterator<Item = &'a Path>) -> ProgressBar {
+    let length = |path: &Path| Some(path.metadata().ok().filter(Metadata::is_file)?.len());
+    let bytes: Option<u64> = paths.into_iter().map(length).sum();
+    let bar = bytes.map_or_else(ProgressBar::no_length, ProgressBar::new);
+    if let Ok(style) = ProgressStyle::with_template("{bar:30} {bytes} of {total_bytes}") {
+        bar.set_style(style);
+    }
+    bar
 }

@@ -39,6 +39,7 @@ pub(super) struct Source {
 enum Records {
     Json(JsonReader),
     Table(Box<Table>),
+    Converted(Box<dyn FnMut() -> io::Result<Option<Record>>>),
 }
 
 impl Source {
@@ -64,6 +65,20 @@ impl Source {
         }
         bar.reset();
         Self::start(Input::open(path)?, layout, bar)
+    }
+
+    /// A source whose records a function makes from those of other sources.
+    pub(super) fn converted(
+        layout: Layout,
+        next: impl FnMut() -> io::Result<Option<Record>> + 'static,
+    ) -> Self {
+        Self {
+            layout,
+            records: Records::Converted(Box::new(next)),
+            is_empty: true,
+            empty_hint: None,
+            notes: Notes::default(),
+        }
     }
 
     fn start(input: Input<'_>, mut layout: Layout, bar: &ProgressBar) -> Result<Self> {
@@ -108,9 +123,16 @@ impl Source {
                 "--columns and --escapes are for CSV and TSV: give --format csv or tsv",
             ));
         }
-        if layout.has_change_records() {
+        if layout.has_change_records() && layout.table.is_none() {
             if format != Format::Ndjson || !begins_with_change_record(&begin) {
-                return Err(wrong("was not written by `sterna export --all`: name the column with the key, as --key id".to_owned()));
+                let or_table = if begin.contains("\"Item") {
+                    ", or the table for items of DynamoDB, as --table NAME"
+                } else {
+                    ""
+                };
+                return Err(wrong(format!(
+                    "was not written by `sterna export --all`: name the column with the key, as --key id{or_table}"
+                )));
             }
             "key".clone_into(&mut layout.key);
         }
@@ -144,6 +166,7 @@ impl Source {
         let found = match &mut self.records {
             Records::Json(reader) => reader.next(&self.layout, &mut self.notes),
             Records::Table(table) => table.next(&self.layout, &mut self.notes),
+            Records::Converted(next) => Ok(next()?.map(|record| (record.line, record.content))),
         };
         let found = found?;
         if found.is_none() && self.is_empty {
@@ -164,8 +187,9 @@ fn begins_with_change_record(text: &str) -> bool {
     let count = |text: &str| Fields::read(text).map(|fields| fields.0.len()).ok();
     first.is_ok_and(|first| {
         let line = serde_json::from_str::<ChangeRecordJson>(first.get());
-        line.and_then(|line| serde_json::to_string(&line))
-            .is_ok_and(|known| count(&known) == count(first.get()))
+        let line = line.ok().filter(|line| !line.has_stray_fields());
+        line.and_then(|line| serde_json::to_string(&line).ok())
+            .is_some_and(|known| count(&known) == count(first.get()))
     })
 }
 

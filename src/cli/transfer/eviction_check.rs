@@ -68,7 +68,7 @@ impl EvictionCheck {
                     }
                 }
                 Change::Delete(deletion) => self.remove(key, deleted_element(deletion)),
-                Change::Expire(_) => {}
+                Change::Expire(_) | Change::Table(..) => {}
             }
         }
     }

@@ -8,5 +8,6 @@ pub(super) mod eviction_check;
 pub(super) mod feed;
 pub(super) mod format;
 pub(super) mod sender;
+pub(super) mod tables;
 #[cfg(test)]
 pub(super) mod tests;

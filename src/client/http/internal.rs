@@ -163,6 +163,29 @@ impl Client {
         self.reply(&response)
     }
 
+    /// Calls an operation of DynamoDB. The code of an error is its type, such as `ResourceNotFoundException`.
+    pub async fn call_dynamodb(
+        &self,
+        keyspace: &str,
+        operation: &str,
+        body: &Value,
+    ) -> Result<Value, Error> {
+        let target = format!("DynamoDB_20120810.{operation}");
+        let client = self.clone().with_header("x-amz-target", Some(target))?;
+        let (path, body) = (keyspace_path("dynamodb", keyspace), body.to_string());
+        let response = client.send(Method::POST, &path, body.into()).await?;
+        let reply: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let text = |name| reply.get(name).and_then(Value::as_str).unwrap_or_default();
+        match text("__type").split_once('#') {
+            Some((_, code)) => Err(Error::Server {
+                status: response.status.as_u16(),
+                code: code.to_owned(),
+                message: text("message").to_owned(),
+            }),
+            None => self.checked(response).map(|_| reply),
+        }
+    }
+
     fn reply<T: DeserializeOwned>(&self, response: &Response) -> Result<JsonReply<T>, Error> {
         let body: &[u8] = match &response.body[..] {
             [] => b"null",

@@ -1,9 +1,10 @@
 //! Readers of the change feed.
 
 use super::*;
+use crate::tables::{self, Definition, ItemKey, TableVersion};
 use crate::{
     Collection, Duration, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, KeyChange,
-    VisibleValue,
+    KeyspaceKind, VisibleValue,
 };
 
 fn read_feed(
@@ -199,4 +200,64 @@ fn a_type_that_becomes_hidden_is_deleted() {
     let whole = Element::Clear(Collection::Map);
     assert_eq!(pages[1], [Element::Member(Bytes::new())]);
     assert_eq!(pages[2], [whole, Element::Field(Bytes::new())]);
+}
+
+/// The item and the definition may come from different regions.
+#[test]
+fn an_item_is_in_the_feed_before_its_definition_and_not_after_its_drop() {
+    let index = *PartitionId::indexes(KeyspaceKind::Tables, 1).start();
+    let (partition, mut store) = (PartitionId { index, ..PARTITION }, Memory::default());
+    let mut machine = StateMachine::open(partition, 1, &store).unwrap();
+    let mut apply = |command: Command, position: &FeedPosition| {
+        let index = machine.state().last_applied.index + 1;
+        machine
+            .apply(Position { term: 1, index }, &command, &mut store)
+            .unwrap();
+        machine.save(&mut store);
+        let FeedAnswer::Page(page) = read_feed(partition, position.clone(), 100, START, &store)
+        else {
+            panic!("no page");
+        };
+        page
+    };
+    apply(
+        Command::StartIncarnation { origin: origin(US) },
+        &FeedPosition::NOW,
+    );
+    let before = apply(UPGRADE, &FeedPosition::NOW).next;
+    let definition = |revision| {
+        let mut definition = Definition::missing("orders");
+        definition.table.version = TableVersion {
+            generation: START,
+            revision,
+        };
+        definition
+    };
+    let item = ItemKey {
+        partition: "Sa".into(),
+        sort: Bytes::new(),
+    }
+    .record(&definition(1).table);
+    for (effect, expected) in [
+        (
+            tables::Effect::Item(item.clone(), Some("item".into())),
+            vec![&item.key[..]],
+        ),
+        (
+            tables::Effect::Define(definition(1)),
+            vec![&b"orders"[..], &item.key],
+        ),
+        (
+            tables::Effect::Define(definition(TableVersion::DROPPING)),
+            vec![&b"orders"[..]],
+        ),
+    ] {
+        let writes = vec![Write::new(Bytes::new(), WriteOp::Tables(vec![effect]))];
+        let write = Command::Write {
+            clock: Timestamp::at(Wall(START)),
+            rules: LWW,
+            writes,
+        };
+        assert_eq!(keys(&apply(write, &before)), expected);
+    }
 }

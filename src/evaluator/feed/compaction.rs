@@ -3,11 +3,11 @@
 //! A restore must not replay history: workers would take finished jobs again, and a cache would evict keys to make room for deleted
 //! ones. So a first pass keeps the last [`Mark`] of each subject, and a second one asks whether each record [survives](surviving).
 
-use std::hash::{Hash as _, Hasher};
+use std::hash::{Hash, Hasher};
 
 use ring::digest::{Context, SHA256};
 use sterna_core::Wall;
-use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
+use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion, Json, TableChange};
 
 use crate::types::long_names;
 
@@ -29,11 +29,27 @@ pub fn mark(number: u64, record: &ChangeRecord) -> (Subject, Mark) {
         Change::Put { content, .. } => (content.deletion(), None),
         Change::Expire(at) => (Deletion::Expiry, Some(*at)),
         Change::Delete(deletion) => (deletion.clone(), None),
+        Change::Table(generation, TableChange::Item(key, _)) => {
+            let item = (
+                generation,
+                key.partition.text(),
+                key.sort.as_ref().map(Json::text),
+            );
+            return (
+                subject(record, &item),
+                Mark {
+                    number,
+                    expires: None,
+                },
+            );
+        }
+        Change::Table(_, TableChange::Define(..) | TableChange::Drop) => (Deletion::Key, None),
     };
     (subject(record, &part), Mark { number, expires })
 }
 
-/// The record with its final expiry time, if it sets an element that no later record replaces or deletes.
+/// The record with its final expiry time, if it sets an element that no later record replaces or deletes. Which tables survive
+/// is up to [`NewestTables`](sterna_wire::change_record::NewestTables).
 ///
 /// # Errors
 /// Those of `last`, which finds the last mark of a subject.
@@ -42,10 +58,15 @@ pub fn surviving<E>(
     mut record: ChangeRecord,
     last: impl Fn(Subject) -> Result<Option<Mark>, E>,
 ) -> Result<Option<ChangeRecord>, E> {
+    if let Change::Table(_, TableChange::Item(_, Some(_))) = record.change {
+        let is_last = last(mark(number, &record).0)?.is_none_or(|last| last.number <= number);
+        return Ok(is_last.then_some(record));
+    }
     let Some(content) = record.content() else {
         return Ok(None);
     };
-    let later = |part| Ok(last(subject(&record, &part))?.filter(|mark| mark.number > number));
+    let later =
+        |part: Deletion| Ok(last(subject(&record, &part))?.filter(|mark| mark.number > number));
     let set = matches!(content, Content::Member(_)).then_some(Deletion::Set);
     let map =
         matches!(content, Content::Field(..) | Content::FieldCounter(..)).then_some(Deletion::Map);
@@ -77,7 +98,7 @@ fn by_alias(content: &Content) -> Option<Deletion> {
     Some(deletion)
 }
 
-fn subject(record: &ChangeRecord, part: &Deletion) -> Subject {
+fn subject(record: &ChangeRecord, part: &impl Hash) -> Subject {
     let mut hasher = Sha256(Context::new(&SHA256));
     (record.database, &record.key, part).hash(&mut hasher);
     hasher.prefix().unwrap_or_default()

@@ -138,6 +138,7 @@ pub fn commands_of(record: &ChangeRecord, now: Wall) -> Result<Vec<Vec<Bytes>>, 
         }
         Change::Expire(at) => vec![expire(*at)],
         Change::Delete(deletion) => delete(key, deletion),
+        Change::Table(..) => return Err(ChangeRecordError::OnlyTables),
     })
 }
 

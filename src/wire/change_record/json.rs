@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sterna_core::tables::TableVersion;
 
 use super::{
-    Change, ChangeRecord, ChangeRecordError, Content, Deletion, EntryId, GroupPart, Version,
+    Change, ChangeRecord, ChangeRecordError, Content, Deletion, EntryId, GroupPart, Json,
+    PrimaryKey, TableChange, Version,
 };
 use crate::{Blob, Utc};
 
@@ -44,6 +46,19 @@ pub struct ChangeRecordJson {
     entry: Option<Vec<Blob>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<Vec<Blob>>,
+    // The fields of tables take any JSON, because other records may have unknown fields with these names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    generation: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    definition: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition_key: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_key: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    item: Option<Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,6 +82,7 @@ enum Deleted {
     Part,
     Expiry,
     Key,
+    Table,
 }
 
 impl TryFrom<ChangeRecordJson> for ChangeRecord {
@@ -81,6 +97,9 @@ impl TryFrom<ChangeRecordJson> for ChangeRecord {
         let (key, database) = (json.key.0.clone(), json.database.unwrap_or(0));
         let version = json.timestamp.take().zip(json.region.take());
         let change = match json.deleted {
+            _ if expires.is_none() && json.is_of_table() => {
+                Some(json.table_change().ok_or(ChangeRecordError::UnclearTable)?)
+            }
             Some(deleted) => json.deletion(deleted).map(Change::Delete),
             None if json.has_content() => json.content().map(|content| Change::Put {
                 content,
@@ -117,12 +136,73 @@ impl From<ChangeRecord> for ChangeRecordJson {
             }
             Change::Expire(at) => json.expires = Some(Utc(at).to_string()),
             Change::Delete(deletion) => json.deleted = Some(json.set_element(deletion)),
+            Change::Table(generation, change) => json.set_table_change(generation, change),
         }
         json
     }
 }
 
 impl ChangeRecordJson {
+    /// Whether this has a field that only the records of tables use, although it is no such record.
+    pub fn has_stray_fields(&self) -> bool {
+        let fields = [
+            &self.generation,
+            &self.revision,
+            &self.definition,
+            &self.partition_key,
+            &self.sort_key,
+            &self.item,
+        ];
+        fields.iter().any(|field| field.is_some()) && !self.is_of_table()
+    }
+
+    fn is_of_table(&self) -> bool {
+        match self.deleted {
+            None => (self.definition.is_some() || self.item.is_some()) && !self.has_content(),
+            Some(Deleted::Item) => self.partition_key.is_some() && self.at.is_none(),
+            Some(deleted) => deleted == Deleted::Table,
+        }
+    }
+
+    fn table_change(self) -> Option<Change> {
+        let generation = self.generation.map_or(Ok(0), |it| it.text().parse()).ok()?;
+        let revision = self.revision.map_or(Ok(1), |it| it.text().parse()).ok()?;
+        let sort = self.sort_key;
+        let key = self
+            .partition_key
+            .map(|partition| PrimaryKey { partition, sort });
+        let change = match (self.deleted, self.definition, key, self.item) {
+            (None, Some(description), None, None) => TableChange::Define(revision, description),
+            (None, None, Some(key), item) | (Some(Deleted::Item), None, Some(key), item @ None) => {
+                TableChange::Item(key, item)
+            }
+            (Some(Deleted::Table), None, None, None) => TableChange::Drop,
+            _ => return None,
+        };
+        let version = TableVersion {
+            generation,
+            revision,
+        };
+        version
+            .is_live()
+            .then_some(Change::Table(generation, change))
+    }
+
+    fn set_table_change(&mut self, generation: u64, change: TableChange) {
+        self.generation = (generation > 0).then(|| Json::of(&generation));
+        match change {
+            TableChange::Define(revision, description) => {
+                (self.revision, self.definition) = (Some(Json::of(&revision)), Some(description));
+            }
+            TableChange::Drop => self.deleted = Some(Deleted::Table),
+            TableChange::Item(key, item) => {
+                self.deleted = item.is_none().then_some(Deleted::Item);
+                (self.partition_key, self.sort_key, self.item) =
+                    (Some(key.partition), key.sort, item);
+            }
+        }
+    }
+
     fn has_content(&self) -> bool {
         let texts = [&self.field, &self.member, &self.value, &self.group];
         texts.iter().any(|text| text.is_some())
@@ -181,6 +261,7 @@ impl ChangeRecordJson {
             Deleted::Set => Deletion::Set,
             Deleted::Map => Deletion::Map,
             Deleted::Key => Deletion::Key,
+            Deleted::Table => return None,
         })
     }
 

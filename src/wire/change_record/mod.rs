@@ -1,12 +1,14 @@
 //! Change records: the data format of exports, backups and the change feed.
 
 mod json;
+mod table;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 
 pub use json::ChangeRecordJson;
+pub use table::{Json, NewestTable, NewestTables, PrimaryKey, TableChange};
 
 /// The current state of one element of a key. Applying a sequence of records in order is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -36,6 +38,8 @@ pub enum Change {
     Expire(Wall),
     /// Deletes the key or a part of it.
     Delete(Deletion),
+    /// Changes this generation of the table that the key names. The generation is 0 if the record has none.
+    Table(u64, TableChange),
 }
 
 /// An element of a key, with its data.
@@ -124,7 +128,7 @@ impl ChangeRecord {
     pub fn content(&self) -> Option<&Content> {
         match &self.change {
             Change::Put { content, .. } => Some(content),
-            Change::Expire(_) | Change::Delete(_) => None,
+            Change::Expire(_) | Change::Delete(_) | Change::Table(..) => None,
         }
     }
 }
@@ -191,6 +195,14 @@ pub enum ChangeRecordError {
         "this change record is from a keyspace for Redis clients: write it to one with merge = \"redis\""
     )]
     OnlyRedis,
+    /// The record can only be applied to a keyspace for tables.
+    #[error("this change record is from a table: write it to a keyspace with merge = \"tables\"")]
+    OnlyTables,
+    /// A record for a table lacks a field, or has an invalid one.
+    #[error(
+        "the change record of a table needs a `definition`, or `partition_key` with an `item`, or what is deleted; `generation` and `revision` are positive integers"
+    )]
+    UnclearTable,
 }
 
 /// A page of `GET /v1/changes/{keyspace}`.

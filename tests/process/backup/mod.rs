@@ -6,6 +6,7 @@ mod follow;
 mod large_values;
 mod object_storage;
 mod partitions;
+mod tables;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};

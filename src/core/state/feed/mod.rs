@@ -5,6 +5,7 @@
 //! and regions have answered. Change logs have no values, so a reader sees the present state, and not what was before.
 
 mod objects;
+mod tables;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::clear::Clear;
 use crate::element::KEYSPACE_BYTES;
 use crate::store::{ColumnFamily, StoreError, continue_if};
+use crate::tables::TableVersion;
 use crate::{
     Collection, Dot, Element, KeyspaceKind, PartitionId, Read, RecordKey, VersionVector, Wall,
 };
@@ -95,7 +97,7 @@ pub enum FeedAnswer {
 /// A page of the feed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FeedPage {
-    /// The current values, each element at most once. Deletions come first.
+    /// The current values, each element at most once. The definitions of tables come first, and then deletions.
     pub items: Vec<(RecordKey, VisibleValue)>,
     /// The reader's position after this page.
     pub next: FeedPosition,
@@ -211,6 +213,7 @@ pub fn feed(
         objects: BTreeMap::new(),
         plain: BTreeSet::new(),
         resumed: None,
+        tables: BTreeMap::new(),
     };
     // The scan gets at least half of the page, so that it ends however much changes.
     let share = if scan.is_some() { 2 } else { 1 };
@@ -230,7 +233,12 @@ pub fn feed(
         Some(_) | None => scan,
     };
     let mut items = page.items;
-    items.sort_by_key(|(_, visible)| *visible != VisibleValue::Nothing);
+    items.sort_by_key(|(key, visible)| {
+        (
+            matches!(key.element, Element::TableItem(_)),
+            *visible != VisibleValue::Nothing,
+        )
+    });
     Ok(FeedAnswer::Page(FeedPage {
         items,
         is_current: has_all && scan.is_none(),
@@ -263,6 +271,8 @@ struct Page<'a, S> {
     plain: BTreeSet<Bytes>,
     /// The key at which the scan has resumed.
     resumed: Option<Bytes>,
+    /// The versions of the tables whose items were visited.
+    tables: BTreeMap<String, TableVersion>,
 }
 
 impl<S: Read> Page<'_, S> {
@@ -329,7 +339,9 @@ impl<S: Read> Page<'_, S> {
     }
 
     fn add_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
-        if !changed.key.starts_with(&self.prefix) || matches!(changed.element, Element::Conflict(_))
+        if !changed.key.starts_with(&self.prefix)
+            || matches!(changed.element, Element::Conflict(_))
+            || self.skips_item(&changed)?
         {
             return Ok(());
         }
@@ -373,6 +385,8 @@ impl<S: Read> Page<'_, S> {
         };
         if self.has_objects() {
             self.add_object_record(key)
+        } else if self.skips_item(&key)? {
+            Ok(())
         } else {
             self.add_value_record(key, name, stored)
         }

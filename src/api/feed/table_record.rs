@@ -1,0 +1,73 @@
+//! Converts stored definitions and items into change records.
+
+use sterna_core::tables::{Definition, ItemKey};
+use sterna_core::{RecordKey, VisibleValue};
+use sterna_tables::{Item, Value};
+use sterna_wire::change_record::{Change, ChangeRecord, Json, PrimaryKey, TableChange};
+
+use crate::api::{Error, ErrorKind};
+
+use super::PageBuilder;
+
+impl PageBuilder {
+    /// Adds all that a partition has answered, or nothing.
+    pub(super) fn add_table_records(
+        &mut self,
+        stored: &[(RecordKey, VisibleValue)],
+    ) -> Result<(), Error> {
+        let records = stored.iter().map(|(key, value)| record_of(key, value));
+        let records = records.collect::<Option<Vec<_>>>().ok_or_else(|| {
+            let message =
+                "a table has data that this node cannot decode: ask a node of the newest release";
+            Error::new(ErrorKind::Internal, message)
+        })?;
+        for (record, (key, value)) in records.into_iter().zip(stored) {
+            if let Change::Table(_, TableChange::Item(_, item)) = &record.change {
+                // The JSON of an item may be many times as large as its encoding.
+                self.bytes += key.size() + item.as_ref().map_or(0, |item| item.text().len());
+                self.records.push(record);
+            } else if self.tables.add(0, &record) {
+                self.bytes += key.size() + value.size();
+                self.records.push(record);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `None` if the value cannot be decoded.
+fn record_of(key: &RecordKey, visible: &VisibleValue) -> Option<ChangeRecord> {
+    let value = if let VisibleValue::Values(values) = visible {
+        Some(&values.first()?.value)
+    } else {
+        None
+    };
+    let Some((name, generation, item_key)) = ItemKey::of_record(key) else {
+        let Definition {
+            table, description, ..
+        } = Definition::decode(value?).ok()?;
+        let change = if table.version.is_live() {
+            TableChange::Define(
+                table.version.revision,
+                serde_json::from_slice(&description).ok()?,
+            )
+        } else {
+            TableChange::Drop
+        };
+        return Some(ChangeRecord::of_table(
+            &key.key,
+            table.version.generation,
+            change,
+        ));
+    };
+    let primary_key = PrimaryKey {
+        partition: Json::of(&Value::decode(&item_key.partition)?),
+        sort: Value::decode(&item_key.sort).as_ref().map(Json::of),
+    };
+    let item = match value {
+        Some(value) => Some(Json::of(&Item::decode(value)?)),
+        None => None,
+    };
+    let change = TableChange::Item(primary_key, item);
+    Some(ChangeRecord::of_table(name.as_bytes(), generation, change))
+}

@@ -1,0 +1,311 @@
+//! Writes change records to tables.
+//!
+//! Records may be old, repeated, or from another keyspace. So a definition only creates a table, with a new generation, and a drop must
+//! name the present one. Items go to the table that has their name now.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::stream::{self, StreamExt as _};
+use sterna_core::tables::{Action, ActionKind, ItemKey, Returns};
+use sterna_tables::{
+    Attempt, Description, Error, ErrorKind, ITEM_BYTES_MAX, Item, Table, Value, check_table_name,
+};
+use sterna_wire::change_record::{
+    Change, ChangeRecordError, Json, NewestTables, PrimaryKey, TableChange,
+};
+
+use crate::api::tables::Tables;
+use crate::api::{self, Api, NodeHandle, RequestContext};
+
+use super::write::{IndexedRecord, Outcomes};
+
+/// Tables that are written at the same time.
+const CONCURRENT_TABLES: usize = 16;
+/// No valid item has more commas and opening brackets. This limits the memory that parsing takes.
+const PUNCTUATION_MAX: usize = 2 * ITEM_BYTES_MAX;
+
+/// The records of a request for one table, with their indices.
+#[derive(Default)]
+struct TableRecords {
+    drops: Vec<(usize, u64)>,
+    definition: Option<(usize, Json)>,
+    items: Vec<(usize, PrimaryKey, Option<Json>)>,
+}
+
+/// The outcomes of records, by their indices.
+type Results = Vec<(usize, Result<(), Error>)>;
+
+impl<N: NodeHandle> Api<N> {
+    /// Writes the records of each table's newest generation in the request.
+    pub(super) async fn write_to_tables(
+        &self,
+        records: Vec<IndexedRecord>,
+        request: &RequestContext<'_>,
+    ) -> Outcomes {
+        let (mut outcomes, mut newest) = (Outcomes::new(), NewestTables::default());
+        for (index, record) in &records {
+            newest.add(*index as u64, record);
+        }
+        let mut by_name: BTreeMap<Bytes, TableRecords> = BTreeMap::new();
+        for (index, record) in records {
+            let is_obsolete = newest.is_obsolete(index as u64, &record);
+            let Change::Table(generation, change) = record.change else {
+                outcomes.insert(index, Err(ChangeRecordError::UnclearTable.into()));
+                continue;
+            };
+            let table = by_name.entry(record.key).or_default();
+            match change {
+                TableChange::Drop => table.drops.push((index, generation)),
+                _ if is_obsolete => drop(outcomes.insert(index, Ok(()))),
+                TableChange::Define(_, description) => {
+                    table.definition = Some((index, description))
+                }
+                TableChange::Item(key, item) => table.items.push((index, key, item)),
+            }
+        }
+        let tables = self.tables(request);
+        let writes = Vec::from_iter(
+            by_name
+                .into_iter()
+                .map(|(name, records)| tables.write_records(name, records).boxed()),
+        );
+        let results = stream::iter(writes)
+            .buffer_unordered(CONCURRENT_TABLES)
+            .concat()
+            .await;
+        outcomes.extend(
+            results
+                .into_iter()
+                .map(|(index, result)| (index, result.map_err(api_error))),
+        );
+        outcomes
+    }
+}
+
+impl<N: NodeHandle> Tables<'_, N> {
+    /// Drops, defines, and then writes items. If a step fails, so do the later ones: they are meant for another table than the present one.
+    async fn write_records(&self, name: Bytes, records: TableRecords) -> Results {
+        let name = &*String::from_utf8_lossy(&name);
+        let (mut results, mut result) = (Results::new(), check_table_name(name));
+        for (index, generation) in records.drops {
+            if result.is_ok() {
+                result = self.drop_generation(name, generation).await;
+            }
+            results.push((index, result.clone()));
+        }
+        if let Some((index, description)) = records.definition {
+            if result.is_ok() {
+                result = self.create(name, &description).await;
+            }
+            results.push((index, result.clone()));
+        }
+        if result.is_ok() && !records.items.is_empty() {
+            match self.write_items(name, &records.items).await {
+                Ok(written) => return [results, written].concat(),
+                Err(error) => result = Err(error),
+            }
+        }
+        results.extend(
+            records
+                .items
+                .iter()
+                .map(|(index, ..)| (*index, result.clone())),
+        );
+        results
+    }
+
+    /// The table that has a name now.
+    async fn live_table(&self, name: &str) -> Result<Option<Arc<Table>>, Error> {
+        match self.coordinator(attempt()).status(name).await {
+            Ok(status) => {
+                Ok(Some(status.table).filter(|table| table.reference().version.is_live()))
+            }
+            Err(error) if error.kind == ErrorKind::ResourceNotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn drop_generation(&self, name: &str, generation: u64) -> Result<(), Error> {
+        let Some(table) = self.live_table(name).await? else {
+            return Ok(());
+        };
+        if table.reference().version.generation != generation {
+            let message = "the table of this name has another generation, so it is not dropped: if it should be, use DeleteTable";
+            return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
+        }
+        let coordinator = self.coordinator(attempt());
+        coordinator
+            .drop_table(name, Description::check_deletable)
+            .await
+            .map(drop)
+    }
+
+    /// Creates a table, unless one exists that can take its place.
+    async fn create(&self, name: &str, description: &Json) -> Result<(), Error> {
+        let wanted: Description = serde_json::from_value(parse(description)?)
+            .map_err(|cause| Error::validation(format!("invalid definition: {cause}")))?;
+        wanted.check()?;
+        let table = if let Some(table) = self.live_table(name).await? {
+            table
+        } else {
+            let keep = |present: Option<Description>| Ok(present.unwrap_or_else(|| wanted.clone()));
+            self.coordinator(attempt()).define(name, &keep).await?
+        };
+        difference(&table.description, &wanted).map_or(Ok(()), |difference| {
+            let message = format!("a table of this name exists, but {difference}: delete it first, or use another keyspace");
+            Err(Error::new(ErrorKind::ConditionalCheckFailed, message))
+        })
+    }
+
+    /// Writes the last record of each item.
+    async fn write_items(
+        &self,
+        name: &str,
+        items: &[(usize, PrimaryKey, Option<Json>)],
+    ) -> Result<Results, Error> {
+        let coordinator = self.coordinator(attempt());
+        loop {
+            let table = coordinator.table(name).await?;
+            let mut results = Results::new();
+            let (mut actions, mut indices) =
+                (BTreeMap::new(), BTreeMap::<ItemKey, Vec<usize>>::new());
+            for (index, key, item) in items {
+                match action(&table, key, item.as_ref()) {
+                    Ok(action) => {
+                        indices.entry(action.key.clone()).or_default().push(*index);
+                        actions.insert(action.key.clone(), action);
+                    }
+                    Err(error) => results.push((*index, Err(error))),
+                }
+            }
+            let written = coordinator
+                .write_batch(actions.into_values().collect())
+                .await;
+            for (number, indices) in indices.into_values().enumerate() {
+                let result = match &written {
+                    Ok(done) if done.contains_key(&number) => Ok(()),
+                    Ok(_) => Err(Error::new(
+                        ErrorKind::ServiceUnavailable,
+                        "the item's partition has not taken it: try again",
+                    )),
+                    Err(error) => Err(error.clone()),
+                };
+                results.extend(indices.into_iter().map(|index| (index, result.clone())));
+            }
+            match results.iter().find_map(|(_, result)| result.clone().err()) {
+                Some(error) if coordinator.must_restart(&error).await => {}
+                Some(_) | None => return Ok(results),
+            }
+        }
+    }
+}
+
+/// Why a table cannot take the place of the wanted one. It may have more indexes, and other tags and settings.
+fn difference(present: &Description, wanted: &Description) -> Option<String> {
+    if present.key != wanted.key {
+        let (present, wanted) = (Json::of(&present.key), Json::of(&wanted.key));
+        return Some(format!(
+            "has the key {} instead of {}",
+            present.text(),
+            wanted.text()
+        ));
+    }
+    for index in &wanted.indexes {
+        let found = present.indexes.iter().find(|it| it.name == index.name);
+        if found.is_none_or(|it| it.key != index.key || it.projection != index.projection) {
+            return Some(format!(
+                "its index `{}` is missing or different",
+                index.name
+            ));
+        }
+    }
+    let attribute = wanted.time_to_live.as_ref()?;
+    (present.time_to_live != wanted.time_to_live)
+        .then(|| format!("its items do not expire by `{attribute}`"))
+}
+
+/// Checks the record of an item. Unlike `PutItem`, it may have any values for the keys of indexes, which may be younger than the item.
+fn action(table: &Table, key: &PrimaryKey, item: Option<&Json>) -> Result<Action, Error> {
+    let schema = &table.description.key;
+    let mismatch = || {
+        let schema = Json::of(schema);
+        Error::validation(format!(
+            "`partition_key` and `sort_key` must be the item's values for the table's key, {}",
+            schema.text()
+        ))
+    };
+    if key.sort.is_some() != schema.sort.is_some() {
+        return Err(mismatch());
+    }
+    let mut named = Item::default();
+    for (attribute, value) in [(&schema.partition, &key.partition)]
+        .into_iter()
+        .chain(schema.sort.iter().zip(&key.sort))
+    {
+        named.insert(attribute.name.clone(), Value::from_json(&parse(value)?)?);
+    }
+    let key = schema.of_item(&named)?;
+    let kind = if let Some(item) = item {
+        let item = Item::from_json(&parse(item)?)?;
+        item.check()?;
+        if schema.of_item(&item)? != key {
+            return Err(mismatch());
+        }
+        ActionKind::Put(item.encode())
+    } else {
+        ActionKind::Delete
+    };
+    Ok(Action {
+        table: table.reference().clone(),
+        key,
+        kind,
+        expressions: Bytes::new(),
+        returns: Returns::Nothing,
+        returns_on_failure: false,
+    })
+}
+
+fn parse(json: &Json) -> Result<serde_json::Value, Error> {
+    let mut punctuation = json
+        .text()
+        .bytes()
+        .filter(|byte| matches!(byte, b',' | b'[' | b'{'));
+    if json.text().len() > PUNCTUATION_MAX && punctuation.nth(PUNCTUATION_MAX).is_some() {
+        return Err(Error::validation(
+            "the record has more values than fit into an item",
+        ));
+    }
+    serde_json::from_str(json.text()).map_err(|cause| Error::validation(cause.to_string()))
+}
+
+fn attempt() -> Attempt {
+    Attempt {
+        request: fastrand::u128(..),
+        is_retry: false,
+    }
+}
+
+fn api_error(mut error: Error) -> api::Error {
+    let kind = match error.kind {
+        ErrorKind::Throttling => api::ErrorKind::Overloaded,
+        // The name of a dropped table becomes free by itself.
+        ErrorKind::ServiceUnavailable | ErrorKind::ResourceInUse => api::ErrorKind::Unavailable,
+        ErrorKind::InternalServerError => api::ErrorKind::UnknownOutcome,
+        ErrorKind::ConditionalCheckFailed => api::ErrorKind::ConditionFailed,
+        ErrorKind::AccessDenied | ErrorKind::UnrecognizedClient => api::ErrorKind::Forbidden,
+        ErrorKind::ResourceNotFound => {
+            error.message += ": create the table first, or write the record with its definition";
+            api::ErrorKind::Unsupported
+        }
+        ErrorKind::Validation
+        | ErrorKind::Serialization
+        | ErrorKind::LimitExceeded
+        | ErrorKind::TransactionCanceled
+        | ErrorKind::IdempotentParameterMismatch
+        | ErrorKind::UnknownOperation => api::ErrorKind::Unsupported,
+    };
+    api::Error::new(kind, error.message)
+}
