@@ -11,6 +11,7 @@ use crate::{Coordinator, Description, Error, ErrorKind, Table};
 use super::input::{check_length, parse, required};
 use super::limits::check_table_name;
 use super::operation::Operation;
+use super::response::Response;
 
 /// The longest request that is not about items.
 const TABLE_REQUEST_BYTES_MAX: usize = 256 << 10;
@@ -35,6 +36,8 @@ pub(super) struct Context<'a> {
     pub(super) coordinator: &'a Coordinator<'a>,
     pub(super) call: Call<'a>,
     pub(super) first_table: Option<String>,
+    /// Replaces the response for the operation's error, unless the call begins again.
+    pub(super) refusal: Option<Response>,
 }
 
 impl Context<'_> {

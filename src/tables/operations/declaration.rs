@@ -4,7 +4,7 @@ use crate::parameters::{Json, Object, array, boolean, get, object, string};
 use crate::{Attribute, Description, Error, ErrorKind, Index, KeySchema, ScalarType};
 
 use super::input::{check_length, choice, missing, optional, required, strings, variant};
-use super::limits::{GLOBAL_INDEXES_MAX, check_unique};
+use super::limits::{GLOBAL_INDEXES_MAX, check_attribute_name, check_unique};
 use super::operation::{NO_POLICIES, NO_REPLICAS, NO_STREAMS};
 use super::{settings, tags};
 
@@ -128,6 +128,7 @@ fn attributes(list: &Json) -> Result<Vec<Attribute>, Error> {
     let mut attributes = Vec::new();
     for entry in array(list)? {
         let name = required(object(entry)?, "AttributeName", string)?.to_owned();
+        check_attribute_name(&name)?;
         let kind = choice(object(entry)?, "AttributeType", &["S", "N", "B"])?;
         let kind = kind
             .and_then(ScalarType::from_name)

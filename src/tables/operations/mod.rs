@@ -38,6 +38,7 @@ pub async fn execute(coordinator: &Coordinator<'_>, call: Call<'_>) -> Response 
         coordinator,
         call,
         first_table: None,
+        refusal: None,
     };
     if let Err(denied) = context.check_operation() {
         return denied.into();
@@ -45,8 +46,8 @@ pub async fn execute(coordinator: &Coordinator<'_>, call: Call<'_>) -> Response 
     let response = loop {
         match start(&mut context).await {
             Ok(response) => break response,
-            Err(error) if coordinator.must_restart(&error).boxed().await => {}
-            Err(error) => break error.into(),
+            Err(error) if coordinator.must_restart(&error).boxed().await => context.refusal = None,
+            Err(error) => break context.refusal.unwrap_or_else(|| error.into()),
         }
     };
     Response {

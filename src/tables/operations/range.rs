@@ -6,8 +6,8 @@ use sterna_core::{Order, Span};
 
 use crate::parameters::{Object, boolean, string};
 use crate::{
-    Description, Error, Freshness, Index, Item, KeySchema, Page, Projection, ReadExpressions,
-    ReadKind,
+    Condition, Description, Error, Freshness, Index, Item, KeySchema, Page, Projection,
+    ReadExpressions, ReadKind,
 };
 
 use super::capacity::{Capacity, read_units};
@@ -109,9 +109,7 @@ impl<'a> View<'a> {
             "SPECIFIC_ATTRIBUTES",
             "COUNT",
         ];
-        let is_partial = self
-            .index
-            .is_some_and(|it| !it.is_local && it.projection.is_some());
+        let is_partial = self.is_global() && self.is_partial();
         let refuse = |cause: &str| Err(Error::invalid_parameter(cause));
         match (
             choice(request, "Select", &allowed)?,
@@ -154,6 +152,14 @@ impl<'a> View<'a> {
         let KeySchema { partition, sort } = self.key();
         expressions
             .check_query_filter(&partition.name, sort.as_ref().map(|it| it.name.as_str()))?;
+        let mut filtered = expressions.filter.iter().flat_map(Condition::attributes);
+        if let Some(Index { name, .. }) = self.index
+            && let Some(other) = filtered.find(|it| !self.projects(it))
+        {
+            return Err(Error::invalid_parameter(&format!(
+                "Secondary index {name} does not project one or more filter attributes: [{other}]"
+            )));
+        }
         let (value, sort) = condition.resolve(self.key())?;
         Ok((
             query_span(&value, &sort),
@@ -196,10 +202,7 @@ impl<'a> View<'a> {
         let (mut items, mut count, mut bytes) = (Vec::new(), 0_usize, 0);
         for stored in &page.items {
             let mut item = decode(stored)?;
-            // Through a local index, filters and projections see the whole item.
-            if self.is_global() {
-                item.retain(|name| self.projects(name));
-            }
+            item.retain(|name| self.projects(name));
             bytes += item.size();
             if expressions
                 .filter
@@ -209,9 +212,12 @@ impl<'a> View<'a> {
                 continue;
             }
             count += 1;
+            // The filter sees only what an index projects, but a local one can return the rest, too.
+            if self.is_partial() && matches!(select, Select::All | Select::Specific(_)) {
+                item = decode(stored)?;
+            }
             match select {
-                Select::All => {}
-                Select::Projected => item.retain(|name| self.projects(name)),
+                Select::All | Select::Projected => {}
                 Select::Specific(projection) => item = projection.apply(&item),
                 Select::Count => continue,
             }
@@ -240,6 +246,10 @@ impl<'a> View<'a> {
 
     fn is_global(&self) -> bool {
         self.index.is_some_and(|index| !index.is_local)
+    }
+
+    fn is_partial(&self) -> bool {
+        self.index.is_some_and(|index| index.projection.is_some())
     }
 
     fn is_key(&self, name: &str) -> bool {

@@ -10,11 +10,11 @@ use crate::{Error, ErrorKind, Item};
 const MESSAGE_CHARS_MAX: usize = 4_096;
 
 /// The answer to a call.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Response {
     /// The type of the error, if the call has failed.
     pub error: Option<ErrorKind>,
-    /// JSON.
+    /// JSON. As in DynamoDB, it is empty after a change of tags.
     pub body: Vec<u8>,
     /// The first table that the call has named. It may not exist.
     pub table: Option<String>,

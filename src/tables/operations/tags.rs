@@ -10,7 +10,7 @@ use crate::{Description, Error};
 use super::context::{Context, name_in_arn};
 use super::input::{check_length, required, strings, violation};
 use super::limits::TAGS_MAX;
-use super::response::{Builder, Response};
+use super::response::Response;
 
 pub(super) async fn add(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
@@ -24,7 +24,7 @@ pub(super) async fn add(context: &mut Context<'_>) -> Result<Response, Error> {
         Ok(())
     };
     context.alter(name, &edit).await?;
-    Ok(Builder::new().finish())
+    Ok(Response::default())
 }
 
 pub(super) async fn remove(context: &mut Context<'_>) -> Result<Response, Error> {
@@ -38,7 +38,7 @@ pub(super) async fn remove(context: &mut Context<'_>) -> Result<Response, Error>
         Ok(())
     };
     context.alter(name, &edit).await?;
-    Ok(Builder::new().finish())
+    Ok(Response::default())
 }
 
 pub(super) async fn list(context: &mut Context<'_>) -> Result<Response, Error> {

@@ -8,7 +8,7 @@ use sterna_core::tables::{Action, ActionKind, ActionResult, Returns};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use crate::parameters::{Object, string};
-use crate::{Error, ErrorKind, Item, WriteExpressions, WriteKind};
+use crate::{Attribute, Error, ErrorKind, Item, WriteExpressions, WriteKind};
 
 use super::capacity::{Capacity, TRANSACTION_FACTOR, write_units};
 use super::context::Context;
@@ -16,6 +16,7 @@ use super::input::{
     TRANSACTION_ITEMS_MAX, check_distinct, check_length, choice, deserialize, parse, primary_key,
     required, variant,
 };
+use super::operation::Operation;
 use super::response::{Builder, Response, decode, text};
 
 /// The most writes in a batch.
@@ -150,7 +151,7 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
     let entries = request.transact_items.unwrap_or_default();
     check_length("TransactItems", entries.len(), 1..=TRANSACTION_ITEMS_MAX)?;
     let (mut actions, mut names, mut hash) = (Vec::new(), Vec::new(), 0);
-    for entry in entries {
+    for entry in &entries {
         let entry = parse(entry.get().as_bytes())?;
         // Parsing has sorted the members, whose order may differ when a client repeats a transaction.
         hash = xxh3_64_with_seed(&serde_json::to_vec(&entry).unwrap_or_default(), hash);
@@ -161,7 +162,19 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
             Verb::Put | Verb::Delete => {}
         }
         let name = context.table_name(write)?;
-        actions.push(action(context, name, verb, write).await?);
+        match action(context, name, verb, write).await {
+            Err(Error {
+                kind: ErrorKind::TransactionCanceled,
+                message,
+            }) => {
+                let (attributes, bytes) = (None, 0);
+                let mut results = vec![ActionResult::Done { attributes, bytes }; entries.len() - 1];
+                results.insert(actions.len(), ActionResult::Invalid(message.clone()));
+                context.refusal = Some(cancellation(&results)?);
+                return Err(Error::validation(message));
+            }
+            action => actions.push(action?),
+        }
         names.push(name.to_owned());
     }
     check_distinct(actions.iter().map(|it| (&it.table, &it.key)))?;
@@ -213,10 +226,23 @@ async fn action(
     }
     let table = context.coordinator.table(name).await?;
     let key = if verb == Verb::Put {
-        table.check_item(&item)?
+        table.check_item(&item)
     } else {
-        primary_key(&table, &item)?
+        primary_key(&table, &item)
     };
+    let key = key.map_err(|mut error| {
+        // DynamoDB cancels a transaction for the type of a key, but refuses it for the length.
+        let is_mistyped = |key: &Attribute| {
+            item.get(&key.name)
+                .is_some_and(|it| it.scalar_type() != Some(key.kind))
+        };
+        if context.call.operation == Operation::TransactWriteItems
+            && table.description.key_attributes().any(is_mistyped)
+        {
+            error.kind = ErrorKind::TransactionCanceled;
+        }
+        error
+    })?;
     if let Some(update) = update {
         update.check_key(&item)?;
     }

@@ -67,6 +67,8 @@ fn bad_input_changes_nothing() {
         BatchWriteItem {'RequestItems':{'tab':[{'PutRequest':{'Item':{$1}}}, {'PutRequest':{'Item':{$2, 'g':{'S':''}}}}]}} => Validation;
         BatchWriteItem {'RequestItems':{'tab':[{'PutRequest':{'Item':{$1}}}], $ARN:[{'DeleteRequest':{'Key':{$1}}}]}} => duplicates;
         TransactWriteItems {'TransactItems':[{'Update':{$ADD}}, {'Update':{$ADD}}]} => Validation multiple;
+        TransactWriteItems {'TransactItems':[{'Put':{$T, 'Item':{$2, 'g':{'N':'1'}}}}, {'Update':{$ADD}}]} => Canceled [ValidationError, None];
+        TransactWriteItems {'TransactItems':[{'Put':{$T, 'Item':{$2, 'g':{'S':''}}}}]} => ValidationException empty;
         TransactWriteItems {'TransactItems':[{'Update':{$ADD}}, {'Update':{$T, 'Key':{$2}, 'UpdateExpression':'SET g = s'}}]}
             => {'CancellationReasons':[{'Code':'None'}, {'Code':'ValidationError'}]};
         TransactWriteItems {'TransactItems':[{'Update':{$ADD}}, {'ConditionCheck':{$T, 'Key':{$2}, 'ConditionExpression':'n = s'}}]}
@@ -170,7 +172,9 @@ fn queries_filter_and_project() {
         Query {$QUERY, 'Select':'COUNT'} => {'Count':2, 'Items':null, 'LastEvaluatedKey':null};
         Query {$QUERY, 'ExclusiveStartKey':{'p':{'S':'b'}, 's':{'N':'1'}}} => Validation outside;
         Query {$QUERY, 'IndexName':'local', 'ExclusiveStartKey':{$1}} => Validation schema;
-        Query {$QUERY, 'IndexName':'local', 'FilterExpression':'n = x'} => {'Items':[{$1, 'g':{'S':'x'}, 'n':null}]};
+        Query {$QUERY, 'IndexName':'local', 'FilterExpression':'n = x'} => Validation project;
+        Scan {$T, 'IndexName':'local', 'FilterExpression':'n = x'} => {'Count':0, 'ScannedCount':1};
+        Query {$QUERY, 'IndexName':'local'} => {'Items':[{$1, 'g':{'S':'x'}, 'n':null}]};
         Query {$QUERY, 'IndexName':'local', 'Select':'ALL_ATTRIBUTES'} => {'Items':[{'x':{'N':'1'}}]};
         Scan {$T, 'IndexName':'global'} => {'Items':[{$1, 'n':{'N':'1'}, 'x':null}]};
         Scan {$T, 'IndexName':'global', 'Select':'ALL_ATTRIBUTES'} => Validation;

@@ -123,6 +123,9 @@ impl Keyspace {
             assert!(size_of_val(&future) < 512);
             future.boxed().now_or_never().unwrap()
         });
+        if response.body.is_empty() {
+            return serde_json::json!({});
+        }
         serde_json::from_slice(&response.body).unwrap()
     }
 
