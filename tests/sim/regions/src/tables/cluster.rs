@@ -43,7 +43,7 @@ impl Cluster {
         let skews = REGIONS.map(|_| rng.i64(-skew_max..=skew_max));
         let indexes = PartitionId::indexes(
             KeyspaceKind::Tables,
-            rng.choice([1, 1, 2, 2, 4]).unwrap_or(1),
+            rng.choice([1, 1, 1, 1, 2, 2, 2, 4]).unwrap_or(1),
         );
         let ids = indexes.map(|index| PartitionId {
             keyspace: KEYSPACE,

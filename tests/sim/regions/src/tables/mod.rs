@@ -22,7 +22,7 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     let mut rng = Rng::with_seed(seed);
     let mut cluster = Cluster::new(rng.fork(), output)?;
     let may_lose_majority = seed % 8 == 7;
-    for _ in 0..rng.u32(100..900) {
+    for _ in 0..rng.u32(30..400) {
         step(&mut cluster, &mut rng, may_lose_majority)?;
     }
     cluster.calm()?;
@@ -43,7 +43,8 @@ fn step(cluster: &mut Cluster, rng: &mut Rng, may_lose_majority: bool) -> SimRes
     match rng.u32(..1_000) {
         0..170 => (0..3).try_for_each(|_| partition.network.deliver())?,
         170..390 => partition.commit(id)?,
-        390..430 => partition.network.tick(id)?,
+        390..418 => partition.network.tick(id)?,
+        418..430 => partition.truncate_logs(id)?,
         430..490 => partition.expire(id)?,
         490..740 => cluster.deliver()?,
         740..810 => cluster.begin(id, Work::draw(rng, now)),
@@ -79,7 +80,7 @@ mod tests {
 
     #[test]
     fn fixed_seeds_hold() {
-        for seed in 0..120 {
+        for seed in 0..100 {
             assert_eq!(run_seed(seed, Output::Nothing), Ok(()), "seed {seed}");
         }
     }

@@ -50,8 +50,6 @@ impl Partition {
         output: Output,
     ) -> SimResult<Self> {
         let settings = Settings {
-            // Short logs lead to anti-entropy.
-            log_bytes_max: if rng.u8(..3) == 0 { 300 } else { 1 << 20 },
             page_bytes_max: rng.usize(60..2_000),
             ..settings()
         };
@@ -189,6 +187,16 @@ impl Partition {
             .is_some_and(|it| !it.proposed.is_empty())
         {
             self.commit(id)?;
+        }
+        Ok(())
+    }
+
+    /// Proposes to truncate all change logs, so that regions which are behind need anti-entropy. A leader would wait for longer logs.
+    pub(super) fn truncate_logs(&mut self, id: RegionId) -> SimResult {
+        let region = self.network.region(id)?;
+        for dot in region.machine.state().coverage.applied.iter() {
+            let (origin, upto) = (dot.origin, dot.number);
+            region.log.push_back(Command::TruncateLog { origin, upto });
         }
         Ok(())
     }
