@@ -50,10 +50,6 @@ impl Budget {
         Ok(())
     }
 
-    pub(crate) fn bytes_max(&self) -> usize {
-        self.bytes_max
-    }
-
     /// Bytes that would fit now.
     pub(crate) fn free(&self) -> usize {
         self.free.available_permits()

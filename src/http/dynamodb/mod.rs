@@ -207,7 +207,7 @@ impl<N: NodeHandle> Endpoint<'_, N> {
     }
 }
 
-/// Reads a body. Its permit also covers the parsed JSON.
+/// Reads a body. Its permit also covers the encoded items and their task. Operations limit the memory for parsing themselves.
 async fn read_body(body: RequestBody, budget: &Budget) -> Result<BufferedBody, Error> {
     let mut body = BODY_LIMIT.read(body, budget).await.map_err(|problem| {
         let Code::Api(kind) = problem.code else {
@@ -217,33 +217,9 @@ async fn read_body(body: RequestBody, budget: &Budget) -> Result<BufferedBody, E
         api::Error::new(kind, problem.message).into()
     })?;
     if let Some(permit) = &mut body.permit {
-        let bytes = parsed_size(&body.bytes);
-        if bytes + permit.num_permits() + ITEM_BYTES_MAX > budget.bytes_max() {
-            return Err(Error::validation(
-                "The request has too many values for this node's memory: send fewer items at a time",
-            ));
-        }
-        permit.merge(budget.reserve(bytes)?);
+        permit.merge(budget.reserve(2 * body.bytes.len())?);
     }
     Ok(body)
-}
-
-/// Estimates the memory of parsed JSON. Each attribute value is an object, which takes far more than its text.
-fn parsed_size(json: &[u8]) -> usize {
-    let (mut size, mut is_in_string, mut bytes) = (2 * json.len(), false, json.iter());
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => _ = bytes.next(),
-            b'"' => is_in_string = !is_in_string,
-            _ if is_in_string => {}
-            // A node of a B-tree, a short vector, and one more element of either.
-            b'{' => size += 640,
-            b'[' => size += 128,
-            b',' => size += 64,
-            _ => {}
-        }
-    }
-    size
 }
 
 fn op_label(operation: Operation) -> Op {
