@@ -592,7 +592,7 @@ mod tests {
                 "sterna_uptime_seconds 9",
                 "sterna_node_info{cluster_name=\"local\",node_name=\"us-east-1\",region_name=\"us-east\"} 1",
                 "sterna_region_nodes 3",
-                "sterna_raft_groups{scope=\"region\"} 37",
+                "sterna_raft_groups{scope=\"region\"} 38",
                 "sterna_raft_groups{scope=\"cluster\"} 1",
                 "sterna_redis_errors_total{kind=\"full\"} 0",
                 "sterna_keys{keyspace=\"default\"} 7",

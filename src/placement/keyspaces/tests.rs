@@ -1,5 +1,7 @@
 //! Keyspaces by command, and where tokens lead.
 
+use std::sync::LazyLock;
+
 use serde_json::{Value, json};
 use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 
@@ -7,11 +9,14 @@ use crate::keyspaces::UNDO_MAX_MS;
 use crate::tests::{at, change};
 use crate::{AccessToken, ChangeError, KeyspaceChange, Revision, Topology, without_generations};
 
-const FILE: &str = include_str!("../../../regions/local.toml");
+const LOCAL: &str = include_str!("../../../regions/local.toml");
+/// A file that cluster version 7 allows.
+static FILE: LazyLock<String> =
+    LazyLock::new(|| LOCAL.replace("merge = \"tables\"", "merge = \"lww\""));
 const PAGES: &str = "[[keyspace]]\nname = \"pages\"\nmerge = \"redis\"\npartitions = 1\n";
 
 fn cluster() -> Revision {
-    Revision::first("f", FILE)
+    Revision::first("f", &FILE)
         .unwrap()
         .with_version(CLUSTER_VERSION)
 }
@@ -71,7 +76,7 @@ fn commands_keep_the_rest_of_the_file() {
         command(&unlimited, "pages", KeyspaceChange::Drop)
             .unwrap()
             .text,
-        FILE
+        *FILE
     );
 }
 
@@ -143,7 +148,8 @@ fn wrong_commands_say_why() {
 fn units_are_stored_as_earlier_releases_read_them() {
     let with = |size, ttl, offset| {
         format!(
-            "{FILE}{PAGES}max_bytes = {size}\nttl_s = {ttl}\n[limits]\nmax_offset_ms = {offset}\n"
+            "{}{PAGES}max_bytes = {size}\nttl_s = {ttl}\n[limits]\nmax_offset_ms = {offset}\n",
+            *FILE
         )
     };
     let (text, plain) = (
@@ -168,7 +174,7 @@ fn units_are_stored_as_earlier_releases_read_them() {
 fn a_reused_name_has_a_new_id_that_no_file_changes() {
     let dropped = command(&cluster(), "cache", KeyspaceChange::Drop).unwrap();
     let late = dropped
-        .change("f", FILE, at(UNDO_MAX_MS + 1), |_| true)
+        .change("f", &FILE, at(UNDO_MAX_MS + 1), |_| true)
         .unwrap();
     assert_ne!(id(&late, "cache"), id(&cluster(), "cache"));
     let again = || create(json!({"merge": "redis", "partitions": 4, "regions": ["eu-west"]}));
@@ -191,9 +197,9 @@ fn a_reused_name_has_a_new_id_that_no_file_changes() {
         change(&second, &without_generations(&second.text).unwrap()),
         Err(ChangeError::Same)
     );
-    assert_eq!(id(&change(&second, FILE).unwrap(), "cache"), second_id);
+    assert_eq!(id(&change(&second, &FILE).unwrap(), "cache"), second_id);
     let dropped = command(&second, "cache", KeyspaceChange::Drop).unwrap();
-    assert_eq!(id(&change(&dropped, FILE).unwrap(), "cache"), second_id);
+    assert_eq!(id(&change(&dropped, &FILE).unwrap(), "cache"), second_id);
     assert_ne!(
         id(&command(&dropped, "cache", again()).unwrap(), "cache"),
         second_id
@@ -210,7 +216,7 @@ fn the_order_of_a_file_moves_nobody() {
             "redis"
         );
         assert_eq!(
-            change(&next, &format!("{FILE}{PAGES}")),
+            change(&next, &format!("{}{PAGES}", *FILE)),
             Err(ChangeError::Same)
         );
     }
@@ -279,13 +285,13 @@ fn an_abort_brings_the_default_keyspace_back() {
         ("cache", set(json!({"default": true}))),
     ] {
         let next = command(&cluster(), name, undone).unwrap();
-        assert_eq!(change(&next, FILE).unwrap().text, FILE);
+        assert_eq!(change(&next, &FILE).unwrap().text, *FILE);
     }
 }
 
 #[test]
 fn the_name_of_a_strong_keyspace_leads_to_no_other() {
-    let strong = format!("{FILE}{PAGES}strong = true\nregions = ['eu-west']\n");
+    let strong = format!("{}{PAGES}strong = true\nregions = ['eu-west']\n", *FILE);
     let token_first = change(&with_token(&cluster(), "pages", "").unwrap(), &strong);
     for refused in [token_first, with_token(&cluster(), "strong", "redis")] {
         assert!(refused.unwrap_err().to_string().contains("would mean both"));
@@ -294,6 +300,9 @@ fn the_name_of_a_strong_keyspace_leads_to_no_other() {
 
 #[test]
 fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
+    let cluster = Revision::first("f", LOCAL)
+        .unwrap()
+        .with_version(CLUSTER_VERSION);
     for (name, options, why) in [
         ("tables", json!({"ttl_s": 60}), "UpdateTimeToLive"),
         ("tables", json!({"conflicts_kept_s": 60}), "do not keep"),
@@ -310,12 +319,12 @@ fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
         ),
         ("redis", json!({"merge": "tables"}), "can never change"),
     ] {
-        let error = command(&cluster(), name, set(options)).unwrap_err();
+        let error = command(&cluster, name, set(options)).unwrap_err();
         assert!(error.to_string().contains(why), "{error}");
     }
-    let old = cluster().at_version(7, 7).unwrap();
+    let old = cluster.clone().at_version(7, 7).unwrap();
     assert_eq!(old.topology().unwrap().keyspace_named("tables"), None);
     let error = command(&old, "shop", create(json!({"merge": "tables"}))).unwrap_err();
     assert!(error.to_string().contains("upgrade finish"), "{error}");
-    assert_eq!(old.with_version(CLUSTER_VERSION), cluster());
+    assert_eq!(old.with_version(CLUSTER_VERSION), cluster);
 }
