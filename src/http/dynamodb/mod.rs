@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::Response;
+use hyper::body::Body as _;
 use serde::Serialize;
 use sterna_tables::{Call, Error, ErrorKind, ITEM_BYTES_MAX, Operation, execute};
 use tokio::sync::OwnedSemaphorePermit;
@@ -16,11 +17,12 @@ use tokio::time::Instant;
 
 use crate::api::{self, Api, Budget, Caller, NodeHandle, Privilege, RequestOptions, region_name};
 use crate::metrics::{Op, OutcomeLabel};
-use crate::placement::{Keyspace, MergePolicy};
+use crate::placement::{Keyspace, MergePolicy, Topology};
 
 use super::problem::{Code, Problem};
 use super::request::body::{BodyLimit, BufferedBody, SMALL_BYTES, with_permit};
 use super::request::unread_body::RequestBody;
+use super::request::web_pages::target;
 use super::response::with_type;
 
 pub(super) use headers::token;
@@ -29,7 +31,8 @@ pub(super) use headers::token;
 pub(crate) const PATH: &str = "/v1/dynamodb/";
 /// The keyspace of clients that choose none. The name is fixed, so that no change of the topology redirects them.
 const DEFAULT_KEYSPACE: &str = "tables";
-const BODY_LIMIT: BodyLimit = BodyLimit::new(16 << 20, "request");
+const BODY_BYTES_MAX: usize = 16 << 20;
+const BODY_LIMIT: BodyLimit = BodyLimit::new(BODY_BYTES_MAX, "request");
 
 /// What the audit log says about a call.
 #[derive(Default, Serialize)]
@@ -53,6 +56,20 @@ pub(super) fn is_call<B>(request: &Request<B>) -> bool {
             || request.uri().path().starts_with(PATH))
 }
 
+/// Answers `GET /` as DynamoDB does, if the cluster has a keyspace for tables. `None` for any other request.
+pub(super) fn health(topology: &Topology, request: &Parts) -> Option<Response> {
+    let has_tables = || {
+        topology
+            .keyspaces
+            .iter()
+            .any(|it| it.merge == MergePolicy::Tables)
+    };
+    (request.uri.path() == "/" && request.method == Method::GET && has_tables()).then(|| {
+        let host = target(&request.uri, &request.headers).unwrap_or_default();
+        with_type(Body::from(format!("healthy: {host}\n")), "text/plain")
+    })
+}
+
 /// Refuses to treat a keyspace for tables as one with keys and values.
 pub(super) fn refuse_tables(keyspace: &Keyspace) -> Result<(), Problem> {
     if keyspace.merge != MergePolicy::Tables {
@@ -72,6 +89,7 @@ pub(super) async fn answer<N: NodeHandle>(
     caller: Result<Caller, api::Error>,
 ) -> (Response, CallSummary<'_>) {
     let (parts, body) = request.into_parts();
+    let is_too_long = body.size_hint().lower() > BODY_BYTES_MAX as u64;
     let mut summary = CallSummary::default();
     let result = async {
         let operation = headers::operation(&parts.headers);
@@ -106,7 +124,9 @@ pub(super) async fn answer<N: NodeHandle>(
         "application/x-amz-json-1.0",
     );
     response.headers_mut().extend(headers);
-    if let Some(kind) = reply.error {
+    if is_too_long && reply.error == Some(ErrorKind::Validation) {
+        *response.status_mut() = StatusCode::PAYLOAD_TOO_LARGE;
+    } else if let Some(kind) = reply.error {
         *response.status_mut() =
             StatusCode::from_u16(kind.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     }

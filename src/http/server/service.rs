@@ -218,6 +218,9 @@ impl<N: NodeHandle> Dispatcher<N> {
         if let Some(answer) = serve_page(&parts, &caller) {
             return answer;
         }
+        if let Some(healthy) = dynamodb::health(&self.http.api.topology, &parts) {
+            return Ok(healthy);
+        }
         let options = OptionHeaders::parse(&parts.method, &parts.headers)?;
         if let Some(path) = KeyPath::parse(parts.uri.path()) {
             if !matches!(caller, Caller::Anybody) {

@@ -107,6 +107,7 @@ async fn the_path_chooses_the_keyspace_and_calls_are_counted_once() {
     }
     assert_eq!(outcome(&server.post(WIDE, "{}").await), "UnknownOperation");
     assert_eq!(server.post("/", "{}").await.refusal(), "404 no_route");
+    assert_eq!(server.get("/").await.text(), "healthy: test\n");
     let metrics = server.get("/metrics").await;
     for line in [
         r#"sterna_dynamodb_calls_total{operation="Scan",outcome="ok"} 2"#,
@@ -270,12 +271,19 @@ async fn bodies_and_responses_count_for_the_memory_budget() {
         );
     }
     assert_eq!(sdk.scan().await, "Throttling");
-    for (length, expected) in [(16 << 20, "Throttling"), ((16 << 20) + 1, "Validation")] {
+    for (length, status, kind) in [
+        (16 << 20, 400, "#Throttling"),
+        ((16 << 20) + 1, 413, "#Validation"),
+    ] {
         let mut client = server.client().await;
         let head = format!(
             "POST / HTTP/1.1\r\nhost: test\r\nx-amz-target: DynamoDB_20120810.PutItem\r\ncontent-length: {length}\r\n\r\n"
         );
         client.send(head.as_bytes()).await;
-        assert_eq!(outcome(&client.read_response("POST").await), expected);
+        let response = client.read_response("POST").await;
+        assert_eq!(
+            (response.status, response.text().contains(kind)),
+            (status, true)
+        );
     }
 }
