@@ -37,7 +37,7 @@ export function keys(context) {
   const all = live.data.keyspaces.filter(({ merge }) => merge !== "tables");
   const wanted = path[0] || (access.dev && all.some(({ name }) => name === "redis") ? "redis" : all[0]?.name);
   const keyspace = all.find(({ name }) => name === wanted);
-  if (!keyspace) return [heading("Keys"), h("p.empty", null, `There is no keyspace ${wanted ?? ""} with keys that you may read.`)];
+  if (!keyspace) return [heading("Keys"), h("p.empty", null, `There is no keyspace ${wanted ?? ""} that you may read.`)];
   const database = keyspace.merge === "redis" ? Number(query.get("database")) || 0 : 0;
   const place = { keyspace: keyspace.name, database, prefix: query.get("prefix") ?? "", key: path[1] };
   if (search?.address !== keysAddress({ ...place, key: undefined })) search = new Search(place);

@@ -293,13 +293,13 @@ describe("a development cluster", () => {
     await call("CreateTable", {
       BillingMode: "PAY_PER_REQUEST",
       KeySchema: key("id"),
-      AttributeDefinitions: ["id", VALUE].map((AttributeName) => ({ AttributeName, AttributeType: "S" })),
-      GlobalSecondaryIndexes: [{ IndexName: "other", KeySchema: key(VALUE), Projection: { ProjectionType: "ALL" } }],
+      AttributeDefinitions: ["id", KEY].map((AttributeName) => ({ AttributeName, AttributeType: "S" })),
+      GlobalSecondaryIndexes: [{ IndexName: "other", KeySchema: key(KEY), Projection: { ProjectionType: "ALL" } }],
     });
     await Promise.all([KEY, ...Array(26).keys()].map((id) => call("PutItem", { Item: { id: { S: String(id) }, total: { N: "12345678901234567890.5" } } })));
     await show(page, "Tables");
     await page.getByRole("link", { name: "orders" }).click();
-    await sees(`${VALUE} (S)`);
+    await sees(`${KEY} (S)`);
     await press("Next");
     await sees("Page 2: 2 items");
     await page.getByLabel("Partition key").fill(KEY);
