@@ -35,6 +35,11 @@ merge = "siblings"
 [[keyspace]]
 name = "redis"
 merge = "redis"
+
+# For clients of DynamoDB.
+[[keyspace]]
+name = "tables"
+merge = "tables"
 "#;
 
 /// The operator's choices for the addresses of new nodes.
