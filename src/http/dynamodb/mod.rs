@@ -192,10 +192,17 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             RequestOptions::for_tables(),
         )?;
         let body = read_body(body, &api.budget).await?;
-        if operation.is_write() {
+        let _read = if operation.is_write() {
             // A write may return an item, and can only be throttled before it happens.
             api.budget.check(ITEM_BYTES_MAX)?;
-        }
+            None
+        } else {
+            Some(
+                api.budget
+                    .admit_read(read_bytes_max(operation, &body.bytes))
+                    .await?,
+            )
+        };
         let call = Call {
             operation,
             body: &body.bytes,
@@ -240,6 +247,16 @@ async fn read_body(body: RequestBody, budget: &Budget) -> Result<BufferedBody, E
         permit.merge(budget.reserve(2 * body.bytes.len())?);
     }
     Ok(body)
+}
+
+/// About the most bytes of items that a read fetches.
+fn read_bytes_max(operation: Operation, body: &[u8]) -> usize {
+    if matches!(operation, Operation::Query | Operation::Scan) {
+        return 1 << 20;
+    }
+    // Each key takes at least two JSON objects.
+    let keys = body.iter().filter(|byte| **byte == b'{').count() / 2;
+    keys.saturating_mul(ITEM_BYTES_MAX).min(BODY_BYTES_MAX)
 }
 
 fn op_label(operation: Operation) -> Op {
