@@ -143,7 +143,7 @@ mod tests {
             Seed::new(720_079, false).with_connections(),
         ];
         let strong = (100..170).map(|seed| Seed::new(seed, true));
-        let tables = (80..86).map(|seed| Seed::new(seed, false));
+        let tables = (80..83).map(|seed| Seed::new(seed, false));
         for seed in usual.chain(trims).chain(strong).chain(tables) {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {

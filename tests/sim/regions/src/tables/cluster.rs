@@ -292,6 +292,10 @@ impl Cluster {
     pub(super) fn calm(&mut self) -> SimResult {
         self.heal();
         self.clients.clear();
+        if self.partitions.iter().any(|it| it.history.has_losses) {
+            // A node could bring back a lost definition at any time, and begin another rebuild.
+            self.caches.clear();
+        }
         self.partitions
             .iter_mut()
             .for_each(|it| it.network.is_lossy = false);

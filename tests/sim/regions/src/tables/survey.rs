@@ -13,12 +13,15 @@ use crate::network::SimResult;
 use super::calls::SORT_KEYS;
 use super::cluster::Cluster;
 
+/// A partition key, and a range of sort keys.
+type KeyRange = (i64, (Bound<i64>, Bound<i64>));
+
 /// A query or a scan.
 #[derive(Clone, Debug)]
 struct Question {
     key: KeySchema,
-    /// For a query: the partition key, and the range of sort keys.
-    only: Option<(i64, (Bound<i64>, Bound<i64>))>,
+    /// `None` for a scan.
+    only: Option<KeyRange>,
     first_page: RangeQuery,
 }
 
@@ -119,7 +122,7 @@ fn status(
     }
 }
 
-fn draw_range(rng: &mut Rng, key: &KeySchema) -> (i64, (Bound<i64>, Bound<i64>)) {
+fn draw_range(rng: &mut Rng, key: &KeySchema) -> KeyRange {
     let bounds = [(); 2].map(|()| match (rng.choice(SORT_KEYS), rng.u8(..4), &key.sort) {
         (Some(value), 0, Some(_)) => Bound::Included(value),
         (Some(value), 1, Some(_)) => Bound::Excluded(value),
@@ -128,7 +131,7 @@ fn draw_range(rng: &mut Rng, key: &KeySchema) -> (i64, (Bound<i64>, Bound<i64>))
     (rng.i64(0..2), bounds.into())
 }
 
-fn span(only: Option<(i64, (Bound<i64>, Bound<i64>))>) -> Span {
+fn span(only: Option<KeyRange>) -> Span {
     let Some((partition, (lower, upper))) = only else {
         return Span::prefix(&[]);
     };
