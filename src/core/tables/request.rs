@@ -93,6 +93,8 @@ pub enum TableTask {
     Define(Definition),
     /// Takes this definition, unless the partition has a later one.
     Adopt(Definition),
+    /// Drops the table, if its present definition has the version that this one names.
+    Drop(Definition),
 }
 
 impl TableTask {
@@ -100,7 +102,9 @@ impl TableTask {
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Write(actions, _) => actions.iter().map(Action::size).sum(),
-            Self::Define(definition) | Self::Adopt(definition) => definition.description.len(),
+            Self::Define(definition) | Self::Adopt(definition) | Self::Drop(definition) => {
+                definition.description.len()
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
+use futures_util::future::{FutureExt as _, select_ok};
 use sterna_core::tables::{
     Count, Definition, TableData, TableOutcome, TableRead, TableRef, TableTask, TableVersion,
 };
@@ -59,12 +59,14 @@ impl Coordinator<'_> {
             if version.is_live() && next.description == present.description {
                 return self.publish(present).await;
             }
-            let TableOutcome::Definition(found) =
-                self.send(self.decider(), TableTask::Define(next)).await?
-            else {
-                return Err(wrong_answer());
+            let missed = if version.is_live() {
+                None
+            } else {
+                self.missed_definition(&present.table).await?
             };
-            present = found;
+            present = self
+                .decide(missed.map_or(TableTask::Define(next), TableTask::Adopt))
+                .await?;
         }
         if present.request != self.attempt.request {
             return Err(changing(name));
@@ -79,17 +81,26 @@ impl Coordinator<'_> {
         check: fn(&Description) -> Result<(), Error>,
     ) -> Result<Option<Table>, Error> {
         let mut definition = self.decided(name).await?;
-        let version = definition.table.version;
-        if !version.is_live() && version.revision != TableVersion::DROPPING {
+        let generation = definition.table.version.generation;
+        for _ in 0..RESTARTS_MAX {
+            if definition.table.version.has_dropped(generation)
+                || !definition.table.version.is_live()
+            {
+                break;
+            }
+            check(&Table::of(definition.clone())?.description)?;
+            definition.request = self.attempt.request;
+            definition = self.decide(TableTask::Drop(definition)).await?;
+        }
+        if definition.table.version.is_live() {
+            return Err(changing(name));
+        }
+        if definition.table.version.revision != TableVersion::DROPPING {
             return (definition.request == self.attempt.request)
                 .then_some(None)
                 .ok_or_else(|| not_found(name));
         }
-        (definition.table.version.revision, definition.request) =
-            (TableVersion::DROPPING, self.attempt.request);
         let table = Table::of(definition.clone())?;
-        check(&table.description)?;
-        self.adopt(self.decider(), &definition).await?;
         drop(self.publish(definition.clone()).await);
         self.finish_drop(definition).await;
         Ok(Some(table))
@@ -206,6 +217,42 @@ impl Coordinator<'_> {
         })
     }
 
+    /// Sends a task to the deciding partition, and returns its definition afterwards.
+    async fn decide(&self, task: TableTask) -> Result<Definition, Error> {
+        let TableOutcome::Definition(definition) = self.send(self.decider(), task).await? else {
+            return Err(wrong_answer());
+        };
+        Ok(definition)
+    }
+
+    /// Asks a second region for a later definition than the decided one. The deciding region may have lost its disks, and a new table
+    /// would then drop the old one everywhere.
+    async fn missed_definition(&self, decided: &TableRef) -> Result<Option<Definition>, Error> {
+        let witnesses = self
+            .regions()
+            .into_iter()
+            .filter(|region| *region != self.decider().0);
+        let reads = Vec::from_iter(
+            witnesses.map(|region| self.definition((region, 0), &decided.name).boxed()),
+        );
+        if reads.is_empty() {
+            return Ok(None);
+        }
+        let (found, _) = select_ok(reads).await.map_err(|cause| {
+            let message = format!(
+                "A second region must confirm that table {} does not exist, and none answers: {}",
+                decided.name, cause.message
+            );
+            Error::new(ErrorKind::ServiceUnavailable, message)
+        })?;
+        Ok(Some(found).filter(|found| found.table.version > decided.version))
+    }
+
+    fn regions(&self) -> Vec<Option<RegionId>> {
+        let others = self.partitions.other_regions().into_iter().map(Some);
+        others.chain([None]).collect()
+    }
+
     /// Copies a decided definition to the own region and the cache. Partitions that miss it get it with their next request, or by a repair.
     async fn publish(&self, definition: Definition) -> Result<Arc<Table>, Error> {
         drop(self.copy(&definition, &[None]).await);
@@ -215,8 +262,7 @@ impl Coordinator<'_> {
     /// Frees the name of a dropped table, if all partitions of all regions take the drop. Otherwise one could acknowledge writes to the
     /// old table while a new one exists. Returns the definition afterwards.
     async fn finish_drop(&self, definition: Definition) -> Definition {
-        let others = self.partitions.other_regions().into_iter().map(Some);
-        let regions = Vec::from_iter(others.chain([None]));
+        let regions = self.regions();
         if definition.table.version.revision != TableVersion::DROPPING
             || self.copy(&definition, &regions).await.is_err()
         {

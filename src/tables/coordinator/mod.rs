@@ -141,6 +141,18 @@ impl<'a> Coordinator<'a> {
         is_outdated && restarts < RESTARTS_MAX && error.kind != ErrorKind::InternalServerError
     }
 
+    /// SDKs report only their last attempt. If a retry reaches no partition, the outcome of the earlier ones stays unknown.
+    pub(crate) fn write_error(&self, error: Error) -> Error {
+        if !self.attempt.is_retry || error.kind != ErrorKind::ServiceUnavailable {
+            return error;
+        }
+        let message = format!(
+            "An earlier attempt may have taken effect. In this one, {}",
+            error.message
+        );
+        Error::new(ErrorKind::InternalServerError, message)
+    }
+
     fn used_table(&self, name: &str) -> Option<Arc<Table>> {
         let progress = lock(&self.progress);
         progress
@@ -237,7 +249,7 @@ impl<'a> Coordinator<'a> {
                 "Another request has used this ClientRequestToken in the last ten minutes",
             ),
             TableOutcome::TooLarge(bytes) => Error::validation(format!(
-                "The size of the items that one request writes and returns cannot exceed {bytes} bytes in this keyspace"
+                "The size of the items that one request uses cannot exceed {bytes} bytes in this keyspace"
             )),
             TableOutcome::TooManyTables => Error::new(
                 ErrorKind::LimitExceeded,

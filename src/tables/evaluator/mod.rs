@@ -20,7 +20,7 @@ use overlay::{Overlay, Unapplied};
 
 /// The most tables in a keyspace.
 pub(crate) const TABLES_MAX: u32 = 10_000;
-/// The most bytes that a task may write and return. The items of a transaction may have 4 MB, and their encoding takes more.
+/// The most bytes that a task may read, or write and return. The items of a transaction may have 4 MB, and their encoding takes more.
 const TASK_BYTES_MAX: usize = 8 << 20;
 /// A round takes no further tasks once its effects exceed `effects_bytes_max / EFFECTS_FULL_DIVISOR`.
 const EFFECTS_FULL_DIVISOR: usize = 12;
@@ -109,13 +109,18 @@ fn run(
         TableTask::Write(actions, Some(idempotency)) => {
             return write_once(actions, *idempotency, round, view);
         }
-        TableTask::Define(wanted) | TableTask::Adopt(wanted) => wanted,
+        TableTask::Define(wanted) | TableTask::Adopt(wanted) | TableTask::Drop(wanted) => wanted,
     };
     let (present, mut next) = (view.definition(&wanted.table.name)?, wanted.clone());
     let version = present.table.version;
-    if matches!(task, TableTask::Define(_)) {
-        if wanted.table.version != version {
-            return Ok(TableOutcome::Definition(Definition::clone(&present)));
+    if !matches!(task, TableTask::Adopt(_)) && wanted.table.version != version {
+        return Ok(TableOutcome::Definition(Definition::clone(&present)));
+    }
+    if matches!(task, TableTask::Drop(_)) {
+        next.table.version.revision = TableVersion::DROPPING;
+    } else if matches!(task, TableTask::Define(_)) {
+        if round.is_space_low && !wanted.schema.indexes.is_subset(&present.schema.indexes) {
+            return Ok(TableOutcome::DiskFull);
         }
         if !version.is_live() && tables::table_count(view.partition, view.store)? >= TABLES_MAX {
             return Ok(TableOutcome::TooManyTables);
@@ -198,6 +203,7 @@ fn write(
 ) -> Result<(TableOutcome, Vec<Effect>), StoreError> {
     let (mut results, mut effects, mut bytes) = (Vec::new(), Vec::new(), 0);
     let bytes_max = TASK_BYTES_MAX.min(round.effects_bytes_max);
+    let read_before = view.read_bytes;
     for action in actions {
         let definition = view.definition(&action.table.name)?;
         if definition.table.version != action.table.version {
@@ -219,7 +225,7 @@ fn write(
             bytes += item.len();
         }
         bytes += effect.as_ref().map_or(0, Effect::size);
-        if bytes > bytes_max {
+        if bytes > bytes_max || view.read_bytes - read_before > TASK_BYTES_MAX {
             return Ok((TableOutcome::TooLarge(bytes_max), Vec::new()));
         }
         results.push(result);

@@ -66,7 +66,10 @@ impl<'a> Overlay<'a> {
 
     pub(super) fn item(&mut self, key: &RecordKey) -> Result<Option<Bytes>, StoreError> {
         match self.unapplied.items.get(key) {
-            Some((_, item)) => Ok(item.clone()),
+            Some((_, item)) => {
+                self.read_bytes += item.as_ref().map_or(0, Bytes::len);
+                Ok(item.clone())
+            }
             None => Ok(self.unchanged_item(key)?.map(|(item, _)| item)),
         }
     }

@@ -47,7 +47,12 @@ pub async fn execute(coordinator: &Coordinator<'_>, call: Call<'_>) -> Response 
         match start(&mut context).await {
             Ok(response) => break response,
             Err(error) if coordinator.must_restart(&error).boxed().await => context.refusal = None,
-            Err(error) => break context.refusal.unwrap_or_else(|| error.into()),
+            Err(mut error) => {
+                if context.call.operation.is_write() {
+                    error = coordinator.write_error(error);
+                }
+                break context.refusal.unwrap_or_else(|| error.into());
+            }
         }
     };
     Response {

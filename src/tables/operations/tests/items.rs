@@ -222,3 +222,29 @@ fn a_failed_partition_fails_pages_and_leaves_batches_unprocessed() {
     let count = |response: &Json| response["Responses"]["tab"].as_array().unwrap().len();
     assert_eq!(count(&first) + count(&second), 25);
 }
+
+#[test]
+fn a_retry_without_a_leader_leaves_the_outcome_unknown() {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.down = Some(0);
+    keyspace.run("UpdateItem {$ADD} => ServiceUnavailable");
+    keyspace.is_retry = true;
+    keyspace.run(
+        "UpdateItem {$ADD} => InternalServerError; GetItem {$T, 'Key':{$1}} => ServiceUnavailable",
+    );
+}
+
+#[test]
+fn a_transaction_reads_a_limited_amount() {
+    let (mut keyspace, key) = (Keyspace::new(1), "'p':{'S':'a'}, 's':{'N':'#'}");
+    for number in 0..22 {
+        let (key, text) = (key.replace('#', &number.to_string()), "x".repeat(400_000));
+        keyspace.run(&format!(
+            "PutItem {{$T, 'Item':{{{key}, 'v':{{'S':'{text}'}}}}}}"
+        ));
+    }
+    let check = "{'ConditionCheck':{$T, 'Key':{@}, 'ConditionExpression':'attribute_exists(v)'}}";
+    let checks = list(&check.replace('@', key), 22);
+    keyspace
+        .run(&"TransactWriteItems {'TransactItems':[@]} => Validation size".replace('@', &checks));
+}

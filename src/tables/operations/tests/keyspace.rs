@@ -69,6 +69,9 @@ pub(super) struct Keyspace {
     pub(super) caller: &'static str,
     /// The id of the last call.
     pub(super) request: u128,
+    pub(super) is_retry: bool,
+    /// A second region. Nothing is replicated to it.
+    pub(super) other: Option<Box<Self>>,
     /// A partition that refuses all requests.
     pub(super) down: Option<u16>,
     /// The faults of the next requests.
@@ -108,7 +111,7 @@ impl Keyspace {
         self.request += 1;
         let attempt = Attempt {
             request: self.request,
-            is_retry: false,
+            is_retry: self.is_retry,
         };
         let (coordinator, body) = (Coordinator::new(self, &self.cache, attempt), expand(body));
         let response = crate::Operation::named(name).map_or_else(Into::into, |operation| {
@@ -127,6 +130,10 @@ impl Keyspace {
             return serde_json::json!({});
         }
         serde_json::from_slice(&response.body).unwrap()
+    }
+
+    pub(super) fn fill_disk(&self) {
+        self.partitions[0].lock().unwrap().is_space_low = true;
     }
 
     /// Lets the partitions build their indexes.
@@ -168,15 +175,18 @@ impl Partitions for Keyspace {
     }
 
     fn other_regions(&self) -> Vec<RegionId> {
-        Vec::new()
+        Vec::from_iter(self.other.as_ref().map(|_| RegionId::of("eu")))
     }
 
     fn call(
         &self,
-        _: Option<RegionId>,
+        region: Option<RegionId>,
         operation: Operation,
-        _: Freshness,
+        freshness: Freshness,
     ) -> BoxFuture<'_, Outcome> {
+        if let Some((_, other)) = region.zip(self.other.as_ref()) {
+            return other.call(None, operation, freshness);
+        }
         let (Operation::TableRead(number, _) | Operation::Task(number, _)) = operation else {
             panic!("{operation:?}")
         };
@@ -207,6 +217,7 @@ struct Partition {
     id: PartitionId,
     machine: StateMachine,
     store: Memory,
+    is_space_low: bool,
 }
 
 impl Partition {
@@ -214,7 +225,12 @@ impl Partition {
         let (keyspace, region, store) = (KeyspaceId(1), RegionId::of("us"), Memory::default());
         let id = PartitionId { keyspace, index };
         let machine = StateMachine::open(id, 1, &store).unwrap();
-        let mut partition = Self { id, machine, store };
+        let mut partition = Self {
+            id,
+            machine,
+            store,
+            is_space_low: false,
+        };
         let origin = Origin {
             region,
             incarnation: 1,
@@ -241,7 +257,7 @@ impl Partition {
             earliest_expiry: Wall(0),
             sweep: None,
             is_single_region: true,
-            is_space_low: false,
+            is_space_low: self.is_space_low,
             key_bytes_max: 0,
             value_bytes_max: 0,
             effects_bytes_max: EFFECTS_BYTES_MAX,

@@ -1,5 +1,12 @@
 //! Changes of tables, and access to them.
 
+use futures_util::FutureExt as _;
+use sterna_core::Operation;
+use sterna_core::evaluation::Task;
+use sterna_core::tables::TableTask;
+
+use crate::{Attempt, Coordinator, Freshness, Partitions as _};
+
 use super::keyspace::Keyspace;
 
 const ADD_INDEX: &str = "UpdateTable {$T, 'AttributeDefinitions':[{'AttributeName':'n','AttributeType':'N'}],
@@ -108,4 +115,44 @@ fn reads_and_writes_need_their_privileges() {
         TransactWriteItems {'TransactItems':[{'Update':{$ADD, 'ConditionExpression':'n = s'}}]} => AccessDenied");
     (keyspace.access.is_write_only, keyspace.access.is_read_only) = (false, true);
     keyspace.run("Scan {$T}; UpdateItem {$ADD} => AccessDenied; DeleteTable {$T} => AccessDenied");
+}
+
+#[test]
+fn a_deciding_region_without_its_data_does_not_replace_a_table() {
+    let (mut home, mut other) = (Keyspace::new(1), Keyspace::new(1));
+    other.run("CreateTable {$NEW, $BILLING}");
+    other.down = Some(0);
+    home.other = Some(Box::new(other));
+    home.run("CreateTable {$NEW, $BILLING} => ServiceUnavailable second");
+    home.other.as_mut().unwrap().down = None;
+    home.run("CreateTable {$NEW, $BILLING} => ResourceInUse; DescribeTable {'TableName':'new'}");
+}
+
+#[test]
+fn a_late_drop_respects_a_new_protection() {
+    let mut keyspace = Keyspace::new(1);
+    let attempt = Attempt {
+        request: 99,
+        is_retry: false,
+    };
+    let table = Coordinator::new(&keyspace, &keyspace.cache, attempt)
+        .table("tab")
+        .now_or_never()
+        .unwrap()
+        .unwrap();
+    keyspace.run("UpdateTable {$T, 'DeletionProtectionEnabled':true}");
+    let late = Task::Table(TableTask::Drop(table.definition.clone()));
+    keyspace
+        .call(None, Operation::Task(0, late.into()), Freshness::Consistent)
+        .now_or_never()
+        .unwrap();
+    keyspace.run("DescribeTable {$T} => {'Table':{'TableStatus':'ACTIVE'}}");
+}
+
+#[test]
+fn a_full_disk_allows_only_what_frees_space() {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.fill_disk();
+    keyspace.run(&format!("{ADD_INDEX} => ServiceUnavailable"));
+    keyspace.run("PutItem {$T, 'Item':{$1}} => ServiceUnavailable; DeleteItem {$T, 'Key':{$1}}; DeleteTable {$T}");
 }
