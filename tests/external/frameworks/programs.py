@@ -9,6 +9,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 INSTALLED = HERE.parents[2] / "target" / "frameworks"
+SECONDS = 180  # for each program of `regions` and `tables`
 ENVIRONMENT = {
     **os.environ,
     "UV_CACHE_DIR": str(INSTALLED / "uv"),
@@ -19,8 +20,25 @@ ENVIRONMENT = {
 
 
 def names(kind):
-    """The frameworks that have a program of this kind: `test`, `kill`, `regions` or `cluster`."""
+    """The frameworks that have a program of this kind: `test`, `kill`, `regions`, `cluster` or `tables`."""
     return sorted(path.stem.removesuffix(f"_{kind}") for path in HERE.glob(f"*/*_{kind}.*"))
+
+
+def is_ok(name: str, kind: str, endpoints: list[str]) -> bool:
+    """Runs a program, and prints the result. The last line of a program that succeeds says what it did."""
+    command = install(name, kind)
+    log = INSTALLED / f"{name}-{kind}.log"
+    with log.open("w") as output:
+        process = start(command, endpoints, stdout=output, stderr=subprocess.STDOUT)
+        try:
+            wrong = "failed" if process.wait(SECONDS) else None
+        except subprocess.TimeoutExpired:
+            wrong = f"did not end within {SECONDS} s"
+        finally:
+            end(process)
+    result = f"{wrong}: see {os.path.relpath(log)}" if wrong else f"ok, {log.read_text().splitlines()[-1]}"
+    print(f"{name}: {result}", flush=True)
+    return not wrong
 
 
 def install(name, kind):
