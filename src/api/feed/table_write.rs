@@ -51,6 +51,10 @@ impl<N: NodeHandle> Api<N> {
         }
         let mut by_name: BTreeMap<Bytes, TableRecords> = BTreeMap::new();
         for (index, record) in records {
+            if let Err(error) = newest.check(&record.key) {
+                outcomes.insert(index, Err(error.into()));
+                continue;
+            }
             let is_obsolete = newest.is_obsolete(index as u64, &record);
             let Change::Table(generation, change) = record.change else {
                 outcomes.insert(index, Err(ChangeRecordError::UnclearTable.into()));
@@ -61,7 +65,7 @@ impl<N: NodeHandle> Api<N> {
                 TableChange::Drop => table.drops.push((index, generation)),
                 _ if is_obsolete => drop(outcomes.insert(index, Ok(()))),
                 TableChange::Define(_, description) => {
-                    table.definition = Some((index, description))
+                    table.definition = Some((index, description));
                 }
                 TableChange::Item(key, item) => table.items.push((index, key, item)),
             }

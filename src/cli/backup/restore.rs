@@ -171,6 +171,10 @@ impl RestoreArgs {
         }
         self.make_all_empty(&jobs, &summaries).await?;
         for (job, summary) in jobs.iter().zip(&summaries) {
+            if let Err(why) = restore_tables::check_creatable(&job.target, &summary.tables).await {
+                errors.push(format!("keyspace {}: {why}", job.target.keyspace.name));
+                continue;
+            }
             let mut eviction_check = EvictionCheck::new(job.target.keyspace.evicts);
             let Written {
                 count,
@@ -194,6 +198,7 @@ impl RestoreArgs {
                 )?;
             }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
+            write!(notes, "{}", restore_tables::expiry_notes(&summary.tables))?;
             errors.extend(restore_tables::undefined(&summary.tables));
         }
         bar.finish_and_clear();
@@ -393,6 +398,8 @@ impl RestoreArgs {
                  `sterna topology apply FILE`. Then repeat this command:\n{missing}"
             )));
         }
+        // Tables depend on other regions, which must not hold up the other keyspaces.
+        jobs.sort_by_key(|job| job.target.keyspace.merge == "tables");
         Ok(jobs)
     }
 
@@ -460,10 +467,20 @@ impl RestoreArgs {
             if job.target.keyspace.merge != "tables" {
                 others.push(job);
             } else if self.replace || *job.keys != Selection::All {
-                drops.push((
-                    job,
-                    restore_tables::drops(&job.target, job.keys, &summary.tables).await?,
-                ));
+                let unchanged = |why: CommandError| {
+                    CommandError::Stopped(format!("nothing was changed: {why}"))
+                };
+                let (target, saved) = (&job.target, &summary.tables);
+                restore_tables::check_creatable(target, saved)
+                    .await
+                    .map_err(unchanged)?;
+                let names = restore_tables::to_drop(target, job.keys, saved).await;
+                drops.extend(
+                    names
+                        .map_err(unchanged)?
+                        .into_iter()
+                        .map(|name| (job, name)),
+                );
             } else if !job.target.is_empty().await? {
                 return Err(job.has_data());
             }
@@ -471,8 +488,9 @@ impl RestoreArgs {
         for job in others {
             self.make_empty(job).await?;
         }
-        for (job, rows) in drops {
-            job.send_all(rows).await?;
+        for (job, name) in drops {
+            let dropped = restore_tables::call(&job.target, "DeleteTable", &name).await;
+            dropped.map_err(|error| job.stopped(&error.to_string()))?;
         }
         Ok(())
     }

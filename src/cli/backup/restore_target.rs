@@ -129,7 +129,8 @@ impl<'a> Target<'a> {
         if self.skip_cut_off().await.unwrap_or(false) {
             return Ok(());
         }
-        let why = self.cut_off().await?.unwrap_or_else(|| error.to_string());
+        let why = cut_off(&self.client.status().await?, self.other_regions());
+        let why = why.unwrap_or_else(|| error.to_string());
         Err(CommandError::Stopped(format!(
             "nothing was changed: {why}\nrestore when all regions of `{}` are connected. With --consistency regional, what only other \
              regions have is merged with the restored data later",
@@ -137,10 +138,16 @@ impl<'a> Target<'a> {
         )))
     }
 
-    /// Says which regions of the keyspace cannot be reached, if any.
-    pub(super) async fn cut_off(&self) -> Result<Option<String>> {
+    /// Fails unless all partitions of all regions have a quorum, and are connected to this region.
+    pub(super) async fn check_regions(&self) -> Result<()> {
         let regions = self.keyspace.regions.iter().map(String::as_str);
-        Ok(cut_off(&self.client.status().await?, regions))
+        if let Some(why) = cut_off(&self.client.status().await?, regions) {
+            return Err(CommandError::Stopped(why));
+        }
+        let mut feed = self.feed(NOW)?;
+        feed.catch_up(Consistency::AllRegions);
+        feed.next().await?;
+        Ok(())
     }
 
     /// Gives up the regions that are cut off, if there are any and the keyspace is empty. Returns whether it did.

@@ -53,14 +53,16 @@ impl SelectionArgs {
 
 impl Selection {
     pub(super) fn contains(&self, record: &ChangeRecord) -> bool {
+        self.has_key(record.database, &record.key)
+    }
+
+    pub(super) fn has_key(&self, database: u8, key: &[u8]) -> bool {
         match self {
             Self::All => true,
-            Self::Keys(database, keys) => {
-                record.database == *database && keys.contains(&record.key)
+            Self::Keys(selected, keys) => {
+                database == *selected && keys.iter().any(|it| **it == *key)
             }
-            Self::Prefix(database, prefix) => {
-                record.database == *database && record.key.starts_with(prefix)
-            }
+            Self::Prefix(selected, prefix) => database == *selected && key.starts_with(prefix),
         }
     }
 

@@ -51,6 +51,8 @@ pub(super) struct JsonReader {
     text: Vec<u8>,
     /// The beginning of the envelope whose list is being read.
     envelope: Vec<u8>,
+    /// The line of the last envelope, if that says that the scan of a table goes on.
+    unfinished_scan: Option<u64>,
 }
 
 /// How the objects are written.
@@ -148,6 +150,15 @@ fn is_envelope(text: &str, key: &str) -> Result<bool, String> {
     }
 }
 
+fn has_next_page(envelope: &str) -> bool {
+    let mut fields = Fields::read(envelope)
+        .into_iter()
+        .flat_map(|fields| fields.0);
+    fields.any(|(name, value)| {
+        matches!(name.as_str(), "LastEvaluatedKey" | "NextToken") && value.get() != "null"
+    })
+}
+
 impl JsonReader {
     /// `line` is the number of the first line.
     pub(super) fn new(file: Text, line: u64, form: Form, not_utf8: String) -> Self {
@@ -158,6 +169,7 @@ impl JsonReader {
             not_utf8,
             text: Vec::new(),
             envelope: Vec::new(),
+            unfinished_scan: None,
         }
     }
 
@@ -184,7 +196,13 @@ impl JsonReader {
                 Form::Lines => self.read_line()?,
                 Form::Objects { .. } => self.read_object()?,
             };
-            let Some(line) = line else { return Ok(None) };
+            let Some(line) = line else {
+                let reason = "the scan has more pages: repeat it without --max-items, --limit and --no-paginate";
+                return Ok(self
+                    .unfinished_scan
+                    .take()
+                    .map(|line| (line, Err(reason.to_owned()))));
+            };
             let text = String::from_utf8_lossy(&self.text);
             let is_utf8 = matches!(text, Cow::Borrowed(_));
             let text = text.trim_start_matches('\u{feff}').trim_ascii();
@@ -196,7 +214,11 @@ impl JsonReader {
                 Form::Objects { .. } | Form::Lines => Ok(false),
             };
             let content = match is_envelope {
-                Ok(true) => continue,
+                Ok(true) => {
+                    self.unfinished_scan =
+                        (layout.table.is_some() && has_next_page(text)).then_some(line);
+                    continue;
+                }
                 Ok(false) if text.is_empty() => {
                     Err("the file ends inside an array: it is not complete".to_owned())
                 }

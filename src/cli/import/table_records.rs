@@ -38,13 +38,22 @@ pub(super) fn open(
             tables.add(record.line, &change);
         }
     }
+    for (table, _) in tables.iter() {
+        let refuse = |error| {
+            CommandError::usage(format!(
+                "nothing was written: `{}`: {error}",
+                table.escape_ascii()
+            ))
+        };
+        tables.check(table).map_err(refuse)?;
+    }
     let (mut source, definitions) = (start()?, definitions(&tables));
     let next = move || {
         while let Some(mut record) = source.next()? {
             match parse(&record) {
                 Some(change) if tables.is_obsolete(record.line, &change) => continue,
                 Some(change) => {
-                    record.content = record.content.map(|(_, text)| (row_key(&change), text))
+                    record.content = record.content.map(|(_, text)| (row_key(&change), text));
                 }
                 // The import reports it.
                 None => {}

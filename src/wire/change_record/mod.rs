@@ -203,6 +203,14 @@ pub enum ChangeRecordError {
         "the change record of a table needs a `definition`, or `partition_key` with an `item`, or what is deleted; `generation` and `revision` are positive integers"
     )]
     UnclearTable,
+    /// The records of a table cannot be ordered.
+    #[error("only some records of the table have a `generation`: give it to all, or to none")]
+    MissingGeneration,
+    /// Items would go into the table of an earlier generation.
+    #[error(
+        "the table was created again, but the records lack its new definition: add the later records of the feed"
+    )]
+    MissingDefinition,
 }
 
 /// A page of `GET /v1/changes/{keyspace}`.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use sterna_core::tables::TableVersion;
 
-use super::{Change, ChangeRecord};
+use super::{Change, ChangeRecord, ChangeRecordError};
 
 /// What a [`ChangeRecord`] says about one generation of a table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,6 +79,7 @@ pub struct NewestTable {
     pub number: u64,
     /// The description, unless the table is dropped or only its items are known.
     pub description: Option<Json>,
+    oldest_generation: u64,
 }
 
 impl NewestTables {
@@ -96,22 +97,43 @@ impl NewestTables {
             generation,
             revision,
         };
-        let is_newer = self
-            .0
-            .get(&record.key)
-            .is_none_or(|known| known.version < version);
-        if is_newer {
-            let description = description.cloned();
-            self.0.insert(
-                record.key.clone(),
-                NewestTable {
-                    version,
-                    number,
-                    description,
-                },
-            );
+        let mut oldest_generation = generation;
+        if let Some(known) = self.0.get_mut(&record.key) {
+            oldest_generation = known.oldest_generation.min(generation);
+            known.oldest_generation = oldest_generation;
+            if known.version >= version {
+                return false;
+            }
         }
-        is_newer
+        let description = description.cloned();
+        self.0.insert(
+            record.key.clone(),
+            NewestTable {
+                version,
+                number,
+                description,
+                oldest_generation,
+            },
+        );
+        true
+    }
+
+    /// Checks that the records of a name make one table.
+    ///
+    /// # Errors
+    /// Only some have a generation, or the newest of several generations lacks its definition.
+    pub fn check(&self, name: &[u8]) -> Result<(), ChangeRecordError> {
+        match self
+            .0
+            .get(name)
+            .filter(|it| it.oldest_generation < it.version.generation)
+        {
+            Some(table) if table.oldest_generation == 0 => {
+                Err(ChangeRecordError::MissingGeneration)
+            }
+            Some(_) if self.lacks_definition(name) => Err(ChangeRecordError::MissingDefinition),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Whether a copy does not need the record with this number: a drop, an item of a dropped table, or any definition but the newest.

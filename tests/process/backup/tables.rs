@@ -50,7 +50,10 @@ async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
     call("CreateTable", json!({"KeySchema": key("city"), "AttributeDefinitions": [text("city")], "BillingMode": "PAY_PER_REQUEST"})).await;
     call("PutItem", json!({"Item": {"city": {"S": "Faro"}}})).await;
     let restore = "restore backups -k tables --key orders";
-    cluster.succeed("eu-1", restore);
+    assert_has(
+        &cluster.succeed("eu-1", restore),
+        &["whose `until` has passed"],
+    );
     let is_restored =
         async || call("Scan", json!({"IndexName": "by_city"})).await["Items"] == json!([kept]);
     until("the item has expired", &is_restored).await;

@@ -211,7 +211,23 @@ async fn records_never_drop_or_alter_another_table() {
         (vec![other("indexes", index)], 412),
         (vec![other("time_to_live", json!("v"))], 412),
         (vec![put("b", 1), other("key.sort", json!(null))], 412),
-        (vec![drop_table(), newer], 412),
+        (
+            vec![
+                with(drop_table(), "generation", 1),
+                with(define("orders"), "generation", 2),
+                newer.clone(),
+            ],
+            412,
+        ),
+        (vec![with(define("orders"), "generation", 1), newer], 400),
+        (
+            vec![
+                with(drop_table(), "generation", before[0]["generation"].clone()),
+                define("orders"),
+                put("b", 1),
+            ],
+            400,
+        ),
         (vec![define("a\0b"), other("key", json!(1))], 400),
         (
             vec![
@@ -310,6 +326,13 @@ async fn an_import_takes_the_newest_generation_in_any_order() {
         old(put("b", 1)),
         old(drop_table()),
     ];
+    for (last, cause) in [
+        (put("b", 2), "only some records"),
+        (new(put("b", 2)), "lack its new definition"),
+    ] {
+        setup.file("a.ndjson", &lines(&[old(define("orders")), last]));
+        setup.expect(None, "import @a.ndjson -k wide", cause).await;
+    }
     setup.file("a.ndjson", &lines(&records));
     for _ in 0..2 {
         setup
@@ -429,6 +452,16 @@ async fn each_file_of_dynamodb_is_read_or_refused_with_its_cause() {
     for (text, exit, message) in [
         ("$ion_1_0 {Item:{id:\"a\"}}".to_owned(), None, "Amazon Ion"),
         ("id,n\na,7\n".to_owned(), None, "is not JSON"),
+        (
+            lines(&[with(scan.clone(), "NextToken", "x")]),
+            Some(Exit::Negative),
+            "more pages",
+        ),
+        (
+            lines(&[with(scan.clone(), "NextToken", "x"), scan]),
+            Some(Exit::Success),
+            "2 records",
+        ),
         (
             full.clone() + r#"{"Item":{}}"#,
             Some(Exit::Negative),
