@@ -20,6 +20,6 @@ pub use expression::{
     Condition, KeyCondition, Projection, ReadExpressions, ReadKind, Update, WriteExpressions,
     WriteKind,
 };
-pub use operations::{Call, Operation, Response, check_table_name, execute};
+pub use operations::{Call, Operation, Response, check_table_name, execute, parse_object};
 pub use table::{Attribute, Description, Index, KeySchema, Table};
 pub use value::{ITEM_BYTES_MAX, Item, Number, ScalarType, Value};

@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::tables::{Action, ActionKind, ItemKey, Returns};
 use sterna_tables::{
-    Attempt, Description, Error, ErrorKind, ITEM_BYTES_MAX, Item, Table, Value, check_table_name,
+    Attempt, Description, Error, ErrorKind, Item, Table, Value, check_table_name, parse_object,
 };
 use sterna_wire::change_record::{
     Change, ChangeRecordError, Json, NewestTables, PrimaryKey, TableChange,
@@ -24,8 +24,6 @@ use super::write::{IndexedRecord, Outcomes};
 
 /// Tables that are written at the same time.
 const CONCURRENT_TABLES: usize = 16;
-/// No valid item has more commas and opening brackets. This limits the memory that parsing takes.
-const PUNCTUATION_MAX: usize = 2 * ITEM_BYTES_MAX;
 
 /// The records of a request for one table, with their indices.
 #[derive(Default)]
@@ -273,16 +271,7 @@ fn action(table: &Table, key: &PrimaryKey, item: Option<&Json>) -> Result<Action
 }
 
 fn parse(json: &Json) -> Result<serde_json::Value, Error> {
-    let mut punctuation = json
-        .text()
-        .bytes()
-        .filter(|byte| matches!(byte, b',' | b'[' | b'{'));
-    if json.text().len() > PUNCTUATION_MAX && punctuation.nth(PUNCTUATION_MAX).is_some() {
-        return Err(Error::validation(
-            "the record has more values than fit into an item",
-        ));
-    }
-    serde_json::from_str(json.text()).map_err(|cause| Error::validation(cause.to_string()))
+    parse_object(json.text().as_bytes()).map(serde_json::Value::Object)
 }
 
 fn attempt() -> Attempt {

@@ -20,7 +20,7 @@ const OBJECT_BYTES: usize = 640;
 const MEMBER_BYTES: usize = 128;
 
 /// Parses a request, or one write of several. The result may be much larger than the text, so callers drop it before they wait for items.
-pub(super) fn parse(text: &[u8]) -> Result<Object, Error> {
+pub fn parse(text: &[u8]) -> Result<Object, Error> {
     if text.len() > TREE_BYTES_MAX / OBJECT_BYTES && tree_bytes(text) > TREE_BYTES_MAX {
         return Err(Error::validation(
             "Item size has exceeded the maximum allowed size: the request has too many values",

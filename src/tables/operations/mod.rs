@@ -28,6 +28,7 @@ use context::Context;
 use write::Verb;
 
 pub use context::Call;
+pub use input::parse as parse_object;
 pub use limits::check_table_name;
 pub use operation::Operation;
 pub use response::Response;
