@@ -9,7 +9,7 @@ use sterna_core::tables::{Action, ActionKind, Returns};
 use sterna_core::{Operation, Outcome, RegionId};
 use sterna_tables::{
     Attempt, Attribute, Coordinator, Description, Error, ErrorKind, Freshness, Index, Item,
-    KeySchema, KeyType, Partitions, Table, TableCache, Value,
+    KeySchema, Partitions, ScalarType, Table, TableCache, Value,
 };
 
 /// What a node knows of a keyspace. See [`Partitions`].
@@ -157,7 +157,7 @@ pub fn toggle_index(description: &mut Description, partition: &str, sort: Option
 fn key_schema(partition: &str, sort: Option<&str>) -> KeySchema {
     let attribute = |name: &str| Attribute {
         name: name.to_owned(),
-        kind: KeyType::N,
+        kind: ScalarType::Number,
     };
     KeySchema {
         partition: attribute(partition),
