@@ -184,7 +184,7 @@ RULES = [
     # Conditions.
     # Guide, "Comparison operator and function reference": these operators do not ask whether a value is empty or false.
     Rule("takes an empty or false value for missing", DYNALITE, OUTCOME,
-         lambda d: d.condition(r"size\(|attribute_type| IN |BETWEEN") and d.sees("'[SB]': ''")
+         lambda d: d.condition(r"size\(|attribute_type| IN |BETWEEN|contains\(\S*l,|l CONTAINS") and d.sees("'[SB]': ''")
          or d.condition("attribute_type") and d.has("'S': 'BOOL'") and d.sees("False")),
     # DeleteItem, Expected.
     Rule("DeleteItem ignores Expected", MOTO, OUTCOME, lambda d: d.operation == "DeleteItem" and d.errors[0][0] and d.condition("legacy")),
@@ -230,9 +230,10 @@ RULES = [
          or d.we_refuse() and "path provided" in d.request["answers"]["dynalite"].get("message", "")),
     # Guide, "Working with items": a write is atomic.
     Rule("keeps a part of a failed write", MOTO, {"stored"}, lambda d: all("error" in answer for answer in d.answers)),
-    # UpdateItem, UpdateExpression: ADD and DELETE change the set that they name.
-    Rule("changes an earlier copy of a set", MOTO, WRITTEN,
-         lambda d: d.update(r"(ADD|DELETE) .*ss :SS") and d.sees(r"('ss': \{[^}]*\}).*\1")),
+    # UpdateItem, UpdateExpression: an action changes only the path that it names.
+    Rule("changes an earlier copy of a set or map", MOTO, WRITTEN,
+         lambda d: d.update(r"(ADD|DELETE) .*ss :SS") and d.sees(r"('ss': \{[^}]*\}).*\1")
+         or d.update(r"l\[2\]\.n") and d.sees(r"(\{'M': \{[^M]*?\}\}).*\1")),
     # UpdateItem, UpdateExpression: if there is nothing at the path, if_not_exists gives its second operand.
     Rule("refuses if_not_exists without a parent", MOTO, OUTCOME, lambda d: d.update(r"if_not_exists\([lm][.[]") and d.peer_says("path provided")),
     # Guide, "Update expressions": operands have the values from before the update.
