@@ -41,7 +41,9 @@ pub struct Responder(Option<oneshot::Sender<Outcome>>);
 impl Responder {
     /// Gives the outcome to the coordinator, if that still exists.
     pub fn send(self, outcome: Outcome) {
-        drop(self.0.map(|sender| sender.send(outcome)));
+        if let Some(sender) = self.0 {
+            drop(sender.send(outcome));
+        }
     }
 }
 

@@ -182,10 +182,10 @@ impl Partitions for Keyspace {
         &self,
         region: Option<RegionId>,
         operation: Operation,
-        freshness: Freshness,
+        _: Freshness,
     ) -> BoxFuture<'_, Outcome> {
         if let Some((_, other)) = region.zip(self.other.as_ref()) {
-            return other.call(None, operation, freshness);
+            return other.call(None, operation, Freshness::Consistent);
         }
         let (Operation::TableRead(number, _) | Operation::Task(number, _)) = operation else {
             panic!("{operation:?}")
