@@ -16,5 +16,5 @@ export default [
       "no-restricted-properties": ["error", ...HTML_SINKS.map((property) => ({ property, message: "Keys and values must stay text: use dom.js." }))],
     },
   },
-  { files: ["tests/external/console/**"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
+  { files: ["tests/external/**"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
 ];
