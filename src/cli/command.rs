@@ -36,7 +36,7 @@ use crate::cli::topology::keyspace::KeyspaceCommandArgs;
 use crate::cli::watch::WatchArgs;
 use crate::cli::{Exit, Result, manual};
 
-/// Sterna: a multi-region, geo-replicated key-value store for HTTP and Redis clients, with a console.
+/// Sterna: a multi-region, geo-replicated key-value store for Redis, DynamoDB and HTTP clients, with a console.
 ///
 /// Every region accepts writes. A write commits in its own region, is replicated to the others, and is merged there.
 /// Start a development cluster with `sterna dev`. Use it with any Redis client, with curl or with the commands below, and

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
+use sterna_core::Wall;
 use sterna_core::tables::{Definition, IndexKey, ItemKey, KeyAttribute, Schema, TableRef};
 
 use crate::{Error, ErrorKind, Item, ScalarType, Value};
@@ -84,6 +85,7 @@ impl Description {
         Definition {
             table,
             request,
+            created: Wall::default(),
             schema: Schema {
                 indexes: indexes.collect(),
                 expiry: self.time_to_live.clone(),

@@ -10,15 +10,13 @@ use crate::{Element, RecordKey, Timestamp, Wall, codec};
 
 /// The format version of encoded definitions.
 const VERSION: u8 = 1;
-/// Generations are multiples of this.
-const GENERATION_STEP: u64 = 1_000;
 /// As in DynamoDB, an item never expires if its time is more than five years in the past. Programs write 0 for "never".
 const EXPIRY_AGE_MICROS_MAX: u64 = 5 * 365 * 86_400 * 1_000_000;
 
 /// Orders the definitions of a name. The default precedes them all, and means that there is none.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct TableVersion {
-    /// When the table was created, in microseconds since 1970, rounded up to a millisecond. Tables of earlier generations are dropped.
+    /// Counts the tables with this name, from 1. Only a drop raises it, so regions that create a table independently create the same one.
     pub generation: u64,
     /// Rises with each change of the table.
     pub revision: u32,
@@ -44,19 +42,10 @@ impl TableVersion {
         }
     }
 
-    /// The generation of a table that is created after this version.
-    pub fn next_generation(self, now: Wall) -> u64 {
-        now.0
-            .max(self.generation + 1)
-            .next_multiple_of(GENERATION_STEP)
-    }
-
     /// The timestamp of the definition's record. So the greatest version wins, whichever region has written it last.
-    ///
-    /// It lies in 1970. Otherwise a generation from a wrong clock would hold back the replication of each region that adopts it.
     pub(crate) fn timestamp(self) -> Timestamp {
         Timestamp {
-            micros: self.generation / GENERATION_STEP,
+            micros: self.generation,
             logical: self.revision,
         }
     }
@@ -78,6 +67,8 @@ pub struct Definition {
     pub table: TableRef,
     /// The request that has made this version. Its retries recognize their success by that.
     pub request: u128,
+    /// When the table was created.
+    pub created: Wall,
     /// What is derived from the items.
     pub schema: Schema,
     /// What clients have declared. The core does not read it.
@@ -244,21 +235,6 @@ mod tests {
             .concat();
             assert_eq!(schema.deadline(&item, written), micros.map(Wall), "{what}");
             assert_eq!(Schema::default().deadline(&item, written), None);
-        }
-    }
-
-    #[test]
-    fn a_new_table_wins_against_its_predecessor_whatever_the_clock_says() {
-        let dropped = TableVersion {
-            generation: 5_000,
-            revision: TableVersion::DROPPED,
-        };
-        for now in [0, 5_000, 5_001, 9_999] {
-            let next = TableVersion {
-                generation: dropped.next_generation(Wall(now)),
-                revision: 1,
-            };
-            assert!(next.timestamp() > dropped.timestamp());
         }
     }
 }

@@ -228,7 +228,7 @@ fn an_item_is_in_the_feed_before_its_definition_and_not_after_its_drop() {
     let definition = |revision| {
         let mut definition = Definition::missing("orders");
         definition.table.version = TableVersion {
-            generation: START,
+            generation: 1,
             revision,
         };
         definition

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::{FutureExt as _, select_ok};
+use futures_util::FutureExt as _;
 use sterna_core::tables::{
     Count, Definition, TableData, TableOutcome, TableRead, TableRef, TableTask, TableVersion,
 };
@@ -59,14 +59,7 @@ impl Coordinator<'_> {
             if version.is_live() && next.description == present.description {
                 return self.publish(present).await;
             }
-            let missed = if version.is_live() {
-                None
-            } else {
-                self.missed_definition(&present.table).await?
-            };
-            present = self
-                .decide(missed.map_or(TableTask::Define(next), TableTask::Adopt))
-                .await?;
+            present = self.decide(TableTask::Define(next)).await?;
         }
         if present.request != self.attempt.request {
             return Err(changing(name));
@@ -223,29 +216,6 @@ impl Coordinator<'_> {
             return Err(wrong_answer());
         };
         Ok(definition)
-    }
-
-    /// Asks a second region for a later definition than the decided one. The deciding region may have lost its disks, and a new table
-    /// would then drop the old one everywhere.
-    async fn missed_definition(&self, decided: &TableRef) -> Result<Option<Definition>, Error> {
-        let witnesses = self
-            .regions()
-            .into_iter()
-            .filter(|region| *region != self.decider().0);
-        let reads = Vec::from_iter(
-            witnesses.map(|region| self.definition((region, 0), &decided.name).boxed()),
-        );
-        if reads.is_empty() {
-            return Ok(None);
-        }
-        let (found, _) = select_ok(reads).await.map_err(|cause| {
-            let message = format!(
-                "A second region must confirm that table {} does not exist, and none answers: {}",
-                decided.name, cause.message
-            );
-            Error::new(ErrorKind::ServiceUnavailable, message)
-        })?;
-        Ok(Some(found).filter(|found| found.table.version > decided.version))
     }
 
     fn regions(&self) -> Vec<Option<RegionId>> {

@@ -125,7 +125,12 @@ fn run(
         if !version.is_live() && tables::table_count(view.partition, view.store)? >= TABLES_MAX {
             return Ok(TableOutcome::TooManyTables);
         }
-        next.table.version = next_version(version, wanted.request, round);
+        next.table.version = next_version(version, wanted.request);
+        next.created = if version.is_live() {
+            present.created
+        } else {
+            round.time.now
+        };
     }
     if next.table.version <= version {
         return Ok(TableOutcome::Definition(Definition::clone(&present)));
@@ -135,11 +140,11 @@ fn run(
 }
 
 /// The next revision of a table that exists, or else a new generation.
-fn next_version(present: TableVersion, request: u128, round: &EvalRound) -> TableVersion {
+fn next_version(present: TableVersion, request: u128) -> TableVersion {
     let (generation, revision) = if present.is_live() {
         (present.generation, present.revision)
     } else {
-        (present.next_generation(round.time.now), 0)
+        (present.generation + 1, 0)
     };
     let low_bits = u32::try_from(request & u128::from(REVISION_REQUEST_BITS)).unwrap_or(0);
     let revision = (revision | REVISION_REQUEST_BITS).saturating_add(1 + low_bits);

@@ -14,7 +14,8 @@ use super::settings;
 pub(super) fn table_description(status: &Status, region: &str) -> Json {
     let (table, TableRef { name, version }) = (&status.table.description, status.table.reference());
     let arn = format!("arn:aws:dynamodb:{region}:000000000000:table/{name}");
-    let created = json!((version.generation / 1_000) as f64 / 1e3);
+    let created_micros = status.table.definition.created.0;
+    let created = json!((created_micros / 1_000) as f64 / 1e3);
     let count = status.counts.get(&IndexKey::PRIMARY.id());
     let state = match count {
         _ if !version.is_live() => "DELETING",
@@ -25,7 +26,7 @@ pub(super) fn table_description(status: &Status, region: &str) -> Json {
     members.extend([
         ("TableName", json!(name)),
         ("TableArn", json!(arn)),
-        ("TableId", table_id(name, version.generation).into()),
+        ("TableId", table_id(name, created_micros).into()),
         ("TableStatus", state.into()),
         ("ItemCount", count.map_or(0, |it| it.items).into()),
         ("TableSizeBytes", count.map_or(0, |it| it.bytes).into()),
@@ -85,8 +86,11 @@ fn key_schema(key: &KeySchema) -> Json {
 }
 
 /// An id in the form of a UUID.
-fn table_id(name: &str, generation: u64) -> String {
-    let mut id = format!("{:032x}", xxh3_128_with_seed(name.as_bytes(), generation));
+fn table_id(name: &str, created_micros: u64) -> String {
+    let mut id = format!(
+        "{:032x}",
+        xxh3_128_with_seed(name.as_bytes(), created_micros)
+    );
     for position in [8, 13, 18, 23] {
         id.insert(position, '-');
     }

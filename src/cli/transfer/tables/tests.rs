@@ -205,7 +205,7 @@ async fn records_never_drop_or_alter_another_table() {
     let before = setup.page("").await.0;
     let other = |path: &str, value| with(define("orders"), &format!("definition.{path}"), value);
     let index = json!([{"name": "other", "key": {"partition": {"name": "v", "type": "S"}}}]);
-    let newer = with(put("b", 1), "generation", 2);
+    let newer = with(put("b", 1), "generation", 8);
     for (records, status) in [
         (vec![other("indexes", json!([]))], 204),
         (vec![other("indexes", index)], 412),
@@ -213,8 +213,8 @@ async fn records_never_drop_or_alter_another_table() {
         (vec![put("b", 1), other("key.sort", json!(null))], 412),
         (
             vec![
-                with(drop_table(), "generation", 1),
-                with(define("orders"), "generation", 2),
+                with(drop_table(), "generation", 7),
+                with(define("orders"), "generation", 8),
                 newer.clone(),
             ],
             412,

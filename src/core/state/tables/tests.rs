@@ -110,11 +110,12 @@ fn definition(revision: u32) -> Definition {
         table: TableRef {
             name: "orders".to_owned(),
             version: TableVersion {
-                generation: NOW,
+                generation: 1,
                 revision,
             },
         },
         request: 7,
+        created: Wall(NOW),
         schema: if revision > 1 {
             schema
         } else {
@@ -234,7 +235,7 @@ fn the_scrub_finds_a_missing_or_surplus_row_also_during_a_rebuild() {
 fn a_table_that_was_created_with_a_wrong_clock_has_no_future_timestamp() {
     let (mut sender, mut receiver, mut definition) =
         (Replica::new(1), Replica::new(2), definition(1));
-    definition.table.version.generation = 2 * NOW;
+    definition.created = Wall(2 * NOW);
     sender.apply(&write(vec![Effect::Define(definition.clone())]));
     receiver.repair_from(&sender, Definition::key("orders"));
     assert_eq!(

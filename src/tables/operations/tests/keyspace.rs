@@ -70,8 +70,6 @@ pub(super) struct Keyspace {
     /// The id of the last call.
     pub(super) request: u128,
     pub(super) is_retry: bool,
-    /// A second region. Nothing is replicated to it.
-    pub(super) other: Option<Box<Self>>,
     /// A partition that refuses all requests.
     pub(super) down: Option<u16>,
     /// The faults of the next requests.
@@ -175,18 +173,15 @@ impl Partitions for Keyspace {
     }
 
     fn other_regions(&self) -> Vec<RegionId> {
-        Vec::from_iter(self.other.as_ref().map(|_| RegionId::of("eu")))
+        Vec::new()
     }
 
     fn call(
         &self,
-        region: Option<RegionId>,
+        _: Option<RegionId>,
         operation: Operation,
         _: Freshness,
     ) -> BoxFuture<'_, Outcome> {
-        if let Some((_, other)) = region.zip(self.other.as_ref()) {
-            return other.call(None, operation, Freshness::Consistent);
-        }
         let (Operation::TableRead(number, _) | Operation::Task(number, _)) = operation else {
             panic!("{operation:?}")
         };

@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 use sterna_core::Operation;
 use sterna_core::evaluation::Task;
-use sterna_core::tables::TableTask;
+use sterna_core::tables::{Definition, TableTask};
 
 use crate::{Attempt, Coordinator, Freshness, Partitions as _};
 
@@ -117,35 +117,41 @@ fn reads_and_writes_need_their_privileges() {
     keyspace.run("Scan {$T}; UpdateItem {$ADD} => AccessDenied; DeleteTable {$T} => AccessDenied");
 }
 
+fn definition(keyspace: &Keyspace) -> Definition {
+    let attempt = Attempt {
+        request: 99,
+        is_retry: false,
+    };
+    let table = Coordinator::new(keyspace, &keyspace.cache, attempt)
+        .table("tab")
+        .now_or_never();
+    table.unwrap().unwrap().definition.clone()
+}
+
+fn send(keyspace: &Keyspace, task: TableTask) {
+    let operation = Operation::Task(0, Task::Table(task).into());
+    keyspace
+        .call(None, operation, Freshness::Consistent)
+        .now_or_never()
+        .unwrap();
+}
+
 #[test]
-fn a_deciding_region_without_its_data_does_not_replace_a_table() {
+fn a_deciding_region_without_its_data_creates_the_same_table_again() {
     let (mut home, mut other) = (Keyspace::new(1), Keyspace::new(1));
-    other.run("CreateTable {$NEW, $BILLING}");
-    other.down = Some(0);
-    home.other = Some(Box::new(other));
-    home.run("CreateTable {$NEW, $BILLING} => ServiceUnavailable second");
-    home.other.as_mut().unwrap().down = None;
-    home.run("CreateTable {$NEW, $BILLING} => ResourceInUse; DescribeTable {'TableName':'new'}");
+    other.run("PutItem {$T, 'Item':{$1}}");
+    home.run(ADD_INDEX);
+    assert_eq!(definition(&home).table.version.generation, 1);
+    send(&other, TableTask::Adopt(definition(&home)));
+    other.run("Scan {$T} => {'Count':1}; Scan {$T, 'IndexName':'late'}");
 }
 
 #[test]
 fn a_late_drop_respects_a_new_protection() {
     let mut keyspace = Keyspace::new(1);
-    let attempt = Attempt {
-        request: 99,
-        is_retry: false,
-    };
-    let table = Coordinator::new(&keyspace, &keyspace.cache, attempt)
-        .table("tab")
-        .now_or_never()
-        .unwrap()
-        .unwrap();
+    let late = TableTask::Drop(definition(&keyspace));
     keyspace.run("UpdateTable {$T, 'DeletionProtectionEnabled':true}");
-    let late = Task::Table(TableTask::Drop(table.definition.clone()));
-    keyspace
-        .call(None, Operation::Task(0, late.into()), Freshness::Consistent)
-        .now_or_never()
-        .unwrap();
+    send(&keyspace, late);
     keyspace.run("DescribeTable {$T} => {'Table':{'TableStatus':'ACTIVE'}}");
 }
 
