@@ -109,9 +109,17 @@ fn pure_modules_are_pure() {
         let module = source.module().and_then(|name| layers.module(name));
         module.is_some_and(|module| module.is_pure)
     });
+    // These futures have no runtime, and wait only for what their caller gives them. The simulators poll them by hand.
+    let may_await = |path: &str| {
+        path.starts_with("src/tables/coordinator/") || path.starts_with("src/tables/operations/")
+    };
     let wrong: Vec<String> = IMPURE
         .iter()
-        .flat_map(|word| lines_with(&pure, word, |_| false))
+        .flat_map(|word| {
+            lines_with(&pure, word, |path| {
+                ["async fn", ".await"].contains(word) && may_await(path)
+            })
+        })
         .collect();
     check(&wrong);
 }

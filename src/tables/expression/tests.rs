@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use serde_json::json;
 use sterna_core::tables::SortRange;
 
-use super::*;
+use super::{ReadExpressions, ReadKind, WriteExpressions, WriteKind, lexer, placeholders};
 use crate::parameters::{Json, Object};
 use crate::{Error, Item, Value};
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::*;
+use super::{Item, Number, Value};
 use crate::ErrorKind;
 
 fn number(text: &str) -> Number {
