@@ -162,7 +162,8 @@ RULES = [
          lambda d: d.request["flaw"] and d.errors[0][0] and d.errors[0][0] == d.request["answers"]["dynalite"].get("error")),
     # PutItem, Item: the keys of an index must have its types, and a length greater than zero.
     Rule("accepts an empty index key", BOTH, ALL,
-         lambda d: d.we_refuse("empty") and has_empty_key([d.body, d.answers[1]["stored"]])),
+         lambda d: d.we_refuse("empty") and (
+             has_empty_key([d.body, d.answers[1]["stored"]]) or d.update(r"\b(gp|lk) = :[SB]\d") and d.has(r"':[SB]\d+': {'[SB]': ''"))),
     Rule("accepts an index key of another type", MOTO, ALL,
          lambda d: d.we_refuse("Type mismatch|index key") and "index key" in d.request["answers"]["dynalite"].get("message", "").lower()),
     # TransactionCanceledException: what is invalid only for the present item is a reason, with the code ValidationError.
