@@ -33,7 +33,7 @@ impl TableVersion {
         (1..Self::DROPPING).contains(&self.revision)
     }
 
-    /// Whether the table of this name and of some generation is dropped.
+    /// Whether this version implies that `generation` of the table is dropped.
     pub fn has_dropped(self, generation: u64) -> bool {
         let revision = Self::DROPPING;
         self >= Self {

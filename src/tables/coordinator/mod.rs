@@ -73,7 +73,7 @@ pub struct Attempt {
     pub is_retry: bool,
 }
 
-/// Coordinates one attempt. That may change one definition, or make one [`Coordinator::write`].
+/// Coordinates one attempt. Use a new one for each change of a definition and each [`Coordinator::write`]: a second would count as a retry.
 pub struct Coordinator<'a> {
     partitions: &'a dyn Partitions,
     cache: &'a TableCache,
@@ -188,7 +188,7 @@ impl<'a> Coordinator<'a> {
             return self.adopt((None, partition), &ours.definition).await;
         }
         if !theirs.table.version.is_live() {
-            // Otherwise the call would find the table there again.
+            // Partition 0 must know of the drop, or the restarted call would find the table again.
             self.adopt(catalog::OWN_CATALOG, &theirs).await?;
         }
         lock(&self.progress).is_outdated = true;

@@ -132,7 +132,7 @@ impl Location {
 /// Derives all rows of a partition again, and compares them with the stored ones.
 #[derive(Default)]
 pub(in crate::state) struct RowAudit {
-    /// Their counts lack the rows that were derived so far.
+    /// The audit subtracts each derived row from their counts, which must end at zero.
     derivations: Derivations,
     /// The hashes of the derived and the stored rows cancel out.
     difference: u128,
