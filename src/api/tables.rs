@@ -135,11 +135,14 @@ impl<N: NodeHandle> Tables<'_, N> {
         Coordinator::new(self, &self.cache, attempt)
     }
 
-    /// The regions that accept writes by themselves.
+    /// The regions with Raft groups of their own. Those that are leaving come last.
     fn regions(&self) -> impl Iterator<Item = RegionId> {
         let keyspace = self.request.keyspace;
-        let all = keyspace.regions.iter().copied();
-        all.filter(|region| !keyspace.is_strong && !keyspace.closing.contains(region))
+        keyspace
+            .regions
+            .iter()
+            .copied()
+            .filter(|_| !keyspace.is_strong)
     }
 }
 
@@ -168,7 +171,11 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
         operation: Operation,
         freshness: Freshness,
     ) -> BoxFuture<'_, Outcome> {
-        let consistency = (freshness == Freshness::Consistent).then_some(Consistency::Regional);
+        let consistency = match freshness {
+            Freshness::Default => None,
+            Freshness::Consistent => Some(Consistency::Regional),
+            Freshness::AllRegions => Some(Consistency::AllRegions),
+        };
         let request = Request {
             region,
             consistency,

@@ -30,6 +30,8 @@ pub struct Request {
     pub region: Option<RegionId>,
     /// A read or a task.
     pub operation: Operation,
+    /// The consistency of a read.
+    pub freshness: Freshness,
     /// Takes the outcome.
     pub responder: Responder,
 }
@@ -103,13 +105,14 @@ impl Partitions for Outbox {
         &self,
         region: Option<RegionId>,
         operation: Operation,
-        _: Freshness,
+        freshness: Freshness,
     ) -> BoxFuture<'_, Outcome> {
         let (sender, outcome) = oneshot::channel();
         let responder = Responder(Some(sender));
         drop(self.sender.send(Request {
             region,
             operation,
+            freshness,
             responder,
         }));
         outcome.map(|it| it.unwrap_or(Outcome::Unknown)).boxed()

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::store::Span;
+use crate::tables::LocalKey;
 use crate::{Origin, PartitionId, Wall};
 
 const STATE: u8 = b'P';
@@ -19,6 +20,7 @@ const CATALOG: u8 = b'A';
 const TABLE: u8 = b'T';
 const UNFINISHED_TABLE: u8 = b'U';
 const INDEX: u8 = b'X';
+const LOCAL: u8 = b'N';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
 
@@ -206,6 +208,14 @@ pub(super) fn index(partition: PartitionId, prefix: &[u8], id: u64) -> Vec<u8> {
     [&tagged(INDEX, partition), prefix, &id.to_be_bytes()].concat()
 }
 
+/// A row of the evaluator of tables.
+pub(super) fn local(partition: PartitionId, key: &LocalKey) -> Vec<u8> {
+    let (kind, rest) = match key {
+        LocalKey::Mandate => (b'm', Vec::new()),
+    };
+    [&tagged(LOCAL, partition)[..], &[kind], &rest].concat()
+}
+
 /// Whether this is the name of a row that is derived from one item.
 pub(super) fn is_derived(name: &[u8]) -> bool {
     matches!(name, [INDEX | DEADLINE, ..])
@@ -226,6 +236,7 @@ pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
         TABLE,
         UNFINISHED_TABLE,
         INDEX,
+        LOCAL,
         STATE,
     ];
     tags.into_iter()

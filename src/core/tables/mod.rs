@@ -11,6 +11,6 @@ pub use definition::{Definition, IndexKey, KeyAttribute, Schema, TableRef, Table
 pub use key::{ItemKey, SortRange, partition_of, position, query_span, segment_span};
 pub(crate) use key::{primary_key, split_key, table_prefix};
 pub use request::{
-    Action, ActionKind, ActionResult, Count, Effect, Idempotency, RangeQuery, Returns, TableData,
-    TableOutcome, TableRead, TableTask,
+    Action, ActionKind, ActionResult, Count, Effect, Idempotency, LocalKey, RangeQuery, Returns,
+    TableData, TableOutcome, TableRead, TableTask, Ticket,
 };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Order, RecordKey, Span};
+use crate::{Order, Origin, RecordKey, Span};
 
 use super::{Definition, IndexKey, ItemKey, TableRef};
 
@@ -95,6 +95,19 @@ pub enum TableTask {
     Adopt(Definition),
     /// Drops the table, if its present definition has the version that this one names.
     Drop(Definition),
+    /// Gives the partition the mandate to define and drop, if this is its ticket. Gets [`TableOutcome::Done`] if it has the mandate.
+    TakeMandate(Option<Ticket>),
+    /// Ends the partition's mandate, and voids its ticket.
+    Resign,
+}
+
+/// Lets a partition take the mandate, until it resigns or loses data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Ticket {
+    /// The incarnation of the partition.
+    pub origin: Option<Origin>,
+    /// How often it has resigned.
+    pub resignations: u64,
 }
 
 impl TableTask {
@@ -105,6 +118,7 @@ impl TableTask {
             Self::Define(definition) | Self::Adopt(definition) | Self::Drop(definition) => {
                 definition.description.len()
             }
+            Self::TakeMandate(_) | Self::Resign => 0,
         }
     }
 }
@@ -191,6 +205,10 @@ pub enum TableOutcome {
     TooManyTables,
     /// The leader's disk is nearly full.
     DiskFull,
+    /// The partition may lack definitions that were decided before, so it decides none.
+    NoMandate(Ticket),
+    /// The task is done, and has no result.
+    Done,
 }
 
 /// The result of an [`Action`].
@@ -220,6 +238,15 @@ pub enum Effect {
     Define(Definition),
     /// Keeps a response under an idempotency key for ten minutes, in this region.
     Remember(u128, Bytes),
+    /// Replaces or deletes a row that no other region sees.
+    Local(LocalKey, Option<Bytes>),
+}
+
+/// Names a row that the evaluator keeps in its region.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum LocalKey {
+    /// Whether the partition may decide about definitions.
+    Mandate,
 }
 
 impl Effect {
@@ -230,6 +257,7 @@ impl Effect {
             Self::Expire(key) => key.size(),
             Self::Define(definition) => definition.description.len(),
             Self::Remember(_, response) => response.len(),
+            Self::Local(_, value) => value.as_ref().map_or(0, Bytes::len),
         }
     }
 }

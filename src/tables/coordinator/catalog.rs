@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use sterna_core::tables::{
     Count, Definition, TableData, TableOutcome, TableRead, TableRef, TableTask, TableVersion,
+    Ticket,
 };
 use sterna_core::{RegionId, Span};
 
@@ -37,6 +38,7 @@ impl Coordinator<'_> {
         name: &str,
         change: &(dyn Fn(Option<Description>) -> Result<Description, Error> + Sync),
     ) -> Result<Arc<Table>, Error> {
+        self.ensure_mandate().await?;
         let mut present = self.decided(name).await?;
         for _ in 0..RESTARTS_MAX {
             if present.request == self.attempt.request {
@@ -73,6 +75,7 @@ impl Coordinator<'_> {
         name: &str,
         check: fn(&Description) -> Result<(), Error>,
     ) -> Result<Option<Table>, Error> {
+        self.ensure_mandate().await?;
         let mut definition = self.decided(name).await?;
         let generation = definition.table.version.generation;
         for _ in 0..RESTARTS_MAX {
@@ -148,6 +151,10 @@ impl Coordinator<'_> {
 
     /// Makes a partition and partition 0 agree on all tables, in case a coordinator has failed. The partition's leader calls it regularly.
     pub async fn repair_definitions(&self, partition: u16) -> Result<(), Error> {
+        if (None, partition) == self.decider() {
+            // Tables can then change while another region is away.
+            return self.ensure_mandate().await;
+        }
         let all = |partition, limit| self.tables(partition, Span::prefix(&[]), limit);
         if partition == 0 || all(0, 0).await?.1 == all(partition, 0).await?.1 {
             return Ok(());
@@ -212,10 +219,60 @@ impl Coordinator<'_> {
 
     /// Sends a task to the deciding partition, and returns its definition afterwards.
     async fn decide(&self, task: TableTask) -> Result<Definition, Error> {
-        let TableOutcome::Definition(definition) = self.send(self.decider(), task).await? else {
-            return Err(wrong_answer());
+        let outcome = self.send(self.decider(), task).await?;
+        if let TableOutcome::Definition(definition) = outcome {
+            return Ok(definition);
+        }
+        Err(Error::new(
+            ErrorKind::ServiceUnavailable,
+            "Nothing happened: the region that decides about tables is changing. Try again",
+        ))
+    }
+
+    /// Gives the deciding partition its mandate, unless it has that.
+    async fn ensure_mandate(&self) -> Result<(), Error> {
+        let unavailable = |why: &str, cause: Error| {
+            let message = format!(
+                "Nothing happened: the region that decides about tables {why}. The cause: {}",
+                cause.message
+            );
+            Error::new(ErrorKind::ServiceUnavailable, message)
         };
-        Ok(definition)
+        let asked = self
+            .send(self.decider(), TableTask::TakeMandate(None))
+            .await;
+        let TableOutcome::NoMandate(ticket) =
+            asked.map_err(|cause| unavailable("does not answer", cause))?
+        else {
+            return Ok(());
+        };
+        let taken = self.take_mandate(ticket).await;
+        taken.map_err(|cause| {
+            unavailable(
+                "is new to that or has lost data, and must first reach all regions",
+                cause,
+            )
+        })
+    }
+
+    async fn take_mandate(&self, ticket: Ticket) -> Result<(), Error> {
+        let decider = self.decider();
+        let others = self.regions().into_iter().filter(|it| *it != decider.0);
+        gather(
+            others
+                .map(|region| self.send((region, 0), TableTask::Resign).boxed())
+                .collect(),
+        )
+        .await?;
+        self.ask(
+            decider,
+            TableRead::Definition(String::new()),
+            Freshness::AllRegions,
+        )
+        .await?;
+        self.send(decider, TableTask::TakeMandate(Some(ticket)))
+            .await
+            .map(drop)
     }
 
     fn regions(&self) -> Vec<Option<RegionId>> {

@@ -36,7 +36,7 @@ pub trait Partitions: Sync {
     /// The region that decides about definitions. In a strong keyspace, that is the own one.
     fn deciding_region(&self) -> Option<RegionId>;
 
-    /// The other regions that accept writes by themselves. A strong keyspace has none.
+    /// The other regions with a Raft group for each partition. A strong keyspace has none.
     fn other_regions(&self) -> Vec<RegionId>;
 
     /// Sends a request, and waits for a limited time.
@@ -58,6 +58,8 @@ pub enum Freshness {
     Default,
     /// Linearizable in the region, or in a strong keyspace.
     Consistent,
+    /// The region first fetches the changes of all others.
+    AllRegions,
 }
 
 /// The tables of one keyspace that a node has used. They may be outdated: partitions notice that.
@@ -228,7 +230,7 @@ impl<'a> Coordinator<'a> {
         Ok(*data)
     }
 
-    /// Sends a task once. Its outcome is [`TableOutcome::Written`], [`TableOutcome::Definition`], or an error.
+    /// Sends a task once. Outcomes that only a client can act on become errors.
     async fn send(
         &self,
         (region, partition): Target,
@@ -243,7 +245,10 @@ impl<'a> Coordinator<'a> {
             return Err(self.partitions.error(&outcome));
         };
         Err(match *outcome {
-            TableOutcome::Written(_) | TableOutcome::Definition(_) => return Ok(*outcome),
+            TableOutcome::Written(_)
+            | TableOutcome::Definition(_)
+            | TableOutcome::NoMandate(_)
+            | TableOutcome::Done => return Ok(*outcome),
             TableOutcome::TokenReused => Error::new(
                 ErrorKind::IdempotentParameterMismatch,
                 "Another request has used this ClientRequestToken in the last ten minutes",

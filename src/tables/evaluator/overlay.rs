@@ -4,9 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use sterna_core::state::tables;
-use sterna_core::tables::{Definition, Effect};
-use sterna_core::{PartitionId, Read, RecordKey, StoreError, Timestamp, Write, WriteOp};
+use sterna_core::tables::{Definition, Effect, LocalKey};
+use sterna_core::{PartitionId, Read, RecordKey, StoreError, Timestamp, Write, WriteOp, codec};
+
+/// The format version of responses and local rows.
+const VERSION: u8 = 1;
+
+/// Encodes a response or a local row.
+pub(super) fn encode(value: &impl Serialize) -> Bytes {
+    // Encoding our own types cannot fail.
+    codec::encode(VERSION, value).unwrap_or_default().into()
+}
+
+fn decode<T: DeserializeOwned>(value: Option<Bytes>) -> Result<Option<T>, StoreError> {
+    let decoded = value.map(|it| codec::decode(VERSION, &it)).transpose();
+    decoded.map_err(|cause| StoreError::Newer {
+        what: "a row of tables".to_owned(),
+        cause,
+    })
+}
 
 /// The last effects, each with the number of its round.
 #[derive(Debug, Default)]
@@ -15,12 +34,14 @@ pub(super) struct Unapplied {
     /// Those that the current round has read from the store have the number 0.
     definitions: BTreeMap<String, (u64, Arc<Definition>)>,
     responses: BTreeMap<u128, (u64, Bytes)>,
+    locals: BTreeMap<LocalKey, (u64, Option<Bytes>)>,
 }
 
 impl Unapplied {
     pub(super) fn forget_up_to(&mut self, round: u64) {
         self.items.retain(|_, (number, _)| *number > round);
         self.definitions.retain(|_, (number, _)| *number > round);
+        self.locals.retain(|_, (number, _)| *number > round);
         self.responses.retain(|_, (number, _)| *number > round);
     }
 }
@@ -87,11 +108,21 @@ impl<'a> Overlay<'a> {
         Ok(stored)
     }
 
-    pub(super) fn response(&self, id: u128) -> Result<Option<Bytes>, StoreError> {
-        match self.unapplied.responses.get(&id) {
-            Some((_, response)) => Ok(Some(response.clone())),
-            None => tables::response(self.partition, id, self.store),
-        }
+    pub(super) fn response<T: DeserializeOwned>(&self, id: u128) -> Result<Option<T>, StoreError> {
+        decode(match self.unapplied.responses.get(&id) {
+            Some((_, response)) => Some(response.clone()),
+            None => tables::response(self.partition, id, self.store)?,
+        })
+    }
+
+    pub(super) fn local<T: DeserializeOwned>(
+        &self,
+        key: &LocalKey,
+    ) -> Result<Option<T>, StoreError> {
+        decode(match self.unapplied.locals.get(key) {
+            Some((_, value)) => value.clone(),
+            None => tables::local(self.partition, key, self.store)?,
+        })
     }
 
     /// Makes effects one change of the round.
@@ -100,6 +131,7 @@ impl<'a> Overlay<'a> {
             items,
             definitions,
             responses,
+            locals,
         } = self.unapplied;
         for effect in &effects {
             self.written_bytes += effect.size();
@@ -109,6 +141,7 @@ impl<'a> Overlay<'a> {
                 Effect::Define(next) => {
                     drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))));
                 }
+                Effect::Local(key, value) => drop(locals.insert(key, (self.round, value))),
                 Effect::Remember(id, response) => {
                     drop(responses.insert(id, (self.round, response)));
                 }

@@ -25,7 +25,7 @@ use super::{StateMachine, names};
 
 use rows::{Derivation, Location, Row};
 
-pub use read::{definition, item, read, response, table_count};
+pub use read::{definition, item, local, read, response, table_count};
 pub(super) use rows::RowAudit;
 
 /// How long the response to a write is kept for its retries, in microseconds. DynamoDB keeps it as long.
@@ -111,6 +111,14 @@ impl StateMachine {
                     names::idempotency(self.partition, *id),
                     response,
                 );
+                return Ok(());
+            }
+            Effect::Local(key, value) => {
+                let name = names::local(self.partition, key);
+                match value {
+                    Some(value) => save(store, ColumnFamily::Meta, name, value),
+                    None => store.set(ColumnFamily::Meta, name, None),
+                }
                 return Ok(());
             }
         };

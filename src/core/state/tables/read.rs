@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::state::{entries, load_record, names};
 use crate::store::{ColumnFamily, Span, StoreError, continue_if, load};
 use crate::tables::{
-    Definition, IndexKey, ItemKey, RangeQuery, TableData, TableRead, TableRef, TableVersion,
-    primary_key, split_key, table_prefix,
+    Definition, IndexKey, ItemKey, LocalKey, RangeQuery, TableData, TableRead, TableRef,
+    TableVersion, primary_key, split_key, table_prefix,
 };
 use crate::{Order, PartitionId, Read, RecordKey, Timestamp};
 
@@ -79,6 +79,15 @@ pub fn response(
         ColumnFamily::Meta,
         &names::idempotency(partition, id),
     )
+}
+
+/// A row of the evaluator.
+pub fn local(
+    partition: PartitionId,
+    key: &LocalKey,
+    store: &dyn Read,
+) -> Result<Option<Bytes>, StoreError> {
+    load(store, ColumnFamily::Meta, &names::local(partition, key))
 }
 
 /// The number of tables.

@@ -245,15 +245,15 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "tables: a successful write is remembered",
-        "../tables/evaluator/mod.rs",
-        "Some(success_id)",
-        "None",
+        "../tables/evaluator/write.rs",
+        "if are_done(results))",
+        "if results.is_empty())",
     ),
     rule(
         "tables: the failure of a retry is final",
-        "../tables/evaluator/mod.rs",
-        "is_retry.then_some(request)",
-        "None",
+        "../tables/evaluator/write.rs",
+        "else if is_retry",
+        "else if false",
     ),
     rule(
         "tables: snapshots have the unfinished rebuilds",

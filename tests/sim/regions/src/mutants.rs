@@ -282,7 +282,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "tables: a write names the version of its table",
-        "tables/evaluator/mod.rs",
+        "tables/evaluator/write.rs",
         "definition.table.version != action.table.version",
         "definition.table.version < action.table.version",
     ),
@@ -313,8 +313,8 @@ const RULES: &[Rule] = &[
     rule(
         "tables: a retry gets the remembered response",
         "tables/evaluator/overlay.rs",
-        "tables::response(self.partition, id, self.store)",
-        "Ok(None)",
+        "tables::response(self.partition, id, self.store)?",
+        "None",
     ),
     rule(
         "tables: the evaluator sees its unapplied items",

@@ -10,10 +10,10 @@ use std::ops::ControlFlow;
 use fastrand::Rng;
 use sterna_core::node::{Input, Layout, RequestId};
 use sterna_core::{
-    ColumnFamily, Duration, KeyspaceKind, NodeId, Outcome, PartitionId, Read, RegionId, Request,
-    Session, Span, Time, WhenBehind,
+    ColumnFamily, Consistency, Duration, KeyspaceKind, NodeId, Outcome, PartitionId, Read,
+    RegionId, Request, Session, Span, Time, WhenBehind,
 };
-use sterna_tables::{Attempt, Error, ErrorKind};
+use sterna_tables::{Attempt, Error, ErrorKind, Freshness};
 use sterna_test_support::history::SimResult;
 use sterna_test_support::tables::{self, Call, Keyspace, Responder};
 
@@ -89,7 +89,7 @@ pub(crate) fn add_keyspace(layout: &mut Layout, rng: &mut Rng) {
 /// A hash of what the replicas of a partition for tables must share, but their digest lacks: derived rows, and responses.
 pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<u128> {
     let mut hasher = DefaultHasher::new();
-    for tag in b"ADEITUX".iter().filter(|_| partition.keyspace == TABLES) {
+    for tag in b"ADEINTUX".iter().filter(|_| partition.keyspace == TABLES) {
         let prefix = [
             &[*tag][..],
             &TABLES.0.to_be_bytes(),
@@ -200,10 +200,11 @@ impl Simulation {
             region: request.region,
             keyspace: TABLES,
             operation: request.operation,
-            consistency: None,
+            consistency: (request.freshness == Freshness::AllRegions)
+                .then_some(Consistency::AllRegions),
             session: Session::default(),
             fresh_as_of: None,
-            wait: Duration::ZERO,
+            wait: Duration::from_secs(1),
             when_behind: WhenBehind::Refuse,
         });
         let (arrived, timeout) = (

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use sterna_core::{KeyspaceKind, Operation, Outcome, PartitionId, RegionId, Unavailable};
-use sterna_tables::{Attempt, Error, ErrorKind, TableCache};
+use sterna_tables::{Attempt, Error, ErrorKind, Freshness, TableCache};
 use sterna_test_support::tables::{Call, Keyspace, Request, Responder};
 
 use crate::network::{KEYSPACE, Output, SimResult};
@@ -259,6 +259,7 @@ impl Cluster {
         let Request {
             region,
             operation,
+            freshness,
             mut responder,
         } = request;
         let (Operation::Task(number, _) | Operation::TableRead(number, _)) = operation else {
@@ -272,6 +273,10 @@ impl Cluster {
         }
         if is_cut((to, from)) {
             responder = Responder::default();
+        }
+        if freshness == Freshness::AllRegions && !partition.catch_up(to)? {
+            responder.send(Outcome::NotYet);
+            return Ok(number);
         }
         partition.serve(to, operation, responder).map(|()| number)
     }

@@ -242,6 +242,23 @@ impl Partition {
         Err("the regions do not stop working".to_owned())
     }
 
+    /// Lets a region fetch the changes that the others have now. Returns whether it got them.
+    pub(super) fn catch_up(&mut self, id: RegionId) -> SimResult<bool> {
+        let regions = self.network.regions.iter();
+        let needed = regions
+            .flat_map(|it| it.machine.state().coverage.applied.iter())
+            .collect();
+        self.exchange()?;
+        Ok(self
+            .network
+            .region(id)?
+            .machine
+            .state()
+            .coverage
+            .applied
+            .includes(&needed))
+    }
+
     /// What must hold in a region at any time.
     pub(super) fn check(&mut self, id: RegionId) -> SimResult {
         let store = &self.network.region(id)?.store;
@@ -300,6 +317,8 @@ impl Partition {
             let stored = Stored(self.id, region);
             let mut left = stored.names(ColumnFamily::Meta)?;
             left.retain(|name| !matches!(name.first(), Some(b'P' | b'L' | b'A')));
+            // The row of the mandate stays.
+            left.retain(|name| !matches!(name[..], [b'N', _, _, _, _, _, _, b'm']));
             let (keys, count) = (stored.keys()?, tables::table_count(self.id, &region.store));
             if !left.is_empty() || !keys.is_empty() || count != Ok(0) {
                 return Err(format!(

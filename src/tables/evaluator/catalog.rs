@@ -1,0 +1,133 @@
+//! Changes the definitions of a partition.
+//!
+//! Only a partition with the *mandate* makes new versions. It gets that after all other regions have resigned, and it has received their
+//! changes. So it knows all that was decided before, even if its region is new to the role or has lost its disks.
+
+use serde::{Deserialize, Serialize};
+use sterna_core::evaluation::EvalRound;
+use sterna_core::state::tables;
+use sterna_core::tables::{Definition, Effect, LocalKey, TableOutcome, TableVersion, Ticket};
+use sterna_core::{State, StoreError};
+
+use super::TABLES_MAX;
+use super::overlay::{Overlay, encode};
+
+/// These bits of a revision come from its request. A revision that was lost with a region's disks may live on in the cache of a node.
+const REVISION_REQUEST_BITS: u32 = 0x3ff;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Mandate {
+    resignations: u64,
+    /// The ticket with which it was last taken.
+    taken: Option<Ticket>,
+}
+
+pub(super) fn take_mandate(
+    offered: Option<Ticket>,
+    round: &EvalRound,
+    view: &mut Overlay<'_>,
+) -> Result<TableOutcome, StoreError> {
+    let mut mandate: Mandate = view.local(&LocalKey::Mandate)?.unwrap_or_default();
+    let ticket = Ticket {
+        origin: State::load(view.partition, view.store)?.origin,
+        resignations: mandate.resignations,
+    };
+    if mandate.taken == Some(ticket) || round.is_single_region {
+        return Ok(TableOutcome::Done);
+    }
+    if offered != Some(ticket) {
+        return Ok(TableOutcome::NoMandate(ticket));
+    }
+    mandate.taken = offered;
+    view.commit(vec![Effect::Local(
+        LocalKey::Mandate,
+        Some(encode(&mandate)),
+    )]);
+    Ok(TableOutcome::Done)
+}
+
+pub(super) fn resign(view: &mut Overlay<'_>) -> Result<TableOutcome, StoreError> {
+    let mut mandate: Mandate = view.local(&LocalKey::Mandate)?.unwrap_or_default();
+    mandate.resignations += 1;
+    view.commit(vec![Effect::Local(
+        LocalKey::Mandate,
+        Some(encode(&mandate)),
+    )]);
+    Ok(TableOutcome::Done)
+}
+
+pub(super) fn define(
+    wanted: &Definition,
+    round: &EvalRound,
+    view: &mut Overlay<'_>,
+) -> Result<TableOutcome, StoreError> {
+    if let Some(refusal) = refusal(wanted, round, view)? {
+        return Ok(refusal);
+    }
+    let (present, mut next) = (view.definition(&wanted.table.name)?, wanted.clone());
+    let version = present.table.version;
+    if round.is_space_low && !wanted.schema.indexes.is_subset(&present.schema.indexes) {
+        return Ok(TableOutcome::DiskFull);
+    }
+    if !version.is_live() && tables::table_count(view.partition, view.store)? >= TABLES_MAX {
+        return Ok(TableOutcome::TooManyTables);
+    }
+    next.table.version = next_version(version, wanted.request);
+    next.created = if version.is_live() {
+        present.created
+    } else {
+        round.time.now
+    };
+    adopt(next, view)
+}
+
+pub(super) fn drop_table(
+    wanted: &Definition,
+    round: &EvalRound,
+    view: &mut Overlay<'_>,
+) -> Result<TableOutcome, StoreError> {
+    if let Some(refusal) = refusal(wanted, round, view)? {
+        return Ok(refusal);
+    }
+    let mut next = wanted.clone();
+    next.table.version.revision = TableVersion::DROPPING;
+    adopt(next, view)
+}
+
+pub(super) fn adopt(next: Definition, view: &mut Overlay<'_>) -> Result<TableOutcome, StoreError> {
+    let present = view.definition(&next.table.name)?;
+    if next.table.version <= present.table.version {
+        return Ok(TableOutcome::Definition(Definition::clone(&present)));
+    }
+    view.commit(vec![Effect::Define(next.clone())]);
+    Ok(TableOutcome::Definition(next))
+}
+
+/// The outcome if the partition lacks the mandate, or has another version than the one that `wanted` replaces.
+fn refusal(
+    wanted: &Definition,
+    round: &EvalRound,
+    view: &mut Overlay<'_>,
+) -> Result<Option<TableOutcome>, StoreError> {
+    if let lack @ TableOutcome::NoMandate(_) = take_mandate(None, round, view)? {
+        return Ok(Some(lack));
+    }
+    let present = view.definition(&wanted.table.name)?;
+    let is_other = wanted.table.version != present.table.version;
+    Ok(is_other.then(|| TableOutcome::Definition(Definition::clone(&present))))
+}
+
+/// The next revision of a table that exists, or else a new generation.
+fn next_version(present: TableVersion, request: u128) -> TableVersion {
+    let (generation, revision) = if present.is_live() {
+        (present.generation, present.revision)
+    } else {
+        (present.generation + 1, 0)
+    };
+    let low_bits = u32::try_from(request & u128::from(REVISION_REQUEST_BITS)).unwrap_or(0);
+    let revision = (revision | REVISION_REQUEST_BITS).saturating_add(1 + low_bits);
+    TableVersion {
+        generation,
+        revision: revision.min(TableVersion::DROPPING - 1),
+    }
+}

@@ -1,0 +1,119 @@
+//! Evaluates the actions of a write, and remembers its outcome for retries.
+
+use sterna_core::StoreError;
+use sterna_core::evaluation::EvalRound;
+use sterna_core::tables::{Action, ActionResult, Definition, Effect, Idempotency, TableOutcome};
+
+use super::action;
+use super::overlay::{Overlay, encode};
+
+/// The most bytes that a task may read, or write and return. The items of a transaction may have 4 MB, and their encoding takes more.
+const TASK_BYTES_MAX: usize = 8 << 20;
+
+/// Writes in one log entry, unless an earlier attempt has an outcome.
+pub(super) fn at_once(
+    actions: &[Action],
+    idempotency: Option<Idempotency>,
+    round: &EvalRound,
+    view: &mut Overlay<'_>,
+) -> Result<TableOutcome, StoreError> {
+    if let Some(idempotency) = idempotency
+        && let Some(earlier) = remembered(idempotency, view)?
+    {
+        return Ok(earlier);
+    }
+    let (outcome, mut effects) = evaluate(actions, round, view)?;
+    effects.extend(idempotency.and_then(|it| remember(it, &outcome)));
+    view.commit(effects);
+    Ok(outcome)
+}
+
+/// The outcome of an earlier attempt.
+pub(super) fn remembered(
+    idempotency: Idempotency,
+    view: &Overlay<'_>,
+) -> Result<Option<TableOutcome>, StoreError> {
+    let (token, hash) = idempotency.token.unzip();
+    for id in [idempotency.request].into_iter().chain(token) {
+        if let Some((known, outcome)) = view.response::<(u64, _)>(id)? {
+            let is_same = known == hash.unwrap_or(0);
+            return Ok(Some(if is_same {
+                outcome
+            } else {
+                TableOutcome::TokenReused
+            }));
+        }
+    }
+    Ok(None)
+}
+
+/// The effect that keeps an outcome for other attempts, if they need it.
+pub(super) fn remember(idempotency: Idempotency, outcome: &TableOutcome) -> Option<Effect> {
+    let Idempotency {
+        request,
+        is_retry,
+        token,
+    } = idempotency;
+    let (success_id, hash) = token.unwrap_or((request, 0));
+    let id = if matches!(outcome, TableOutcome::Written(results) if are_done(results)) {
+        success_id
+    } else if is_retry
+        && matches!(
+            outcome,
+            TableOutcome::Written(_) | TableOutcome::TooLarge(_)
+        )
+    {
+        request
+    } else {
+        return None;
+    };
+    Some(Effect::Remember(id, encode(&(hash, outcome))))
+}
+
+/// Evaluates actions. They have effects only if all are possible.
+pub(super) fn evaluate(
+    actions: &[Action],
+    round: &EvalRound,
+    view: &mut Overlay<'_>,
+) -> Result<(TableOutcome, Vec<Effect>), StoreError> {
+    let (mut results, mut effects, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let bytes_max = TASK_BYTES_MAX.min(round.effects_bytes_max);
+    let read_before = view.read_bytes;
+    for action in actions {
+        let definition = view.definition(&action.table.name)?;
+        if definition.table.version != action.table.version {
+            return Ok((
+                TableOutcome::Definition(Definition::clone(&definition)),
+                Vec::new(),
+            ));
+        }
+        let (result, effect) = action::evaluate(action, &definition.schema, view)?;
+        if round.is_space_low && matches!(effect, Some(Effect::Item(_, Some(_)))) {
+            return Ok((TableOutcome::DiskFull, Vec::new()));
+        }
+        if let ActionResult::Done {
+            attributes: Some(item),
+            ..
+        }
+        | ActionResult::ConditionFailed(Some(item)) = &result
+        {
+            bytes += item.len();
+        }
+        bytes += effect.as_ref().map_or(0, Effect::size);
+        if bytes > bytes_max || view.read_bytes - read_before > TASK_BYTES_MAX {
+            return Ok((TableOutcome::TooLarge(bytes_max), Vec::new()));
+        }
+        results.push(result);
+        effects.extend(effect);
+    }
+    if !are_done(&results) {
+        effects.clear();
+    }
+    Ok((TableOutcome::Written(results), effects))
+}
+
+fn are_done(results: &[ActionResult]) -> bool {
+    results
+        .iter()
+        .all(|result| matches!(result, ActionResult::Done { .. }))
+}
