@@ -17,7 +17,7 @@ use super::{
     RequestOptions,
 };
 
-/// How often a leader compares its definitions with those of partition 0.
+/// How often a leader ends overdue transactions, and compares its definitions with those of partition 0.
 const REPAIR_EVERY: Duration = Duration::from_secs(2);
 /// The most partitions that a node repairs at a time.
 const CONCURRENT_REPAIRS: usize = 16;
@@ -119,7 +119,11 @@ impl<N: NodeHandle> Api<N> {
             request: fastrand::u128(..),
             is_retry: false,
         });
-        if let Err(error) = coordinator.repair_definitions(partition).await {
+        let (recovered, repaired) = tokio::join!(
+            coordinator.recover_transactions(partition),
+            coordinator.repair_definitions(partition)
+        );
+        if let Err(error) = recovered.and(repaired) {
             tracing::debug!(
                 keyspace = keyspace.name,
                 partition,
@@ -153,7 +157,8 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
 
     fn deciding_region(&self) -> Option<RegionId> {
         let home = self.api.node.revision().home();
-        let region = self.regions().find(|region| *region == home);
+        let stays = !self.request.keyspace.closing.contains(&home);
+        let region = self.regions().find(|region| *region == home && stays);
         region
             .or_else(|| self.regions().next())
             .filter(|region| *region != self.api.own_region)
@@ -163,6 +168,10 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
         self.regions()
             .filter(|region| *region != self.api.own_region)
             .collect()
+    }
+
+    fn unique_number(&self) -> u128 {
+        fastrand::u128(..)
     }
 
     fn call(

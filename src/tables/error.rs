@@ -28,6 +28,10 @@ pub enum ErrorKind {
     ConditionalCheckFailed,
     /// An action of a transaction failed, so none took effect.
     TransactionCanceled,
+    /// A transaction is changing the item.
+    TransactionConflict,
+    /// An earlier attempt of the transaction has not ended. SDKs retry.
+    TransactionInProgress,
     /// A different request has used the same token.
     IdempotentParameterMismatch,
     /// The operation is not supported.
@@ -85,6 +89,8 @@ impl ErrorKind {
             Self::LimitExceeded => "LimitExceededException",
             Self::ConditionalCheckFailed => "ConditionalCheckFailedException",
             Self::TransactionCanceled => "TransactionCanceledException",
+            Self::TransactionConflict => "TransactionConflictException",
+            Self::TransactionInProgress => "TransactionInProgressException",
             Self::IdempotentParameterMismatch => "IdempotentParameterMismatchException",
             Self::UnknownOperation => "UnknownOperationException",
             Self::AccessDenied => "AccessDeniedException",
@@ -105,6 +111,8 @@ impl ErrorKind {
             | Self::LimitExceeded
             | Self::ConditionalCheckFailed
             | Self::TransactionCanceled
+            | Self::TransactionConflict
+            | Self::TransactionInProgress
             | Self::IdempotentParameterMismatch
             | Self::UnknownOperation
             | Self::AccessDenied

@@ -13,7 +13,9 @@ pub mod parameters;
 mod table;
 mod value;
 
-pub use coordinator::{Attempt, Coordinator, Freshness, Page, Partitions, Status, TableCache};
+pub use coordinator::{
+    Attempt, Coordinator, Freshness, Page, Partitions, Snapshot, Status, TableCache,
+};
 pub use error::{Error, ErrorKind};
 pub use evaluator::Evaluator;
 pub use expression::{

@@ -1,7 +1,7 @@
 //! Tables on real nodes, while leaders are killed and regions are cut off.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
@@ -20,6 +20,14 @@ partitions = 4
 replication = 1
 "#;
 
+fn declaration() -> Value {
+    json!({
+        "BillingMode": "PAY_PER_REQUEST",
+        "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+        "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+    })
+}
+
 /// A client of the table `orders`, which has the key `id`.
 #[derive(Clone)]
 struct Orders {
@@ -35,16 +43,25 @@ impl Orders {
         }
     }
 
-    fn attempt(&self, (id, number): (u64, u32), operation: &str, mut body: Value) -> (u16, Value) {
+    fn attempt(&self, attempt: (u64, u32), operation: &str, body: Value) -> (u16, Value) {
+        self.try_attempt(attempt, operation, body).unwrap()
+    }
+
+    /// `None` if the node is down, or dies.
+    fn try_attempt(
+        &self,
+        (id, number): (u64, u32),
+        operation: &str,
+        mut body: Value,
+    ) -> Option<(u16, Value)> {
         body["TableName"] = json!("orders");
         let head = format!(
             "POST /v1/dynamodb/{}\nx-amz-target: DynamoDB_20120810.{operation}\namz-sdk-invocation-id: {id}\namz-sdk-request: attempt={number}",
             self.keyspace
         );
-        let response = HttpClient::connect(&self.address)
-            .unwrap()
-            .send(&head, &body.to_string());
-        (response.status, response.json())
+        let mut client = HttpClient::connect(&self.address).ok()?;
+        let response = client.try_send(&head, &body.to_string()).ok()?;
+        Some((response.status, response.body.parse().ok()?))
     }
 
     /// Retries as an SDK does, after this many earlier attempts.
@@ -67,12 +84,7 @@ impl Orders {
     }
 
     async fn create(&self) {
-        let table = json!({
-            "BillingMode": "PAY_PER_REQUEST",
-            "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
-            "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
-        });
-        self.call("CreateTable", table).await;
+        self.call("CreateTable", declaration()).await;
     }
 
     async fn create_index(&self) {
@@ -254,6 +266,135 @@ async fn regions_share_a_lock_and_an_index_from_the_time_of_a_cut_also_after_a_r
     cluster.retry("us-1", "verify").await;
     until("the items are counted", async || {
         cluster.get("eu-1", "cluster/keyspaces")["keyspaces"][1]["keys"] == 6
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_home_without_its_disks_changes_no_table_before_it_has_heard_from_the_others() {
+    let text = topology("tables", &[("us", 1), ("eu", 1)]) + KEYSPACES;
+    let mut cluster = ProcessCluster::launch(&text).await;
+    let [us, eu] = ["us-1", "eu-1"].map(|node| Orders::at(&cluster, node, "tables"));
+    us.create().await;
+    us.call("DeleteTable", json!({})).await;
+    cluster.kill(&["us-1", "eu-1"]);
+    cluster.wipe("us-1");
+    cluster.start("us-1");
+    cluster.ready("us-1", 0).await;
+    // The table would get the generation of the dropped one.
+    until("the creation is refused", async || {
+        let (status, reply) = us.attempt((1, 1), "CreateTable", declaration());
+        assert_eq!(status, 503, "{reply}");
+        reply.to_string().contains("must first reach all regions")
+    })
+    .await;
+    cluster.rejoin(&["eu-1"]).await;
+    us.create().await;
+    us.create_index().await;
+    us.put("ab", json!({"shop": {"S": "x"}})).await;
+    eu.finds("ab").await;
+}
+
+const ACCOUNTS: usize = 12;
+
+impl Orders {
+    /// Moves 1 between two accounts. `None` if the outcome is not known yet.
+    fn transfer(&self, attempt: (u64, u32), [from, to]: [usize; 2]) -> Option<bool> {
+        let updates = [(from, "-1"), (to, "1")].map(|(account, amount)| {
+            let key = json!({"id": {"S": account.to_string()}});
+            json!({"Update": {"TableName": "orders", "Key": key, "UpdateExpression": "ADD n :n", "ExpressionAttributeValues": {":n": {"N": amount}}}})
+        });
+        let (status, reply) = self.try_attempt(
+            attempt,
+            "TransactWriteItems",
+            json!({"TransactItems": updates}),
+        )?;
+        (status == 200 || reply["CancellationReasons"].is_array()).then_some(status == 200)
+    }
+
+    /// Reads all accounts in a transaction, and checks their sum.
+    fn balances(&self) -> Option<Vec<i64>> {
+        let gets = (0..ACCOUNTS).map(
+            |it| json!({"Get": {"TableName": "orders", "Key": {"id": {"S": it.to_string()}}}}),
+        );
+        let (_, reply) = self.try_attempt(
+            (0, 1),
+            "TransactGetItems",
+            json!({"TransactItems": Vec::from_iter(gets)}),
+        )?;
+        let balance = |it: &Value| {
+            it["Item"]["n"]["N"]
+                .as_str()
+                .map_or(0, |it| it.parse().unwrap())
+        };
+        let balances = Vec::from_iter(reply["Responses"].as_array()?.iter().map(balance));
+        assert_eq!(balances.iter().sum::<i64>(), 0, "{balances:?}");
+        Some(balances)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfers_over_16_partitions_count_once_while_leaders_and_coordinators_die() {
+    let text = topology("tables", &[("us", 3)])
+        + "[[keyspace]]\nname = \"bank\"\nmerge = \"tables\"\npartitions = 16\n";
+    let mut cluster = ProcessCluster::launch(&text).await;
+    let nodes = ["us-1", "us-2", "us-3"].map(|node| Orders::at(&cluster, node, "bank"));
+    nodes[0].create().await;
+    let seed = fastrand::u64(..u64::MAX / 2);
+    println!("seed {seed}");
+    let (done, is_over) = (
+        Arc::new(Mutex::new(Vec::new())),
+        Arc::new(AtomicBool::new(false)),
+    );
+    let clients = [0, 1, 2].map(|number| {
+        let (nodes, done, is_over) = (nodes.clone(), Arc::clone(&done), Arc::clone(&is_over));
+        let (runtime, mut rng) = (
+            tokio::runtime::Handle::current(),
+            fastrand::Rng::with_seed(seed + number),
+        );
+        std::thread::spawn(move || {
+            while !is_over.load(Relaxed) {
+                let (id, from, mut attempts) = (rng.u64(..), rng.usize(..ACCOUNTS), 0);
+                let accounts = [from, (from + rng.usize(1..ACCOUNTS)) % ACCOUNTS];
+                runtime.block_on(until("a transfer has an outcome", async || {
+                    attempts += 1;
+                    let outcome = nodes[rng.usize(..3)].transfer((id, attempts), accounts);
+                    done.lock()
+                        .unwrap()
+                        .extend((outcome == Some(true)).then_some(accounts));
+                    outcome.is_some()
+                }));
+                nodes[rng.usize(..3)].balances();
+            }
+        })
+    });
+    let more_transfers = async || {
+        let before = done.lock().unwrap().len();
+        until("transfers succeed", async || {
+            done.lock().unwrap().len() > before + 8
+        })
+        .await;
+    };
+    for node in ["us-1", "us-2"] {
+        more_transfers().await;
+        cluster.kill(&[node]);
+        more_transfers().await;
+        cluster.rejoin(&[node]).await;
+    }
+    is_over.store(true, Relaxed);
+    for client in clients {
+        client.join().unwrap();
+    }
+    let mut expected = vec![0; ACCOUNTS];
+    for [from, to] in done.lock().unwrap().iter() {
+        expected[*from] -= 1;
+        expected[*to] += 1;
+    }
+    until("no intent stays", async || {
+        nodes[0]
+            .balances()
+            .inspect(|found| assert_eq!(*found, expected))
+            .is_some()
     })
     .await;
 }

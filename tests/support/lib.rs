@@ -1,5 +1,7 @@
 //! What several test packages share.
 
+#[cfg(feature = "tables")]
+pub mod bank;
 #[cfg(feature = "history")]
 pub mod history;
 pub mod mutation;

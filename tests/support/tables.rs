@@ -1,6 +1,7 @@
 //! Runs the coordinator of tables without a runtime, so that a simulator decides the fate of each request.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use futures_channel::oneshot;
@@ -20,6 +21,8 @@ pub struct Keyspace {
     pub deciding_region: Option<RegionId>,
     /// The other regions that accept writes.
     pub other_regions: Vec<RegionId>,
+    /// The next [unique number](Partitions::unique_number). It must begin at random.
+    pub next_number: AtomicU64,
     /// The node's cache.
     pub cache: Arc<TableCache>,
 }
@@ -99,6 +102,13 @@ impl Partitions for Outbox {
 
     fn other_regions(&self) -> Vec<RegionId> {
         self.keyspace.other_regions.clone()
+    }
+
+    fn unique_number(&self) -> u128 {
+        self.keyspace
+            .next_number
+            .fetch_add(1, Ordering::Relaxed)
+            .into()
     }
 
     fn call(

@@ -285,7 +285,10 @@ fn api_error(mut error: Error) -> api::Error {
     let kind = match error.kind {
         ErrorKind::Throttling => api::ErrorKind::Overloaded,
         // The name of a dropped table becomes free by itself.
-        ErrorKind::ServiceUnavailable | ErrorKind::ResourceInUse => api::ErrorKind::Unavailable,
+        ErrorKind::ServiceUnavailable
+        | ErrorKind::ResourceInUse
+        | ErrorKind::TransactionConflict
+        | ErrorKind::TransactionInProgress => api::ErrorKind::Unavailable,
         ErrorKind::InternalServerError => api::ErrorKind::UnknownOutcome,
         ErrorKind::ConditionalCheckFailed => api::ErrorKind::ConditionFailed,
         ErrorKind::AccessDenied | ErrorKind::UnrecognizedClient => api::ErrorKind::Forbidden,

@@ -91,8 +91,8 @@ struct Kind {
     /// The regions agree on each write, so locks hold worldwide. A write takes a round trip between regions
     #[arg(long)]
     strong: bool,
-    /// A power of two. With more than one, the keys of a Redis transaction or script need a common {tag}, and the items of a transaction
-    /// the same table and partition key [default: the cluster's, or 1 with --redis or --tables]
+    /// A power of two. With more than one, the keys of a Redis transaction or script need a common {tag}
+    /// [default: the cluster's, or 1 with --redis or --tables]
     #[arg(long, value_name = "N")]
     partitions: Option<u16>,
 }

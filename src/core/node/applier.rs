@@ -94,6 +94,8 @@ pub struct Applied {
     pub earliest_expiry: Option<Wall>,
     /// See [`StateMachine::sweep_progress`].
     pub sweeps: SweepProgress,
+    /// See [`StateMachine::has_transactions`].
+    pub has_transactions: bool,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
@@ -108,6 +110,7 @@ impl Applied {
             garbage_at: None,
             earliest_expiry: None,
             sweeps: SweepProgress::default(),
+            has_transactions: false,
             replies: Vec::new(),
         }
     }
@@ -131,6 +134,7 @@ impl Applied {
             garbage_at: machine.garbage_at(),
             earliest_expiry: machine.earliest_expiry(),
             sweeps: machine.sweep_progress(),
+            has_transactions: machine.has_transactions(),
             replies,
         }
     }

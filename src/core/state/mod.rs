@@ -183,6 +183,7 @@ pub struct StateMachine {
     swept: Option<SweptMembers>,
     progress: SweepProgress,
     derivations: Derivations,
+    has_transactions: bool,
     /// What one step of a table's rebuild or purge spends.
     rebuild_budget: usize,
     /// The row layout, which may differ between replicas; see [`heads`].
@@ -206,6 +207,7 @@ impl StateMachine {
             garbage: GarbageIndexes::load(partition, store)?,
             swept: None,
             derivations: Derivations::default(),
+            has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
             rebuild_budget: SWEEP_BUDGET,
             progress: SweepProgress::default(),
             converted: Converted::load(partition, store)?,

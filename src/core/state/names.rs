@@ -210,10 +210,20 @@ pub(super) fn index(partition: PartitionId, prefix: &[u8], id: u64) -> Vec<u8> {
 
 /// A row of the evaluator of tables.
 pub(super) fn local(partition: PartitionId, key: &LocalKey) -> Vec<u8> {
-    let (kind, rest) = match key {
-        LocalKey::Mandate => (b'm', Vec::new()),
+    let mut out = tagged(LOCAL, partition);
+    let (kind, id) = match key {
+        LocalKey::Mandate => (b'm', None),
+        LocalKey::Lock(item) => (b'l', Some(*item)),
+        LocalKey::Transaction(id) => (b't', Some(id.0)),
     };
-    [&tagged(LOCAL, partition)[..], &[kind], &rest].concat()
+    out.push(kind);
+    out.extend(id.into_iter().flat_map(u128::to_be_bytes));
+    out
+}
+
+/// The list of open transactions. A scan of their own rows would pass over all the deleted ones.
+pub(super) fn open_transactions(partition: PartitionId) -> Vec<u8> {
+    tagged(LOCAL, partition)
 }
 
 /// Whether this is the name of a row that is derived from one item.

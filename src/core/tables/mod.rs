@@ -12,5 +12,5 @@ pub use key::{ItemKey, SortRange, partition_of, position, query_span, segment_sp
 pub(crate) use key::{primary_key, split_key, table_prefix};
 pub use request::{
     Action, ActionKind, ActionResult, Count, Effect, Idempotency, LocalKey, RangeQuery, Returns,
-    TableData, TableOutcome, TableRead, TableTask, Ticket,
+    TableData, TableOutcome, TableRead, TableTask, Ticket, Transaction, TransactionId,
 };

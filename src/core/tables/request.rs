@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Order, Origin, RecordKey, Span};
+use crate::{KeyspaceId, Order, Origin, RecordKey, Span};
 
 use super::{Definition, IndexKey, ItemKey, TableRef};
 
@@ -34,6 +35,8 @@ pub enum TableRead {
         /// The most tables to return.
         limit: usize,
     },
+    /// Gets [`TableData::Versions`].
+    Versions(Vec<RecordKey>),
 }
 
 /// Asks for items in the order of an index.
@@ -73,6 +76,8 @@ pub enum TableData {
     Definition(Definition),
     /// Tables that exist, and a digest of the names and versions of all that do.
     Tables(Vec<TableRef>, u64),
+    /// For each item, a number that changes with each write. `None` if it has an intent.
+    Versions(Vec<Option<u64>>),
 }
 
 /// The size of an index.
@@ -99,6 +104,37 @@ pub enum TableTask {
     TakeMandate(Option<Ticket>),
     /// Ends the partition's mandate, and voids its ticket.
     Resign,
+    /// Evaluates the partition's share of a transaction, and keeps the new items as intents. It must not arrive twice.
+    Prepare(Transaction, Vec<Action>),
+    /// Like [`TableTask::Prepare`], but keeps nothing.
+    DryRun(Vec<Action>),
+    /// At the primary: commits if all these results are done, and its intents are still there. Otherwise aborts.
+    Decide(Transaction, Vec<ActionResult>),
+    /// Applies the intents of a transaction that its primary has committed.
+    Commit(TransactionId),
+    /// Removes the intents of a transaction. A primary that has committed it answers [`TableOutcome::Committed`].
+    Abort(TransactionId),
+    /// Deletes the primary's decision, which all other partitions have applied.
+    Forget(TransactionId),
+    /// Gets [`TableOutcome::Overdue`].
+    FindOverdue,
+}
+
+/// Identifies one attempt of a transaction over several partitions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct TransactionId(pub u128);
+
+/// What each partition of a transaction knows about it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Transaction {
+    /// The attempt.
+    pub id: TransactionId,
+    /// The client's call.
+    pub idempotency: Idempotency,
+    /// The partition that decides: that of the first item.
+    pub primary: u16,
+    /// The other partitions.
+    pub secondaries: Vec<u16>,
 }
 
 /// Lets a partition take the mandate, until it resigns or loses data.
@@ -114,12 +150,26 @@ impl TableTask {
     /// Its approximate size, in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
-            Self::Write(actions, _) => actions.iter().map(Action::size).sum(),
+            Self::Write(actions, _) | Self::Prepare(_, actions) | Self::DryRun(actions) => {
+                actions.iter().map(Action::size).sum()
+            }
             Self::Define(definition) | Self::Adopt(definition) | Self::Drop(definition) => {
                 definition.description.len()
             }
-            Self::TakeMandate(_) | Self::Resign => 0,
+            Self::Decide(_, results) => results.iter().map(ActionResult::size).sum(),
+            Self::TakeMandate(_)
+            | Self::Resign
+            | Self::Commit(_)
+            | Self::Abort(_)
+            | Self::Forget(_)
+            | Self::FindOverdue => 0,
         }
+    }
+
+    /// Whether a partition that takes no new writes must still run the task, so that its open transactions end.
+    pub(crate) fn ends_transaction(&self, has_open: bool) -> bool {
+        matches!(self, Self::Commit(_) | Self::Abort(_) | Self::Forget(_))
+            || has_open && matches!(self, Self::Decide(..) | Self::FindOverdue)
     }
 }
 
@@ -190,6 +240,13 @@ pub struct Idempotency {
     pub token: Option<(u128, u64)>,
 }
 
+impl Idempotency {
+    /// Of all attempts with this key, at most one succeeds.
+    pub fn key(self) -> u128 {
+        self.token.map_or(self.request, |(token, _)| token)
+    }
+}
+
 /// The outcome of a [`TableTask`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TableOutcome {
@@ -209,6 +266,14 @@ pub enum TableOutcome {
     NoMandate(Ticket),
     /// The task is done, and has no result.
     Done,
+    /// The result of each action of a share. The partition has its intents if all are [`ActionResult::Done`].
+    Prepared(Vec<ActionResult>),
+    /// The primary has committed this attempt, with these results. Other partitions may not have applied it yet.
+    Committed(TransactionId, Vec<ActionResult>),
+    /// Another attempt of the same call has intents, and may still commit.
+    InProgress,
+    /// Transactions that have been open for so long that their coordinator may have failed.
+    Overdue(Vec<Transaction>),
 }
 
 /// The result of an [`Action`].
@@ -225,6 +290,26 @@ pub enum ActionResult {
     ConditionFailed(Option<Bytes>),
     /// The update is impossible, for this reason.
     Invalid(String),
+    /// A transaction has an intent on the item.
+    Conflict,
+}
+
+impl ActionResult {
+    /// Whether the action is possible.
+    pub fn is_done(&self) -> bool {
+        matches!(self, Self::Done { .. })
+    }
+
+    /// The size of the item in it, in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Done {
+                attributes: item, ..
+            }
+            | Self::ConditionFailed(item) => item.as_ref().map_or(0, Bytes::len),
+            Self::Invalid(_) | Self::Conflict => 0,
+        }
+    }
 }
 
 /// A change in the log. Those of one [`Write`](crate::Write) share their timestamp, so that concurrent transactions never end mixed.
@@ -247,6 +332,17 @@ pub enum Effect {
 pub enum LocalKey {
     /// Whether the partition may decide about definitions.
     Mandate,
+    /// Marks an item that has an intent, by the hash of its key.
+    Lock(u128),
+    /// The intents of an open transaction, or its decision.
+    Transaction(TransactionId),
+}
+
+impl LocalKey {
+    /// The lock of an item.
+    pub fn lock(item: &RecordKey) -> Self {
+        Self::Lock(xxh3_128(&item.stored(KeyspaceId(0))))
+    }
 }
 
 impl Effect {

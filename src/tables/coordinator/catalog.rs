@@ -231,6 +231,9 @@ impl Coordinator<'_> {
 
     /// Gives the deciding partition its mandate, unless it has that.
     async fn ensure_mandate(&self) -> Result<(), Error> {
+        if self.partitions.other_regions().is_empty() {
+            return Ok(());
+        }
         let unavailable = |why: &str, cause: Error| {
             let message = format!(
                 "Nothing happened: the region that decides about tables {why}. The cause: {}",
@@ -249,7 +252,7 @@ impl Coordinator<'_> {
         let taken = self.take_mandate(ticket).await;
         taken.map_err(|cause| {
             unavailable(
-                "is new to that or has lost data, and must first reach all regions",
+                "is new to that or has lost data, and must first reach all regions, of which none may be leaving",
                 cause,
             )
         })

@@ -11,37 +11,26 @@ use sterna_core::tables::{
 
 use crate::{Error, ErrorKind};
 
-use super::{Coordinator, Freshness, wrong_answer};
+use super::{Attempt, Coordinator, Freshness, shares, until_known, wrong_answer};
 
-/// The most bytes of items that a transaction reads.
-const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 /// A batch reads about this many bytes of items at most.
 const BATCH_READ_BYTES: usize = 12 << 20;
 /// The most bytes in one task of a batch, which must fit into a log entry of a strong keyspace.
 const BATCH_TASK_BYTES_MAX: usize = 1 << 20;
-/// How often a write with an unknown outcome is sent again before the client is told.
-const RETRIES_MAX: usize = 2;
 
 impl Coordinator<'_> {
-    /// Reads one item, or those of a transaction from one snapshot.
+    /// Reads one item. It sees no intent.
     pub async fn get(
         &self,
-        keys: Vec<(TableRef, ItemKey)>,
+        key: (TableRef, ItemKey),
         freshness: Freshness,
-    ) -> Result<Vec<Option<Bytes>>, Error> {
-        let (partition, count) = (
-            self.common_partition(keys.iter().map(|(table, key)| (table, key)))?,
-            keys.len(),
-        );
-        let items = self
-            .get_from(partition, keys, TRANSACTION_BYTES_MAX, freshness)
-            .await?;
-        if items.len() < count {
-            return Err(Error::validation(
-                "The size of the items in a transaction cannot exceed 4 MB",
-            ));
-        }
-        Ok(items)
+    ) -> Result<Option<Bytes>, Error> {
+        let partition = self.partition_of(&key.0, &key.1);
+        Ok(self
+            .get_from(partition, vec![key], usize::MAX, freshness)
+            .await?
+            .pop()
+            .flatten())
     }
 
     /// Reads items independently. Returns them by the index of their key; the others are unprocessed. Fails if all are.
@@ -50,13 +39,7 @@ impl Coordinator<'_> {
         keys: Vec<(TableRef, ItemKey)>,
         freshness: Freshness,
     ) -> Result<BTreeMap<usize, Option<Bytes>>, Error> {
-        let mut shares: BTreeMap<u16, (Vec<_>, Vec<_>)> = BTreeMap::new();
-        for (index, (table, key)) in keys.into_iter().enumerate() {
-            shares
-                .entry(self.partition_of(&table, &key))
-                .or_default()
-                .extend([(index, (table, key))]);
-        }
+        let shares = shares(keys, |(table, key)| self.partition_of(table, key));
         let bytes_max = BATCH_READ_BYTES / shares.len().max(1);
         let reads = shares
             .into_iter()
@@ -74,32 +57,40 @@ impl Coordinator<'_> {
         actions: Vec<Action>,
         token: Option<(u128, u64)>,
     ) -> Result<Vec<ActionResult>, Error> {
-        let partition =
-            self.common_partition(actions.iter().map(|action| (&action.table, &action.key)))?;
+        let Attempt { request, is_retry } = self.attempt;
+        let idempotency = Idempotency {
+            request,
+            is_retry,
+            token,
+        };
+        let of = |action: &Action| self.partition_of(&action.table, &action.key);
+        let partition = actions.first().map_or(0, of);
+        if actions.iter().skip(1).any(|action| of(action) != partition) {
+            return Box::pin(self.write_in_two_phases(partition, actions, idempotency)).await;
+        }
         if token.is_none()
             && matches!(&actions[..], [only] if only.expressions.is_empty() && only.returns == Returns::Nothing)
         {
-            return self.write_to(partition, &actions, None).await;
+            let results = self.write_to(partition, &actions, None).await?;
+            // A conflict is final for the client, but nobody remembers what an earlier attempt has done.
+            return if is_retry {
+                without_conflict(results)
+            } else {
+                Ok(results)
+            };
         }
-        let mut idempotency = Idempotency {
-            request: self.attempt.request,
-            is_retry: self.attempt.is_retry,
-            token,
-        };
-        let unknown = match self.write_to(partition, &actions, Some(idempotency)).await {
-            Err(error) if error.kind == ErrorKind::InternalServerError => error,
-            known => return known,
-        };
-        // Some clients do not identify their retries, so the node tries to settle the outcome itself.
-        idempotency.is_retry = true;
-        for _ in 0..RETRIES_MAX {
-            match self.write_to(partition, &actions, Some(idempotency)).await {
-                Ok(results) => return Ok(results),
-                Err(error) if error.kind == ErrorKind::InternalServerError => {}
-                Err(_) => break,
-            }
-        }
-        Err(unknown)
+        until_known(|is_repeated| {
+            let is_retry = is_retry || is_repeated;
+            self.write_to(
+                partition,
+                &actions,
+                Some(Idempotency {
+                    is_retry,
+                    ..idempotency
+                }),
+            )
+        })
+        .await
     }
 
     /// Does plain puts and deletes of different items independently. Returns the results by the index of their action; the others are
@@ -126,30 +117,13 @@ impl Coordinator<'_> {
         let writes = tasks
             .into_iter()
             .map(|((partition, _), (indexes, actions))| async move {
-                let results = self.write_to(partition, &actions, None).await?;
+                let results = without_conflict(self.write_to(partition, &actions, None).await?)?;
                 Ok(indexes.into_iter().zip(results).collect())
             });
         processed(join_all(writes).await)
     }
 
-    /// The partition of a transaction. Items that share it by chance are refused, too.
-    fn common_partition<'k>(
-        &self,
-        mut keys: impl Iterator<Item = (&'k TableRef, &'k ItemKey)>,
-    ) -> Result<u16, Error> {
-        let Some((table, key)) = keys.next().filter(|_| self.partitions.count() > 1) else {
-            return Ok(0);
-        };
-        if keys.any(|(other_table, other)| other_table != table || other.partition != key.partition)
-        {
-            return Err(Error::validation(
-                "This keyspace has several partitions, so all items of a transaction need the same table and partition key",
-            ));
-        }
-        Ok(self.partition_of(table, key))
-    }
-
-    async fn get_from(
+    pub(super) async fn get_from(
         &self,
         partition: u16,
         keys: Vec<(TableRef, ItemKey)>,
@@ -171,22 +145,21 @@ impl Coordinator<'_> {
         actions: &[Action],
         idempotency: Option<Idempotency>,
     ) -> Result<Vec<ActionResult>, Error> {
-        loop {
-            let outcome = self
-                .send(
-                    (None, partition),
-                    TableTask::Write(actions.to_vec(), idempotency),
-                )
-                .await?;
-            if let TableOutcome::Written(results) = outcome {
-                return Ok(results);
-            }
-            let TableOutcome::Definition(theirs) = outcome else {
-                return Err(wrong_answer());
-            };
-            Box::pin(self.reconcile(partition, theirs)).await?;
-        }
+        let task = || TableTask::Write(actions.to_vec(), idempotency);
+        let TableOutcome::Written(results) = self.send_actions(partition, task).await? else {
+            return Err(wrong_answer());
+        };
+        Ok(results)
     }
+}
+
+/// Turns a conflict into an error after which clients retry.
+fn without_conflict(results: Vec<ActionResult>) -> Result<Vec<ActionResult>, Error> {
+    if results.contains(&ActionResult::Conflict) {
+        let message = "nothing happened: a transaction is changing an item; try again";
+        return Err(Error::new(ErrorKind::ServiceUnavailable, message));
+    }
+    Ok(results)
 }
 
 /// Joins what the partitions have done of a batch.

@@ -5,6 +5,7 @@
 mod catalog;
 mod items;
 mod range;
+mod transaction;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,11 +23,14 @@ use crate::{Error, ErrorKind, Table};
 
 pub use catalog::Status;
 pub use range::Page;
+pub use transaction::Snapshot;
 
 /// The most partitions that one call asks at a time.
 const CONCURRENT_PARTITIONS: usize = 64;
 /// How often a call begins again because a table has changed.
 const RESTARTS_MAX: usize = 16;
+/// How often a write with an unknown outcome is sent again before the client is told.
+const RETRIES_MAX: usize = 2;
 
 /// The partitions of a keyspace, as one node reaches them. `None` is the node's own region.
 pub trait Partitions: Sync {
@@ -38,6 +42,9 @@ pub trait Partitions: Sync {
 
     /// The other regions with a Raft group for each partition. A strong keyspace has none.
     fn other_regions(&self) -> Vec<RegionId>;
+
+    /// A number that no node has drawn before.
+    fn unique_number(&self) -> u128;
 
     /// Sends a request, and waits for a limited time.
     fn call(
@@ -230,6 +237,21 @@ impl<'a> Coordinator<'a> {
         Ok(*data)
     }
 
+    /// Sends actions to a partition in the own region, which first gets the versions of their tables if it lacks them.
+    async fn send_actions(
+        &self,
+        partition: u16,
+        task: impl Fn() -> TableTask,
+    ) -> Result<TableOutcome, Error> {
+        loop {
+            let outcome = self.send((None, partition), task()).await?;
+            let TableOutcome::Definition(theirs) = outcome else {
+                return Ok(outcome);
+            };
+            Box::pin(self.reconcile(partition, theirs)).await?;
+        }
+    }
+
     /// Sends a task once. Outcomes that only a client can act on become errors.
     async fn send(
         &self,
@@ -248,7 +270,14 @@ impl<'a> Coordinator<'a> {
             TableOutcome::Written(_)
             | TableOutcome::Definition(_)
             | TableOutcome::NoMandate(_)
+            | TableOutcome::Prepared(_)
+            | TableOutcome::Committed(..)
+            | TableOutcome::Overdue(_)
             | TableOutcome::Done => return Ok(*outcome),
+            TableOutcome::InProgress => Error::new(
+                ErrorKind::TransactionInProgress,
+                "An earlier attempt of this transaction has not ended. Try again with the same ClientRequestToken",
+            ),
             TableOutcome::TokenReused => Error::new(
                 ErrorKind::IdempotentParameterMismatch,
                 "Another request has used this ClientRequestToken in the last ten minutes",
@@ -274,6 +303,34 @@ impl<'a> Coordinator<'a> {
             count => partition_of(&key.record(table).key, count),
         }
     }
+}
+
+/// Divides things among their partitions, and keeps their indexes.
+fn shares<T>(things: Vec<T>, partition: impl Fn(&T) -> u16) -> BTreeMap<u16, (Vec<usize>, Vec<T>)> {
+    let mut shares: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
+    for (index, thing) in things.into_iter().enumerate() {
+        shares
+            .entry(partition(&thing))
+            .or_default()
+            .extend([(index, thing)]);
+    }
+    shares
+}
+
+/// Repeats an idempotent request while its outcome is unknown, because some clients do not identify their retries. `send` is told whether
+/// it is a repetition.
+async fn until_known<T, F: Future<Output = Result<T, Error>>>(
+    send: impl Fn(bool) -> F,
+) -> Result<T, Error> {
+    let mut unknown = None;
+    for _ in 0..=RETRIES_MAX {
+        match send(unknown.is_some()).await {
+            Ok(known) => return Ok(known),
+            Err(error) if error.kind == ErrorKind::InternalServerError => unknown = Some(error),
+            Err(error) => return Err(unknown.unwrap_or(error)),
+        }
+    }
+    Err(unknown.unwrap_or_else(wrong_answer))
 }
 
 /// Runs requests concurrently, until one fails. The results are in their order.

@@ -16,6 +16,9 @@ pub(super) fn evaluate(
     view: &mut Overlay<'_>,
 ) -> Result<(ActionResult, Option<Effect>), StoreError> {
     let key = action.key.record(&action.table);
+    if view.lock_holder(&key)?.is_some() {
+        return Ok((ActionResult::Conflict, None));
+    }
     let is_blind = action.expressions.is_empty()
         && action.returns == Returns::Nothing
         && !matches!(action.kind, ActionKind::Update(_));

@@ -3,6 +3,7 @@
 mod action;
 mod catalog;
 mod overlay;
+mod transaction;
 mod write;
 
 use std::collections::BTreeMap;
@@ -101,6 +102,15 @@ fn run(
         TableTask::Drop(wanted) => catalog::drop_table(wanted, round, view),
         TableTask::TakeMandate(ticket) => catalog::take_mandate(*ticket, round, view),
         TableTask::Resign => catalog::resign(view),
+        TableTask::Prepare(transaction, actions) => {
+            transaction::prepare(transaction, actions, round, view)
+        }
+        TableTask::Decide(transaction, results) => transaction::decide(transaction, results, view),
+        TableTask::DryRun(actions) => transaction::dry_run(actions, round, view),
+        TableTask::Commit(id) => transaction::commit(*id, view),
+        TableTask::Abort(id) => transaction::abort(*id, view),
+        TableTask::Forget(id) => transaction::forget(*id, view),
+        TableTask::FindOverdue => transaction::overdue(round.time.now, view),
     }
 }
 
@@ -111,6 +121,7 @@ fn expire(sweepable: &Sweepable, view: &mut Overlay<'_>) -> Result<usize, StoreE
         // The row may be outdated: by a write that is not applied, or by a definition whose rebuild has not reached it.
         if view.read_bytes <= READ_BYTES_FULL
             && let Some(key) = RecordKey::of_stored(&deadline.key)
+            && view.lock_holder(&key)?.is_none()
             && let Some((item, written)) = view.unchanged_item(&key)?
             && let Some((name, generation, _)) = ItemKey::of_record(&key)
             && let definition = view.definition(name)?

@@ -125,6 +125,14 @@ impl<'a> Overlay<'a> {
         })
     }
 
+    /// The [key](sterna_core::tables::Idempotency::key) of the call that has an intent on an item.
+    pub(super) fn lock_holder(&self, item: &RecordKey) -> Result<Option<u128>, StoreError> {
+        match self.partition.own_place() {
+            Some((_, 1)) => Ok(None),
+            _ => self.local(&LocalKey::lock(item)),
+        }
+    }
+
     /// Makes effects one change of the round.
     pub(super) fn commit(&mut self, effects: Vec<Effect>) {
         let Unapplied {

@@ -49,24 +49,20 @@ pub(super) fn remembered(
 
 /// The effect that keeps an outcome for other attempts, if they need it.
 pub(super) fn remember(idempotency: Idempotency, outcome: &TableOutcome) -> Option<Effect> {
-    let Idempotency {
-        request,
-        is_retry,
-        token,
-    } = idempotency;
-    let (success_id, hash) = token.unwrap_or((request, 0));
-    let id = if matches!(outcome, TableOutcome::Written(results) if are_done(results)) {
-        success_id
-    } else if is_retry
+    let id = if matches!(outcome, TableOutcome::Written(results) | TableOutcome::Committed(_, results) if are_done(results))
+    {
+        idempotency.key()
+    } else if idempotency.is_retry
         && matches!(
             outcome,
             TableOutcome::Written(_) | TableOutcome::TooLarge(_)
         )
     {
-        request
+        idempotency.request
     } else {
         return None;
     };
+    let hash = idempotency.token.map_or(0, |(_, hash)| hash);
     Some(Effect::Remember(id, encode(&(hash, outcome))))
 }
 
@@ -91,15 +87,7 @@ pub(super) fn evaluate(
         if round.is_space_low && matches!(effect, Some(Effect::Item(_, Some(_)))) {
             return Ok((TableOutcome::DiskFull, Vec::new()));
         }
-        if let ActionResult::Done {
-            attributes: Some(item),
-            ..
-        }
-        | ActionResult::ConditionFailed(Some(item)) = &result
-        {
-            bytes += item.len();
-        }
-        bytes += effect.as_ref().map_or(0, Effect::size);
+        bytes += result.size() + effect.as_ref().map_or(0, Effect::size);
         if bytes > bytes_max || view.read_bytes - read_before > TASK_BYTES_MAX {
             return Ok((TableOutcome::TooLarge(bytes_max), Vec::new()));
         }
@@ -112,8 +100,6 @@ pub(super) fn evaluate(
     Ok((TableOutcome::Written(results), effects))
 }
 
-fn are_done(results: &[ActionResult]) -> bool {
-    results
-        .iter()
-        .all(|result| matches!(result, ActionResult::Done { .. }))
+pub(super) fn are_done(results: &[ActionResult]) -> bool {
+    results.iter().all(ActionResult::is_done)
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sterna_core::tables::{ItemKey, TableRef};
+use sterna_core::tables::{ActionResult, ItemKey, TableRef};
 
 use crate::parameters::{Json, Object, array, object};
-use crate::{Error, Freshness, Item, Projection, ReadExpressions, ReadKind, Table};
+use crate::{Error, Freshness, Item, Projection, ReadExpressions, ReadKind, Snapshot, Table};
 
 use super::capacity::{Capacity, TRANSACTION_FACTOR, read_units};
 use super::context::Context;
@@ -15,6 +15,7 @@ use super::input::{
     self, TRANSACTION_ITEMS_MAX, check_distinct, check_length, parse, primary_key, required,
 };
 use super::response::{Builder, Response, decode, text};
+use super::write::{NO_REASON, cancellation};
 
 /// The most keys in a batch.
 const BATCH_KEYS_MAX: usize = 100;
@@ -25,11 +26,11 @@ pub(super) async fn item(context: &mut Context<'_>) -> Result<Response, Error> {
     let key = required(&request, "Key", Item::from_json)?;
     let source = Source::new(context, name, &request).await?;
     drop(request);
-    let mut found = context
+    let found = context
         .coordinator
-        .get(vec![source.key(&key)?], source.freshness)
+        .get(source.key(&key)?, source.freshness)
         .await?;
-    let (item, units) = source.project(found.pop().flatten())?;
+    let (item, units) = source.project(found)?;
     capacity.add(source.name(), units);
     Ok(Builder::new()
         .with_optional("Item", item)
@@ -119,7 +120,19 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
     }
     check_distinct(&keys)?;
     drop(request);
-    let found = context.coordinator.get(keys, freshness).await?;
+    let found = match context.coordinator.snapshot(keys).await? {
+        Snapshot::Items(found) => found,
+        Snapshot::Conflict(conflicts) => {
+            let reason = |has_conflict| {
+                if has_conflict {
+                    ActionResult::Conflict
+                } else {
+                    NO_REASON
+                }
+            };
+            return cancellation(&Vec::from_iter(conflicts.into_iter().map(reason)));
+        }
+    };
     let mut responses = Vec::new();
     for (source, stored) in sources.iter().zip(found) {
         let (item, units) = source.project(stored)?;

@@ -27,6 +27,13 @@ const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 const TOKEN_CHARS_MAX: usize = 36;
 /// Applications match this text.
 const CONDITION_FAILED: &str = "The conditional request failed";
+const CONFLICT: &str = "Transaction is ongoing for the item";
+
+/// Stands for an action that did not cancel its transaction.
+pub(super) const NO_REASON: ActionResult = ActionResult::Done {
+    attributes: None,
+    bytes: 0,
+};
 
 const BATCH_VERBS: [(&str, Verb); 2] = [("PutRequest", Verb::Put), ("DeleteRequest", Verb::Delete)];
 const TRANSACTION_VERBS: [(&str, Verb); 4] = [
@@ -91,6 +98,7 @@ pub(super) async fn item(context: &mut Context<'_>, verb: Verb) -> Result<Respon
             Builder::error(ErrorKind::ConditionalCheckFailed, CONDITION_FAILED)
                 .with_optional("Item", item.as_deref().map(decode).transpose()?)
         }
+        ActionResult::Conflict => Builder::error(ErrorKind::TransactionConflict, CONFLICT),
         ActionResult::Invalid(message) => Builder::error(ErrorKind::Validation, &message),
     };
     Ok(builder.finish())
@@ -167,8 +175,7 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
                 kind: ErrorKind::TransactionCanceled,
                 message,
             }) => {
-                let (attributes, bytes) = (None, 0);
-                let mut results = vec![ActionResult::Done { attributes, bytes }; entries.len() - 1];
+                let mut results = vec![NO_REASON; entries.len() - 1];
                 results.insert(actions.len(), ActionResult::Invalid(message.clone()));
                 context.refusal = Some(cancellation(&results)?);
                 return Err(Error::validation(message));
@@ -297,7 +304,7 @@ fn token_id(caller: &str, token: &str) -> Result<u128, Error> {
     ))
 }
 
-fn cancellation(results: &[ActionResult]) -> Result<Response, Error> {
+pub(super) fn cancellation(results: &[ActionResult]) -> Result<Response, Error> {
     let mut reasons = Vec::new();
     for result in results {
         let (code, message, item) = match result {
@@ -307,6 +314,7 @@ fn cancellation(results: &[ActionResult]) -> Result<Response, Error> {
                 Some(CONDITION_FAILED),
                 item.as_deref(),
             ),
+            ActionResult::Conflict => ("TransactionConflict", Some(CONFLICT), None),
             ActionResult::Invalid(message) => ("ValidationError", Some(message.as_str()), None),
         };
         let item = item.map(decode).transpose()?.as_ref().map(text);

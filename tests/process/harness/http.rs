@@ -27,20 +27,27 @@ impl HttpClient {
 
     /// Sends a request. `head` is its method and path, and a further line for each header.
     pub(crate) fn send(&mut self, head: &str, body: &str) -> Response {
-        let (host, length) = (self.0.get_ref().peer_addr().unwrap(), body.len());
+        self.try_send(head, body).expect(head)
+    }
+
+    /// Like [`HttpClient::send`], for a node that may die.
+    pub(crate) fn try_send(&mut self, head: &str, body: &str) -> io::Result<Response> {
+        let (host, length) = (self.0.get_ref().peer_addr()?, body.len());
         let head = format!("{head}\nhost: {host}\ncontent-length: {length}\n\n");
         let request = head.replacen('\n', " HTTP/1.1\n", 1).replace('\n', "\r\n") + body;
-        self.0.get_mut().write_all(request.as_bytes()).unwrap();
+        self.0.get_mut().write_all(request.as_bytes())?;
         let mut response = Response::default();
         while !response.head.ends_with("\r\n\r\n") {
-            assert_ne!(self.0.read_line(&mut response.head).unwrap(), 0, "{head}");
+            if self.0.read_line(&mut response.head)? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
         }
         assert_eq!(response.header("transfer-encoding"), None);
         response.status = response.head.split(' ').nth(1).unwrap().parse().unwrap();
         let length = response.header("content-length").unwrap_or("0");
         let mut body = self.0.by_ref().take(length.parse().unwrap());
-        body.read_to_string(&mut response.body).unwrap();
-        response
+        body.read_to_string(&mut response.body)?;
+        Ok(response)
     }
 }
 

@@ -459,7 +459,10 @@ impl Replica {
         let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
             return Some(pending);
         };
-        if pending.is_write() && step.layout().is_closing(self.partition) {
+        let task = pending.request.operation.table_task();
+        let ends_transaction =
+            task.is_some_and(|it| it.ends_transaction(self.applied.has_transactions));
+        if pending.is_write() && step.layout().is_closing(self.partition) && !ends_transaction {
             // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
             let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
             pending.reply(refusal, &mut step.services.outputs);
@@ -635,6 +638,7 @@ impl Replica {
         self.writes.are_open()
             || self.evaluations.are_open()
             || self.region_waits.has_writes()
+            || self.applied.has_transactions
             || self.applied.state.last_applied.term != term
     }
 

@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use serde::Serialize;
 
 use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
-use crate::tables::{Definition, Effect, ItemKey};
+use crate::tables::{Definition, Effect, ItemKey, LocalKey};
 use crate::{Element, Expired, PartitionId, Read, Record, RecordKey, Timestamp, Version, Wall};
 
 use super::write::Change;
@@ -25,7 +26,7 @@ use super::{StateMachine, names};
 
 use rows::{Derivation, Location, Row};
 
-pub use read::{definition, item, local, read, response, table_count};
+pub use read::{definition, item, local, open_transactions, read, response, table_count};
 pub(super) use rows::RowAudit;
 
 /// How long the response to a write is kept for its retries, in microseconds. DynamoDB keeps it as long.
@@ -114,15 +115,36 @@ impl StateMachine {
                 return Ok(());
             }
             Effect::Local(key, value) => {
-                let name = names::local(self.partition, key);
-                match value {
-                    Some(value) => save(store, ColumnFamily::Meta, name, value),
-                    None => store.set(ColumnFamily::Meta, name, None),
-                }
-                return Ok(());
+                return self.set_local(key, value.as_ref(), change.expired_until, store);
             }
         };
         self.put(key, &record, change, store)
+    }
+
+    fn set_local(
+        &mut self,
+        key: &LocalKey,
+        value: Option<&Bytes>,
+        now: Wall,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        save_or_delete(store, names::local(self.partition, key), value);
+        if let LocalKey::Transaction(id) = key {
+            let mut open = open_transactions(self.partition, store)?;
+            match value {
+                Some(_) => open.insert(*id, now),
+                None => open.remove(id),
+            };
+            self.has_transactions = !open.is_empty();
+            let name = names::open_transactions(self.partition);
+            save_or_delete(store, name, self.has_transactions.then_some(&open));
+        }
+        Ok(())
+    }
+
+    /// Whether the partition has intents, or decisions that others have not applied.
+    pub fn has_transactions(&self) -> bool {
+        self.has_transactions
     }
 
     /// Whether this is an item of a dropped table. One of an unknown generation is not: it may arrive before its definition.
@@ -191,6 +213,13 @@ impl StateMachine {
                 None => self.garbage.deadlines.add(name.clone(), store),
             }
         }
+    }
+}
+
+fn save_or_delete(store: &mut impl Store, name: Vec<u8>, value: Option<&impl Serialize>) {
+    match value {
+        Some(value) => save(store, ColumnFamily::Meta, name, value),
+        None => store.set(ColumnFamily::Meta, name, None),
     }
 }
 

@@ -1,16 +1,18 @@
 //! Reads of tables, from a snapshot of the store.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::state::{entries, load_record, names};
+use crate::state::read::etag_of;
+use crate::state::{State, entries, load_record, names};
 use crate::store::{ColumnFamily, Span, StoreError, continue_if, load};
 use crate::tables::{
     Definition, IndexKey, ItemKey, LocalKey, RangeQuery, TableData, TableRead, TableRef,
-    TableVersion, primary_key, split_key, table_prefix,
+    TableVersion, TransactionId, primary_key, split_key, table_prefix,
 };
-use crate::{Order, PartitionId, Read, RecordKey, Timestamp};
+use crate::{Order, PartitionId, Read, RecordKey, Timestamp, Wall};
 
 use super::live;
 use super::rebuild::Catalog;
@@ -25,6 +27,7 @@ pub fn read(
     let name = match read {
         TableRead::Items { keys, bytes_max } => return items(partition, keys, *bytes_max, store),
         TableRead::Tables { span, limit } => return tables(partition, span, *limit, store),
+        TableRead::Versions(keys) => return versions(partition, keys, store),
         TableRead::Definition(name) => name,
         TableRead::Range(query) => match derivation(partition, &query.table, store)? {
             Some(found) if found.is_complete(&query.index) => return page(partition, query, store),
@@ -90,6 +93,15 @@ pub fn local(
     load(store, ColumnFamily::Meta, &names::local(partition, key))
 }
 
+/// The transactions with intents or a decision here, and when each last changed.
+pub fn open_transactions(
+    partition: PartitionId,
+    store: &dyn Read,
+) -> Result<BTreeMap<TransactionId, Wall>, StoreError> {
+    let name = names::open_transactions(partition);
+    Ok(load(store, ColumnFamily::Meta, &name)?.unwrap_or_default())
+}
+
 /// The number of tables.
 pub fn table_count(partition: PartitionId, store: &dyn Read) -> Result<u32, StoreError> {
     Ok(Catalog::load(partition, store)?.count)
@@ -125,6 +137,24 @@ fn items(
         }
     }
     Ok(TableData::Items(items))
+}
+
+fn versions(
+    partition: PartitionId,
+    keys: &[RecordKey],
+    store: &dyn Read,
+) -> Result<TableData, StoreError> {
+    // An item may come and go between two reads. Its tombstone shows that until the next collection.
+    let missing = State::load(partition, store)?.coverage.collected_at.micros;
+    let version = |key: &RecordKey| {
+        let stored = store.get(ColumnFamily::Records, &key.stored(partition.records()))?;
+        let is_free = local(partition, &LocalKey::lock(key), store)?.is_none();
+        Ok(is_free.then(|| stored.map_or(missing, |it| etag_of(&it).0)))
+    };
+    keys.iter()
+        .map(version)
+        .collect::<Result<_, _>>()
+        .map(TableData::Versions)
 }
 
 fn page(

@@ -156,11 +156,37 @@ fn a_token_counts_once_for_each_caller() {
 }
 
 #[test]
-fn a_transaction_spans_tables_only_with_one_partition() {
+fn a_transaction_spans_tables() {
     let script = "CreateTable {$NEW, $BILLING};
         TransactWriteItems {'ClientRequestToken':null, 'TransactItems':[{'Update':{$ADD}}, {'Put':{'TableName':'new', 'Item':{$1}}}]}";
     Keyspace::new(1).run(script);
-    Keyspace::new(4).run(&format!("{script} => Validation partitions"));
+    Keyspace::new(4).run(script);
+}
+
+#[test]
+fn intents_are_conflicts_until_a_retry_completes_their_transaction() {
+    let (mut keyspace, other) = (Keyspace::new(16), "'p':{'S':'b'}, 's':{'N':'1'}");
+    let write = format!(
+        "TransactWriteItems {{'ClientRequestToken':'t', 'TransactItems':[{{'Update':{{$ADD}}}}, {{'Put':{{$T, 'Item':{{{other}}}}}}}]}}"
+    );
+    let read = format!(
+        "TransactGetItems {{'TransactItems':[{{'Get':{{$T, 'Key':{{$1}}}}}}, {{'Get':{{$T, 'Key':{{{other}}}}}}}]}}"
+    );
+    // Both prepares and the decision arrive, and then nothing.
+    keyspace
+        .faults
+        .lock()
+        .unwrap()
+        .extend([[Fault::None; 3], [Fault::Refused; 3]].concat());
+    keyspace.run(&format!(
+        "{write} => InternalServerError committed;
+        GetItem {{$T, 'Key':{{{other}}}}} => {{'Item':null}};
+        PutItem {{$T, 'Item':{{{other}}}}} => TransactionConflictException;
+        BatchWriteItem {{'RequestItems':{{'tab':[{{'DeleteRequest':{{'Key':{{{other}}}}}}}]}}}} => ServiceUnavailable transaction;
+        {read} => {{'CancellationReasons':[{{'Code':'None'}}, {{'Code':'TransactionConflict'}}]}};
+        {write};
+        {read} => {{'Responses':[{{'Item':{{'n':{{'N':'1'}}}}}}, {{'Item':{{{other}}}}}]}}"
+    ));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
 use sterna_core::evaluation::{
@@ -57,6 +58,7 @@ const CREATE: &str = "CreateTable {$T, $BILLING, 'KeySchema':[$HASH, {'Attribute
 /// What happens to a request for a partition.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Fault {
+    None,
     Refused,
     ReplyLost,
 }
@@ -64,6 +66,7 @@ pub(super) enum Fault {
 #[derive(Default)]
 pub(super) struct Keyspace {
     partitions: Vec<Mutex<Partition>>,
+    drawn: AtomicU64,
     pub(super) cache: TableCache,
     pub(super) access: Access,
     pub(super) caller: &'static str,
@@ -174,6 +177,10 @@ impl Partitions for Keyspace {
 
     fn other_regions(&self) -> Vec<RegionId> {
         Vec::new()
+    }
+
+    fn unique_number(&self) -> u128 {
+        self.drawn.fetch_add(1, Ordering::Relaxed).into()
     }
 
     fn call(

@@ -252,7 +252,7 @@ const RULES: &[Rule] = &[
     rule(
         "tables: the failure of a retry is final",
         "../tables/evaluator/write.rs",
-        "else if is_retry",
+        "else if idempotency.is_retry",
         "else if false",
     ),
     rule(

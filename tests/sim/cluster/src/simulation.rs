@@ -953,6 +953,7 @@ impl Simulation {
             self.input(id, Input::DiskSlow(is_slow))?;
         }
         self.input(id, Input::Tick)?;
+        self.recover_transactions(id)?;
         self.follow_claims(id)
     }
 
@@ -963,6 +964,7 @@ impl Simulation {
             let is_quiet = self.clients.unanswered().is_none()
                 && self.connections.are_idle()
                 && self.tables.are_idle()
+                && !self.has_transactions()
                 && self.regions.are_complete();
             if is_quiet && self.is_equal() && self.is_within_limit() {
                 self.count_evictions();
@@ -980,6 +982,9 @@ impl Simulation {
         }
         if !self.connections.are_idle() {
             return Err("a connection waits for ever".to_owned());
+        }
+        if self.has_transactions() {
+            return Err("intents or decisions stay".to_owned());
         }
         if !self.tables.are_idle() {
             return Err("a coordinator waits for ever".to_owned());

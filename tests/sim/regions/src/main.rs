@@ -23,7 +23,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// recovered from an old state. When all faults have ended, all regions must be equal and match the history of
 /// acknowledged writes.
 ///
-/// Each seed runs three times: with writes of HTTP clients, with commands of Redis clients, and with tables in up to four partitions.
+/// Each seed runs four times: with writes of HTTP clients, with commands of Redis clients, with tables in up to four partitions, and with
+/// transfers between accounts in 16.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 struct Arguments {
@@ -53,6 +54,7 @@ enum Protocol {
     Http,
     Redis,
     Tables,
+    Transfers,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
@@ -79,9 +81,15 @@ fn main() -> ExitCode {
             Some(Protocol::Http) => simulation::run_seed(seed, output),
             Some(Protocol::Redis) => keys::run_seed(seed, output),
             Some(Protocol::Tables) => tables::run_seed(seed, output),
-            None => [keys::run_seed, simulation::run_seed, tables::run_seed]
-                .iter()
-                .try_for_each(|run| run(seed, output)),
+            Some(Protocol::Transfers) => tables::transfers::run_seed(seed, output),
+            None => [
+                keys::run_seed,
+                simulation::run_seed,
+                tables::run_seed,
+                tables::transfers::run_seed,
+            ]
+            .iter()
+            .try_for_each(|run| run(seed, output)),
         };
         if let Err(why) = result {
             failed += 1;

@@ -1,7 +1,5 @@
 //! Clients of tables. The real coordinator serves them, and they retry as an SDK does: on any node, and also while their previous
-//! attempt still runs. What they ask and must see is in [`bank`].
-
-mod bank;
+//! attempt still runs. What they ask and must see is in [`sterna_test_support::bank`].
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -14,13 +12,12 @@ use sterna_core::{
     RegionId, Request, Session, Span, Time, WhenBehind,
 };
 use sterna_tables::{Attempt, Error, ErrorKind, Freshness};
+use sterna_test_support::bank::{Answer, Ledger, Work};
 use sterna_test_support::history::SimResult;
 use sterna_test_support::tables::{self, Call, Keyspace, Responder};
 
 use crate::layout::{KEYSPACE, TABLES, partition_count, partitions_of};
 use crate::simulation::{BEGIN, SECOND, Simulation};
-
-use bank::{Answer, Ledger, Work};
 
 /// The requests of other clients have lower numbers.
 const FIRST_REQUEST: u64 = 1 << 50;
@@ -156,6 +153,52 @@ impl Simulation {
         self.drive_tables(node)
     }
 
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.machines
+            .keys()
+            .any(|node| !self.with_transactions(*node).is_empty())
+    }
+
+    /// The numbers of the partitions on a node that have open transactions.
+    fn with_transactions(&self, node: NodeId) -> Vec<u16> {
+        let Some(process) = self.machines.get(&node).and_then(|it| it.process.as_ref()) else {
+            return Vec::new();
+        };
+        let has_open = |it: &PartitionId| {
+            process
+                .node
+                .applied(*it)
+                .is_some_and(|it| it.has_transactions)
+        };
+        let own = process.node.digests().map(|(partition, _)| partition);
+        own.filter(has_open).map(PartitionId::number).collect()
+    }
+
+    /// Now and then, a node ends overdue transactions. That is call 0, which has no client.
+    pub(crate) fn recover_transactions(&mut self, node: NodeId) -> SimResult {
+        let open = self.with_transactions(node);
+        if open.is_empty()
+            || self.tables.attempts.contains_key(&(node, 0, 0))
+            || self.rng.u8(..10) > 0
+        {
+            return Ok(());
+        }
+        let (partition, attempt) = (
+            self.rng.choice(open).unwrap_or(0),
+            Attempt {
+                request: 0,
+                is_retry: false,
+            },
+        );
+        let call = Call::new(self.tables_at(node)?, attempt, async move |it| {
+            it.recover_transactions(partition)
+                .await
+                .map(|()| Answer::Done)
+        });
+        self.tables.attempts.insert((node, 0, 0), call);
+        self.drive_tables(node)
+    }
+
     fn tables_at(&mut self, node: NodeId) -> SimResult<Keyspace> {
         let (own, is_regional) = (self.region_of(node), self.strong.is_none());
         let is_other = |region: &RegionId| is_regional && *region != own;
@@ -168,6 +211,7 @@ impl Simulation {
             count: partition_count(&self.layout, TABLES),
             deciding_region: Some(DECIDING_REGION).filter(is_other),
             other_regions,
+            next_number: self.rng.u64(..).into(),
         })
     }
 
@@ -240,7 +284,7 @@ impl Simulation {
                 ledger.check(client.group, client.began, &accounts)?;
                 "table reads"
             }
-            Ok(Answer::Defined) => "table definitions",
+            Ok(Answer::Done) => "table definitions",
             Ok(Answer::Booked) => {
                 ledger.on_booked(number, self.now);
                 if attempt > 1 {
@@ -253,6 +297,7 @@ impl Simulation {
                 ledger.on_refused(number);
                 "failed table conditions"
             }
+            Err(error) if error.kind == ErrorKind::TransactionInProgress => return Ok(()),
             Err(error) if client.must_succeed || error.kind.status() < 500 => {
                 return Err(format!("{:?} fails: {error}", client.work));
             }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fastrand::Rng;
+use sterna_core::evaluation::Task;
+use sterna_core::tables::TableTask;
 use sterna_core::{KeyspaceKind, Operation, Outcome, PartitionId, RegionId, Unavailable};
 use sterna_tables::{Attempt, Error, ErrorKind, Freshness, TableCache};
 use sterna_test_support::tables::{Call, Keyspace, Request, Responder};
@@ -34,17 +36,14 @@ pub(super) struct Cluster {
     clients: Vec<Client>,
     last_request: u128,
     /// Requests that are on their way, with the regions of their senders.
-    requests: Vec<(RegionId, Request)>,
+    pub(super) requests: Vec<(RegionId, Request)>,
 }
 
 impl Cluster {
-    pub(super) fn new(mut rng: Rng, output: Output) -> SimResult<Self> {
+    pub(super) fn new(mut rng: Rng, count: u16, output: Output) -> SimResult<Self> {
         let skew_max = rng.choice([0, 200_000]).unwrap_or(0);
         let skews = REGIONS.map(|_| rng.i64(-skew_max..=skew_max));
-        let indexes = PartitionId::indexes(
-            KeyspaceKind::Tables,
-            rng.choice([1, 1, 1, 1, 2, 2, 2, 4]).unwrap_or(1),
-        );
+        let indexes = PartitionId::indexes(KeyspaceKind::Tables, count);
         let ids = indexes.map(|index| PartitionId {
             keyspace: KEYSPACE,
             index,
@@ -112,6 +111,7 @@ impl Cluster {
         let node = (region, self.rng.u8(..NODES_PER_REGION));
         Keyspace {
             count: self.count(),
+            next_number: self.rng.u64(..).into(),
             deciding_region: Some(self.deciding_region).filter(|it| *it != region),
             other_regions: REGIONS.into_iter().filter(|it| *it != region).collect(),
             cache: Arc::clone(self.caches.entry(node).or_default()),
@@ -230,14 +230,15 @@ impl Cluster {
     }
 
     /// Delivers any request, or loses it.
-    pub(super) fn deliver(&mut self) -> SimResult {
+    pub(super) fn deliver(&mut self, may_repeat: fn(&TableTask) -> bool) -> SimResult {
         let Some(index) = self.rng.choice(0..self.requests.len()) else {
             return Ok(());
         };
         let (from, request) = self.requests.swap_remove(index);
         // 0 is lost, 1 comes after its coordinator has given up, and 2 comes twice.
         let fate = self.rng.u8(..24);
-        if matches!(fate, 1 | 2) {
+        let is_single = matches!(&request.operation, Operation::Task(_, task) if matches!(&**task, Task::Table(task) if !may_repeat(task)));
+        if fate == 1 || fate == 2 && !is_single {
             let (operation, responder) = (request.operation.clone(), Responder::default());
             self.requests.push((
                 from,
@@ -313,6 +314,8 @@ impl Cluster {
 
     /// Drops all tables. Only their definitions may be left.
     pub(super) fn drop_all(mut self) -> SimResult {
+        // A read may have adopted a definition. The mandate would wait for that change, but no time passes during a whole call.
+        self.settle()?;
         for name in NAMES {
             if let Err(error) = self.perform(RegionId(1), Work::Drop(name))?
                 && error.kind != ErrorKind::ResourceNotFound

@@ -17,7 +17,7 @@ use sterna_test_support::tables::{integer, number};
 use crate::network::{Region, SimResult, text};
 
 use super::SECOND;
-use super::calls::{PAIR, UPDATES_MAX};
+use super::calls::{NAMES, PAIR, UPDATES_MAX};
 
 /// Items by their keys. Missing ones are `None`.
 type Items = Vec<(RecordKey, Option<Item>)>;
@@ -67,6 +67,13 @@ impl History {
         };
         if let TableOutcome::Definition(Definition { table, .. }) = outcome {
             let known = self.versions.entry(table.name.clone()).or_default();
+            if let TableTask::Define(old) | TableTask::Drop(old) = task
+                && written.is_some()
+                && old.table.version < *known
+                && !self.has_losses
+            {
+                return Err(format!("{table:?} is decided without knowing {known:?}"));
+            }
             *known = table.version.max(*known);
             if let TableTask::Define(old) = task
                 && !old.table.version.is_live()
@@ -80,6 +87,10 @@ impl History {
         if let (TableTask::Write(actions, idempotency), TableOutcome::Written(results)) =
             (task, outcome)
         {
+            // The accounts of transfers have their own model.
+            if actions.iter().any(|it| !NAMES.contains(&&*it.table.name)) {
+                return Ok(());
+            }
             expected = self.expected(stored.1.id, (actions, *idempotency), results, &before)?;
         }
         for (key, item) in expected.iter().flatten() {

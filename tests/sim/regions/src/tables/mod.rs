@@ -6,6 +6,7 @@ mod cluster;
 mod history;
 mod partition;
 mod survey;
+pub(crate) mod transfers;
 
 use fastrand::Rng;
 use sterna_core::RegionId;
@@ -20,7 +21,8 @@ const SECOND: u64 = 1_000_000;
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     let mut rng = Rng::with_seed(seed);
-    let mut cluster = Cluster::new(rng.fork(), output)?;
+    let count = rng.choice([1, 1, 1, 1, 2, 2, 2, 4]).unwrap_or(1);
+    let mut cluster = Cluster::new(rng.fork(), count, output)?;
     let may_lose_majority = seed % 8 == 7;
     for _ in 0..rng.u32(30..400) {
         step(&mut cluster, &mut rng, may_lose_majority)?;
@@ -46,7 +48,7 @@ fn step(cluster: &mut Cluster, rng: &mut Rng, may_lose_majority: bool) -> SimRes
         390..418 => partition.network.tick(id)?,
         418..430 => partition.truncate_logs(id)?,
         430..490 => partition.expire(id)?,
-        490..740 => cluster.deliver()?,
+        490..740 => cluster.deliver(|_| true)?,
         740..810 => cluster.begin(id, Work::draw(rng, now)),
         810..900 => drop(cluster.perform(id, Work::draw(rng, now))?),
         900..906 => {
@@ -82,6 +84,11 @@ mod tests {
     fn fixed_seeds_hold() {
         for seed in 0..100 {
             assert_eq!(run_seed(seed, Output::Nothing), Ok(()), "seed {seed}");
+            assert_eq!(
+                transfers::run_seed(seed, Output::Nothing),
+                Ok(()),
+                "transfers, seed {seed}"
+            );
         }
     }
 }

@@ -7,57 +7,68 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::state::tables;
 use sterna_core::tables::{Action, ActionKind, ActionResult, ItemKey};
-use sterna_core::{PartitionId, RegionId, StoreError};
-use sterna_tables::{Coordinator, Error, ErrorKind, Freshness, Item, Table, Value};
-use sterna_test_support::history::SimResult;
-use sterna_test_support::tables::{action, description, integer, key, toggle_index};
+use sterna_core::{PartitionId, Read, RegionId, StoreError};
+use sterna_tables::{Coordinator, Error, ErrorKind, Item, Snapshot, Table, Value};
 
-use crate::machine::Disk;
+use crate::tables::{action, description, integer, key, toggle_index};
 
 const TABLE: &str = "accounts";
-const ACCOUNTS: i64 = 3;
+const ACCOUNTS: i64 = 5;
 
-/// The key of an account. Those of a group share their partition key, because a transaction needs that. No check relies on it.
+/// The key of an account.
 fn account(group: RegionId, number: i64) -> Item {
-    key(group.0.into(), number)
+    key(number, group.0.into())
 }
 
 fn keys(group: RegionId) -> impl Iterator<Item = ItemKey> {
     (0..ACCOUNTS).filter_map(move |number| description().key.of_item(&account(group, number)).ok())
 }
 
+/// What a client asks for.
 #[derive(Clone, Debug)]
-pub(super) enum Work {
+pub enum Work {
     /// Adds amounts to accounts, unless that overdraws one.
     Book(BTreeMap<i64, i64>),
     /// Reads all accounts in a transaction.
     Read,
+    /// Adds or removes an index.
     ToggleIndex,
 }
 
+/// What a client is told.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub enum Answer {
+    /// The amounts are added.
     Booked,
+    /// A condition has failed, or there was a conflict.
     Refused,
+    /// The encoded accounts.
     Accounts(Vec<Option<Bytes>>),
-    Defined,
+    /// Work that changes no account is done.
+    Done,
 }
 
 impl Work {
-    pub(super) fn draw(rng: &mut Rng) -> Self {
+    /// Random work.
+    pub fn draw(rng: &mut Rng) -> Self {
         let (from, amount) = (rng.i64(0..ACCOUNTS), rng.i64(1..4));
         let to = (from + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
         match rng.u8(..16) {
-            0..4 => Self::Book([(to, amount)].into()),
-            4..8 => Self::Book([(from, -amount)].into()),
-            8..12 => Self::Book([(from, -amount), (to, amount)].into()),
+            0..3 => Self::Book([(to, amount)].into()),
+            3..5 => Self::Book([(from, -amount)].into()),
+            5..9 => Self::Book([(from, -amount), (to, amount)].into()),
+            9..12 => Self::Book(
+                [from, to, rng.i64(0..ACCOUNTS)]
+                    .map(|it| (it, amount))
+                    .into(),
+            ),
             12..15 => Self::Read,
             _ => Self::ToggleIndex,
         }
     }
 
     /// Creates the table instead, if there is none.
-    pub(super) async fn run(
+    pub async fn run(
         &self,
         coordinator: &Coordinator<'_>,
         group: RegionId,
@@ -74,14 +85,14 @@ impl Work {
                 coordinator
                     .define(TABLE, &change)
                     .await
-                    .map(|_| Answer::Defined)
+                    .map(|_| Answer::Done)
             }
             (Self::Read, Ok(table)) => {
                 let keys = keys(group).map(|key| (table.reference().clone(), key));
-                coordinator
-                    .get(keys.collect(), Freshness::Consistent)
-                    .await
-                    .map(Answer::Accounts)
+                Ok(match coordinator.snapshot(keys.collect()).await? {
+                    Snapshot::Items(accounts) => Answer::Accounts(accounts),
+                    Snapshot::Conflict(_) => Answer::Refused,
+                })
             }
             (Self::Book(amounts), Ok(table)) => {
                 let actions = amounts.iter().map(|(number, amount)| {
@@ -96,7 +107,9 @@ impl Work {
                     .into_iter()
                     .try_fold(Answer::Booked, |answer, result| match result {
                         ActionResult::Done { .. } => Ok(answer),
-                        ActionResult::ConditionFailed(_) => Ok(Answer::Refused),
+                        ActionResult::ConditionFailed(_) | ActionResult::Conflict => {
+                            Ok(Answer::Refused)
+                        }
                         ActionResult::Invalid(why) => Err(Error::validation(why)),
                     })
             }
@@ -122,7 +135,7 @@ fn booking(table: &Table, account: &Item, amount: i64, call: u64) -> Result<Acti
 
 /// What clients have asked for, and what they were told.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub struct Ledger {
     bookings: BTreeMap<u64, (RegionId, BTreeMap<i64, i64>)>,
     /// When each was acknowledged.
     booked: BTreeMap<u64, u64>,
@@ -130,27 +143,30 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn on_call(&mut self, call: u64, group: RegionId, work: &Work) {
+    /// A client begins a call.
+    pub fn on_call(&mut self, call: u64, group: RegionId, work: &Work) {
         if let Work::Book(amounts) = work {
             self.bookings.insert(call, (group, amounts.clone()));
         }
     }
 
-    pub(super) fn on_booked(&mut self, call: u64, now: u64) {
+    /// A client is told that its call is done.
+    pub fn on_booked(&mut self, call: u64, now: u64) {
         self.booked.insert(call, now);
     }
 
-    pub(super) fn on_refused(&mut self, call: u64) {
+    /// A client is told that its call has no effect.
+    pub fn on_refused(&mut self, call: u64) {
         self.refused.insert(call);
     }
 
     /// Judges the accounts of a group, from a read that began at some time.
-    pub(super) fn check(
+    pub fn check(
         &self,
         group: RegionId,
         began: u64,
         accounts: &[Option<Bytes>],
-    ) -> SimResult {
+    ) -> Result<(), String> {
         let mut changed: BTreeMap<u64, Vec<i64>> = BTreeMap::new();
         for (number, account) in (0..).zip(accounts) {
             let account = account
@@ -189,7 +205,7 @@ impl Ledger {
     }
 
     /// Judges the accounts of all groups, given a replica of each partition.
-    pub(super) fn check_stored(&self, stores: &[(PartitionId, &Disk)]) -> SimResult {
+    pub fn check_stored(&self, stores: &[(PartitionId, &impl Read)]) -> Result<(), String> {
         let find = |key: ItemKey| -> Result<Option<Bytes>, StoreError> {
             for &(partition, store) in stores {
                 let table = tables::definition(partition, TABLE, store)?.table;
