@@ -234,28 +234,26 @@ impl Coordinator<'_> {
         if self.partitions.other_regions().is_empty() {
             return Ok(());
         }
-        let unavailable = |why: &str, cause: Error| {
+        let unavailable = |why: &str| {
             let message = format!(
-                "Nothing happened: the region that decides about tables {why}. The cause: {}",
-                cause.message
+                "Nothing happened: the region that decides about tables {why}. See `sterna status`"
             );
             Error::new(ErrorKind::ServiceUnavailable, message)
         };
-        let asked = self
+        match self
             .send(self.decider(), TableTask::TakeMandate(None))
-            .await;
-        let TableOutcome::NoMandate(ticket) =
-            asked.map_err(|cause| unavailable("does not answer", cause))?
-        else {
-            return Ok(());
-        };
-        let taken = self.take_mandate(ticket).await;
-        taken.map_err(|cause| {
-            unavailable(
-                "is new to that or has lost data, and must first reach all regions, of which none may be leaving",
-                cause,
-            )
-        })
+            .await
+        {
+            Ok(TableOutcome::NoMandate(ticket)) if self.take_mandate(ticket).await.is_err() => {
+                Err(unavailable(
+                    "is new to that or has lost data, and must first reach all regions, of which none may be leaving",
+                ))
+            }
+            Ok(_) => Ok(()),
+            // Whatever became of this task, it has changed nothing.
+            Err(cause) if cause.kind.status() >= 500 => Err(unavailable("does not answer")),
+            Err(refusal) => Err(refusal),
+        }
     }
 
     async fn take_mandate(&self, ticket: Ticket) -> Result<(), Error> {
