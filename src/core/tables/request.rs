@@ -137,7 +137,7 @@ pub struct Transaction {
     pub secondaries: Vec<u16>,
 }
 
-/// Lets a partition take the mandate, until it resigns or loses data.
+/// A fencing token for the mandate. It becomes invalid when the partition resigns or loses data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ticket {
     /// The incarnation of the partition.

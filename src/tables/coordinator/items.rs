@@ -72,7 +72,7 @@ impl Coordinator<'_> {
             && matches!(&actions[..], [only] if only.expressions.is_empty() && only.returns == Returns::Nothing)
         {
             let results = self.write_to(partition, &actions, None).await?;
-            // A conflict is final for the client, but nobody remembers what an earlier attempt has done.
+            // A conflict would say that nothing was written, but an earlier attempt may have succeeded.
             return if is_retry {
                 without_conflict(results)
             } else {

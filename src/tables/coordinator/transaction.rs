@@ -23,7 +23,7 @@ const READS_MAX: usize = 4;
 pub enum Snapshot {
     /// The items at one instant.
     Items(Vec<Option<Bytes>>),
-    /// For each item, whether a write was in the way.
+    /// For each item, whether it has changed or has an intent.
     Conflict(Vec<bool>),
 }
 
@@ -138,7 +138,7 @@ impl Coordinator<'_> {
         let TableOutcome::Committed(id, results) = outcome else {
             return Err(timed_out());
         };
-        // That may be an earlier attempt, which had the same partitions.
+        // `id` may belong to an earlier attempt of this call, which had the same partitions.
         until_known(|_| self.complete(id, transaction))
             .await
             .map(|()| results)
@@ -162,7 +162,7 @@ impl Coordinator<'_> {
             Ok((indexes, self.send_actions(partition, task).await?))
         };
         let mut results = BTreeMap::new();
-        // A primary that knows nothing of a transaction says that it is aborted, so it must be first.
+        // Presumed abort: the primary reports an unknown transaction as aborted, so it must prepare first.
         for partitions in [&[transaction.primary][..], &transaction.secondaries] {
             // After a failure, the client still gets the reasons of all items. Intents would only cancel others.
             let may_commit = results.values().all(ActionResult::is_done);

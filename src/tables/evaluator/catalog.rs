@@ -22,12 +22,22 @@ struct Mandate {
     taken: Option<Ticket>,
 }
 
+impl Mandate {
+    fn load(view: &Overlay<'_>) -> Result<Self, StoreError> {
+        Ok(view.local(&LocalKey::Mandate)?.unwrap_or_default())
+    }
+
+    fn save(&self, view: &mut Overlay<'_>) {
+        view.commit(vec![Effect::Local(LocalKey::Mandate, Some(encode(self)))]);
+    }
+}
+
 pub(super) fn take_mandate(
     offered: Option<Ticket>,
     round: &EvalRound,
     view: &mut Overlay<'_>,
 ) -> Result<TableOutcome, StoreError> {
-    let mut mandate: Mandate = view.local(&LocalKey::Mandate)?.unwrap_or_default();
+    let mut mandate = Mandate::load(view)?;
     let ticket = Ticket {
         origin: State::load(view.partition, view.store)?.origin,
         resignations: mandate.resignations,
@@ -39,20 +49,14 @@ pub(super) fn take_mandate(
         return Ok(TableOutcome::NoMandate(ticket));
     }
     mandate.taken = offered;
-    view.commit(vec![Effect::Local(
-        LocalKey::Mandate,
-        Some(encode(&mandate)),
-    )]);
+    mandate.save(view);
     Ok(TableOutcome::Done)
 }
 
 pub(super) fn resign(view: &mut Overlay<'_>) -> Result<TableOutcome, StoreError> {
-    let mut mandate: Mandate = view.local(&LocalKey::Mandate)?.unwrap_or_default();
+    let mut mandate = Mandate::load(view)?;
     mandate.resignations += 1;
-    view.commit(vec![Effect::Local(
-        LocalKey::Mandate,
-        Some(encode(&mandate)),
-    )]);
+    mandate.save(view);
     Ok(TableOutcome::Done)
 }
 

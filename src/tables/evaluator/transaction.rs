@@ -11,7 +11,7 @@ use sterna_core::{StoreError, Wall};
 use super::overlay::{Overlay, encode};
 use super::write::{are_done, evaluate, remember, remembered};
 
-/// After this time, anybody may end a transaction. No guarantee depends on it.
+/// Leaders recover a transaction that is open for this long. Safety does not depend on it.
 const OVERDUE_MICROS: u64 = 5_000_000;
 /// The most overdue transactions in one answer.
 const OVERDUE_MAX: usize = 256;
