@@ -32,6 +32,9 @@ pub(crate) enum ErrorKind {
     NotYet,
     Overloaded,
     Unavailable,
+    /// The keyspace switches to more partitions. Shown as [`ErrorKind::Unavailable`].
+    #[serde(rename = "unavailable")]
+    Switching,
     UnknownOutcome,
     #[serde(rename = "internal_error")]
     Internal,
@@ -65,7 +68,7 @@ impl Error {
     pub(crate) fn bad_cursor() -> Self {
         Self::new(
             ErrorKind::BadCursor,
-            "the cursor is not from this listing: use `next` of the previous page, or none",
+            "the cursor is not from this listing, or its keyspace has grown: use `next` of the previous page, or none",
         )
     }
 

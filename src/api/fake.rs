@@ -394,6 +394,14 @@ impl NodeHandle for Arc<Fake> {
         Arc::clone(&self.revision.lock().unwrap())
     }
 
+    async fn copied_percent(&self) -> Option<u64> {
+        None
+    }
+
+    fn absent_nodes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     async fn change_metadata(
         &self,
         change: MetadataChange,
@@ -421,6 +429,13 @@ impl NodeHandle for Arc<Fake> {
             MetadataChange::Keyspace(name, change) => {
                 revision.change_keyspace(&name, change, entry)?
             }
+            MetadataChange::Grow(name, partitions) => {
+                revision.begin_growth(&name, partitions, &[], entry)?
+            }
+            MetadataChange::AdvanceGrowth(stage, decision) => {
+                revision.advance_growth(stage, decision, entry)?
+            }
+            MetadataChange::AbortGrowth(began, why) => revision.abort_growth(began, why, entry)?,
             MetadataChange::Move => Revision::clone(&revision),
             MetadataChange::ReplaceToken(name, pair) => {
                 revision.replace_token(&name, *pair, entry)?
@@ -462,6 +477,7 @@ fn topology(limits: Limits) -> Topology {
         }],
     };
     let keyspace = |name: &str, regions: &[&str], consistency| Keyspace {
+        first_id: KeyspaceId::of(name),
         generation: None,
         has_replication: true,
         id: KeyspaceId::of(name),
@@ -484,6 +500,7 @@ fn topology(limits: Limits) -> Topology {
         partitions: PARTITIONS,
         has_value_limit: true,
         drains_zones: true,
+        growth: None,
         regions: vec![region("us", "us-1"), region("eu", "eu-1")],
         keyspaces: vec![
             keyspace("default", &["us", "eu"], Consistency::Regional),

@@ -183,6 +183,7 @@ impl PartitionPage {
             | Data::Feed(_)
             | Data::Inspection(_)
             | Data::Table(_)
+            | Data::Growth(_)
             | Data::Size(_) => return None,
         })
     }

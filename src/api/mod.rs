@@ -15,6 +15,7 @@ mod evaluate;
 #[cfg(test)]
 pub(crate) mod fake;
 mod feed;
+mod growth;
 mod inspect;
 mod listen;
 mod listing;

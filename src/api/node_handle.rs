@@ -84,6 +84,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
 
     fn change_progress(&self) -> impl Future<Output = Option<ChangeProgress>> + Send;
 
+    fn copied_percent(&self) -> impl Future<Output = Option<u64>> + Send;
+
+    fn absent_nodes(&self) -> Vec<String>;
+
     fn change_metadata(
         &self,
         change: MetadataChange,
@@ -205,6 +209,14 @@ impl NodeHandle for Handle {
 
     async fn change_progress(&self) -> Option<ChangeProgress> {
         Self::change_progress(self).await
+    }
+
+    async fn copied_percent(&self) -> Option<u64> {
+        Self::copied_percent(self).await
+    }
+
+    fn absent_nodes(&self) -> Vec<String> {
+        Self::absent_nodes(self)
     }
 
     async fn change_metadata(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use sterna_core::growth::WAIT_MAX;
 use sterna_core::{
     Collection, Consistency, Data, Duration, Feature, Listed, Operation, Outcome, ReadWhat,
     RegionId, Session, Unavailable, Written,
@@ -154,10 +155,13 @@ impl<N: NodeHandle> Api<N> {
         caller: &'a Caller,
         privilege: Privilege,
         keyspace: &'a Keyspace,
-        options: RequestOptions,
+        mut options: RequestOptions,
     ) -> Result<RequestContext<'a>, Error> {
         caller.check(privilege, Some(&keyspace.name))?;
         check_consistency(options.consistency, privilege, keyspace)?;
+        if self.topology.growth_of(keyspace).is_some() {
+            options.timeout.get_or_insert(WAIT_MAX);
+        }
         let now = self.node.now();
         Ok(RequestContext::new(
             caller, privilege, keyspace, options, now,
@@ -290,10 +294,18 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Outcome {
         let start = Instant::now();
-        let call = self
-            .node
-            .call(request.to_request(operation), request.timeout);
-        let outcome = call.await;
+        let keyspace = request.keyspace;
+        // This node may have switched before the leader. Redis connections retry by themselves.
+        let outcome = if keyspace.has_grown() && operation.batch().is_none()
+            || self.topology.growth_of(keyspace).is_some()
+        {
+            Box::pin(self.call_across_switch(operation, request)).await
+        } else {
+            let call = self
+                .node
+                .call(request.to_request(operation), request.timeout);
+            self.or_switching(call.await, keyspace)
+        };
         self.metrics
             .observe(op, outcome_label(&outcome), start.elapsed());
         outcome

@@ -274,6 +274,10 @@ pub(super) fn unavailable(reason: Unavailable) -> Error {
         Unavailable::DiskFull => {
             "nothing was written: the disk of the partition's leader has less free space than `disk_low_bytes`"
         }
+        Unavailable::Growing => {
+            let message = "nothing happened: the keyspace is switching to more partitions; try again. If this persists, see `sterna topology status`";
+            return Error::new(ErrorKind::Switching, message);
+        }
         Unavailable::Damaged => {
             "nothing happened: the data on the node's disk is damaged; try again"
         }

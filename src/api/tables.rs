@@ -1,17 +1,24 @@
 //! Connects the [`Coordinator`] of tables to this node.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, StreamExt as _};
+use sterna_core::growth::WAIT_MAX;
 use sterna_core::{
     Consistency, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session, WhenBehind,
 };
-use sterna_tables::{Attempt, Coordinator, Freshness, Partitions, TableCache};
+use sterna_tables::{
+    Attempt, Call, Coordinator, ErrorKind as Kind, Freshness, Partitions, Response, TableCache,
+    execute,
+};
+use tokio::time::Instant;
 
-use crate::placement::{Keyspace, MergePolicy};
+use crate::placement::{Keyspace, MergePolicy, Topology};
 
+use super::growth::SWITCHING;
 use super::{
     Api, Caller, Error, ErrorKind, NodeHandle, OptionNames, Privilege, RequestContext,
     RequestOptions,
@@ -42,6 +49,8 @@ pub(crate) struct Tables<'a, N> {
     api: &'a Api<N>,
     request: &'a RequestContext<'a>,
     cache: Arc<TableCache>,
+    /// Whether a request has failed because the keyspace switches to more partitions.
+    met_switch: AtomicBool,
 }
 
 impl RequestOptions {
@@ -72,6 +81,44 @@ impl<N: NodeHandle> Api<N> {
             api: self,
             request,
             cache,
+            met_switch: AtomicBool::new(false),
+        }
+    }
+
+    /// Executes a call. If it fails because its keyspace switches to more partitions, it waits, and is retried as an SDK would.
+    pub(crate) async fn execute_call(
+        &self,
+        call: Call<'_>,
+        mut attempt: Attempt,
+        request: &RequestContext<'_>,
+    ) -> Response {
+        let (deadline, mut later) = (Instant::now() + WAIT_MAX, None::<Arc<Topology>>);
+        let mut unknown = None;
+        loop {
+            let keyspace = later.as_ref().and_then(|it| it.successor(request.keyspace));
+            let current = RequestContext {
+                keyspace: keyspace.unwrap_or(request.keyspace),
+                ..request.clone()
+            };
+            let tables = self.tables(&current);
+            let response = execute(&tables.coordinator(attempt), call).await;
+            let has_failed = response
+                .error
+                .is_some_and(|it| it.status() >= 500 || it == Kind::Throttling);
+            if !has_failed {
+                return response;
+            }
+            // The outcome of an earlier attempt stays unknown.
+            let response = unknown.take().unwrap_or(response);
+            if !tables.met_switch.into_inner() {
+                return response;
+            }
+            later = self.await_opening(request.keyspace, deadline).await;
+            if later.is_none() {
+                return response;
+            }
+            unknown = Some(response).filter(|it| it.error == Some(Kind::InternalServerError));
+            attempt.is_retry |= unknown.is_some();
         }
     }
 
@@ -190,7 +237,17 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
             consistency,
             ..self.request.to_request(operation)
         };
-        Box::pin(self.api.node.call(request, self.request.timeout))
+        Box::pin(
+            self.api
+                .node
+                .call(request, self.request.timeout)
+                .map(|outcome| {
+                    let outcome = self.api.or_switching(outcome, self.request.keyspace);
+                    self.met_switch
+                        .fetch_or(outcome == SWITCHING, Ordering::Relaxed);
+                    outcome
+                }),
+        )
     }
 
     fn error(&self, outcome: &Outcome) -> sterna_tables::Error {
@@ -201,13 +258,14 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
 /// SDKs retry throttling and the errors with a status from 500 on.
 impl From<Error> for sterna_tables::Error {
     fn from(error: Error) -> Self {
-        use sterna_tables::ErrorKind as Kind;
         let kind = match error.kind {
             ErrorKind::Unauthorized => Kind::UnrecognizedClient,
             ErrorKind::Forbidden => Kind::AccessDenied,
             ErrorKind::NoKeyspace | ErrorKind::KeyspaceElsewhere => Kind::ResourceNotFound,
             ErrorKind::Overloaded => Kind::Throttling,
-            ErrorKind::NotYet | ErrorKind::Unavailable => Kind::ServiceUnavailable,
+            ErrorKind::NotYet | ErrorKind::Unavailable | ErrorKind::Switching => {
+                Kind::ServiceUnavailable
+            }
             ErrorKind::UnknownOutcome | ErrorKind::Internal => Kind::InternalServerError,
             ErrorKind::KeyEmpty
             | ErrorKind::KeySize

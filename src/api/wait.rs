@@ -1,22 +1,25 @@
 //! Waits until other regions have received what a session has seen.
 
+use std::future::ready;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
-    Consistency, Operation, Outcome, RegionId, Request, Session, Timestamp, WhenBehind,
+    Consistency, Operation, Outcome, Refusal, RegionId, Request, Session, Timestamp, WhenBehind,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::metrics::{Op, OutcomeLabel};
 use crate::placement::Keyspace;
 
+use super::growth::SWITCHING;
 use super::outcome::{outcome_label, plain_error};
 use super::request::TIMEOUT_ALL_REGIONS;
 use super::{Api, Error, NodeHandle};
 
 /// Partitions asked at the same time.
 const CONCURRENCY: usize = 64;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl<N: NodeHandle> Api<N> {
     /// Asks every partition of this region, and returns once all of them have replicated what the session has seen to `target`,
@@ -28,10 +31,13 @@ impl<N: NodeHandle> Api<N> {
         timeout: Option<Duration>,
     ) -> Result<(), Error> {
         let timeout = timeout.unwrap_or(TIMEOUT_ALL_REGIONS);
-        let keyspaces = self.topology.keyspaces.iter();
-        let here = keyspaces.filter(|it| it.regions.contains(&self.own_region));
-        let requests = here.flat_map(|it| self.wait_requests(it, session, target, timeout));
-        self.wait_for_all(requests.collect(), timeout).await
+        let here = self
+            .topology
+            .keyspaces
+            .iter()
+            .filter(|it| it.regions.contains(&self.own_region));
+        self.wait_for_all(&Vec::from_iter(here), session, target, timeout)
+            .await
     }
 
     /// Returns once `target` has all that this region has of a keyspace.
@@ -41,8 +47,8 @@ impl<N: NodeHandle> Api<N> {
         target: RegionId,
         timeout: Duration,
     ) -> Result<(), Error> {
-        let requests = self.wait_requests(keyspace, &Session::default(), Some(target), timeout);
-        self.wait_for_all(requests, timeout).await
+        self.wait_for_all(&[keyspace], &Session::default(), Some(target), timeout)
+            .await
     }
 
     /// A request for each partition of a keyspace.
@@ -77,20 +83,39 @@ impl<N: NodeHandle> Api<N> {
         requests.collect()
     }
 
-    async fn wait_for_all(&self, requests: Vec<Request>, timeout: Duration) -> Result<(), Error> {
+    async fn wait_for_all(
+        &self,
+        keyspaces: &[&Keyspace],
+        session: &Session,
+        target: Option<RegionId>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let start = Instant::now();
-        let mut outcomes = stream::iter(requests)
-            .map(|request| {
-                let time_left = timeout.saturating_sub(start.elapsed());
-                self.node.call(request, time_left)
-            })
-            .buffer_unordered(CONCURRENCY);
-        let mut failure = None;
-        while failure.is_none()
-            && let Some(outcome) = outcomes.next().await
-        {
-            failure = Some(outcome).filter(|outcome| !matches!(outcome, Outcome::Replicated(_)));
-        }
+        let failure = loop {
+            let topology = self.node.topology();
+            let present = keyspaces.iter().filter_map(|it| topology.successor(it));
+            let requests = Vec::from_iter(
+                present.flat_map(|it| self.wait_requests(it, session, target, timeout)),
+            );
+            let outcomes = stream::iter(requests)
+                .map(|request| {
+                    self.node
+                        .call(request, timeout.saturating_sub(start.elapsed()))
+                })
+                .buffer_unordered(CONCURRENCY);
+            let failure = outcomes
+                .filter(|it| ready(!matches!(it, Outcome::Replicated(_))))
+                .next()
+                .await;
+            // A keyspace may be switching to more partitions.
+            if ![Some(SWITCHING), Some(Outcome::Refused(Refusal::NoKeyspace))].contains(&failure) {
+                break failure;
+            }
+            sleep(RETRY_PAUSE).await;
+            if start.elapsed() >= timeout {
+                break Some(Outcome::NotYet);
+            }
+        };
         let label = failure.as_ref().map_or(OutcomeLabel::Ok, outcome_label);
         self.metrics.observe(Op::Wait, label, start.elapsed());
         failure.map_or(Ok(()), |outcome| Err(plain_error(&outcome)))

@@ -7,6 +7,7 @@ use serde::Serialize;
 use sterna_core::{KeyspaceId, NodeId, RegionId};
 use sterna_evaluator::client_key;
 use sterna_wire::Blob;
+use sterna_wire::json::GrowthPlan;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
@@ -102,6 +103,27 @@ pub(crate) async fn keyspaces<N: NodeHandle>(
     Keyspaces {
         keyspaces: entries.collect(),
     }
+}
+
+/// What the nodes know about the consequences of giving a keyspace more partitions.
+pub(crate) async fn growth_plan<N: NodeHandle>(
+    console: &Console<N>,
+    keyspace: &Keyspace,
+) -> GrowthPlan {
+    let survey = current(console).await;
+    let mut plan = GrowthPlan {
+        bytes: survey.entry(console, keyspace, &Caller::Anybody).bytes,
+        ..GrowthPlan::default()
+    };
+    for node in console.api.topology.nodes() {
+        match survey.report(node.id, keyspace) {
+            Some(report) => plan
+                .cross_slot_commands
+                .extend(report.cross_slot_commands.iter().cloned()),
+            None => plan.silent_nodes.push(node.name.clone()),
+        }
+    }
+    plan
 }
 
 /// Returns the cached survey, or asks all nodes again if it is stale.

@@ -32,7 +32,7 @@ use survey::Survey;
 pub(crate) use access::access;
 pub(crate) use files::FILES;
 pub(crate) use history::history;
-pub(crate) use keyspaces::keyspaces;
+pub(crate) use keyspaces::{growth_plan, keyspaces};
 pub(crate) use overview::{RedisActivity, overview};
 pub(crate) use playground::NodeCommand;
 pub use playground::Playground;

@@ -89,6 +89,8 @@ pub(super) struct KeyspaceReport {
     pub(super) cache: Option<CacheStats>,
     #[serde(default)]
     pub(super) slow_commands: Vec<SlowCommand>,
+    #[serde(default)]
+    pub(super) cross_slot_commands: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -190,6 +192,7 @@ pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<Keyspac
             size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
             busiest: busiest.collect(),
             cache: CacheStats::of(keyspace, me, &view, &api.metrics.redis),
+            cross_slot_commands: api.metrics.redis.cross_slot_commands(id),
             slow_commands: slow.map(|(_, command)| command.clone()).collect(),
         }
     };

@@ -106,6 +106,8 @@ pub enum Feature {
     Edits,
     /// Keyspaces for tables.
     Tables,
+    /// A keyspace can get more partitions. For that, the response to a write notes the place of its key.
+    Growth,
 }
 
 impl Feature {
@@ -147,6 +149,7 @@ impl Feature {
             | Self::GroupGenerations
             | Self::Edits
             | Self::Tables
+            | Self::Growth
             | Self::TokenKeyspaces => 8,
         }
     }

@@ -7,7 +7,7 @@ use std::ops::{Range, RangeInclusive};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::SLOTS;
+use crate::{SLOTS, Slot, tables};
 
 fn hash32(name: &str, seed: u64) -> u32 {
     let [a, b, c, d, ..] = xxh3_64_with_seed(name.as_bytes(), seed).to_be_bytes();
@@ -108,6 +108,23 @@ pub enum KeyspaceKind {
     Redis,
     /// [Tables](crate::tables). Writes are evaluated. Since cluster version 8.
     Tables,
+}
+
+impl KeyspaceKind {
+    /// The number of a key's partition, of `count`. Pass a Redis key as its client names it.
+    pub fn partition_of(self, key: &[u8], count: u16) -> u16 {
+        match self {
+            _ if count == 1 => 0,
+            Self::Http => Token::of(key).partition_index(count),
+            Self::Redis => Slot::of(key).partition(count),
+            Self::Tables => tables::partition_of(key, count),
+        }
+    }
+
+    /// A key's partition if there were [`PartitionId::COUNT_MAX`]. Its high bits are the partition for any lower power of two.
+    pub fn place(self, key: &[u8]) -> u16 {
+        self.partition_of(key, PartitionId::COUNT_MAX)
+    }
 }
 
 /// A partition: a range of the tokens or slots of one keyspace. Each has its own placement, Raft groups and digests.
@@ -256,7 +273,7 @@ mod tests {
                 let slots = redis.slots().unwrap_or(0..SLOTS);
                 assert_eq!(slots.start, std::mem::replace(&mut next_slot, slots.end));
                 for slot in [slots.start, slots.end - 1] {
-                    assert_eq!(crate::Slot(slot).partition(count), number);
+                    assert_eq!(Slot(slot).partition(count), number);
                 }
             }
             assert_eq!(next_slot, SLOTS);

@@ -16,6 +16,7 @@ mod element;
 pub mod evaluation;
 pub mod expired;
 pub mod glob;
+pub mod growth;
 mod hlc;
 mod ids;
 mod limits;

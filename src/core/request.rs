@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{CommandBatch, KeyRequest, LEADER_GRACE, Task, TaskOutcome};
+use crate::growth::{GrowthData, GrowthRequest};
 use crate::state::{
     Edit, FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate,
     Life, ListPage, ListQuery, LiveValue, MembersPage, Value,
@@ -107,6 +108,8 @@ pub enum Operation {
     InspectFrom(u16, Bytes, u16),
     /// Reads tables in a partition. Since cluster version 8.
     TableRead(u16, Box<TableRead>),
+    /// Copies a partition of a keyspace that grows. Since cluster version 8.
+    Growth(u16, Box<GrowthRequest>),
 }
 
 impl Operation {
@@ -153,7 +156,8 @@ impl Operation {
         }
     }
 
-    pub(crate) fn key_request(&self) -> Option<&KeyRequest> {
+    /// What the operation asks an evaluator about keys.
+    pub fn key_request(&self) -> Option<&KeyRequest> {
         let Self::Task(_, task) = self else {
             return None;
         };
@@ -371,6 +375,8 @@ pub enum Data {
     Inspection(Box<Inspection>),
     /// The answer to [`Operation::TableRead`].
     Table(Box<TableData>),
+    /// The answer to [`Operation::Growth`].
+    Growth(Box<GrowthData>),
 }
 
 /// Why a request is invalid.
@@ -409,6 +415,8 @@ pub enum Unavailable {
     DiskFull,
     /// The stored data is damaged.
     Damaged,
+    /// The keyspace is closed while it switches to more partitions. Since cluster version 8.
+    Growing,
 }
 
 /// An atomic write of one key.

@@ -438,3 +438,27 @@ pub(crate) fn save<T: Serialize + ?Sized>(
     let stored = encode_value(space, &name, value);
     store.set(space, name, Some(stored));
 }
+
+/// Verifies and removes the checksum of a stored value, so that it can be stored under another name.
+pub(crate) fn without_checksum(
+    space: ColumnFamily,
+    name: &[u8],
+    stored: &Bytes,
+) -> Result<Bytes, StoreError> {
+    let payload = stored
+        .get(size_of::<u64>()..)
+        .filter(|_| has_valid_checksum(space, name, stored));
+    payload
+        .map(Bytes::copy_from_slice)
+        .ok_or_else(|| StoreError::Damaged {
+            space,
+            name: name.to_vec(),
+        })
+}
+
+/// The reverse of [`without_checksum`].
+pub(crate) fn with_checksum(space: ColumnFamily, name: &[u8], payload: &[u8]) -> Bytes {
+    [&checksum(space, name, payload)[..], payload]
+        .concat()
+        .into()
+}

@@ -21,6 +21,8 @@ pub struct Call {
     pub(crate) batch: CommandBatch,
     pub(crate) kind: CallKind,
     pub(crate) slots: Slots,
+    /// Replaces `slots` when the results of the latest attempts are handled.
+    pub(crate) next_slots: Option<Slots>,
     /// `None` if the statements span several partitions.
     pub(crate) partition: Option<u16>,
     /// The client, if it uses `CLIENT TRACKING` with `NOLOOP`.
@@ -93,6 +95,7 @@ impl Call {
             batch,
             kind,
             slots,
+            next_slots: None,
             noloop_client,
             sent_at: None,
             in_flight: Vec::new(),
@@ -110,6 +113,27 @@ impl Call {
             partition: partition.or(call.partition),
             ..call
         }
+    }
+
+    /// The names of the statements that work only because the keyspace has a single partition.
+    pub fn cross_slot_commands(&self) -> impl Iterator<Item = &'static str> {
+        let statements = self.batch.statements.iter();
+        statements
+            .filter(|it| self.slots.count == 1 && !self.slots.suits_partitions(it))
+            .map(|statement| {
+                let command = statement
+                    .commands
+                    .first()
+                    .filter(|_| statement.watched.is_none());
+                command
+                    .and_then(|it| find(it.first()?))
+                    .map_or("exec", |it| it.name)
+            })
+    }
+
+    /// Sends the next attempts to the partitions that the keyspace has got by growing. A chosen partition no longer holds.
+    pub fn follow(&mut self, slots: Slots) {
+        self.next_slots = Some(slots).filter(|it| it.count != self.slots.count);
     }
 
     /// Builds the attempt for a partition, and records it as in flight.

@@ -4,7 +4,7 @@
 //! outcome of a command that may write.
 
 use sterna_core::evaluation::{CommandBatch, Reply};
-use sterna_core::{Duration, Operation, Time};
+use sterna_core::{Duration, Operation, Time, growth};
 
 use crate::blocking::{BlockingStep, SubBatch};
 use crate::call::{Attempt, Call, CallKind, InFlightAttempt, may_write};
@@ -69,6 +69,9 @@ impl Dispatcher {
         if !call.replies.is_empty() {
             return Action::Reply(std::mem::take(&mut call.replies));
         }
+        if let Some(slots) = call.next_slots.take() {
+            (call.slots, call.partition) = (slots, slots.common_partition(&call.batch.statements));
+        }
         if let Some(partition) = call.partition.filter(|_| self.scatter_gather.is_empty()) {
             let next = if let CallKind::Blocking(blocked) = &mut call.kind {
                 blocked.next(&mut call.batch, context)
@@ -93,7 +96,9 @@ impl Dispatcher {
             // Even if one partition fails, the call may write to another.
             self.mark_maybe_written(call);
         }
-        let wave = self.scatter_gather.next_wave(context.free_bytes);
+        let wave = self
+            .scatter_gather
+            .next_wave(call.slots, context.free_bytes);
         if wave.is_empty() {
             return Action::Reply(self.scatter_gather.take_replies());
         }
@@ -250,6 +255,7 @@ impl Dispatcher {
         }
         if let CallKind::Blocking(blocked) = &call.kind
             && blocked.are_ids_resolved()
+            && (call.batch.may_wait || kind != FailureKind::Switching)
         {
             // A blocking command waits for a leader for as long as it would wait for data.
             return call.batch.may_wait;
@@ -263,6 +269,8 @@ impl Dispatcher {
             RETRY_TIMEOUT
         } else if is_overloaded {
             OVERLOAD_TIMEOUT
+        } else if kind == FailureKind::Switching {
+            growth::WAIT_MAX
         } else {
             Duration::ZERO
         };

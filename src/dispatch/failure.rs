@@ -20,6 +20,8 @@ pub struct Failure {
 pub enum FailureKind {
     /// No leader served the attempt.
     Unavailable,
+    /// The keyspace switches to more partitions.
+    Switching,
     /// The node is overloaded.
     Overloaded,
     /// The region has not caught up, or a read timed out.
@@ -35,6 +37,7 @@ impl FailureKind {
     pub fn of(outcome: &Outcome) -> Self {
         match outcome {
             Outcome::Unavailable(Unavailable::Overloaded) => Self::Overloaded,
+            Outcome::Unavailable(Unavailable::Growing) => Self::Switching,
             Outcome::Unavailable(_) => Self::Unavailable,
             Outcome::NotYet => Self::NotYet,
             Outcome::Unknown => Self::Unknown,
@@ -49,7 +52,10 @@ impl FailureKind {
 
     /// Whether the attempt had no effect, and a retry may succeed.
     pub fn is_retryable(self) -> bool {
-        matches!(self, Self::Unavailable | Self::Overloaded | Self::NotYet)
+        matches!(
+            self,
+            Self::Unavailable | Self::Switching | Self::Overloaded | Self::NotYet
+        )
     }
 }
 
@@ -61,7 +67,7 @@ impl Failure {
                 return "UNKNOWN the command may have taken effect: read on this connection before you repeat it".into();
             }
             // Client libraries retry automatically after these two codes.
-            FailureKind::Unavailable => "LOADING",
+            FailureKind::Unavailable | FailureKind::Switching => "LOADING",
             FailureKind::Overloaded | FailureKind::NotYet => "TRYAGAIN",
             FailureKind::Refused(word) => word,
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Statement};
 use sterna_evaluator::{ReplyMerge, ScriptUse, find, keys};
 
-use crate::slots::{MultiKeyCommand, Route, Slots};
+use crate::slots::{CROSS_SLOT, MultiKeyCommand, Route, Slots};
 
 /// The maximum number of concurrent attempts.
 const ROUND_PARTITIONS_MAX: usize = 32;
@@ -24,6 +24,10 @@ pub(crate) struct ScatterGather {
     joins: VecDeque<Join>,
     /// The size of the replies in `queues`.
     buffered_bytes: usize,
+    /// The number of partitions among which the statements were split.
+    partition_count: u16,
+    /// After a growth: the former partition whose children have the latest wave.
+    parent: Option<u16>,
 }
 
 /// The unanswered statements and the buffered replies of one partition.
@@ -31,12 +35,14 @@ pub(crate) struct ScatterGather {
 struct PartitionQueue {
     statements: Arc<[Statement]>,
     replies: VecDeque<Reply>,
+    /// After a growth: the oldest of these statements, split among the new partitions.
+    children: ScatterGather,
 }
 
 /// How to combine the replies of partitions into the reply to one statement or command.
 #[derive(Debug)]
 struct Join {
-    /// Each of these partitions contributes one reply.
+    /// Each of these partitions contributes one reply. Without any, the statement is refused.
     partitions: Vec<u16>,
     aggregation: Aggregation,
     is_write: bool,
@@ -82,14 +88,15 @@ impl ScatterGather {
         let queues = fragments.into_iter().map(|(number, statements)| {
             let queue = PartitionQueue {
                 statements: statements.into(),
-                replies: VecDeque::new(),
+                ..PartitionQueue::default()
             };
             (number, queue)
         });
         Self {
             queues: queues.collect(),
             joins,
-            buffered_bytes: 0,
+            partition_count: slots.count,
+            ..Self::default()
         }
     }
 
@@ -102,7 +109,12 @@ impl ScatterGather {
     }
 
     /// The statements to send next, by partition. Empty if the oldest statement has all its replies.
-    pub(crate) fn next_wave(&mut self, free_bytes: usize) -> Vec<(u16, Arc<[Statement]>)> {
+    pub(crate) fn next_wave(
+        &mut self,
+        slots: Slots,
+        free_bytes: usize,
+    ) -> Vec<(u16, Arc<[Statement]>)> {
+        self.parent = None;
         let is_due = |number: &u16| {
             let queue = self.queues.get(number);
             queue.is_some_and(|queue| queue.replies.is_empty() && !queue.statements.is_empty())
@@ -116,6 +128,12 @@ impl ScatterGather {
                 self.on_replies(number, vec![too_large.clone()]);
             }
             return Vec::new();
+        }
+        if slots.count != self.partition_count {
+            let wave = numbers
+                .into_iter()
+                .find_map(|it| self.wave_of_children(it, slots, free_bytes));
+            return wave.unwrap_or_default();
         }
         let is_full =
             self.buffered_bytes >= BUFFERED_BYTES_FULL || free_bytes < BUFFERED_BYTES_FULL;
@@ -135,9 +153,36 @@ impl ScatterGather {
         numbers.into_iter().filter_map(batch).collect()
     }
 
+    /// The statements to send next in place of a former partition's. `None` once that has a reply.
+    fn wave_of_children(
+        &mut self,
+        parent: u16,
+        slots: Slots,
+        free_bytes: usize,
+    ) -> Option<Vec<(u16, Arc<[Statement]>)>> {
+        let queue = self.queues.get_mut(&parent)?;
+        if queue.children.is_empty() {
+            queue.children = Self::new(&queue.statements, slots);
+        }
+        let wave = queue.children.next_wave(slots, free_bytes);
+        if wave.is_empty() {
+            let replies = queue.children.take_replies();
+            self.on_replies(parent, replies);
+            return None;
+        }
+        self.parent = Some(parent);
+        Some(wave)
+    }
+
+    fn children(&mut self) -> Option<&mut Self> {
+        Some(&mut self.queues.get_mut(&self.parent?)?.children)
+    }
+
     /// Buffers a partition's replies to a prefix of its statements.
     pub(crate) fn on_replies(&mut self, number: u16, replies: Vec<Reply>) {
-        if let Some(queue) = self.queues.get_mut(&number) {
+        if let Some(children) = self.children() {
+            children.on_replies(number, replies);
+        } else if let Some(queue) = self.queues.get_mut(&number) {
             let unanswered = queue.statements.get(replies.len()..);
             queue.statements = unanswered.unwrap_or_default().into();
             self.buffered_bytes += replies.iter().map(Reply::size).sum::<usize>();
@@ -147,6 +192,9 @@ impl ScatterGather {
 
     /// Answers all remaining statements of a partition with an error.
     pub(crate) fn on_failure(&mut self, number: u16, error: Reply) {
+        if let Some(children) = self.children() {
+            return children.on_failure(number, error);
+        }
         let queue = self.queues.get(&number);
         let left = queue.map_or(0, |queue| queue.statements.len());
         self.on_replies(number, vec![error; left]);
@@ -185,6 +233,8 @@ fn split(
         Route::Anywhere => vec![slots.default_partition],
         Route::To(number) => vec![number],
         Route::Everywhere => (0..slots.count).collect(),
+        // The keyspace had one partition when the statement was accepted.
+        Route::Split if !slots.suits_partitions(statement) => Vec::new(),
         Route::Split => {
             let mut fragments: BTreeMap<u16, Vec<Vec<Bytes>>> = BTreeMap::new();
             let first = statement.commands.iter().find_map(|it| keys(it).next());
@@ -284,8 +334,10 @@ impl Join {
     /// Builds the joined reply. `next` takes the next reply of a partition.
     fn reply(self, next: &mut dyn FnMut(u16) -> Option<Reply>) -> Reply {
         let malformed = || error("ERR a leader has sent a reply that does not fit the command");
-        if let [number] = self.partitions[..] {
-            return next(number).unwrap_or_else(malformed);
+        match self.partitions[..] {
+            [] => return error(CROSS_SLOT),
+            [number] => return next(number).unwrap_or_else(malformed),
+            _ => {}
         }
         let replies = self.partitions.iter().map(|number| next(*number));
         let mut replies: Vec<Reply> = replies.map(|it| it.unwrap_or_else(malformed)).collect();
@@ -356,23 +408,27 @@ mod tests {
     use super::*;
     use crate::Port;
 
-    /// `a` is in the second of two partitions, `b` and `c` are in the first.
-    fn scatter(commands: &'static str) -> ScatterGather {
+    fn slots(count: u16) -> Slots {
         let first = PartitionId {
             keyspace: KeyspaceId(1),
-            index: *PartitionId::indexes(KeyspaceKind::Redis, 2).start(),
+            index: *PartitionId::indexes(KeyspaceKind::Redis, count).start(),
         };
+        Slots::new(Some(first), Port::Standalone, 0)
+    }
+
+    /// `a` is in the second of two partitions, `b` and `c` are in the first.
+    fn scatter(commands: &'static str) -> ScatterGather {
         let statement = |command: &'static str| Statement {
             database: 0,
             watched: None,
             commands: vec![command.split(' ').map(Bytes::from).collect()],
         };
         let statements: Vec<Statement> = commands.split('|').map(statement).collect();
-        ScatterGather::new(&statements, Slots::new(Some(first), Port::Standalone, 0))
+        ScatterGather::new(&statements, slots(2))
     }
 
     fn wave(gather: &mut ScatterGather) -> Vec<(u16, usize)> {
-        let wave = gather.next_wave(1 << 30).into_iter();
+        let wave = gather.next_wave(slots(2), 1 << 30).into_iter();
         wave.map(|(number, statements)| (number, statements.len()))
             .collect()
     }
@@ -391,6 +447,43 @@ mod tests {
         gather.on_replies(0, vec![Reply::OK]);
         assert_eq!(gather.take_replies(), [Reply::OK, Reply::Null]);
         assert!(gather.is_empty() && gather.buffered_bytes == 0);
+    }
+
+    #[test]
+    fn after_a_growth_only_the_unanswered_fragments_go_to_the_new_partitions() {
+        let mut gather = scatter("DEL a b c|INCR a|INCR c");
+        gather.on_replies(1, vec![Reply::ONE, Reply::Integer(7)]);
+        let wave = gather.next_wave(slots(4), 1 << 30);
+        let sent = wave.iter().flat_map(|(number, statements)| {
+            statements
+                .iter()
+                .map(|it| (*number, it.commands[0].concat()))
+        });
+        assert_eq!(
+            Vec::from_iter(sent),
+            [(0, "DELb".into()), (1, "DELc".into()), (1, "INCRc".into())]
+        );
+        gather.on_replies(0, vec![Reply::ONE]);
+        gather.on_replies(1, vec![Reply::ONE]);
+        assert_eq!(gather.next_wave(slots(4), 1 << 30), []);
+        assert_eq!(gather.take_replies(), [3, 7].map(Reply::Integer));
+        assert_eq!(
+            gather.next_wave(slots(8), 1 << 30)[0].0,
+            3,
+            "it has grown again"
+        );
+        gather.on_failure(3, error("ERR"));
+        assert_eq!(gather.next_wave(slots(8), 1 << 30), []);
+        assert_eq!(gather.take_replies(), [error("ERR")]);
+        assert!(gather.is_empty());
+    }
+
+    #[test]
+    fn a_statement_that_was_accepted_for_one_partition_is_not_run_by_half() {
+        let mut gather = scatter("RENAME a b|GET a");
+        assert_eq!(wave(&mut gather), []);
+        assert_eq!(gather.take_replies(), [error(CROSS_SLOT)]);
+        assert_eq!(wave(&mut gather), [(1, 1)]);
     }
 
     #[test]
@@ -417,7 +510,7 @@ mod tests {
         assert_eq!(wave(&mut full), [(1, 1)]);
         let mut pipeline = scatter("GET a|GET a|GET b");
         pipeline.on_replies(0, large(1 << 19));
-        assert_eq!(pipeline.next_wave(1 << 19)[0].1.len(), 1);
+        assert_eq!(pipeline.next_wave(slots(2), 1 << 19)[0].1.len(), 1);
         assert!(pipeline.buffered_bytes() >= 1 << 19);
         let mut over = scatter("MGET a b");
         over.on_replies(0, large(BUFFERED_BYTES_MAX));

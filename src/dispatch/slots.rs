@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::Statement;
 use sterna_core::{PartitionId, Slot};
-use sterna_evaluator::{ReplyMerge, Routing, find, keys};
+use sterna_evaluator::{ReplyMerge, Routing, check, find, keys};
 
 /// The error of Redis Cluster for keys in different slots. Client libraries compare the whole text.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -82,11 +82,6 @@ impl Slots {
         }
     }
 
-    /// Whether the connection sees a standalone server with a single partition.
-    pub fn is_unsharded(self) -> bool {
-        self.count == 1 && self.port == Port::Standalone
-    }
-
     /// The partition with this number.
     pub fn partition(self, number: u16) -> Option<PartitionId> {
         self.first.map(|first| PartitionId {
@@ -112,16 +107,22 @@ impl Slots {
             || have_one_slot(keys(command).map(|key| &key[..]))
     }
 
-    /// Whether a transaction passes the cross-slot check, given that each of its commands does.
-    pub fn allows_transaction(self, statement: &Statement) -> bool {
+    /// Whether a command or a transaction passes the cross-slot check of a keyspace with several partitions.
+    pub fn suits_partitions(self, statement: &Statement) -> bool {
+        let several = Self { count: 2, ..self };
         let is_joint =
             |command: &Vec<Bytes>| matches!(routing(command), Routing::Joint | Routing::Everywhere);
+        let is_queued = statement.watched.is_some();
         let may_split = || {
             self.splits_transactions
                 && statement.watched.iter().all(Vec::is_empty)
                 && !statement.commands.iter().any(is_joint)
         };
-        self.count == 1 || may_split() || have_one_slot(statement_keys(statement))
+        // A leader refuses an invalid command with a better error.
+        let passes =
+            |command: &Vec<Bytes>| several.allows(command, is_queued) || check(command).is_err();
+        have_one_slot(statement_keys(statement))
+            || (!is_queued || may_split()) && statement.commands.iter().all(passes)
     }
 
     pub(crate) fn route(self, statement: &Statement) -> Route {

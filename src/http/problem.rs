@@ -80,9 +80,12 @@ impl Code {
             Self::Api(ErrorKind::ConditionFailed) => StatusCode::PRECONDITION_FAILED,
             Self::Api(ErrorKind::IdempotencyKeyReused) => StatusCode::UNPROCESSABLE_ENTITY,
             Self::Api(ErrorKind::Overloaded) => StatusCode::TOO_MANY_REQUESTS,
-            Self::Api(ErrorKind::NotYet | ErrorKind::Unavailable | ErrorKind::UnknownOutcome) => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            Self::Api(
+                ErrorKind::NotYet
+                | ErrorKind::Unavailable
+                | ErrorKind::Switching
+                | ErrorKind::UnknownOutcome,
+            ) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Api(ErrorKind::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }

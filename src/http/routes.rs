@@ -68,6 +68,8 @@ pub(super) enum Endpoint {
     CreateKeyspace,
     SetKeyspace,
     DropKeyspace,
+    Grow,
+    AbortGrowth,
     Tokens,
     CreateToken,
     RevokeToken,
@@ -108,9 +110,10 @@ const KEY: &str = "/v1/kv/{keyspace}/{key}";
 const COUNTER: &str = "/v1/counter/{keyspace}/{key}";
 const SET: &str = "/v1/set/{keyspace}/{key}";
 const KEYSPACE: &str = "/v1/keyspaces/{keyspace}";
+const GROWTH: &str = "/v1/keyspaces/{keyspace}/growth";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 60] = [
+pub(super) const ROUTES: [Route; 62] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -154,6 +157,8 @@ pub(super) const ROUTES: [Route; 60] = [
     route(Verb::Get, "/v1/leaders/{keyspace}", Endpoint::Leaders),
     route(Verb::Get, "/v1/topology", Endpoint::Topology),
     route(Verb::Post, "/v1/topology", Endpoint::ChangeTopology),
+    route(Verb::Post, GROWTH, Endpoint::Grow),
+    route(Verb::Delete, GROWTH, Endpoint::AbortGrowth),
     route(Verb::Get, "/v1/keyspaces", Endpoint::ListKeyspaces),
     route(Verb::Post, "/v1/keyspaces", Endpoint::CreateKeyspace),
     route(Verb::Post, KEYSPACE, Endpoint::SetKeyspace),
@@ -237,6 +242,8 @@ impl Endpoint {
             | Self::CreateKeyspace
             | Self::SetKeyspace
             | Self::DropKeyspace
+            | Self::Grow
+            | Self::AbortGrowth
             | Self::Tokens
             | Self::CreateToken
             | Self::RevokeToken
@@ -302,6 +309,7 @@ impl Route {
                 http.key_context(caller, keyspace, &options, allowed)
             }
         };
+        let name = name.as_deref().unwrap_or_default();
         match endpoint {
             Endpoint::Key => Err(Problem::new(
                 ErrorKind::Internal,
@@ -345,12 +353,10 @@ impl Route {
             Endpoint::Topology => Ok(topology::show(api, caller).await),
             Endpoint::ListKeyspaces => Ok(keyspaces::list(api)),
             Endpoint::CreateKeyspace => keyspaces::create(api, caller, body).await,
-            Endpoint::SetKeyspace => {
-                keyspaces::set(api, caller, &name.unwrap_or_default(), body).await
-            }
-            Endpoint::DropKeyspace => {
-                keyspaces::remove(api, caller, &name.unwrap_or_default()).await
-            }
+            Endpoint::SetKeyspace => keyspaces::set(api, caller, name, body).await,
+            Endpoint::DropKeyspace => keyspaces::remove(api, caller, name).await,
+            Endpoint::Grow => keyspaces::grow(http, caller, name, body).await,
+            Endpoint::AbortGrowth => keyspaces::abort_growth(api, caller, name).await,
             Endpoint::ChangeTopology => topology::change(api, caller, body).await,
             Endpoint::Tokens => Ok(tokens::list(api)),
             Endpoint::CreateToken => tokens::create(api, caller, body).await,

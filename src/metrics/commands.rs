@@ -25,6 +25,8 @@ pub(crate) struct RedisStats {
     pub(crate) hits: Count,
     pub(crate) misses: Count,
     lookups: Mutex<BTreeMap<KeyspaceId, Lookups>>,
+    /// When each command last used keys of several slots together.
+    cross_slot: Mutex<BTreeMap<(KeyspaceId, &'static str), Instant>>,
     pub(crate) input_bytes: Count,
     pub(crate) output_bytes: Count,
     pub(crate) errors: ErrorCounts,
@@ -99,6 +101,28 @@ impl RedisStats {
     /// The hits and misses in one keyspace.
     pub(crate) fn lookups(&self, keyspace: KeyspaceId) -> Lookups {
         self.lock().get(&keyspace).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn on_cross_slot(&self, keyspace: KeyspaceId, command: &'static str) {
+        let mut known = self
+            .cross_slot
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        known.insert((keyspace, command), Instant::now());
+    }
+
+    /// The commands of the last hour that would have failed with `CROSSSLOT` if their keyspace had several partitions.
+    pub(crate) fn cross_slot_commands(&self, keyspace: KeyspaceId) -> Vec<String> {
+        let mut known = self
+            .cross_slot
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, at| at.elapsed() < Duration::from_hours(1));
+        known
+            .keys()
+            .filter(|(of, _)| *of == keyspace)
+            .map(|(_, name)| name.to_uppercase())
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyspaceId, Lookups>> {

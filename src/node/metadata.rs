@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use sterna_core::growth::Decision;
 use sterna_core::node::METADATA;
 use sterna_core::{
     CLUSTER_VERSION, Condition, Consistency, Data, Denied, Duration, Etag, NodeId, Operation,
@@ -56,6 +57,12 @@ pub enum MetadataChange {
     },
     /// Creates, changes or drops the keyspace with this name.
     Keyspace(String, KeyspaceChange),
+    /// Begins to give the keyspace with this name this many partitions.
+    Grow(String, u16),
+    /// Ends this stage of a growth.
+    AdvanceGrowth(u64, Decision),
+    /// Aborts the growth that began in this epoch, for a reason.
+    AbortGrowth(u64, &'static str),
     /// Publishes the addresses that this node has in its own topology file.
     Move,
     /// Creates an access token.
@@ -74,6 +81,9 @@ impl MetadataChange {
                 Some(*epoch)
             }
             Self::Keyspace(..)
+            | Self::Grow(..)
+            | Self::AdvanceGrowth(..)
+            | Self::AbortGrowth(..)
             | Self::Move
             | Self::CreateToken(..)
             | Self::ReplaceToken(..)
@@ -255,7 +265,7 @@ impl Handle {
         by: String,
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
-        let (current, etag) = if is_forced {
+        let (mut current, etag) = if is_forced {
             (Revision::clone(&self.revision()), None)
         } else {
             self.newest_revision().await?
@@ -267,7 +277,7 @@ impl Handle {
             changes: vec!["the change is complete".to_owned()],
         };
         // Whatever else is wrong, a token can be revoked, and a change be completed.
-        let is_growing = matches!(
+        let adds_bytes = matches!(
             change,
             MetadataChange::Topology { .. }
                 | MetadataChange::Keyspace(..)
@@ -286,6 +296,13 @@ impl Handle {
             return Err(conflict(&current));
         }
         let mut next = match change {
+            MetadataChange::Grow(name, partitions) => {
+                current.begin_growth(&name, partitions, &self.absent_nodes(), entry)?
+            }
+            MetadataChange::AdvanceGrowth(stage, decision) => {
+                current.advance_growth(stage, decision, entry)?
+            }
+            MetadataChange::AbortGrowth(began, why) => current.abort_growth(began, why, entry)?,
             MetadataChange::Keyspace(name, change) => {
                 let next = current.change_keyspace(&name, change, entry)?;
                 if next.epoch == current.epoch {
@@ -293,10 +310,13 @@ impl Handle {
                 }
                 next
             }
-            MetadataChange::Topology { text, .. } => {
+            MetadataChange::Topology { text, epoch } => {
+                if is_forced {
+                    current = Box::pin(self.end_growth_by_force(current, &text, &entry)).await?;
+                }
                 let next =
                     current.change("topology", &text, entry, |node| working.contains(&node))?;
-                if next.epoch == current.epoch {
+                if next.epoch == epoch {
                     return Ok(current);
                 }
                 // Check even if the lost nodes still seem connected: without majorities, the change could never complete.
@@ -353,7 +373,7 @@ impl Handle {
         };
         let value = serde_json::to_vec(&next)
             .map_err(|error| TopologyChangeError::Damaged(error.to_string()))?;
-        if is_growing && value.len() > REVISION_BYTES_MAX {
+        if adds_bytes && value.len() > REVISION_BYTES_MAX {
             let why = "the topology, its unfinished changes and the tokens are too large: complete the last change, \
                        revoke tokens, or use a shorter file";
             return Err(ChangeError::Impossible(why.to_owned()).into());

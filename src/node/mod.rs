@@ -5,6 +5,7 @@ mod clock;
 mod disk;
 mod event_loop;
 mod founding;
+mod growth;
 mod handle;
 mod inbox;
 mod inquiry;

@@ -290,6 +290,7 @@ impl RunningNode {
         } else {
             let watched = watch::watch(handle.clone(), data, layouts, tasks.stopping());
             tasks.spawn(watched);
+            tasks.spawn(super::growth::run(handle.clone(), tasks.stopping()));
         }
         Ok(Self {
             handle,

@@ -25,8 +25,8 @@ use super::tasks::Tasks;
 
 /// How often a node looks for a new topology.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
-/// How often a node without a cluster version asks the others for theirs.
-const ASK_VERSION_EVERY: Duration = Duration::from_millis(100);
+/// Replaces [`WATCH_EVERY`] while clients may be waiting: for the cluster version, or for a keyspace that grows.
+const WATCH_CLOSELY_EVERY: Duration = Duration::from_millis(100);
 /// An empty file that a removed node leaves in its data directory.
 const REMOVED_FILE: &str = "removed";
 /// How often a node that has lost contact asks whether it was removed.
@@ -95,10 +95,10 @@ pub(super) async fn watch(
     let mut asked_at = Instant::now();
     let founding = &handle.shared.founding;
     loop {
-        let every = if founding.has_version() {
+        let every = if founding.has_version() && handle.revision().growth.is_none() {
             WATCH_EVERY
         } else {
-            ASK_VERSION_EVERY
+            WATCH_CLOSELY_EVERY
         };
         let tick = handle.shared.clock.next_multiple_of(every);
         if stop.run_until_cancelled(tick).await.is_none() {
@@ -345,7 +345,7 @@ impl Handle {
     }
 
     /// Whether this node leads the topology's partition in the home region.
-    fn leads_metadata(&self, revision: &Revision) -> bool {
+    pub(super) fn leads_metadata(&self, revision: &Revision) -> bool {
         let topology = self.shared.topology.load();
         let region = topology.region_of(self.node());
         let partition = PartitionId {

@@ -69,6 +69,7 @@ impl Topology {
 
     /// Makes all keyspaces read-only in all regions.
     pub fn close_keyspaces(&mut self) {
+        self.growth = None;
         for keyspace in &mut self.keyspaces {
             keyspace.closing.clone_from(&keyspace.regions);
         }
@@ -87,7 +88,7 @@ impl Topology {
         }
         if self.partitions != next.partitions {
             return Err(format!(
-                "`partitions` is {} and can never change: create a new cluster and import the data",
+                "`partitions` is {} and can never change: give each keyspace more with `sterna keyspace grow`",
                 self.partitions
             ));
         }
@@ -117,7 +118,7 @@ impl Topology {
             };
             if old.kind() != keyspace.kind() {
                 return Err(format!(
-                    "keyspace `{}` is `{}` and can never change to `{}`: add one with another name, and fill it with `sterna restore --as`",
+                    "keyspace `{}` is `{}` and can never change to `{}` like this: add one with another name, and fill it with `sterna restore --as`. For more partitions, use `sterna keyspace grow`",
                     keyspace.name,
                     old.kind(),
                     keyspace.kind()
@@ -149,7 +150,7 @@ impl Topology {
     }
 
     /// Refuses new keyspaces that give a node too many replicas. Nothing else is refused: a lost node must be removable.
-    fn check_replicas(&self, next: &Self) -> Result<(), String> {
+    pub(super) fn check_replicas(&self, next: &Self) -> Result<(), String> {
         let placement = Placement::new(next);
         for node in next.nodes() {
             let held = placement.partitions_of(node.id);

@@ -14,6 +14,7 @@ pub const METADATA_KEY: &[u8] = b"topology";
 
 /// The layout for the node `me`, with the epoch and the cluster version of the topology's revision.
 pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId) -> Layout {
+    let topology = &topology.including_copy();
     let placement = Placement::new(topology);
     let region = placement.region_of(me).unwrap_or(RegionId(0));
     let convert = |it| keyspace(topology, cluster_version, &placement, it);
@@ -27,6 +28,13 @@ pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId)
         nodes: placement.nodes().clone(),
         partitions: topology.partitions,
         keyspaces: keyspaces.chain([(METADATA, metadata(topology))]).collect(),
+        growth: topology.growth.as_ref().map(|(growth, _)| *growth),
+        first_ids: topology
+            .keyspaces
+            .iter()
+            .filter(|it| it.has_grown())
+            .map(|it| (it.id, it.first_id))
+            .collect(),
         limits: RequestLimits {
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,

@@ -9,6 +9,7 @@ mod check;
 mod cluster_version;
 mod document;
 mod even;
+mod growth;
 mod keyspaces;
 mod layout;
 mod location;
@@ -27,6 +28,7 @@ pub mod units;
 
 pub use access::{AccessToken, Permission};
 pub use addresses::keep_addresses;
+pub use growth::StoredGrowth;
 pub use keyspaces::{KeyspaceChange, KeyspaceOptions, keep_keyspaces, without_generations};
 pub use layout::{METADATA_KEY, layout};
 pub use location::{Location, usual_location};

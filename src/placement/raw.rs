@@ -77,6 +77,7 @@ pub(super) struct RawKeyspace {
     pub(super) name: Spanned<String>,
     pub(super) merge: Spanned<String>,
     pub(super) generation: Option<u64>,
+    pub(super) first_id: Option<u32>,
     pub(super) strong: Option<Spanned<bool>>,
     pub(super) regions: Option<Spanned<Vec<Spanned<String>>>>,
     pub(super) replication: Option<Spanned<i64>>,

@@ -7,7 +7,9 @@ use sterna_core::{CLUSTER_VERSION, FIRST_CLUSTER_VERSION, Feature, Limits, NodeI
 
 use super::addresses::{keep_addresses, move_nodes};
 use super::document::without_units;
-use super::{AccessToken, NodeDescriptor, Topology, TopologyError, keep_keyspaces, old_names};
+use super::{
+    AccessToken, NodeDescriptor, StoredGrowth, Topology, TopologyError, keep_keyspaces, old_names,
+};
 use crate::cluster_version::{version_of, without_options_above};
 
 const HISTORY_MAX: usize = 100;
@@ -41,6 +43,9 @@ pub struct Revision {
         skip_serializing_if = "is_first_version"
     )]
     pub cluster_version: u16,
+    /// The growth of a keyspace. Since cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<StoredGrowth>,
     /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the version is raised.
     #[serde(skip)]
     pub deferred_text: Option<String>,
@@ -96,7 +101,7 @@ pub struct DroppedKeyspace {
 }
 
 /// A change in the history.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEntry {
     /// The epoch that the change has created.
@@ -127,6 +132,7 @@ impl Revision {
             tokens: BTreeMap::new(),
             history: Vec::new(),
             cluster_version: topology.cluster_version(),
+            growth: None,
             deferred_text: None,
         })
     }
@@ -229,6 +235,9 @@ impl Revision {
         if Feature::LargeValues.is_in(self.cluster_version) && !topology.has_value_limit {
             topology.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
         }
+        if let Some(growth) = &self.growth {
+            topology.growth = growth.with_copy(&self.text, &topology)?;
+        }
         Ok(topology)
     }
 
@@ -306,6 +315,7 @@ impl Revision {
         if changes.is_empty() {
             return Err(ChangeError::Same);
         }
+        self.check_no_growth()?;
         let mut unfinished = self.unfinished.clone();
         unfinished.push(self.text.clone());
         let home = next.region(self.home()).or(next.regions.first());

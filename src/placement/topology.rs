@@ -3,9 +3,10 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use sterna_core::growth::Growth;
 use sterna_core::{
     Capacity, Consistency, Duration, FIRST_CLUSTER_VERSION, Feature, KeyspaceId, KeyspaceKind,
-    Limits, NodeId, PartitionId, RegionId, Slot, Token,
+    Limits, NodeId, PartitionId, RegionId,
 };
 
 use super::location::{Location, usual_location};
@@ -32,6 +33,8 @@ pub struct Topology {
     pub has_value_limit: bool,
     /// Whether a leaving node gives up its replicas even if that narrows their spread over zones. Depends on the cluster version.
     pub drains_zones: bool,
+    /// The growth of a keyspace, and that keyspace after it. The cluster sets it.
+    pub growth: Option<(Growth, Keyspace)>,
 }
 
 /// A region.
@@ -159,7 +162,9 @@ pub struct Keyspace {
     pub id: KeyspaceId,
     /// Its name.
     pub name: String,
-    /// Tells it from dropped keyspaces of the same name: the epoch in which it was created. The cluster sets it.
+    /// Its id before it first grew. The cluster sets it.
+    pub first_id: KeyspaceId,
+    /// Tells it from earlier keyspaces of the same name: the epoch in which it was created, or began to grow. The cluster sets it.
     pub generation: Option<u64>,
     /// How concurrent writes merge.
     pub merge: MergePolicy,
@@ -190,7 +195,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// Describes the immutable options: `strong`, `merge` and `partitions`.
+    /// Describes the options that no file can change: `strong`, `merge` and `partitions`.
     pub fn kind(&self) -> String {
         let strong = if self.is_strong { "strong " } else { "" };
         let partitions = self
@@ -246,14 +251,9 @@ impl Keyspace {
 
     /// The number of a key's partition. `partitions` is [`Topology::partitions`]. Pass a Redis key as its client names it.
     pub fn partition_of(&self, key: &[u8], partitions: u16) -> u16 {
-        match (self.partition_count(partitions), self.merge) {
-            (1, _) => 0,
-            (count, MergePolicy::Redis) => Slot::of(key).partition(count),
-            (count, MergePolicy::Tables) => sterna_core::tables::partition_of(key, count),
-            (count, MergePolicy::Lww | MergePolicy::Siblings) => {
-                Token::of(key).partition_index(count)
-            }
-        }
+        self.merge
+            .kind()
+            .partition_of(key, self.partition_count(partitions))
     }
 }
 

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{
-    Api, Client, Connections, ListenOptions, Listener, NodeHandle, Protocol, Rejection,
+    Api, Caller, Client, Connections, ListenOptions, Listener, NodeHandle, Protocol, Rejection,
 };
 use crate::net::HttpTls;
 
@@ -122,7 +122,13 @@ impl<N: NodeHandle> RedisServer<N> {
         next
     }
 
-    /// The script cache of a keyspace. Before it adds one, it removes those of dropped keyspaces.
+    /// The current API, if a caller's keyspace has grown since `api`.
+    fn grown_api(&self, api: &Api<N>, caller: &Caller) -> Option<Arc<Api<N>>> {
+        api.has_switched(api.find_redis_keyspace(caller)?)
+            .then(|| self.api())
+    }
+
+    /// The script cache of the keyspace with this first id. Before it adds one, it removes those of dropped keyspaces.
     fn scripts(&self, keyspace: Option<KeyspaceId>, node: &N) -> Arc<Scripts> {
         loop {
             if let Some(scripts) = self.scripts.load().get(&keyspace) {
@@ -130,7 +136,9 @@ impl<N: NodeHandle> RedisServer<N> {
             }
             self.scripts.rcu(|all| {
                 let (mut all, topology) = (BTreeMap::clone(all), node.topology());
-                all.retain(|id, _| id.is_none_or(|id| topology.keyspace(id).is_some()));
+                all.retain(|id, _| {
+                    id.is_none_or(|id| topology.keyspaces.iter().any(|it| it.first_id == id))
+                });
                 all.entry(keyspace).or_default();
                 all
             });

@@ -33,6 +33,7 @@ pub(super) fn failure(why: &Error) -> Failure {
     let kind = match why.kind {
         ErrorKind::UnknownOutcome => FailureKind::Unknown,
         ErrorKind::Unavailable => FailureKind::Unavailable,
+        ErrorKind::Switching => FailureKind::Switching,
         ErrorKind::Overloaded => FailureKind::Overloaded,
         ErrorKind::NotYet => FailureKind::NotYet,
         ErrorKind::Unauthorized => FailureKind::Refused("NOAUTH"),

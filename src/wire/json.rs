@@ -6,7 +6,7 @@
     reason = "docs/reference/http-api.md explains the fields"
 )]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -336,6 +336,34 @@ pub struct TopologyState<History> {
     pub history: History,
     #[serde(rename = "level", default)]
     pub cluster_version: u16,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<GrowthState>,
+}
+
+/// A keyspace that is getting more partitions.
+#[derive(Serialize, Deserialize)]
+pub struct GrowthState {
+    pub keyspace: String,
+    pub partitions: u16,
+    /// Whether its clients wait for the switch.
+    pub is_closed: bool,
+    /// How often it was closed for the switch.
+    pub closings: u32,
+    /// How much all regions have copied. `None` unless all new partitions were asked, and have answered.
+    pub percent: Option<u64>,
+    /// The nodes that cannot be reached. The switch waits for them.
+    pub waiting_for: Vec<String>,
+}
+
+/// `POST /v1/keyspaces/{keyspace}/growth` with `dry_run`.
+#[derive(Default, Serialize, Deserialize)]
+pub struct GrowthPlan {
+    /// The estimated size of one replica of all partitions.
+    pub bytes: Option<u64>,
+    /// The commands of the last hour that would have failed with `CROSSSLOT`.
+    pub cross_slot_commands: BTreeSet<String>,
+    /// The nodes that have not reported theirs.
+    pub silent_nodes: Vec<String>,
 }
 
 /// `GET /v1/keyspaces`.

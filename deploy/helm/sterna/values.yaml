@@ -16,7 +16,7 @@ image:
 extraArgs: []
 # More environment variables of nodes and backups, such as [{name: STERNA_LOG, value: debug}].
 extraEnv: []
-# See docs/storage.md for memory. A CPU limit would delay heartbeats.
+# See docs/sizing.md for memory. A CPU limit would delay heartbeats.
 resources:
   requests: {cpu: "1", memory: 3Gi}
   limits: {memory: 3Gi}

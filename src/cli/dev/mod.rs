@@ -94,7 +94,7 @@ impl DevArgs {
         if revision.epoch > 0 && revision.text != text {
             writeln!(
                 out,
-                "using the topology that the cluster has stored, which differs from {name}"
+                "using the topology that the cluster has stored, which differs from {name}: see `sterna topology plan --help`"
             )?;
         }
         let mut stop = pin!(stop_signal()?);

@@ -54,7 +54,7 @@ pub(super) struct ServeArgs {
     /// The directory with ca.pem, ID.pem and ID.key
     #[arg(long, value_name = "DIR")]
     certs: PathBuf,
-    /// Memory for caching data, in MiB; at least 64. The node needs more beside it: see docs/storage.md
+    /// Memory for caching data, in MiB; at least 64. The node needs more beside it: see docs/sizing.md
     #[arg(long, default_value_t = CacheSize::DEFAULT, value_name = "MIB")]
     cache_mib: CacheSize,
     /// Go on without data that is damaged or lost, even if no other node has a copy. What only this node had is lost

@@ -22,7 +22,7 @@ use crate::cli::table::write;
 use crate::cli::{CommandError, Exit, Result};
 use crate::placement::{Topology, without_generations};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
@@ -121,6 +121,12 @@ impl ChangeCommand {
             Self::Abort(args) => {
                 let client = args.client()?;
                 let now = current(&client).await?;
+                if let Some(growth) = &now.growth {
+                    return Err(CommandError::usage(format!(
+                        "to abort a growth, type `sterna keyspace grow {} --abort`",
+                        growth.keyspace
+                    )));
+                }
                 let Some(before) = now.last_complete.clone() else {
                     return Err(CommandError::Negative(
                         "the last change is complete: apply the old file to undo it".to_owned(),
@@ -362,7 +368,7 @@ fn progress(now: &CurrentTopology) -> String {
 
 async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit> {
     let now = current(client).await?;
-    let is_complete = now.unfinished == 0;
+    let is_complete = now.unfinished == 0 && now.growth.is_none();
     if is_json {
         let status = json!({
             "change": now.epoch,
@@ -371,12 +377,21 @@ async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<E
             "moving": now.unsettled.values().sum::<usize>(),
             "unsettled": now.unsettled,
             "waiting_for": now.waiting_for,
+            "growth": now.growth,
         });
         writeln!(out, "{status}")?;
         return Ok(Exit::success_if(is_complete));
     }
     writeln!(out, "region {} decides about changes", now.home)?;
-    if is_complete {
+    if let Some(growth) = &now.growth {
+        writeln!(
+            out,
+            "keyspace {} grows to {} partitions: {}",
+            growth.keyspace,
+            growth.partitions,
+            super::grow::progress(growth)
+        )?;
+    } else if is_complete {
         writeln!(
             out,
             "change {}: complete, all data is where it belongs",

@@ -1,10 +1,11 @@
-//! `sterna keyspace`: creates, changes, drops and lists keyspaces, without a file.
+//! `sterna keyspace`: creates, changes, grows, drops and lists keyspaces, without a file.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 
 use clap::{Args, Subcommand};
 use indicatif::DecimalBytes;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sterna_client::Client;
 use sterna_client::internal::segment;
@@ -14,6 +15,7 @@ use sterna_wire::json::KeyspaceList;
 use super::change::{PendingChange, wait_until};
 use super::current::{CurrentTopology, current};
 use super::duration;
+use super::grow::GrowArgs;
 use super::plan::ask;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
@@ -23,7 +25,7 @@ use crate::placement::{Keyspace, KeyspaceOptions, Topology, units};
 
 const PATH: &str = "/v1/keyspaces";
 
-/// Create, change, drop and list keyspaces.
+/// Create, change, grow, drop and list keyspaces.
 ///
 /// A keyspace has its own keys, limits and way to merge. Give each application or team one, and a token for it. A command ends when all
 /// nodes that can be reached use the change. A region that is away follows when it returns.
@@ -33,6 +35,7 @@ const PATH: &str = "/v1/keyspaces";
   sterna keyspace create locks --redis --strong
   sterna keyspace create shop --tables
   sterna keyspace set sessions --max-size 20GB --ttl 1d
+  sterna keyspace grow shop --partitions 16
   sterna keyspace drop sessions")]
 pub(crate) struct KeyspaceCommandArgs {
     #[command(flatten)]
@@ -52,13 +55,18 @@ enum Action {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Change options of a keyspace. The others stay as they are
+    /// Change options of a keyspace. The others stay as they are. For more partitions, use `grow`
     Set {
         /// Its name
         name: String,
         #[command(flatten)]
         settings: Settings,
     },
+    /// Give a keyspace more partitions, so that more nodes share its work
+    ///
+    /// Each region copies the keyspace while clients go on. Then they wait for a few seconds, and the copy takes its place. All nodes must
+    /// be up, and have room for the copy. The command first says what will change. See docs/sizing.md.
+    Grow(GrowArgs),
     /// Drop a keyspace in all regions. Its data is deleted after an hour
     Drop {
         /// Its name
@@ -76,7 +84,7 @@ enum Action {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Options that can never change")]
+#[command(next_help_heading = "Options that `set` cannot change")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 struct Kind {
     /// For Redis clients, and HTTP clients too
@@ -91,7 +99,7 @@ struct Kind {
     /// The regions agree on each write, so locks hold worldwide. A write takes a round trip between regions
     #[arg(long)]
     strong: bool,
-    /// A power of two. With more than one, the keys of a Redis transaction or script need a common {tag}
+    /// A power of two, which `grow` can raise. With more than one, the keys of a Redis transaction or script need a common {tag}
     /// [default: the cluster's, or 1 with --redis or --tables]
     #[arg(long, value_name = "N")]
     partitions: Option<u16>,
@@ -190,8 +198,17 @@ const FLAGS: [(&str, &str); 10] = [
     ("`conflicts_kept_s`", "--keep-conflicts"),
 ];
 
-async fn post(client: &Client, path: &str, options: KeyspaceOptions) -> Result<CurrentTopology> {
-    match client.post_json(path, &Value::Object(options)).await {
+/// The path of a keyspace.
+pub(super) fn path(name: &str) -> String {
+    format!("{PATH}/{}", segment(name.as_bytes()))
+}
+
+pub(super) async fn post<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    options: impl Into<Value>,
+) -> Result<T> {
+    match client.post_json(path, &options.into()).await {
         Err(error) if error.is_code("bad_topology") => {
             let with_flag = |text: String, (option, flag): (&str, &str)| text.replace(option, flag);
             Err(CommandError::usage(
@@ -206,9 +223,9 @@ impl KeyspaceCommandArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = &self.node.client()?;
         let before = current(client).await?;
-        let path = |name: &str| format!("{PATH}/{}", segment(name.as_bytes()));
         let (name, after) = match &self.action {
             Action::List { json } => return list(client, *json, out).await,
+            Action::Grow(args) => return args.run(client, before, out).await,
             Action::Create {
                 name,
                 kind,

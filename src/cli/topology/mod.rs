@@ -3,6 +3,7 @@
 mod change;
 pub(super) mod current;
 pub(super) mod file;
+mod grow;
 pub(super) mod keyspace;
 mod lost;
 mod outdated;

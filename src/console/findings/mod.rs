@@ -309,6 +309,7 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "data_unavailable",
                 "Partitions wait for lost disks",
             ),
+            "growth" => (Critical, "data_unavailable", "A keyspace stays closed"),
             _ => (Info, "node_warning", "A setting should be changed"),
         };
         let summary = format!("{what}, according to {}.", names(&nodes));

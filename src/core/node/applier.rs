@@ -8,6 +8,7 @@ use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::codec::{self, CodingError};
 use crate::replicate::LocalState;
+use crate::state::growth::Journal;
 use crate::state::{
     Command, HEAD_BYTES_MAX, Records, Reply, SWEEP_BUDGET, State, StateMachine, SweepProgress,
 };
@@ -96,6 +97,8 @@ pub struct Applied {
     pub sweeps: SweepProgress,
     /// See [`StateMachine::has_transactions`].
     pub has_transactions: bool,
+    /// See [`StateMachine::journal`].
+    pub journal: Journal,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
@@ -111,6 +114,7 @@ impl Applied {
             earliest_expiry: None,
             sweeps: SweepProgress::default(),
             has_transactions: false,
+            journal: Journal::default(),
             replies: Vec::new(),
         }
     }
@@ -135,6 +139,7 @@ impl Applied {
             earliest_expiry: machine.earliest_expiry(),
             sweeps: machine.sweep_progress(),
             has_transactions: machine.has_transactions(),
+            journal: machine.journal(),
             replies,
         }
     }

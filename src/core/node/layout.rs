@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sterna_consensus::ReplicaId;
 
+use crate::growth::Growth;
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
 use crate::{CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token};
@@ -28,6 +29,10 @@ pub struct Layout {
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
     /// The limits of requests.
     pub limits: RequestLimits,
+    /// The growth of a keyspace. Its copy is among the keyspaces.
+    pub growth: Option<Growth>,
+    /// The first id of each keyspace that has grown. Publish/subscribe keeps using it.
+    pub first_ids: BTreeMap<KeyspaceId, KeyspaceId>,
 }
 
 /// The keyspace in which the cluster keeps its topology. Clients cannot name it.
@@ -155,6 +160,7 @@ impl Layout {
             | Operation::InspectFrom(index, ..)
             | Operation::StopWaiting(index, _)
             | Operation::TableRead(index, _)
+            | Operation::Growth(index, _)
             | Operation::SlotFeed(index, _) => *index,
         };
         PartitionId {
@@ -200,6 +206,24 @@ impl Layout {
     pub(super) fn is_closing(&self, partition: PartitionId) -> bool {
         let keyspace = self.keyspaces.get(&partition.keyspace);
         keyspace.is_some_and(|keyspace| keyspace.closing.contains(&self.group(partition)))
+    }
+
+    /// Whether a partition belongs to the copy of a keyspace that grows.
+    pub(super) fn is_copy(&self, partition: PartitionId) -> bool {
+        self.growth.is_some_and(|it| it.copy == partition.keyspace)
+    }
+
+    /// Whether a partition serves no clients: a growth has closed it, or its keyspace is gone.
+    pub(super) fn is_closed(&self, partition: PartitionId) -> bool {
+        self.is_copy(partition)
+            || self.growth.is_some_and(|it| it.closes(partition.keyspace))
+            || !self.keyspaces.contains_key(&partition.keyspace)
+    }
+
+    /// The id of the keyspace that began with this one.
+    pub fn current_id(&self, first: KeyspaceId) -> KeyspaceId {
+        let grown = self.first_ids.iter().find(|(_, known)| **known == first);
+        grown.map_or(first, |(id, _)| *id)
     }
 
     /// Whether this region has just got the keyspace of a partition.

@@ -29,8 +29,11 @@ impl Node {
         let clocks = self.context.with_region_time(clocks);
         let mut view = self.services.view.clone();
         let own = self.replicas.values();
-        let is_counted =
-            |replica: &&Replica| !replica.is_leaving() && replica.partition().keyspace != METADATA;
+        let is_counted = |replica: &&Replica| {
+            !replica.is_leaving()
+                && replica.partition().keyspace != METADATA
+                && !self.context.config.layout.is_copy(replica.partition())
+        };
         let own = own.filter(is_counted);
         view.partitions = own.clone().count();
         view.requests = self.requests.len();
@@ -164,10 +167,9 @@ impl Node {
 
     /// The partitions that this node should have, with the root hashes of their records.
     pub fn digests(&self) -> impl Iterator<Item = (PartitionId, u128)> {
-        let own = self
-            .replicas
-            .values()
-            .filter(|replica| !replica.is_leaving());
+        let own = self.replicas.values().filter(|replica| {
+            !replica.is_leaving() && !self.context.config.layout.is_copy(replica.partition())
+        });
         own.map(|replica| (replica.partition(), replica.applied().root))
     }
 

@@ -5,10 +5,10 @@ use std::ops::Range;
 use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHints};
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::Fence;
-use crate::node::layout::METADATA;
+use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Message};
 use crate::node::stages::{EntryTimes, WriteTimes};
-use crate::request::{Operation, Outcome, Request, Unavailable, Write};
+use crate::request::{Operation, Outcome, Refusal, Request, Unavailable, Write};
 use crate::time::micros;
 use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
@@ -90,6 +90,36 @@ impl Pending {
     /// Whether the request may have an effect.
     pub(super) fn is_write(&self) -> bool {
         self.request.operation.may_write()
+    }
+
+    /// Whether the request may end a transaction of tables. See [`TableTask::ends_transaction`](crate::tables::TableTask::ends_transaction).
+    pub(super) fn ends_transaction(&self, has_open: bool) -> bool {
+        let task = self.request.operation.table_task();
+        task.is_some_and(|it| it.ends_transaction(has_open))
+    }
+
+    /// The answer of a closed partition. During a growth, it still copies, and lets earlier requests end.
+    pub(super) fn refusal_if_closed(
+        &self,
+        partition: PartitionId,
+        layout: &Layout,
+        has_transactions: bool,
+    ) -> Option<Outcome> {
+        if !layout.is_closed(partition) {
+            return None;
+        }
+        if !layout.keyspaces.contains_key(&partition.keyspace) {
+            return Some(Outcome::Refused(Refusal::NoKeyspace));
+        }
+        let Request {
+            operation, session, ..
+        } = &self.request;
+        let ends_earlier = matches!(operation, Operation::AwaitReplication { .. })
+            && session.0.is_empty()
+            || self.ends_transaction(has_transactions);
+        let passes = matches!(operation, Operation::Growth(..))
+            || ends_earlier && !layout.is_copy(partition);
+        (!passes).then_some(Outcome::Unavailable(Unavailable::Growing))
     }
 
     /// The deadline, extended by the grace period that a leader has.

@@ -25,7 +25,7 @@ const NOTIFICATIONS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 /// What a client subscribes to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Topic {
-    /// The keyspace.
+    /// The first id of the keyspace.
     pub keyspace: KeyspaceId,
     /// Whether the name is a channel, a pattern or a shard channel.
     pub kind: TopicKind,
@@ -47,7 +47,7 @@ pub enum TopicKind {
 /// A published message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Publication {
-    /// The keyspace.
+    /// The first id of the keyspace.
     pub keyspace: KeyspaceId,
     /// Whether it was published with `SPUBLISH`.
     pub is_sharded: bool,
@@ -115,7 +115,7 @@ impl Publication {
 impl Audience {
     /// Leaves out the nodes that another leader serves. For notifications, which each region makes for itself.
     pub fn keep_group(&mut self, keyspace: KeyspaceId, layout: &Layout) {
-        if !layout.is_strong(keyspace) {
+        if !layout.is_strong(layout.current_id(keyspace)) {
             self.nodes.retain(|node| layout.is_near(*node));
         }
     }
@@ -251,7 +251,9 @@ impl Subscriptions {
             .filter(|(pattern, _)| glob::matches(&pattern.name, &publication.channel));
         let mut audience = Audience::default();
         if Feature::PubSub.is_in(layout.cluster_version) {
-            audience.nodes.extend(layout.peers(publication.keyspace));
+            audience
+                .nodes
+                .extend(layout.peers(layout.current_id(publication.keyspace)));
         }
         for (topic, nodes) in exact.into_iter().chain(matching) {
             audience.subscribers += total(nodes);

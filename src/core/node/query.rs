@@ -166,6 +166,9 @@ fn client(
         Operation::TableRead(_, read) => {
             Data::Table(Box::new(state::tables::read(partition, &read, store)?))
         }
+        Operation::Growth(_, request) => Data::Growth(Box::new(state::growth::answer(
+            partition, partitions, *request, now, store,
+        )?)),
         // The leader handles these without the store.
         Operation::AwaitReplication { .. }
         | Operation::Write(_)

@@ -95,7 +95,8 @@ impl Node {
             return Err(Refusal::NoKeyspace);
         }
         let partition = layout.partition_of(request);
-        if layout.members(partition).is_empty() {
+        let is_growth = matches!(request.operation, Operation::Growth(..));
+        if layout.members(partition).is_empty() && !is_growth {
             return Err(Refusal::KeyspaceElsewhere);
         }
         let is_task = request.operation.is_task();
@@ -164,6 +165,11 @@ impl Node {
         let Layout { me, region, .. } = self.context.config.layout;
         if pending.is_abandoned(clocks.time) {
             return pending.time_out(region, &mut self.services.outputs);
+        }
+        if let Some(refusal) =
+            pending.refusal_if_closed(partition, &self.context.config.layout, true)
+        {
+            return pending.reply(refusal, &mut self.services.outputs);
         }
         if pending.region != region {
             return self.forward_to_region(clocks, partition, pending);

@@ -79,11 +79,17 @@ impl Tracking {
             subscribers.retain(|_, subscriber| now.since(subscriber.renewed_at) < SUBSCRIBED_FOR);
             !subscribers.is_empty()
         });
-        self.suspend(|last| now.since(last.at) >= SILENCE_MAX, node.outputs);
+        // After a growth, other leaders have the keys.
+        let is_gone =
+            |partition: &PartitionId| !node.layout.keyspaces.contains_key(&partition.keyspace);
+        self.suspend(
+            |partition, last| now.since(last.at) >= SILENCE_MAX || is_gone(partition),
+            node.outputs,
+        );
     }
 
     pub(super) fn on_disconnected(&mut self, peer: NodeId, outputs: &mut Vec<Output>) {
-        self.suspend(|last| last.leader == peer, outputs);
+        self.suspend(|_, last| last.leader == peer, outputs);
     }
 
     pub(super) fn on_message(
@@ -172,7 +178,7 @@ impl Tracking {
         node: &mut TrackingContext<'_>,
     ) {
         let keyspace = partition.keyspace;
-        if !self.own.contains(&keyspace) {
+        if !self.own.contains(&keyspace) || !node.layout.keyspaces.contains_key(&keyspace) {
             return;
         }
         let found = (received.leader, received.number);
@@ -203,8 +209,15 @@ impl Tracking {
     }
 
     /// Stops relying on some leaders.
-    fn suspend(&mut self, is_lost: impl Fn(&Received) -> bool, outputs: &mut Vec<Output>) {
-        for (partition, _) in self.received.extract_if(.., |_, last| is_lost(last)) {
+    fn suspend(
+        &mut self,
+        is_lost: impl Fn(&PartitionId, &Received) -> bool,
+        outputs: &mut Vec<Output>,
+    ) {
+        for (partition, _) in self
+            .received
+            .extract_if(.., |partition, last| is_lost(partition, last))
+        {
             let keyspace = partition.keyspace;
             outputs.push(Output::Invalidate(keyspace, Invalidation::Suspended));
         }

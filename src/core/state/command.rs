@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::growth::Page;
 use crate::request::{Denied, Write, Written};
 use crate::{Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector};
 
@@ -73,6 +74,15 @@ pub enum Command {
         /// What the other region knows.
         sender: Coverage,
     },
+    /// Starts, truncates or ends the journal of a partition that grows. Since cluster version 8.
+    Journal {
+        /// A command with a lower epoch than the last one is ignored.
+        epoch: u64,
+        /// The entries after this one are needed, and all future ones. `None` ends the journal.
+        after: Option<u64>,
+    },
+    /// Rows of this partition's parent. Since cluster version 8.
+    Import(Box<Page>),
 }
 
 impl Command {
@@ -80,7 +90,7 @@ impl Command {
     pub fn is_cleanup(&self) -> bool {
         matches!(
             self,
-            Self::Collect { .. } | Self::Sweep | Self::TruncateLog { .. }
+            Self::Collect { .. } | Self::Sweep | Self::TruncateLog { .. } | Self::Journal { .. }
         )
     }
 
@@ -95,7 +105,9 @@ impl Command {
             }
             Self::Merge { page, .. } => page.size(),
             Self::Repair { records, .. } => size_of_records(records),
+            Self::Import(page) => size_of_records(&page.records),
             Self::StartIncarnation { .. }
+            | Self::Journal { .. }
             | Self::Adopt(_)
             | Self::Collect { .. }
             | Self::Sweep

@@ -168,8 +168,12 @@ impl StateMachine {
             if !coverage.collected.covers(version.dot) || is_being_filled {
                 return Ok(false);
             }
-            // Only a region whose own change was collected surely has all other records of the key.
-            if element != Element::Expiry || self.state.origin == Some(version.dot.origin) {
+            // Only a region whose own change was collected surely has all other records of the key. It may be its parent's.
+            if element != Element::Expiry
+                || self.state.origin == Some(version.dot.origin)
+                || super::growth::progress(self.partition, store)?.origin
+                    == Some(version.dot.origin)
+            {
                 rest.push(element);
             }
         }

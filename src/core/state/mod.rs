@@ -13,6 +13,7 @@ mod estimate;
 mod feed;
 mod floors;
 mod garbage;
+pub mod growth;
 mod heads;
 mod index;
 mod inspect;
@@ -53,6 +54,7 @@ use crate::{
 };
 
 use garbage::GarbageIndexes;
+use growth::{Journal, RowKey};
 use heads::{Converted, RecordWriter, Recount};
 use key_names::stored_expiry;
 use live::{live_bytes, stored_live_bytes};
@@ -184,6 +186,7 @@ pub struct StateMachine {
     progress: SweepProgress,
     derivations: Derivations,
     has_transactions: bool,
+    journal: Journal,
     /// What one step of a table's rebuild or purge spends.
     rebuild_budget: usize,
     /// The row layout, which may differ between replicas; see [`heads`].
@@ -208,6 +211,7 @@ impl StateMachine {
             swept: None,
             derivations: Derivations::default(),
             has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
+            journal: Journal::load(partition, store)?,
             rebuild_budget: SWEEP_BUDGET,
             progress: SweepProgress::default(),
             converted: Converted::load(partition, store)?,
@@ -336,6 +340,14 @@ impl StateMachine {
                 self.collect(collected, *at);
                 Reply::Done
             }
+            Command::Journal { epoch, after } => {
+                self.keep_journal(*epoch, *after, store);
+                Reply::Done
+            }
+            Command::Import(page) => {
+                self.import(page, store)?;
+                Reply::Done
+            }
             Command::Sweep => {
                 self.sweep(store)?;
                 Reply::Done
@@ -369,6 +381,7 @@ impl StateMachine {
         let name = names::state(self.partition);
         save(store, ColumnFamily::Meta, name, &self.state);
         self.save_cache_state(store);
+        self.save_journal(store);
         if !self.changed_leaves.is_empty() {
             self.state.live.save(self.partition, store);
         }
@@ -454,6 +467,7 @@ impl StateMachine {
             self.garbage.records.add(entry, store);
             self.count_garbage(&name);
         }
+        self.add_to_journal(|| RowKey::Record(key.clone()), store);
         store.set(ColumnFamily::Records, name, after);
         true
     }

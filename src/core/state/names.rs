@@ -21,6 +21,8 @@ const TABLE: u8 = b'T';
 const UNFINISHED_TABLE: u8 = b'U';
 const INDEX: u8 = b'X';
 const LOCAL: u8 = b'N';
+const JOURNAL: u8 = b'J';
+const COPY_PROGRESS: u8 = b'Y';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
 
@@ -226,6 +228,21 @@ pub(super) fn open_transactions(partition: PartitionId) -> Vec<u8> {
     tagged(LOCAL, partition)
 }
 
+/// The extent of the [`Journal`](super::growth::Journal).
+pub(super) fn journal(partition: PartitionId) -> Vec<u8> {
+    tagged(JOURNAL, partition)
+}
+
+/// An entry of the journal.
+pub(super) fn journal_entry(partition: PartitionId, number: u64) -> Vec<u8> {
+    [&journal(partition)[..], &number.to_be_bytes()].concat()
+}
+
+/// The [`Progress`](crate::growth::Progress) of a partition that began as a copy.
+pub(super) fn copy_progress(partition: PartitionId) -> Vec<u8> {
+    tagged(COPY_PROGRESS, partition)
+}
+
 /// Whether this is the name of a row that is derived from one item.
 pub(super) fn is_derived(name: &[u8]) -> bool {
     matches!(name, [INDEX | DEADLINE, ..])
@@ -247,6 +264,8 @@ pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
         UNFINISHED_TABLE,
         INDEX,
         LOCAL,
+        JOURNAL,
+        COPY_PROGRESS,
         STATE,
     ];
     tags.into_iter()

@@ -68,7 +68,7 @@ impl StateMachine {
 
     fn sweep_garbage(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
         self.sweep_records(store)?;
-        self.sweep_responses(store)?;
+        self.sweep_responses(self.state.responses_until(), SWEEP_BUDGET, store)?;
         self.sweep_tables(store)?;
         let mut budget = SWEEP_BUDGET;
         while budget > 0
@@ -157,9 +157,14 @@ impl StateMachine {
     }
 
     /// Deletes expired responses to writes with idempotency keys.
-    fn sweep_responses(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
-        let due = names::idempotency_expired(self.partition, self.state.responses_until());
-        for name in self.garbage.responses.entries(due, SWEEP_BUDGET, store)? {
+    pub(super) fn sweep_responses(
+        &mut self,
+        until: Wall,
+        limit: usize,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let due = names::idempotency_expired(self.partition, until);
+        for name in self.garbage.responses.entries(due, limit, store)? {
             let response = names::idempotency(self.partition, names::id_of(&name));
             store.set(ColumnFamily::Meta, response, None);
             self.garbage.responses.remove(name, store);

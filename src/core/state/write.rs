@@ -7,14 +7,14 @@ use crate::record::{Record, Siblings, Sum, Version, counter_value};
 use crate::request::{Condition, Denied, Etag, Write, WriteOp, Written};
 use crate::store::{
     ColumnFamily, Store, StoreError, decode_value, decode_version, encode_value, encode_version,
-    version_of,
+    save, version_of,
 };
 use crate::{
     Addition, Dot, Element, Extra, Feature, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
 };
 
 use super::read::{etag_of, read_record};
-use super::{ChangeLogEntry, RowChange, Rules, StateMachine, names};
+use super::{ChangeLogEntry, RowChange, RowKey, Rules, StateMachine, names};
 
 /// A write that is being applied.
 pub(super) struct Change<'a> {
@@ -251,8 +251,9 @@ impl StateMachine {
             // Responses expire by timestamps, so add the time by which those are ahead of the clock.
             let ahead = timestamp.micros.saturating_sub(now.micros);
             let kept_until = Wall(key.expires.0.saturating_add(ahead));
-            let expires = names::idempotency_expires(self.partition, kept_until, key.id);
-            self.garbage.responses.add(expires, store);
+            let has_place = Feature::Growth.is_in(self.state.cluster_version);
+            let place = has_place.then(|| self.partition.kind().place(&write.key));
+            self.index_response(kept_until, key.id, place, store);
             let response = Response {
                 written,
                 hash: Feature::WriteHash
@@ -262,6 +263,22 @@ impl StateMachine {
             response.save(name, store);
         }
         Ok((Ok(written), change.changed_keys))
+    }
+
+    /// Notes until when a response is kept, and the [place](crate::KeyspaceKind::place) to which its retries go.
+    pub(super) fn index_response(
+        &mut self,
+        until: Wall,
+        id: u128,
+        place: Option<u16>,
+        store: &mut impl Store,
+    ) {
+        let entry = names::idempotency_expires(self.partition, until, id);
+        self.garbage.responses.add(entry.clone(), store);
+        if let Some(place) = place {
+            save(store, ColumnFamily::Meta, entry, &place);
+        }
+        self.add_to_journal(|| RowKey::Response(until, id), store);
     }
 
     /// Applies an operation. Returns the new value of the key's counter, if the write changes it.

@@ -238,6 +238,8 @@ pub struct Idempotency {
     pub is_retry: bool,
     /// The hashes of a token that the application has chosen, and of its request. Unlike a call, it may succeed after it has failed.
     pub token: Option<(u128, u64)>,
+    /// The [place](crate::KeyspaceKind::place) of the first item. The response follows it when the keyspace grows.
+    pub place: u16,
 }
 
 impl Idempotency {
@@ -321,8 +323,8 @@ pub enum Effect {
     Expire(RecordKey),
     /// Replaces a definition by a later one.
     Define(Definition),
-    /// Keeps a response under an idempotency key for ten minutes, in this region.
-    Remember(u128, Bytes),
+    /// Keeps a response under an idempotency key for ten minutes, in this region. The number is [`Idempotency::place`].
+    Remember(u128, u16, Bytes),
     /// Replaces or deletes a row that no other region sees.
     Local(LocalKey, Option<Bytes>),
 }
@@ -352,7 +354,7 @@ impl Effect {
             Self::Item(key, item) => key.size() + item.as_ref().map_or(0, Bytes::len),
             Self::Expire(key) => key.size(),
             Self::Define(definition) => definition.description.len(),
-            Self::Remember(_, response) => response.len(),
+            Self::Remember(_, _, response) => response.len(),
             Self::Local(_, value) => value.as_ref().map_or(0, Bytes::len),
         }
     }

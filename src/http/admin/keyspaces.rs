@@ -1,17 +1,20 @@
-//! Lists, creates, changes and drops keyspaces.
+//! Lists, creates, changes, grows and drops keyspaces.
 
 use axum::body::Body;
 use axum::response::Response;
+use serde::Deserialize;
 use serde_json::Value;
 use sterna_wire::json::{KeyspaceList, KeyspaceSettings};
 
 use super::topology::answer;
 use crate::api::{Api, Caller, NodeHandle};
+use crate::console::growth_plan;
+use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
-use crate::node::MetadataChange;
-use crate::placement::{Keyspace, KeyspaceChange, KeyspaceOptions};
+use crate::node::{MetadataChange, TopologyChangeError};
+use crate::placement::{ChangeEntry, Keyspace, KeyspaceChange, KeyspaceOptions};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 
@@ -84,6 +87,74 @@ pub(crate) async fn remove<N: NodeHandle>(
     change(api, caller, name, KeyspaceChange::Drop).await
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Grow {
+    partitions: u16,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(crate) async fn grow<N: NodeHandle>(
+    http: &HttpApi<N>,
+    caller: &Caller,
+    name: &str,
+    body: Body,
+) -> Result<Response, Problem> {
+    let (api, limit) = (&http.api, BodyLimit::new(BODY_BYTES_MAX, "growth"));
+    let (
+        Grow {
+            partitions,
+            dry_run,
+        },
+        _,
+    ) = limit.read_json(body, &api.budget).await?;
+    let keyspace = api.keyspace(name)?;
+    // Refuses at once, even if the home region is the one that is away.
+    let begun = api.node.revision().begin_growth(
+        name,
+        partitions,
+        &api.node.absent_nodes(),
+        ChangeEntry::default(),
+    );
+    begun.map_err(TopologyChangeError::from)?;
+    if dry_run {
+        return Ok(json(&growth_plan(&http.console, keyspace).await));
+    }
+    apply(
+        api,
+        caller,
+        MetadataChange::Grow(name.to_owned(), partitions),
+    )
+    .await
+}
+
+pub(crate) async fn abort_growth<N: NodeHandle>(
+    api: &Api<N>,
+    caller: &Caller,
+    name: &str,
+) -> Result<Response, Problem> {
+    let count = api.partition_count(api.keyspace(name)?);
+    let Some(growth) = api
+        .node
+        .revision()
+        .growth
+        .clone()
+        .filter(|it| it.keyspace == name)
+    else {
+        return Err(Problem::new(
+            Code::BadTopology,
+            format!("keyspace `{name}` is not growing: its number of partitions is {count}"),
+        ));
+    };
+    apply(
+        api,
+        caller,
+        MetadataChange::AbortGrowth(growth.began, "on request"),
+    )
+    .await
+}
+
 async fn read_options<N: NodeHandle>(api: &Api<N>, body: Body) -> Result<KeyspaceOptions, Problem> {
     let limit = BodyLimit::new(BODY_BYTES_MAX, "keyspace");
     Ok(limit.read_json(body, &api.budget).await?.0)
@@ -98,8 +169,20 @@ async fn change<N: NodeHandle>(
     if !matches!(change, KeyspaceChange::Create(_)) {
         api.keyspace(name)?;
     }
+    apply(
+        api,
+        caller,
+        MetadataChange::Keyspace(name.to_owned(), change),
+    )
+    .await
+}
+
+async fn apply<N: NodeHandle>(
+    api: &Api<N>,
+    caller: &Caller,
+    change: MetadataChange,
+) -> Result<Response, Problem> {
     let by = caller.name().unwrap_or("somebody").to_owned();
-    let change = MetadataChange::Keyspace(name.to_owned(), change);
     let revision = api.node.change_metadata(change, by, false).await?;
-    Ok(answer(api, caller, &revision, None))
+    Ok(answer(api, caller, &revision))
 }

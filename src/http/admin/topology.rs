@@ -5,14 +5,14 @@ use axum::response::Response;
 use serde::Deserialize;
 use sterna_core::RegionId;
 use sterna_core::node::METADATA;
-use sterna_wire::json::TopologyState;
+use sterna_wire::json::{GrowthState, TopologyState};
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
 use crate::node::{ChangeProgress, MetadataChange, TopologyChangeError};
-use crate::placement::Revision;
+use crate::placement::{ChangeEntry, Revision};
 
 /// Enough for thousands of nodes.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -42,15 +42,28 @@ pub(crate) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Respon
     } else {
         api.node.change_progress().await
     };
-    answer(api, caller, &revision, progress)
+    let mut state = state(api, caller, &revision, progress);
+    if let Some(growth) = &mut state.growth {
+        growth.percent = api.node.copied_percent().await;
+    }
+    json(&state)
 }
 
+/// The answer to a change.
 pub(super) fn answer<N: NodeHandle>(
     api: &Api<N>,
     caller: &Caller,
     revision: &Revision,
-    progress: Option<ChangeProgress>,
 ) -> Response {
+    json(&state(api, caller, revision, None))
+}
+
+fn state<'a, N: NodeHandle>(
+    api: &Api<N>,
+    caller: &Caller,
+    revision: &'a Revision,
+    progress: Option<ChangeProgress>,
+) -> TopologyState<&'a [ChangeEntry]> {
     let (topology, view) = (api.node.topology(), api.node.view());
     let own_region = topology.region_of(api.node.node());
     let region = own_region.map_or(RegionId(0), |region| region.id);
@@ -61,7 +74,7 @@ pub(super) fn answer<N: NodeHandle>(
     let progress = progress
         .filter(|known| known.epoch == revision.epoch)
         .unwrap_or_default();
-    json(&TopologyState {
+    TopologyState {
         unsettled: progress.unsettled,
         waiting_for: progress.silent,
         caller: caller.name().map(str::to_owned),
@@ -80,7 +93,15 @@ pub(super) fn answer<N: NodeHandle>(
         settled: settled.map(ToString::to_string).collect(),
         history: &revision.history,
         cluster_version: revision.cluster_version,
-    })
+        growth: revision.growth.as_ref().map(|it| GrowthState {
+            keyspace: it.keyspace.clone(),
+            partitions: it.partitions,
+            is_closed: it.is_closed,
+            closings: it.closings,
+            percent: None,
+            waiting_for: api.node.absent_nodes(),
+        }),
+    }
 }
 
 pub(crate) async fn change<N: NodeHandle>(
@@ -109,7 +130,7 @@ pub(crate) async fn change<N: NodeHandle>(
         (None, None) => MetadataChange::Finish { epoch },
     };
     let revision = api.node.change_metadata(what, by, change.force).await?;
-    Ok(answer(api, caller, &revision, None))
+    Ok(answer(api, caller, &revision))
 }
 
 impl From<TopologyChangeError> for Problem {

@@ -202,8 +202,8 @@ impl<'a> ItemResult<'a> {
     ) -> Result<Self, Problem> {
         let mut result = Self::new(key.clone(), 404);
         let context = value.context.as_ref();
-        result.context =
-            context.and_then(|context| causal_context::encode(request.keyspace.id, key, context));
+        result.context = context
+            .and_then(|context| causal_context::encode(request.keyspace.first_id, key, context));
         let Some(first) = value.live.first() else {
             return Ok(result);
         };

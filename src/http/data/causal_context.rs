@@ -63,7 +63,7 @@ pub(super) fn decode(
             format!("values in {merge} keyspaces have no context: leave it out, or use If-Match");
         return Err(Problem::new(Code::BadContext, message));
     }
-    parse(keyspace.id, key, text).ok_or_else(|| {
+    parse(keyspace.first_id, key, text).ok_or_else(|| {
         Problem::new(
             Code::BadContext,
             "the context is damaged or of another key: send the Sterna-Context of the last read of this key, or none",

@@ -75,6 +75,10 @@ pub(crate) async fn read<N: NodeHandle>(
             }
             ("after", text) => {
                 query.position = decode(text, request.keyspace.id, partitions).ok_or_else(|| {
+                    if request.keyspace.has_grown() {
+                        let why = "`after` is not from this feed, perhaps from before the keyspace grew: begin again with `after=start`";
+                        return Problem::new(ErrorKind::PositionLost, why);
+                    }
                     if request.keyspace.generation.is_some() {
                         let why = "`after` is not from this feed, perhaps from a dropped keyspace of the same name: begin again with `after=start`";
                         return Problem::new(ErrorKind::PositionLost, why);

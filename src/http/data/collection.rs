@@ -41,7 +41,7 @@ async fn read<N: NodeHandle>(
     let (http, uri) = (key_request.http, &key_request.parts.uri);
     let request = key_request.context(READ_OPTIONS)?;
     let key = key_request.key()?;
-    let query = CollectionQuery::parse(uri, request.keyspace.id, &key, collection)?;
+    let query = CollectionQuery::parse(uri, request.keyspace.first_id, &key, collection)?;
     match (query, collection) {
         (CollectionQuery::Page(page), Collection::Set) => set::page(http, key, page, request).await,
         (CollectionQuery::Page(page), Collection::Map) => map::page(http, key, page, request).await,

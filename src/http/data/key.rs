@@ -146,8 +146,8 @@ async fn read<N: NodeHandle>(
         [first, ..] => value_response(http, first.clone(), etag)?,
     };
     let headers = response.headers_mut();
-    let token =
-        context.and_then(|context| causal_context::header(request.keyspace.id, &key, &context));
+    let token = context
+        .and_then(|context| causal_context::header(request.keyspace.first_id, &key, &context));
     if let Some(token) = token {
         headers.insert(CONTEXT.clone(), token);
     }

@@ -141,7 +141,7 @@ pub(super) async fn page<N: NodeHandle>(
     let next = page.next;
     let json = PageJson {
         fields: page.items.into_iter().map(field_json).collect(),
-        next: next.map(|element| encode_cursor(&element, request.keyspace.id, &key)),
+        next: next.map(|element| encode_cursor(&element, request.keyspace.first_id, &key)),
     };
     Ok(http.json(&json, &session))
 }

@@ -91,7 +91,7 @@ pub(super) async fn page<N: NodeHandle>(
     let next = page.next;
     let json = PageJson {
         members: page.items.into_iter().map(Blob).collect(),
-        next: next.map(|element| encode_cursor(&element, request.keyspace.id, &key)),
+        next: next.map(|element| encode_cursor(&element, request.keyspace.first_id, &key)),
     };
     Ok(http.json(&json, &session))
 }

@@ -11,7 +11,7 @@ use axum::http::{Method, Request, StatusCode};
 use axum::response::Response;
 use hyper::body::Body as _;
 use serde::Serialize;
-use sterna_tables::{Call, Error, ErrorKind, ITEM_BYTES_MAX, Operation, execute};
+use sterna_tables::{Call, Error, ErrorKind, ITEM_BYTES_MAX, Operation};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -210,12 +210,8 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             region: region_name(&api.topology, api.own_region),
             caller: caller.name().unwrap_or_default(),
         };
-        let (tables, start) = (api.tables(&request), Instant::now());
-        let reply = execute(
-            &tables.coordinator(headers::attempt(&parts.headers, &call)),
-            call,
-        )
-        .await;
+        let (attempt, start) = (headers::attempt(&parts.headers, &call), Instant::now());
+        let reply = api.execute_call(call, attempt, &request).await;
         api.metrics.observe(
             op_label(operation),
             outcome_label(reply.error),

@@ -48,6 +48,7 @@ fn privilege(route: &Route) -> Privilege {
         "/v1/topology"
         | "/v1/keyspaces"
         | "/v1/keyspaces/{keyspace}"
+        | "/v1/keyspaces/{keyspace}/growth"
         | "/v1/tokens"
         | "/v1/tokens/{token}"
         | "/v1/scrub"

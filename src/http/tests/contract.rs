@@ -207,6 +207,7 @@ async fn every_route_is_reached() {
             "/v1/topology" if method == "POST" => b"{\"epoch\":0,\"by\":\"ada\"}",
             "/v1/keyspaces" if method == "POST" => b"{\"name\":\"more\"}",
             "/v1/keyspaces/{keyspace}" if method == "POST" => b"{\"ttl_s\":\"1h\"}",
+            "/v1/keyspaces/{keyspace}/growth" if method == "POST" => b"{\"partitions\":64}",
             "/v1/tokens" if method == "POST" => {
                 b"{\"name\":\"shop\",\"token\":{\"hash\":\"\",\"permissions\":[\"read\"]}}"
             }

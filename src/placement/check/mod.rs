@@ -48,6 +48,7 @@ impl Topology {
             limits,
             has_value_limit: raw.limits.value_bytes_max.is_some(),
             drains_zones: true,
+            growth: None,
         })
     }
 }
@@ -242,6 +243,7 @@ fn keyspaces(
         let keyspace = Keyspace {
             id,
             name,
+            first_id: raw.first_id.map_or(id, KeyspaceId),
             generation: raw.generation,
             merge,
             is_strong,

@@ -3,6 +3,7 @@
 //! Both are edits of the topology's text, so the stored text alone says which keyspaces there are:
 //! - The first Redis keyspace is the *default* one, for clients that choose none. It stays first when a file has another order.
 //! - A keyspace that takes the name of a dropped one gets a `generation`, and with it a new id.
+//! - A keyspace that has grown keeps its `partitions` when a file has fewer, and has a `first_id`.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +65,7 @@ impl Topology {
 pub fn keep_keyspaces(file: &str, text: &str, present: &Topology) -> Result<String, TopologyError> {
     let text = without_units(file, text)?;
     let next = Topology::parse(file, &text)?;
+    let text = with_growths(text, &next, Some(present))?;
     let generation = |it: &Keyspace| {
         Ok::<_, TopologyError>(
             present
@@ -86,9 +88,40 @@ pub fn keep_keyspaces(file: &str, text: &str, present: &Topology) -> Result<Stri
 /// # Errors
 /// The text has a mistake.
 pub fn without_generations(text: &str) -> Result<String, TopologyError> {
-    with_generations(text.to_owned(), &Topology::parse("topology", text)?, |_| {
-        Ok(None)
-    })
+    let topology = Topology::parse("topology", text)?;
+    let text = with_growths(text.to_owned(), &topology, None)?;
+    with_generations(text, &topology, |_| Ok(None))
+}
+
+/// Keeps in the text of `topology` what growths have changed in `present`, and removes any other `first_id`.
+fn with_growths(
+    mut text: String,
+    topology: &Topology,
+    present: Option<&Topology>,
+) -> Result<String, TopologyError> {
+    for keyspace in &topology.keyspaces {
+        let grown = present
+            .and_then(|it| it.keyspace_named(&keyspace.name))
+            .filter(|it| it.has_grown());
+        if grown.is_some() || keyspace.has_grown() {
+            let count = keyspace
+                .own_partitions
+                .max(grown.and_then(|it| it.own_partitions));
+            let mut document = Document::parse(&text)?;
+            document.set(
+                &keyspace.name,
+                "partitions",
+                count.map(|it| i64::from(it).into()),
+            );
+            document.set(
+                &keyspace.name,
+                "first_id",
+                grown.map(|it| i64::from(it.first_id.0).into()),
+            );
+            text = document.to_string();
+        }
+    }
+    Ok(text)
 }
 
 /// Sets the generation of each keyspace in the text of `topology`.
@@ -199,7 +232,7 @@ impl Revision {
         }
         for (option, value) in &options {
             let converted = to_toml(value);
-            if matches!(option.as_str(), "name" | "generation")
+            if matches!(option.as_str(), "name" | "generation" | "first_id")
                 || converted.is_none() && !value.is_null()
             {
                 return Err(refuse(&format!(

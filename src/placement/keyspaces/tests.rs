@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
+use sterna_core::growth::Decision;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 
 use crate::keyspaces::UNDO_MAX_MS;
@@ -327,4 +328,48 @@ fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
     let error = command(&old, "shop", create(json!({"merge": "tables"}))).unwrap_err();
     assert!(error.to_string().contains("upgrade finish"), "{error}");
     assert_eq!(old.with_version(CLUSTER_VERSION), cluster);
+}
+
+#[test]
+fn a_stage_of_a_growth_ends_once_and_old_files_keep_the_result() {
+    let before = cluster();
+    for (count, why) in [(1, "more partitions"), (12, "power of two"), (8192, "4096")] {
+        let refusal = before
+            .begin_growth("redis", count, &[], at(0))
+            .unwrap_err()
+            .to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+    let advance =
+        |from: &Revision, decision| from.advance_growth(from.epoch, decision, at(0)).unwrap();
+    let closed = advance(
+        &before.begin_growth("redis", 4, &[], at(0)).unwrap(),
+        Decision::Close,
+    );
+    let mut again = closed.clone();
+    for _ in 1..5 {
+        again = advance(&advance(&again, Decision::Reopen), Decision::Close);
+        assert!(
+            again
+                .advance_growth(closed.epoch, Decision::Switch, at(0))
+                .is_err()
+        );
+    }
+    let aborted = advance(&again, Decision::Reopen);
+    assert_eq!((&aborted.growth, &aborted.text), (&None, &before.text));
+
+    let grown = advance(&closed, Decision::Switch);
+    assert!(grown.abort_growth(1, "too late", at(0)).is_err());
+    for file in [FILE.clone(), without_generations(&grown.text).unwrap()] {
+        let next = grown
+            .change("f", &(file + PAGES), at(0), |_| true)
+            .unwrap()
+            .topology()
+            .unwrap();
+        let keyspace = next.keyspace_named("redis").unwrap();
+        assert_eq!(
+            (keyspace.id, keyspace.first_id),
+            (id(&grown, "redis"), id(&before, "redis"))
+        );
+    }
 }

@@ -32,6 +32,8 @@ const INFO_TIMEOUT: Duration = Duration::from_millis(300);
 const KEYS_BYTES_MAX: usize = 256 << 20;
 /// The width of a `SCAN` cursor. With several partitions, the upper bits hold the partition number.
 const CURSOR_BITS: u32 = 52;
+/// In a keyspace that has grown, a cursor has one more bit, and this many of the others hold the logarithm of the partition count.
+const TAG_BITS: u32 = 4;
 /// The maximum number of partitions that one `SCAN` visits.
 const SCANNED_PARTITIONS_MAX: usize = 64;
 /// A reply to `SCAN` of this size does not continue in the next partition, whatever `COUNT` says.
@@ -63,13 +65,11 @@ impl AllKeysCommand {
         let may = |command: &[Bytes]| is_allowed(&state.caller.command_access(), command);
         match (name, command.get(1..)?) {
             (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
-            (b"scan", [cursor, options @ ..]) if !state.slots.is_unsharded() && may(command) => {
+            (b"scan", [cursor, options @ ..]) if may(command) => {
                 let cursor = std::str::from_utf8(cursor).ok()?.parse().ok()?;
                 Some(Self::Scan(cursor, options.to_vec()))
             }
-            (b"randomkey", []) if !state.slots.is_unsharded() && may(command) => {
-                Some(Self::RandomKey)
-            }
+            (b"randomkey", []) if may(command) => Some(Self::RandomKey),
             (b"dbsize", []) if can_count(state, api) => Some(Self::DbSize),
             (b"info", _) if limits::refusal("info", command).is_some() => None,
             (b"info", sections)
@@ -191,8 +191,23 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     }
 
     /// `SCAN`. A short page continues in the next partition, so that a small keyspace takes one call.
-    async fn scan(&mut self, cursor: u64, options: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
-        let partition_bits = self.state.slots.count.ilog2();
+    async fn scan(
+        &mut self,
+        mut cursor: u64,
+        options: &[Bytes],
+        api: &Api<N>,
+    ) -> Result<Reply, Error> {
+        let mut partition_bits = self.state.slots.count.ilog2();
+        let mut tag = 0;
+        if api.redis_keyspace(&self.state.caller)?.has_grown() {
+            // With a cursor from before the growth, the scan begins again. It may return keys twice, but must miss none.
+            let position_bits = CURSOR_BITS - TAG_BITS;
+            tag = 1 << CURSOR_BITS | u64::from(partition_bits) << position_bits;
+            cursor = Some(cursor ^ tag)
+                .filter(|it| it >> position_bits == 0)
+                .unwrap_or(0);
+            partition_bits += TAG_BITS;
+        }
         let inner_bits = CURSOR_BITS - partition_bits;
         let start = |partition: u16| u64::from(partition) << inner_bits;
         let mut pairs = options.as_chunks().0.iter();
@@ -207,7 +222,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let is_full = keys.len() >= count.unwrap_or(10)
                 || keys.iter().map(Reply::size).sum::<usize>() >= SCAN_BYTES_FULL;
             if scanned == SCANNED_PARTITIONS_MAX || scanned > 0 && is_full {
-                return Ok(reply(start(partition), keys));
+                return Ok(reply(tag + start(partition), keys));
             }
             let first = cursor.saturating_sub(start(partition));
             let mut from = first << partition_bits;
@@ -222,7 +237,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 }
                 // The client's cursor is coarser, and must advance, too.
                 if next >> partition_bits > first {
-                    return Ok(reply(start(partition) + (next >> partition_bits), keys));
+                    return Ok(reply(
+                        tag + start(partition) + (next >> partition_bits),
+                        keys,
+                    ));
                 }
                 from = next;
             }
@@ -259,7 +277,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             loop {
                 let (page, next) = match api.count_keys(partition, from, &request).await {
                     Err(why) if is_retryable(&why) && served_at.elapsed() < RETRY_TIMEOUT => {
-                        if self.pause(api).await {
+                        if !api.has_switched(request.keyspace) && self.pause(api).await {
                             continue;
                         }
                         return Err(why);

@@ -1,11 +1,11 @@
 //! `AUTH` and `HELLO`: the password is an access token, and the user name may choose a keyspace.
 
 use bytes::Bytes;
-use sterna_core::KeyspaceId;
 use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Error, ErrorKind, NodeHandle, Privilege};
+use crate::placement::Keyspace;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{api_error, error, failure, is_retryable};
 
@@ -103,7 +103,7 @@ impl ClientState {
         };
         self.caller = found.unwrap_or_else(|why| Caller::Unauthenticated(Box::new(why)));
         let keyspace = api.find_redis_keyspace(&self.caller);
-        self.last_keyspace = keyspace.map(|it| it.id).or(self.last_keyspace);
+        self.last_keyspace = keyspace.map(|it| it.first_id).or(self.last_keyspace);
         let first = keyspace.map(|it| it.partition(0));
         self.slots = Slots::new(first, self.slots.port, self.record.id);
         if keyspace.is_some_and(|it| it.splits_transactions) {
@@ -112,15 +112,15 @@ impl ClientState {
     }
 
     /// The client's keyspace, if the client has this permission in it.
-    pub(super) fn keyspace_for<N: NodeHandle>(
+    pub(super) fn keyspace_for<'a, N: NodeHandle>(
         &self,
         privilege: Privilege,
-        api: &Api<N>,
-    ) -> Result<KeyspaceId, Reply> {
+        api: &'a Api<N>,
+    ) -> Result<&'a Keyspace, Reply> {
         let refusal = |why| api_error(&why);
         let keyspace = api.redis_keyspace(&self.caller).map_err(refusal)?;
         let checked = self.caller.check(privilege, Some(&keyspace.name));
-        checked.map(|()| keyspace.id).map_err(refusal)
+        checked.map(|()| keyspace).map_err(refusal)
     }
 
     pub(super) fn hello<N: NodeHandle>(&mut self, arguments: &[Bytes], api: &Api<N>) -> Reply {

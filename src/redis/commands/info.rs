@@ -98,7 +98,10 @@ impl<N: NodeHandle> RedisServer<N> {
                 add("redis_mode", &port.mode());
                 add("server_name", &"sterna");
                 add("sterna_version", &env!("CARGO_PKG_VERSION"));
-                add("sterna_keyspace_id", &keyspace.map_or(0, |it| it.id.0));
+                add(
+                    "sterna_keyspace_id",
+                    &keyspace.map_or(0, |it| it.first_id.0),
+                );
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());
@@ -185,8 +188,8 @@ impl<N: NodeHandle> RedisServer<N> {
                         TopicKind::Pattern,
                         TopicKind::ShardChannel,
                     ];
-                    redis.topics(it.id, || {
-                        kinds.map(|kind| api.node.topics(it.id, kind, None).len())
+                    redis.topics(it.first_id, || {
+                        kinds.map(|kind| api.node.topics(it.first_id, kind, None).len())
                     })
                 });
                 add("pubsub_channels", &channels);

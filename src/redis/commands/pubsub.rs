@@ -274,7 +274,7 @@ impl ClientState {
         privilege: Privilege,
         api: &Api<N>,
     ) -> Result<KeyspaceId, Reply> {
-        let keyspace = self.keyspace_for(privilege, api)?;
+        let keyspace = self.keyspace_for(privilege, api)?.first_id;
         // On these channels, each message is checked by the key that it is about.
         let is_about_keys =
             |topic: &Bytes| topic.starts_with(NOTIFICATIONS) || topic == INVALIDATIONS;

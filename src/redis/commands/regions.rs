@@ -156,6 +156,8 @@ async fn catch_up<N: NodeHandle>(
     caller: &Caller,
     api: &Api<N>,
 ) -> Result<Session, Error> {
+    let refreshed = api.refreshed();
+    let api = refreshed.as_ref().unwrap_or(api);
     let mut request = request_context(api, caller, wait)?;
     request.session = session.clone();
     api.catch_up(request).await

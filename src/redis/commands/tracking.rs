@@ -85,7 +85,7 @@ impl ClientState {
                 "ERR CLIENT TRACKING is available after `sterna upgrade finish`",
             ));
         }
-        let keyspace = self.keyspace_for(Privilege::Read, api)?;
+        let keyspace = self.keyspace_for(Privilege::Read, api)?.id;
         check_change(self.tracking.as_ref(), options.mode, &prefixes)?;
         if options.mode == Mode::Broadcast && prefixes.is_empty() {
             prefixes.push(&[]);
@@ -185,8 +185,8 @@ impl ClientState {
         }
     }
 
-    /// After a login with another token, which may see other keys: the client must drop its cache.
-    pub(super) fn restart_tracking<N: NodeHandle>(&mut self, api: &Api<N>) {
+    /// After a login with another token, which may see other keys, or after a growth: the client must drop its cache.
+    pub(crate) fn restart_tracking<N: NodeHandle>(&mut self, api: &Api<N>) {
         let Some(tracking) = &mut self.tracking else {
             return;
         };

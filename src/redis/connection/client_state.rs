@@ -40,7 +40,7 @@ pub(crate) struct ClientState {
     pub(crate) client: Client,
     pub(crate) caller: Caller,
     pub(crate) login: Login,
-    /// The client's keyspace, even after that was dropped.
+    /// The first id of the client's keyspace, even after that was dropped.
     pub(crate) last_keyspace: Option<sterna_core::KeyspaceId>,
     /// The RESP version, 2 or 3.
     pub(crate) protocol: u8,
@@ -176,10 +176,7 @@ impl ClientState {
             _ if name == b"client" && command.get(1).is_some_and(is_caching) => {
                 PipelinePosition::Any
             }
-            _ if matches!(name, b"keys" | b"dbsize" | b"info") => {
-                PipelinePosition::BeforeStatements
-            }
-            _ if matches!(name, b"scan" | b"randomkey") && !self.slots.is_unsharded() => {
+            _ if matches!(name, b"keys" | b"scan" | b"randomkey" | b"dbsize" | b"info") => {
                 PipelinePosition::BeforeStatements
             }
             Some(local) => local.position,
@@ -420,7 +417,7 @@ impl ClientState {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return self.reply(&error(text), pipeline);
         }
-        if !self.slots.allows_transaction(&statement) {
+        if self.slots.count > 1 && !self.slots.suits_partitions(&statement) {
             return self.reply(&error(CROSS_SLOT), pipeline);
         }
         if let Some(database) = statement

@@ -87,6 +87,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// Delivers the pending invalidations.
     pub(super) async fn invalidate(&mut self, api: &Api<N>) -> Result<(), Disconnect> {
         let mut out = BytesMut::new();
+        if let (Some(tracking), Some(first)) = (&self.state.tracking, self.state.slots.partition(0))
+            && tracking.tracker.keyspace() != first.keyspace
+        {
+            self.state.restart_tracking(api);
+        }
         if let Some(tracking) = &self.state.tracking {
             let (mut stale, redirect) =
                 (tracking.tracker.inbox().take(), tracking.options.redirect);

@@ -335,7 +335,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         let mut replies = match &pipeline.last_kind {
             StatementKind::AllKeys(command) => {
                 let reply = Box::pin(self.run_on_all_keys(command, api)).await;
-                vec![reply.unwrap_or_else(|why| self.error_reply(&why, api))]
+                // Pages from before and after a growth do not fit together. Without a reply, the command runs again.
+                let has_grown = self.server.grown_api(api, &self.state.caller).is_some();
+                Vec::from_iter(
+                    (!has_grown).then(|| reply.unwrap_or_else(|why| self.error_reply(&why, api))),
+                )
             }
             StatementKind::Distributed(kind) => {
                 // The command may need no other node, and then never waits.

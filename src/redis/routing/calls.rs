@@ -76,17 +76,30 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         blocked: Option<BlockedGuard<'_>>,
         api: &Api<N>,
     ) -> Vec<Reply> {
-        let keyspace = self.state.slots.partition(0).map(|it| it.keyspace);
+        let keyspace = api
+            .find_redis_keyspace(&self.state.caller)
+            .map(|it| it.first_id);
         let scripts = &*self.server.scripts(keyspace, &api.node);
         // A client whose input buffer is full counts as disconnected, because a real disconnect would go unnoticed.
         let mut is_connected = !self.input.is_disconnected;
         loop {
+            let grown = self.server.grown_api(api, &self.state.caller);
+            if let Some(grown) = &grown {
+                self.state.authenticate(grown);
+                call.follow(self.state.slots);
+            }
+            let api = grown.as_deref().unwrap_or(api);
             let context = DispatchContext {
                 unblock_reply: blocked.as_ref().and_then(|it| it.reply(is_connected)),
                 ..self.dispatch_context(api)
             };
             let action = self.dispatcher.next(&mut call, &context, scripts);
             self.reserve_buffered_replies(api);
+            // Each attempt counts, because a command may block for hours.
+            if let (Action::Send(_), Some(keyspace)) = (&action, keyspace) {
+                call.cross_slot_commands()
+                    .for_each(|name| api.metrics.redis.on_cross_slot(keyspace, name));
+            }
             let results = match action {
                 Action::Reply(replies) => return replies,
                 Action::Pause => {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use sterna_core::KeyspaceKind;
 use sterna_core::tables::{
     Action, ActionResult, Idempotency, ItemKey, Returns, TableData, TableOutcome, TableRead,
     TableRef, TableTask,
@@ -62,6 +63,9 @@ impl Coordinator<'_> {
             request,
             is_retry,
             token,
+            place: actions.first().map_or(0, |it| {
+                KeyspaceKind::Tables.place(&it.key.record(&it.table).key)
+            }),
         };
         let of = |action: &Action| self.partition_of(&action.table, &action.key);
         let partition = actions.first().map_or(0, of);

@@ -150,7 +150,7 @@ impl<'a> Overlay<'a> {
                     drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))));
                 }
                 Effect::Local(key, value) => drop(locals.insert(key, (self.round, value))),
-                Effect::Remember(id, response) => {
+                Effect::Remember(id, _, response) => {
                     drop(responses.insert(id, (self.round, response)));
                 }
             }

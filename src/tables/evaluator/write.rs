@@ -63,7 +63,11 @@ pub(super) fn remember(idempotency: Idempotency, outcome: &TableOutcome) -> Opti
         return None;
     };
     let hash = idempotency.token.map_or(0, |(_, hash)| hash);
-    Some(Effect::Remember(id, encode(&(hash, outcome))))
+    Some(Effect::Remember(
+        id,
+        idempotency.place,
+        encode(&(hash, outcome)),
+    ))
 }
 
 /// Evaluates actions. They have effects only if all are possible.

@@ -4,6 +4,7 @@ mod cluster_version;
 mod evaluation;
 mod eviction;
 mod group;
+mod growth;
 mod log;
 mod queries;
 mod reads;
@@ -456,13 +457,20 @@ impl Replica {
 
     /// Queues a write, or starts a linearizable read. Returns the request if this replica does not lead.
     fn execute(&mut self, mut pending: Pending, step: &mut StepContext<'_>) -> Option<Pending> {
-        let Some(raft) = self.raft.as_mut().filter(|raft| raft.is_leader()) else {
+        if !self.is_leader() {
             return Some(pending);
-        };
-        let task = pending.request.operation.table_task();
-        let ends_transaction =
-            task.is_some_and(|it| it.ends_transaction(self.applied.has_transactions));
-        if pending.is_write() && step.layout().is_closing(self.partition) && !ends_transaction {
+        }
+        let has_transactions = self.applied.has_transactions;
+        if let Some(refusal) =
+            pending.refusal_if_closed(self.partition, step.layout(), has_transactions)
+        {
+            pending.reply(refusal, &mut step.services.outputs);
+            return None;
+        }
+        if pending.is_write()
+            && step.layout().is_closing(self.partition)
+            && !pending.ends_transaction(has_transactions)
+        {
             // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
             let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
             pending.reply(refusal, &mut step.services.outputs);
@@ -487,11 +495,21 @@ impl Replica {
             self.writes.push(pending);
             return None;
         }
-        let Ok(read) = raft.read() else {
+        let mut after = 0;
+        if let Operation::Growth(_, request) = &pending.request.operation {
+            match self.prepare_growth(request, step.context) {
+                Ok(index) => after = index,
+                Err(cause) => {
+                    pending.fail(cause, &mut step.services.outputs);
+                    return None;
+                }
+            }
+        }
+        let Some(Ok(read)) = self.raft.as_mut().map(Raft::read) else {
             return Some(pending);
         };
         let now = Wall(step.timestamp().micros);
-        self.reads.push(read, now, pending);
+        self.reads.push(read, after, now, pending);
         None
     }
 
@@ -636,7 +654,7 @@ impl Replica {
     fn has_writes(&self) -> bool {
         let term = self.raft.as_ref().map_or(0, Raft::term);
         self.writes.are_open()
-            || self.evaluations.are_open()
+            || self.evaluations.may_write()
             || self.region_waits.has_writes()
             || self.applied.has_transactions
             || self.applied.state.last_applied.term != term
@@ -694,7 +712,7 @@ impl Replica {
 
     /// Answers confirmed rounds, and starts the next one.
     fn evaluate(&mut self, step: &mut StepContext<'_>) {
-        if !self.partition.is_evaluated() {
+        if !self.partition.is_evaluated() || step.layout().is_copy(self.partition) {
             return;
         }
         self.serve_trackers(step);
@@ -850,6 +868,7 @@ impl Replica {
             step.services.settled.partitions.insert(self.partition);
         }
         self.raise_version(step.context);
+        self.end_journal(step.context);
         if let Some(raft) = &self.raft {
             self.log_marks.follow(step.clocks.time, raft.last().index);
         }

@@ -1,6 +1,6 @@
 //! Linearizable reads on the leader of a partition, until the group has confirmed that it still leads (ReadIndex).
 
-use sterna_consensus::{PendingRead, Raft, ReadState};
+use sterna_consensus::{LogIndex, PendingRead, Raft, ReadState};
 
 use crate::node::pending::Pending;
 use crate::state::State;
@@ -9,6 +9,8 @@ use crate::{Time, Timestamp, Wall};
 #[derive(Debug)]
 struct Read {
     id: PendingRead,
+    /// The read also waits until this log entry is applied.
+    after: LogIndex,
     /// Values that had expired by then are hidden.
     started_at: Wall,
     pending: Pending,
@@ -18,9 +20,16 @@ struct Read {
 pub(super) struct Reads(Vec<Read>);
 
 impl Reads {
-    pub(super) fn push(&mut self, id: PendingRead, started_at: Wall, pending: Pending) {
+    pub(super) fn push(
+        &mut self,
+        id: PendingRead,
+        after: LogIndex,
+        started_at: Wall,
+        pending: Pending,
+    ) {
         self.0.push(Read {
             id,
+            after,
             started_at,
             pending,
         });
@@ -43,8 +52,7 @@ impl Reads {
     pub(super) fn take_confirmed(&mut self, raft: &Raft, applied: &State) -> Vec<(Wall, Pending)> {
         let is_ready = |read: &mut Read| {
             let index = applied.last_applied.index;
-            let is_confirmed =
-                matches!(raft.read_state(&read.id), ReadState::ReadAt(needed) if needed <= index);
+            let is_confirmed = matches!(raft.read_state(&read.id), ReadState::ReadAt(needed) if needed.max(read.after) <= index);
             is_confirmed && read.pending.min_closed_timestamp() <= applied.closed_timestamp
         };
         let ready = self.0.extract_if(.., is_ready);

@@ -155,6 +155,8 @@ impl Cluster {
             nodes: nodes.iter().map(|node| (*node, US)).collect(),
             partitions: 1,
             keyspaces: BTreeMap::from([(PARTITION.keyspace, keyspace)]),
+            growth: None,
+            first_ids: BTreeMap::new(),
             limits: RequestLimits {
                 key_bytes_max: 100,
                 value_bytes_max: 1 << 20,

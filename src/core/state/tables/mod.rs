@@ -102,10 +102,9 @@ impl StateMachine {
                     Record::Latest(version),
                 )
             }
-            Effect::Remember(id, response) => {
+            Effect::Remember(id, place, response) => {
                 let until = Wall(change.timestamp.micros.saturating_add(RESPONSE_MICROS));
-                let expires = names::idempotency_expires(self.partition, until, *id);
-                self.garbage.responses.add(expires, store);
+                self.index_response(until, *id, Some(*place), store);
                 save(
                     store,
                     ColumnFamily::Meta,

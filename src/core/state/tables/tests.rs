@@ -1,4 +1,4 @@
-//! The formats of tables, their scrub, and merges. The region simulator tests the rest.
+//! The formats of tables, their scrub, merges and copies. The region simulator tests the rest.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +7,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 
-use crate::state::{audit, names, read_record};
+use crate::growth::{GrowthData, GrowthRequest, PageQuery};
+use crate::state::{audit, growth, names, read_record};
 use crate::tables::{
     ActionResult, Definition, Effect, IndexKey, ItemKey, KeyAttribute, Schema, TableOutcome,
     TableRef, TableVersion,
@@ -162,7 +163,7 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
         ActionResult::Invalid("why".to_owned()),
     ];
     let remember = |id, outcome: TableOutcome| {
-        Effect::Remember(id, codec::encode(1, &(9_u64, outcome)).unwrap().into())
+        Effect::Remember(id, 5, codec::encode(1, &(9_u64, outcome)).unwrap().into())
     };
     let log = [
         define(1),
@@ -178,6 +179,10 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
         ]),
         define(TableVersion::DROPPING),
         Command::Sweep,
+        Command::Journal {
+            epoch: 1,
+            after: Some(0),
+        },
         define(TableVersion::DROPPED),
     ];
     let (mut replica, mut text, mut before) = (
@@ -188,7 +193,7 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
     for command in log {
         let entry = codec::encode(1, &command).unwrap();
         replica.apply(&codec::decode(1, &entry).unwrap());
-        let after = replica.rows(b"ADEITUX");
+        let after = replica.rows(b"ADEIJTUX");
         writeln!(text, "{}", hex(&entry)).unwrap();
         for name in before.keys().filter(|name| !after.contains_key(*name)) {
             writeln!(text, "  - {}", hex(name)).unwrap();
@@ -260,4 +265,73 @@ fn anti_entropy_removes_a_tombstone_of_a_dropped_table_that_the_other_region_ign
     other.repair_from(&one, key(0));
     one.repair_from(&other, key(0));
     assert_eq!(one.rows(b""), other.rows(b""));
+}
+
+impl Replica {
+    /// The next page for a child that takes all rows.
+    fn page_for(&self, child: &Self) -> Command {
+        let from = growth::progress(PARTITION, &child.store).unwrap().position;
+        let export = GrowthRequest::Export(PageQuery {
+            stage: 1,
+            from,
+            share_bytes: 200,
+        });
+        let Ok(GrowthData::Page(Some(page))) =
+            growth::answer(PARTITION, 1, export, Wall(NOW), &self.store)
+        else {
+            panic!("no page");
+        };
+        Command::Import(page)
+    }
+}
+
+#[test]
+fn a_copy_ends_with_the_rows_of_its_parent_although_pages_come_late_and_twice() {
+    let (mut parent, mut child, mut sent) = (Replica::new(1), Replica::new(1), Vec::new());
+    let remember = |text: &'static str| vec![Effect::Remember(1, 5, text.into())];
+    let later = |effects| Command::Write {
+        clock: Timestamp::at(Wall(NOW + 3_600_000_000)),
+        rules: Rules::default(),
+        writes: vec![Write::new(Bytes::new(), WriteOp::Tables(effects))],
+    };
+    for command in [
+        define(2),
+        put_items(20),
+        Command::Journal {
+            epoch: 1,
+            after: Some(0),
+        },
+    ] {
+        parent.apply(&command);
+    }
+    let changes = [
+        write(remember("first")),
+        put_items(2),
+        later(vec![Effect::Item(key(0), None)]),
+        Command::Sweep,
+        later(remember("reused")),
+    ];
+    for command in changes
+        .into_iter()
+        .chain(std::iter::repeat_n(Command::Sweep, 30))
+    {
+        parent.apply(&command);
+        sent.push(parent.page_for(&child));
+        sent.iter().rev().for_each(|page| child.apply(page));
+    }
+    assert_eq!(child.rows(b"ADEITUX"), parent.rows(b"ADEITUX"));
+    child.apply(&later(vec![Effect::Item(key(19), None)]));
+    let switched = child.rows(b"X");
+    sent.iter().for_each(|page| child.apply(page));
+    assert_eq!(child.rows(b"X"), switched);
+    assert_eq!(child.machine.state().origin.unwrap().incarnation, 2);
+    parent.apply(&Command::Journal {
+        epoch: 2,
+        after: None,
+    });
+    assert_eq!(
+        parent.rows(b"J").len(),
+        parent.rows(b"").len() + 1,
+        "only the extent stays"
+    );
 }

@@ -97,6 +97,8 @@ impl Nodes {
             nodes: (0..regions).map(|id| (NodeId(id), RegionId(id))).collect(),
             partitions: 1,
             keyspaces: BTreeMap::from([(SIZED.keyspace, keyspace)]),
+            growth: None,
+            first_ids: BTreeMap::new(),
             limits: RequestLimits {
                 key_bytes_max: 100,
                 value_bytes_max: 1 << 20,

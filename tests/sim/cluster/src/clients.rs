@@ -8,12 +8,12 @@ use sterna_core::node::{Input, RequestId};
 use sterna_core::{
     Condition, Consistency, Data, Denied, Duration, Element, Etag, Feature, FeedAnswer,
     FeedPosition, FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome,
-    ReadWhat, Refusal, RegionId, Request, Session, Time, Token, VisibleValue, WhenBehind, Write,
-    WriteOp,
+    ReadWhat, Refusal, RegionId, Request, Session, Time, Token, Unavailable, VisibleValue,
+    WhenBehind, Write, WriteOp,
 };
 use sterna_test_support::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
 
-use crate::layout::{CACHE, KEYSPACE, TABLES, TASKS, partition_count, partitions_of};
+use crate::layout::{CACHE, KEYSPACE, TABLES, TASKS, partitions_of};
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
 use crate::strong::{self, Strong};
 use crate::{cache, tasks};
@@ -106,7 +106,7 @@ impl Simulation {
         if self.regions.is_absent(region) {
             return Ok(());
         }
-        if self.layout.keyspaces.contains_key(&TABLES) && self.rng.bool() {
+        if !partitions_of(&self.layout, TABLES).is_empty() && self.rng.bool() {
             return self.call_tables(id, self.clients.must_succeed);
         }
         let key = self.rng.choice(keys()).unwrap_or_default();
@@ -116,12 +116,13 @@ impl Simulation {
             return self.send_to(id, request_id, (KEYSPACE, strong::take_lock()), None);
         }
         // The cache has room for one write at a time, so its backlog grows for as long as clients write.
-        let has_cache = self.layout.keyspaces.contains_key(&CACHE) && !self.clients.is_overtime;
+        let has_cache = !partitions_of(&self.layout, CACHE).is_empty() && !self.clients.is_overtime;
         if has_cache && self.rng.u8(0..3) == 0 {
-            let operation = cache::draw(&mut self.rng, partition_count(&self.layout, CACHE));
+            let count = self.final_count(CACHE);
+            let operation = cache::draw(&mut self.rng, count);
             return self.send_to(id, request_id, (CACHE, operation), None);
         }
-        let count = partition_count(&self.layout, TASKS);
+        let count = self.final_count(TASKS);
         if self.rng.u8(0..4) < if count > 1 { 2 } else { 1 } {
             let operation = self.draw_for_tasks(request_id, count);
             return self.send_to(id, request_id, (TASKS, operation), None);
@@ -186,9 +187,15 @@ impl Simulation {
         let number = if count > 1 { self.rng.u16(..count) } else { 0 };
         let batch = tasks::draw(&mut self.rng, request_id.0, &tasks::keys(number, count));
         if request_id.0.is_multiple_of(8) {
+            // A parent has the keys of all its children.
+            let prefix = self
+                .growths
+                .concern(TASKS)
+                .then(|| format!("{{{}}}", tasks::tag(number, count)));
+            let query = everything(prefix.unwrap_or_default().into());
             match number {
-                0 => Operation::FeedWithKeyExpiry(everything(Bytes::new())),
-                _ => Operation::SlotFeed(number, everything(Bytes::new())),
+                0 => Operation::FeedWithKeyExpiry(query),
+                _ => Operation::SlotFeed(number, query),
             }
         } else if count > 1
             || Feature::Tasks.is_in(self.layout.cluster_version) && self.rng.u8(0..4) > 0
@@ -201,7 +208,7 @@ impl Simulation {
 
     /// The number of the partition with a value or counter.
     fn partition_number(&self, key: &Bytes) -> u16 {
-        Token::of(key).partition_index(partition_count(&self.layout, KEYSPACE))
+        Token::of(key).partition_index(self.final_count(KEYSPACE))
     }
 
     fn send_to(
@@ -243,6 +250,7 @@ impl Simulation {
                 must_succeed: self.clients.must_succeed && !self.regions.is_changing(region),
             },
         );
+        let request = self.addressed(id, request)?;
         let timeout = if self.strong.is_some() { 3 } else { 1 } * SECOND;
         let deadline = Time(self.now - BEGIN + timeout);
         self.input(
@@ -263,6 +271,12 @@ impl Simulation {
         outcome: &Outcome,
     ) -> SimResult {
         match self.clients.requests.remove(&(id, request_id)) {
+            Some(pending)
+                if *outcome == Outcome::Refused(Refusal::NoKeyspace)
+                    && self.growths.concern(pending.request.keyspace) =>
+            {
+                self.check_outcome(id, &pending, &Outcome::Unavailable(Unavailable::Growing))
+            }
             Some(pending) => self.check_outcome(id, &pending, outcome),
             None => Err("a request was answered twice".to_owned()),
         }
@@ -288,6 +302,7 @@ impl Simulation {
             began: pending.began,
             ended: self.now,
         };
+        let count = self.final_count(TASKS);
         let history = &mut self.clients.history;
         let number = tasks::partition(operation);
         let name = match (operation, outcome) {
@@ -431,7 +446,7 @@ impl Simulation {
                 Operation::FeedWithKeyExpiry(_) | Operation::SlotFeed(..),
                 Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
             ) => {
-                let keys = tasks::keys(number, partition_count(&self.layout, TASKS));
+                let keys = tasks::keys(number, count);
                 let value = tasks::fed_value(page, &keys)?;
                 history.on_add(span, &tasks::name(number), 0, Some(value))?;
                 "read"
@@ -470,7 +485,12 @@ impl Simulation {
             let holder = partition
                 .and_then(|partition| self.holder(partition))
                 .ok_or("no replica has the key")?;
-            let value = sterna_core::state::counter(KEYSPACE, &key, Element::Counter, &holder.disk);
+            let value = sterna_core::state::counter(
+                self.layout.current_id(KEYSPACE),
+                &key,
+                Element::Counter,
+                &holder.disk,
+            );
             let value = value.map_err(|error| error.to_string())?.unwrap_or(0);
             self.clients.history.check_counter(&key, value)?;
         }

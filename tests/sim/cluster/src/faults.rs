@@ -126,6 +126,10 @@ impl Faults {
         }
     }
 
+    pub(crate) fn are_on(&self) -> bool {
+        self.next_at < u64::MAX
+    }
+
     /// Starts no more faults.
     pub(crate) fn stop(&mut self) {
         self.next_at = u64::MAX;
@@ -231,11 +235,13 @@ impl Simulation {
         neighbours.retain(|node| self.region_of(*node) == region);
         others.retain(|node| self.region_of(*node) == other_region);
         let is_up = self.is_awake(id);
-        if self.inject_strong_fault(region)? {
+        if !self.awaits_switch() && self.inject_strong_fault(region)? {
             return Ok(());
         }
         let what = match fault {
-            Fault::Move | Fault::RemoveRegion if !self.are_founded() => return Ok(()),
+            Fault::Move | Fault::RemoveRegion if !self.are_founded() || self.awaits_switch() => {
+                return Ok(());
+            }
             Fault::Wipe | Fault::SetAside if !self.may_lose_disks() => return Ok(()),
             Fault::Crash if is_up => {
                 self.crash(id)?;

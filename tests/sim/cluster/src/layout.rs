@@ -96,6 +96,8 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         region: RegionId(1),
         partitions,
         keyspaces: usual.into_iter().chain(cache).collect(),
+        growth: None,
+        first_ids: BTreeMap::new(),
         limits: RequestLimits {
             key_bytes_max: 100,
             value_bytes_max: 1_000,
@@ -109,15 +111,17 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     }
 }
 
-/// The partitions that clients use.
+/// The partitions that clients use, and those of a copy.
 pub(crate) fn partitions(layout: &Layout) -> impl Iterator<Item = PartitionId> + use<> {
-    let all =
-        [KEYSPACE, TASKS, QUEUES, CACHE, TABLES].map(|keyspace| partitions_of(layout, keyspace));
-    all.into_iter().flatten()
+    let all = [KEYSPACE, TASKS, QUEUES, CACHE, TABLES]
+        .into_iter()
+        .chain(layout.growth.map(|it| it.copy));
+    Vec::from_iter(all.flat_map(|keyspace| partitions_of(layout, keyspace))).into_iter()
 }
 
 /// The partitions of a keyspace, by their numbers.
-pub(crate) fn partitions_of(layout: &Layout, keyspace: KeyspaceId) -> Vec<PartitionId> {
+pub(crate) fn partitions_of(layout: &Layout, first_id: KeyspaceId) -> Vec<PartitionId> {
+    let keyspace = layout.current_id(first_id);
     let placed = layout.keyspaces.get(&keyspace).into_iter();
     let indexes = placed.flat_map(|placed| placed.replicas.keys());
     indexes
@@ -126,8 +130,8 @@ pub(crate) fn partitions_of(layout: &Layout, keyspace: KeyspaceId) -> Vec<Partit
 }
 
 /// How many partitions a keyspace has.
-pub(crate) fn partition_count(layout: &Layout, keyspace: KeyspaceId) -> u16 {
-    let placed = layout.keyspaces.get(&keyspace);
+pub(crate) fn partition_count(layout: &Layout, first_id: KeyspaceId) -> u16 {
+    let placed = layout.keyspaces.get(&layout.current_id(first_id));
     let count = placed.and_then(|placed| u16::try_from(placed.replicas.len()).ok());
     count.unwrap_or(1)
 }

@@ -5,6 +5,7 @@ mod claims;
 mod clients;
 mod connections;
 mod faults;
+mod growth;
 mod layout;
 mod machine;
 mod mutants;
@@ -33,7 +34,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// region never returns. In every fourth seed they have their own numbers of partitions, and Redis keys go by slots.
 ///
 /// Half of the seeds have Redis connections, whose replies must be true: nothing is done twice, late or by half. In half, the
-/// evaluator treats nearly all keys as large. A fifth of the seeds have tables, whose clients retry as an SDK does.
+/// evaluator treats nearly all keys as large. A fifth of the seeds have tables, whose clients retry as an SDK does. In a fifth, a
+/// keyspace gets more partitions.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -56,6 +58,9 @@ struct Arguments {
     /// Give all seeds tables.
     #[arg(long)]
     tables: bool,
+    /// Let a keyspace grow in all seeds.
+    #[arg(long)]
+    growth: bool,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -77,6 +82,7 @@ fn main() -> ExitCode {
         partitions,
         connections,
         tables,
+        growth,
         trace,
         record,
         without_rules,
@@ -96,6 +102,9 @@ fn main() -> ExitCode {
         }
         if tables {
             drawn = drawn.with_tables();
+        }
+        if growth {
+            drawn = drawn.with_growth();
         }
         match simulation::run_seed(drawn, trace, &mut recorded) {
             Ok(outcomes) => {
@@ -144,7 +153,21 @@ mod tests {
         ];
         let strong = (100..170).map(|seed| Seed::new(seed, true));
         let tables = (80..83).map(|seed| Seed::new(seed, false));
-        for seed in usual.chain(trims).chain(strong).chain(tables) {
+        // In the last, the aborts of refused transactions kept a closed partition busy.
+        let busy = Seed::new(1149, false)
+            .with_own_partitions()
+            .with_tables()
+            .with_growth();
+        let growths = [72, 73, 76, 96]
+            .map(|seed| Seed::new(seed, false))
+            .into_iter()
+            .chain([busy]);
+        for seed in usual
+            .chain(trims)
+            .chain(strong)
+            .chain(tables)
+            .chain(growths)
+        {
             match simulation::run_seed(seed, false, &mut None) {
                 Ok(counts) => {
                     for (what, count) in counts {
@@ -188,6 +211,7 @@ mod tests {
             "retried table writes",
             "snapshots",
             "stopped nodes",
+            "switches",
             "table reads",
             "unknown",
             "wiped disks",

@@ -30,7 +30,7 @@ const RULES: &[Rule] = &[
     rule(
         "a read waits until its log entry is applied",
         "node/replica/reads.rs",
-        "ReadState::ReadAt(needed) if needed <= index",
+        "ReadState::ReadAt(needed) if needed.max(read.after) <= index",
         "ReadState::ReadAt(_)",
     ),
     rule(
@@ -260,5 +260,53 @@ const RULES: &[Rule] = &[
         "state/names.rs",
         "        UNFINISHED_TABLE,\n",
         "",
+    ),
+    rule(
+        "growth: closed means reads, too",
+        "node/pending.rs",
+        "if !layout.is_closed(partition) {",
+        "if !layout.is_closed(partition) || !self.is_write() && !layout.is_copy(partition) {",
+    ),
+    rule(
+        "growth: a parent is drained when its writes have ended",
+        "node/replica/growth.rs",
+        "&& !self.has_writes()",
+        "",
+    ),
+    rule(
+        "growth: all voters know of the closing",
+        "node/replica/growth.rs",
+        "&& self.all_voters_know_layout(context)",
+        "",
+    ),
+    rule(
+        "growth: a parent drains for this closing",
+        "node/replica/growth.rs",
+        "it.stage == *stage",
+        "it.stage >= *stage || true",
+    ),
+    rule(
+        "growth: a seal waits for the last writes of all regions",
+        "growth/copier.rs",
+        "it.state.coverage.applied.includes(all)",
+        "it.state.coverage.applied.includes(all) || true",
+    ),
+    rule(
+        "growth: the switch needs the seals of this closing",
+        "growth/mod.rs",
+        "child.sealed == self.stage",
+        "child.sealed > 0",
+    ),
+    rule(
+        "growth: a child takes no older page",
+        "state/growth/import.rs",
+        "&& page.as_of >= self.as_of",
+        "",
+    ),
+    rule(
+        "growth: responses are copied",
+        "state/growth/import.rs",
+        "in &page.responses {",
+        "in page.responses.iter().take(0) {",
     ),
 ];

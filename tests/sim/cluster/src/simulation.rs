@@ -15,14 +15,15 @@ use sterna_core::node::{
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
-use sterna_core::{CLUSTER_VERSION, NodeId, PartitionId, RegionId, Time, Wall};
+use sterna_core::{CLUSTER_VERSION, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 use sterna_evaluator::{Evaluator, Sizes};
 use sterna_test_support::history::SimResult;
 
 use crate::clients::Clients;
 use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
-use crate::layout::{QUEUES, TABLES, TASKS, draw_layout, partitions};
+use crate::growth::Growths;
+use crate::layout::{QUEUES, TASKS, draw_layout, partitions};
 use crate::machine::{Disk, Machine, Process, Transfer};
 use crate::regions::RegionChanges;
 use crate::strong::Strong;
@@ -78,6 +79,7 @@ pub(crate) struct Simulation {
     pub(crate) clients: Clients,
     pub(crate) connections: Connections,
     pub(crate) tables: Tables,
+    pub(crate) growths: Growths,
     /// The evaluators treat nearly all keys as large.
     is_tiny: bool,
     /// If the keyspaces of the clients are strong.
@@ -104,6 +106,7 @@ pub(crate) struct Seed {
     has_own_partitions: bool,
     has_connections: bool,
     has_tables: bool,
+    grows: bool,
 }
 
 impl Seed {
@@ -115,12 +118,20 @@ impl Seed {
             has_own_partitions: matches!(number % 12, 3 | 4 | 10),
             has_connections: number % 24 >= 12,
             has_tables: number % 100 >= 80,
+            grows: matches!(number % 100, 70..80 | 90..),
         }
     }
 
     pub(crate) fn with_connections(self) -> Self {
         Self {
             has_connections: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn with_growth(self) -> Self {
+        Self {
+            grows: true,
             ..self
         }
     }
@@ -150,8 +161,14 @@ pub(crate) fn run_seed(
     simulation.recorded = recorded.take();
     // Elections between regions take twice as long.
     simulation.run(if seed.is_strong { 10 } else { 5 } * SECOND)?;
+    if seed.grows && simulation.switches_within(15 * SECOND)? {
+        simulation.run(2 * SECOND)?;
+    }
     // Faults that have begun end by themselves.
     simulation.faults.stop();
+    if !simulation.switches_within(60 * SECOND)? {
+        return Err(format!("no end of {:?}", simulation.layout.growth));
+    }
     simulation.run(4 * SECOND)?;
     simulation.wait_for_strong_groups()?;
     // From now on every request must succeed.
@@ -209,7 +226,11 @@ impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
         let mut layout = Layout {
-            cluster_version: if seed.has_own_partitions || seed.has_connections || seed.has_tables {
+            cluster_version: if seed.has_own_partitions
+                || seed.has_connections
+                || seed.has_tables
+                || seed.grows
+            {
                 CLUSTER_VERSION
             } else {
                 first_version(seed.number)
@@ -262,6 +283,7 @@ impl Simulation {
             clients: Clients::new(BEGIN),
             connections: Connections::default(),
             tables: Tables::default(),
+            growths: Growths::default(),
             is_tiny: rng.bool(),
             strong,
             states: BTreeMap::new(),
@@ -272,6 +294,9 @@ impl Simulation {
         };
         if seed.has_connections {
             simulation.open_connections();
+        }
+        if seed.grows {
+            simulation.growths = Growths::draw(&simulation.layout, &mut simulation.rng);
         }
         for id in simulation.nodes() {
             simulation.start_after(id, 100 * MILLISECOND);
@@ -438,7 +463,7 @@ impl Simulation {
                 let Some(process) = &mut machine.process else {
                     return Ok(());
                 };
-                let evaluator: &mut dyn Evaluate = if partition.keyspace == TABLES {
+                let evaluator: &mut dyn Evaluate = if partition.kind() == KeyspaceKind::Tables {
                     &mut process.table_evaluator
                 } else {
                     &mut process.evaluator
@@ -510,6 +535,9 @@ impl Simulation {
                 Output::Reply(request, outcome) if self.tables.has_request(id, request) => {
                     self.tables.on_reply(id, request, outcome);
                     self.schedule_within(100, id, Event::Tables);
+                }
+                Output::Reply(request, outcome) if Growths::has_request(request) => {
+                    self.growths.on_reply(request, outcome);
                 }
                 Output::Reply(send_request, outcome) => {
                     self.on_reply(id, send_request, &outcome)?;
@@ -685,6 +713,7 @@ impl Simulation {
             ));
         }
         self.check_states(id, region, &applied)?;
+        applied.iter().for_each(|it| self.growths.on_applied(it));
         for (connection, partition) in trimmed {
             self.check_trimmed(id, connection, partition)?;
         }
@@ -857,9 +886,16 @@ impl Simulation {
         self.connect(id)
     }
 
-    /// Tells a node about the newest layout within a second.
+    /// Tells a node about the newest layout within a second. Some hear of a closing much later.
     pub(crate) fn learn_layout(&mut self, id: NodeId) {
-        self.schedule_within(SECOND, id, Event::LearnLayout);
+        let is_late = self.layout.growth.is_some_and(|it| it.is_closed)
+            && self.faults.are_on()
+            && self.rng.u8(..4) == 0;
+        self.schedule_within(
+            if is_late { 3 * SECOND } else { SECOND },
+            id,
+            Event::LearnLayout,
+        );
     }
 
     /// Stops a node in an orderly way, and restarts it.
@@ -926,6 +962,7 @@ impl Simulation {
         }
         self.end_connections(id)?;
         self.tables.on_process_ended(id);
+        self.growths.on_process_ended(id);
         self.on_lost_client(id)
     }
 
@@ -954,6 +991,7 @@ impl Simulation {
         }
         self.input(id, Input::Tick)?;
         self.recover_transactions(id)?;
+        self.drive_growth(id)?;
         self.follow_claims(id)
     }
 
@@ -971,6 +1009,7 @@ impl Simulation {
                 self.audit()?;
                 self.check_queues()?;
                 self.check_tables()?;
+                self.growths.check_seals()?;
                 return self.check_history();
             }
         }

@@ -15,7 +15,10 @@ const SCRIPT: &str =
 /// A hash tag that leads to a partition, of `count` partitions.
 pub(crate) fn tag(number: u16, count: u16) -> char {
     let is_there = |tag: &u8| Slot::of(&[*tag]).partition(count) == number;
-    (b'a'..=b'z').find(is_there).map_or('?', char::from)
+    (b'a'..=b'z')
+        .chain(b'0'..=b'9')
+        .find(is_there)
+        .map_or('?', char::from)
 }
 
 /// The two keys of a partition, of `count` partitions.

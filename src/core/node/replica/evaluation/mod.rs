@@ -175,7 +175,16 @@ impl Evaluations {
         self.queue.extend(self.blocked.admit(batch));
     }
 
-    /// Whether any command batch may still take effect.
+    /// Whether any task may still take effect, unless transactions are open. Their aborts go on arriving while new ones are refused.
+    pub(super) fn may_write(&self) -> bool {
+        self.running
+            .iter()
+            .any(|it| it.evaluation.is_none() || it.position.is_some())
+            || self.queue.iter().any(|it| !it.ends_transaction(false))
+            || !self.parked.is_empty()
+    }
+
+    /// Whether any command batch awaits its answer.
     pub(super) fn are_open(&self) -> bool {
         !self.running.is_empty() || !self.queue.is_empty() || !self.parked.is_empty()
     }
@@ -299,12 +308,17 @@ impl Evaluations {
     ) {
         let applied = local.state;
         let now = step.clocks.time;
+        let is_closed = step.layout().is_closed(self.partition);
+        if is_closed {
+            // A blocked command could still write.
+            step.services.to_route.extend(self.blocked.take_all());
+        }
         self.queue.extend(self.blocked.take_due(now));
         let write_budget = evictions.write_budget(self.unapplied_bytes());
         if write_budget != WriteBudget::Bytes(0) {
             self.release(|awaited| awaited == Awaited::WriteBudget);
         }
-        let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY;
+        let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY && !is_closed;
         // Unlike loads, removals and sweeps write, so their next slice waits until the previous one is applied.
         let is_job_runnable =
             self.jobs.has_load() || !self.jobs.0.is_empty() && self.running.is_empty();
@@ -371,7 +385,7 @@ impl Evaluations {
             earliest_expiry: local.earliest_expiry.unwrap_or(Wall(u64::MAX)),
             sweep: replicator
                 .sweepable(sweep_until, local)
-                .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep)),
+                .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep) && !is_closed),
             is_single_region: replicator.regions().next().is_none(),
             is_space_low: step.context.disk_space > DiskSpace::Enough,
             key_bytes_max: layout.limits.key_bytes_max,
@@ -626,8 +640,9 @@ impl Evaluations {
         let plain = evaluation.published.into_iter().zip(repeat(false));
         let sharded = evaluation.shard_published.into_iter().zip(repeat(true));
         for ((channel, message), is_sharded) in plain.chain(sharded) {
+            let id = &self.partition.keyspace;
             let publication = Publication {
-                keyspace: self.partition.keyspace,
+                keyspace: *step.layout().first_ids.get(id).unwrap_or(id),
                 is_sharded,
                 channel,
                 message,

@@ -243,26 +243,33 @@ impl Replica {
     /// This stays true under later leaders, because all voters know the layout. A leader with an older one could accept writes in a
     /// region that is leaving, or move replicas back.
     pub(crate) fn is_settled(&self, context: &Context) -> bool {
-        let (Some(raft), Some(replicator)) = (&self.raft, &self.replicator) else {
+        let Some(replicator) = &self.replicator else {
             return false;
         };
-        let layout = &context.config.layout;
-        let knows_layout = |replica: &ReplicaId| {
-            let node = node_of(*replica);
-            let neighbour = context.neighbours.get(&node);
-            node == layout.me || neighbour.is_some_and(|known| known.epoch >= layout.epoch)
-        };
-        let state = &self.applied.state;
-        raft.is_leader()
-            && state.last_applied.term == raft.term()
-            && !self.is_moving(context)
-            && raft.membership().voters.iter().all(knows_layout)
+        let (layout, state) = (&context.config.layout, &self.applied.state);
+        self.all_voters_know_layout(context)
             && if layout.is_closing(self.partition) {
                 !self.has_writes() && replicator.has_handed_over(state)
             } else {
                 // A leaving region may have the only copy of what others wrote.
                 replicator.has_caught_up(state)
             }
+    }
+
+    /// Whether this replica leads, has applied the log of earlier leaders, and no later one can have an older layout.
+    pub(crate) fn all_voters_know_layout(&self, context: &Context) -> bool {
+        let Some(raft) = self.leading_raft() else {
+            return false;
+        };
+        let (layout, state) = (&context.config.layout, &self.applied.state);
+        let knows_layout = |replica: &ReplicaId| {
+            let node = node_of(*replica);
+            let neighbour = context.neighbours.get(&node);
+            node == layout.me || neighbour.is_some_and(|known| known.epoch >= layout.epoch)
+        };
+        state.last_applied.term == raft.term()
+            && !self.is_moving(context)
+            && raft.membership().voters.iter().all(knows_layout)
     }
 
     /// Follows the layout: a replica that should not be here asks the others whether it was removed from the group.

@@ -69,7 +69,8 @@ impl Replica {
             clocks.time,
             group,
             raft.term(),
-            others.filter(|region| *region != group),
+            // Each region fills its copy by itself.
+            others.filter(|region| *region != group && !layout.is_copy(self.partition)),
             rules,
             context.config.regions_of(self.partition),
         );
@@ -155,7 +156,7 @@ impl Replica {
         let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
         self.change_times
             .on_state(moment.time, state, replicator.regions(), stages);
-        if self.evaluations.is_overdue(moment.median) {
+        if self.evaluations.is_overdue(moment.median) || step.layout().is_copy(self.partition) {
             return;
         }
         let local = self.applied.local();

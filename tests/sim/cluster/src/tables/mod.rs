@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 use fastrand::Rng;
 use sterna_core::node::{Input, Layout, RequestId};
 use sterna_core::{
-    ColumnFamily, Consistency, Duration, KeyspaceKind, NodeId, Outcome, PartitionId, Read,
-    RegionId, Request, Session, Span, Time, WhenBehind,
+    ColumnFamily, Consistency, Duration, KeyspaceId, KeyspaceKind, NodeId, Outcome, PartitionId,
+    Read, RegionId, Request, Session, Span, Time, WhenBehind,
 };
 use sterna_tables::{Attempt, Error, ErrorKind, Freshness};
 use sterna_test_support::bank::{Answer, Ledger, Work};
@@ -38,7 +38,7 @@ struct Client {
 pub(crate) struct Tables {
     clients: BTreeMap<u64, Client>,
     /// The running coordinators, by node, call and attempt.
-    attempts: BTreeMap<(NodeId, u64, u8), Call<Answer>>,
+    attempts: BTreeMap<(NodeId, u64, u8), (KeyspaceId, Call<Answer>)>,
     requests: BTreeMap<(NodeId, RequestId), Responder>,
     last_call: u64,
     last_request: u64,
@@ -86,10 +86,13 @@ pub(crate) fn add_keyspace(layout: &mut Layout, rng: &mut Rng) {
 /// A hash of what the replicas of a partition for tables must share, but their digest lacks: derived rows, and responses.
 pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<u128> {
     let mut hasher = DefaultHasher::new();
-    for tag in b"ADEINTUX".iter().filter(|_| partition.keyspace == TABLES) {
+    for tag in b"ADEINTUX"
+        .iter()
+        .filter(|_| partition.kind() == KeyspaceKind::Tables)
+    {
         let prefix = [
             &[*tag][..],
-            &TABLES.0.to_be_bytes(),
+            &partition.keyspace.0.to_be_bytes(),
             &partition.index.to_be_bytes(),
         ]
         .concat();
@@ -109,7 +112,7 @@ pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<
 impl Simulation {
     /// Gives a node a new call, or the retry of one that has failed or is slow.
     pub(crate) fn call_tables(&mut self, node: NodeId, must_succeed: bool) -> SimResult {
-        let (group, keyspace) = (self.group_of(self.region_of(node)), self.tables_at(node)?);
+        let (group, (id, keyspace)) = (self.group_of(self.region_of(node)), self.tables_at(node)?);
         let Tables {
             clients,
             attempts,
@@ -149,7 +152,7 @@ impl Simulation {
         let call = Call::new(keyspace, attempt, async move |it| {
             work.run(it, group, number).await
         });
-        attempts.insert((node, number, client.attempts), call);
+        attempts.insert((node, number, client.attempts), (id, call));
         self.drive_tables(node)
     }
 
@@ -190,29 +193,32 @@ impl Simulation {
                 is_retry: false,
             },
         );
-        let call = Call::new(self.tables_at(node)?, attempt, async move |it| {
+        let (id, keyspace) = self.tables_at(node)?;
+        let call = Call::new(keyspace, attempt, async move |it| {
             it.recover_transactions(partition)
                 .await
                 .map(|()| Answer::Done)
         });
-        self.tables.attempts.insert((node, 0, 0), call);
+        self.tables.attempts.insert((node, 0, 0), (id, call));
         self.drive_tables(node)
     }
 
-    fn tables_at(&mut self, node: NodeId) -> SimResult<Keyspace> {
+    fn tables_at(&mut self, node: NodeId) -> SimResult<(KeyspaceId, Keyspace)> {
         let (own, is_regional) = (self.region_of(node), self.strong.is_none());
         let is_other = |region: &RegionId| is_regional && *region != own;
         let mut other_regions =
             Vec::from_iter(self.layout.nodes.values().copied().filter(is_other));
         other_regions.dedup();
-        let process = self.machine(node)?.process.as_ref().ok_or("no process")?;
-        Ok(Keyspace {
+        let machine = self.machines.get(&node).ok_or("no machine")?;
+        let process = machine.process.as_ref().ok_or("no process")?;
+        let keyspace = Keyspace {
             cache: process.table_cache.clone(),
-            count: partition_count(&self.layout, TABLES),
+            count: partition_count(&machine.layout, TABLES),
             deciding_region: Some(DECIDING_REGION).filter(is_other),
             other_regions,
             next_number: self.rng.u64(..).into(),
-        })
+        };
+        Ok((machine.layout.current_id(TABLES), keyspace))
     }
 
     /// Lets the coordinators of a node go on.
@@ -222,11 +228,12 @@ impl Simulation {
             .attempts
             .iter_mut()
             .filter(|((at, ..), _)| *at == node);
-        for (key, (requests, result)) in Vec::from_iter(own.map(|(key, call)| (*key, call.poll())))
+        for (key, id, (requests, result)) in
+            Vec::from_iter(own.map(|(key, (id, call))| (*key, *id, call.poll())))
         {
             requests
                 .into_iter()
-                .try_for_each(|request| self.send_for_tables(node, request))?;
+                .try_for_each(|request| self.send_for_tables(node, id, request))?;
             if let Some(result) = result {
                 self.trace(|| format!("the attempt {key:?} ends with {result:?}"));
                 self.tables.attempts.remove(&key);
@@ -236,13 +243,18 @@ impl Simulation {
         Ok(())
     }
 
-    fn send_for_tables(&mut self, node: NodeId, request: tables::Request) -> SimResult {
+    fn send_for_tables(
+        &mut self,
+        node: NodeId,
+        keyspace: KeyspaceId,
+        request: tables::Request,
+    ) -> SimResult {
         self.tables.last_request += 1;
         let id = RequestId(FIRST_REQUEST + self.tables.last_request);
         self.tables.requests.insert((node, id), request.responder);
         let request = Box::new(Request {
             region: request.region,
-            keyspace: TABLES,
+            keyspace,
             operation: request.operation,
             consistency: (request.freshness == Freshness::AllRegions)
                 .then_some(Consistency::AllRegions),

@@ -1,0 +1,211 @@
+//! `sterna keyspace grow`: says what will change, starts the growth, and shows its progress.
+
+use std::io::{self, IsTerminal as _, Write};
+
+use clap::Args;
+use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
+use serde_json::json;
+use sterna_client::Client;
+use sterna_wire::json::{GrowthPlan, GrowthState};
+
+use super::change::POLL_INTERVAL;
+use super::current::{CurrentTopology, current};
+use super::keyspace::{path, post};
+use super::plan::ask;
+use crate::cli::{CommandError, Exit, Result};
+use crate::placement::{Keyspace, MergePolicy, Topology};
+
+#[derive(Args, Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
+pub(super) struct GrowArgs {
+    /// Its name
+    name: String,
+    /// The new number: a power of two, such as four for each node of a region. It can never fall
+    #[arg(long, value_name = "N", required_unless_present = "abort")]
+    partitions: Option<u16>,
+    /// Only say what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask. Scripts need this
+    #[arg(long, short)]
+    yes: bool,
+    /// Stop a growth before its switch. The keyspace stays as it was
+    #[arg(long, conflicts_with_all = ["partitions", "dry_run"])]
+    abort: bool,
+}
+
+impl GrowArgs {
+    pub(super) async fn run(
+        &self,
+        client: &Client,
+        mut now: CurrentTopology,
+        out: &mut dyn Write,
+    ) -> Result<Exit> {
+        let (name, path) = (&self.name, path(&self.name) + "/growth");
+        let Some(partitions) = self.partitions else {
+            client.delete_json::<CurrentTopology>(&path).await?;
+            writeln!(
+                out,
+                "aborted: keyspace {name} stays as it was. The copy is deleted after an hour"
+            )?;
+            return Ok(Exit::Success);
+        };
+        let (keyspace, count) = self.keyspace(&now)?;
+        if count == partitions {
+            writeln!(out, "nothing to change")?;
+            return Ok(Exit::Success);
+        }
+        if self.growth(&now).is_none() || self.dry_run {
+            let plan: GrowthPlan = post(
+                client,
+                &path,
+                json!({ "partitions": partitions, "dry_run": true }),
+            )
+            .await?;
+            writeln!(
+                out,
+                "grow keyspace {name} from {count} to {partitions} partitions"
+            )?;
+            for note in notes(&plan, &keyspace, count, partitions) {
+                writeln!(out, "note: {note}")?;
+            }
+            if !plan.cross_slot_commands.is_empty() {
+                let commands = Vec::from_iter(plan.cross_slot_commands).join(", ");
+                writeln!(
+                    out,
+                    "WARNING: these commands of the last hour would have failed with CROSSSLOT: {commands}"
+                )?;
+            }
+            if self.dry_run {
+                return Ok(Exit::Success);
+            }
+            if !self.yes && !io::stdin().is_terminal() {
+                return Err(CommandError::usage(
+                    "nothing was changed: to grow a keyspace without a terminal, add --yes",
+                ));
+            }
+            if !self.yes && !ask(out, "Go on?")? {
+                return Err(CommandError::Negative("nothing was changed".to_owned()));
+            }
+            now = post(client, &path, json!({ "partitions": partitions })).await?;
+        }
+        writeln!(
+            out,
+            "the cluster goes on without this command. Type it again to see the progress, or `sterna keyspace grow {name} --abort`"
+        )?;
+        let end = self.follow(client, now, out).await?;
+        if self.keyspace(&end)?.1 < partitions {
+            let mut changes = end.history.iter().flat_map(|it| &it.changes);
+            let why = changes
+                .rfind(|it| it.contains(&format!("keyspace {name}")))
+                .and_then(|it| it.split_once(": "));
+            return Err(CommandError::Negative(format!(
+                "the growth was aborted: {}",
+                why.map_or("see `sterna topology history`", |it| it.1)
+            )));
+        }
+        writeln!(out, "done")?;
+        Ok(Exit::Success)
+    }
+
+    /// The keyspace, and its number of partitions.
+    fn keyspace(&self, now: &CurrentTopology) -> Result<(Keyspace, u16)> {
+        let topology = Topology::parse("the cluster's topology", &now.text)?;
+        let found = topology
+            .keyspace_named(&self.name)
+            .map(|it| (it.clone(), it.partition_count(topology.partitions)));
+        found.ok_or_else(|| {
+            CommandError::usage(format!(
+                "keyspace `{}` does not exist: see `sterna keyspace list`",
+                self.name
+            ))
+        })
+    }
+
+    /// The growth that is under way, if it is the one that this command asks for.
+    fn growth<'a>(&self, now: &'a CurrentTopology) -> Option<&'a GrowthState> {
+        now.growth
+            .as_ref()
+            .filter(|it| it.keyspace == self.name && Some(it.partitions) == self.partitions)
+    }
+
+    /// Shows the progress. Returns the topology after the growth.
+    async fn follow(
+        &self,
+        client: &Client,
+        mut now: CurrentTopology,
+        out: &mut dyn Write,
+    ) -> Result<CurrentTopology> {
+        let style = ProgressStyle::with_template("{bar:30} {msg}")
+            .unwrap_or_else(|_| ProgressStyle::default_bar());
+        let bar = ProgressBar::new(100).with_style(style);
+        while let Some(growth) = self.growth(&now) {
+            let text = progress(growth);
+            if bar.is_hidden() && text != bar.message() {
+                writeln!(out, "{text}")?;
+                out.flush()?;
+            }
+            bar.set_position(growth.percent.unwrap_or(bar.position()));
+            bar.set_message(text);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            now = std::cmp::max_by_key(now, current(client).await?, |it| it.epoch);
+        }
+        bar.finish_and_clear();
+        Ok(now)
+    }
+}
+
+/// What a growth is doing.
+pub(super) fn progress(growth: &GrowthState) -> String {
+    let stage = match growth.percent {
+        _ if growth.is_closed => "switching, clients wait".to_owned(),
+        _ if growth.closings > 0 => format!(
+            "attempt {} to switch took too long, clients are served again",
+            growth.closings
+        ),
+        None => "waiting for the new partitions".to_owned(),
+        Some(100) => "copying the latest changes".to_owned(),
+        Some(percent) => format!("copied {percent} %"),
+    };
+    if growth.waiting_for.is_empty() {
+        return stage;
+    }
+    format!(
+        "{stage}; the switch needs these nodes, which cannot be reached: {}",
+        growth.waiting_for.join(", ")
+    )
+}
+
+/// What a growth changes for a keyspace that has `count` partitions.
+fn notes(plan: &GrowthPlan, keyspace: &Keyspace, count: u16, new_count: u16) -> Vec<String> {
+    let size = plan
+        .bytes
+        .filter(|it| *it > 0)
+        .map(|it| format!(", about {} more for each replica", DecimalBytes(it)));
+    let mut notes = vec![
+        "after the copy, reads and writes wait for the switch: a few seconds, unless a region is cut off just then. It cannot be undone".to_owned(),
+        format!("until an hour after the switch, the keyspace takes twice its disk space{}", size.unwrap_or_default()),
+        "positions in the change feed become invalid: the next backup copies the whole keyspace, and `backup --follow` has a gap".to_owned(),
+    ];
+    notes.push(if keyspace.merge == MergePolicy::Tables {
+        format!("tokens stay valid. Transactions may conflict, and a query on a global index asks all {new_count} partitions: see docs/sizing.md")
+    } else {
+        "tokens and sessions stay valid. ETags change, and HTTP clients must begin their listings again".to_owned()
+    });
+    if let Some(capacity) = keyspace.capacity {
+        let share = DecimalBytes(capacity.bytes_max / u64::from(new_count));
+        notes.push(format!("each partition gets {share} of the size limit, and no key or {{tag}} can have more. A cache needs about 10 MB"));
+    }
+    if keyspace.merge == MergePolicy::Redis && count == 1 {
+        notes.push("the keys of a transaction, a script, or a command such as RENAME will need a common {tag}. That breaks most job queues: see docs/partitions.md".to_owned());
+        if plan.cross_slot_commands.is_empty() {
+            notes.push("by the keys that they name, no commands of the last hour would have failed with CROSSSLOT. Scripts may use other keys".to_owned());
+        }
+        notes.extend(
+            plan.silent_nodes
+                .iter()
+                .map(|node| format!("{node} has not reported its commands")),
+        );
+    }
+    notes
+}

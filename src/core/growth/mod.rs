@@ -1,0 +1,117 @@
+//! Gives a keyspace more partitions, by a copy and a switch. Since cluster version 8; `docs/internals/growth.md` has the rules.
+//!
+//! In each region, a [`Copier`] copies the records of a *parent* partition to its *children*, as they are stored. One node of the
+//! cluster watches all children, and [decides](Growth::decide) when the keyspace closes, and when the copy takes its place.
+
+mod copier;
+mod request;
+
+use crate::node::Layout;
+use crate::time::micros;
+use crate::{
+    Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session, Wall,
+    WhenBehind,
+};
+
+pub use copier::{Copier, Step};
+pub use request::{
+    CopyPosition, GrowthData, GrowthRequest, Inheritance, Page, PageQuery, Progress, Response, Scan,
+};
+
+/// A keyspace that is closed for this long reopens.
+pub const CLOSED_MAX: Duration = Duration::from_secs(6);
+/// How long a client's request waits for a closed keyspace.
+pub const WAIT_MAX: Duration = Duration::from_secs(10);
+/// A keyspace closes only if all children had everything this recently.
+const LAG_MAX: Duration = Duration::from_secs(3);
+
+/// A growth that is under way. A cluster has one at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Growth {
+    /// The keyspace of the parents.
+    pub source: KeyspaceId,
+    /// The keyspace of the children. It serves no clients, and changes only by [`GrowthRequest::Import`].
+    pub copy: KeyspaceId,
+    /// The epoch in which the growth began, or last closed or reopened the source.
+    pub stage: u64,
+    /// Whether the source serves no clients.
+    pub is_closed: bool,
+}
+
+/// Ends a stage. It must take effect only if that is still the current one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Decision {
+    /// The source stops serving clients.
+    Close,
+    /// The source serves clients again.
+    Reopen,
+    /// The copy replaces the source.
+    Switch,
+}
+
+impl Growth {
+    /// Whether this keyspace is the source, and closed.
+    pub fn closes(self, keyspace: KeyspaceId) -> bool {
+        self.is_closed && self.source == keyspace
+    }
+
+    /// Asks each child in each region for its [`Progress`].
+    pub fn survey(self, layout: &Layout) -> Vec<Request> {
+        let children = layout
+            .keyspaces
+            .get(&self.copy)
+            .into_iter()
+            .flat_map(|it| it.replicas.values());
+        let requests = children.zip(0..).flat_map(|(regions, number)| {
+            regions
+                .keys()
+                .map(move |region| request(self.copy, number, Some(*region), GrowthRequest::Survey))
+        });
+        requests.collect()
+    }
+
+    /// Whether a child is ready for the next stage, by its answer to a [survey](Self::survey) that began at `now`.
+    pub fn is_ready(self, outcome: Outcome, now: Wall) -> bool {
+        Progress::of(outcome).is_some_and(|child| {
+            if self.is_closed {
+                child.sealed == self.stage
+            } else {
+                now.0.saturating_sub(child.current_at.0) < micros(LAG_MAX)
+            }
+        })
+    }
+
+    /// What follows from a survey, in a stage of this age.
+    pub fn decide(self, are_all_ready: bool, age: Duration) -> Option<Decision> {
+        match (self.is_closed, are_all_ready) {
+            (false, _) => are_all_ready.then_some(Decision::Close),
+            (true, true) => Some(Decision::Switch),
+            (true, false) => (age >= CLOSED_MAX).then_some(Decision::Reopen),
+        }
+    }
+}
+
+fn request(
+    keyspace: KeyspaceId,
+    partition: u16,
+    region: Option<RegionId>,
+    what: GrowthRequest,
+) -> Request {
+    Request {
+        region: region.filter(|it| *it != RegionId::ALL),
+        keyspace,
+        operation: Operation::Growth(partition, Box::new(what)),
+        consistency: Some(Consistency::Regional),
+        session: Session::default(),
+        fresh_as_of: None,
+        wait: Duration::ZERO,
+        when_behind: WhenBehind::Refuse,
+    }
+}
+
+fn data(outcome: Outcome) -> Option<GrowthData> {
+    let Outcome::Read(Data::Growth(data), _) = outcome else {
+        return None;
+    };
+    Some(*data)
+}

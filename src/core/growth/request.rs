@@ -1,0 +1,152 @@
+//! What a copier asks of partitions, and their answers. Each request may come late and twice.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::state::CacheState;
+use crate::{Origin, Outcome, Record, RecordKey, State, VersionVector, Wall};
+
+/// A request to the leader of a parent or a child. It is answered like a linearizable read.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum GrowthRequest {
+    /// Gets the [`GrowthData::Progress`] of a child.
+    Survey,
+    /// Gets [`GrowthData::Drained`] from a parent that this stage has closed, once no client can change it any more.
+    Drain(u64),
+    /// Gets the next [`GrowthData::Page`] of a parent.
+    Export(PageQuery),
+    /// Gives a child its part of a page, and gets its [`GrowthData::Progress`].
+    Import(Box<Page>),
+}
+
+/// Asks a parent for a page.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PageQuery {
+    /// The copier's stage.
+    pub stage: u64,
+    /// What all children have.
+    pub from: CopyPosition,
+    /// The journal and the scan each fill about this much of the page, so that the scan ends however much changes.
+    pub share_bytes: usize,
+}
+
+/// The answer to a [`GrowthRequest`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum GrowthData {
+    /// How far a child is.
+    Progress(Progress),
+    /// The changes that a closed parent has.
+    Drained(VersionVector),
+    /// `None` if the journal lacks the position.
+    Page(Option<Box<Page>>),
+}
+
+/// What a child has of its parent: the scanned rows, with all changes up to an entry of the journal.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct CopyPosition {
+    /// `None` before the first page.
+    pub journal: Option<u64>,
+    /// Where the scan goes on.
+    pub scan: Scan,
+}
+
+/// A position in the scan of a parent.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum Scan {
+    /// Before the first record.
+    #[default]
+    Start,
+    /// After the record with this stored name.
+    Records(Vec<u8>),
+    /// After all records, and after this entry in the index of responses.
+    Responses(Vec<u8>),
+    /// After everything.
+    Done,
+}
+
+/// Rows of a parent, from one snapshot.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Page {
+    /// The stage in which it was read.
+    pub stage: u64,
+    /// The incarnation of the parent. The journals of two incarnations do not fit together.
+    pub origin: Option<Origin>,
+    /// The position that a child must have reached.
+    pub from: CopyPosition,
+    /// Its position afterwards.
+    pub to: CopyPosition,
+    /// The last entry of the journal in the snapshot.
+    pub as_of: u64,
+    /// When the snapshot was taken.
+    pub read_at: Wall,
+    /// How far the scan is.
+    pub percent: u16,
+    /// The records, or `None` for those that are gone. Definitions of tables come first.
+    pub records: Vec<(RecordKey, Option<Record>)>,
+    /// The responses for retries.
+    pub responses: Vec<Response>,
+    /// The parent forgets the responses that had expired by then. Its journal does not say so.
+    pub responses_until: Wall,
+    /// Seals a child. Only a [complete](Self::is_complete) page has it.
+    pub inheritance: Option<Inheritance>,
+}
+
+impl Page {
+    /// Whether a child has exactly its part of the snapshot after this page.
+    pub fn is_complete(&self) -> bool {
+        self.to.scan == Scan::Done && self.to.journal == Some(self.as_of)
+    }
+}
+
+/// The remembered response to a write with an idempotency key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Response {
+    /// The idempotency key.
+    pub id: u128,
+    /// When it may be forgotten.
+    pub until: Wall,
+    /// The [place](crate::KeyspaceKind::place) of the written key. Unknown below cluster version 8.
+    pub place: Option<u16>,
+    /// The stored value, without its checksum.
+    pub value: Bytes,
+}
+
+/// What a child takes over from its parent beside rows.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Inheritance {
+    /// The parent's state.
+    pub state: State,
+    /// The part of that state which is stored apart.
+    pub cache: CacheState,
+}
+
+/// How far a child is. It is stored with the child's rows.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Progress {
+    /// [`Page::origin`] of all its pages.
+    pub origin: Option<Origin>,
+    /// What it has.
+    pub position: CopyPosition,
+    /// [`Page::as_of`] of its last page.
+    pub as_of: u64,
+    /// How far the scan is.
+    pub percent: u16,
+    /// When the child last had all rows, and complete indexes.
+    pub current_at: Wall,
+    /// The last stage that has sealed it, or 0. It takes no more pages of that stage, or of earlier ones.
+    pub sealed: u64,
+    /// Whether it has changes of its own, which proves that the switch has happened. Set only in answers.
+    pub is_in_use: bool,
+    /// What counts against its share of a size limit. Set only in answers.
+    pub live_bytes: u64,
+}
+
+impl Progress {
+    /// The progress in the answer of a child.
+    pub fn of(outcome: Outcome) -> Option<Self> {
+        let GrowthData::Progress(progress) = super::data(outcome)? else {
+            return None;
+        };
+        Some(progress)
+    }
+}

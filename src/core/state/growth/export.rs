@@ -1,0 +1,194 @@
+//! Reads a page of a parent from a snapshot: the rows that the journal names, and the next slice of a scan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::growth::{CopyPosition, Inheritance, Page, PageQuery, Response, Scan};
+use crate::state::index::names_in;
+use crate::state::merge::partition_span;
+use crate::state::{load_record, names, scan_records};
+use crate::store::{ColumnFamily, StoreError, continue_if, decode_value, load, without_checksum};
+use crate::tables::{Definition, ItemKey};
+use crate::{Element, PartitionId, Read, Record, RecordKey, State, Token, Wall};
+
+use super::{Journal, RowKey};
+
+/// What a row counts beside its size.
+const ROW_BYTES: usize = 64;
+
+/// Returns `None` if the journal lacks the position.
+pub(super) fn page(
+    partition: PartitionId,
+    partitions: u16,
+    PageQuery {
+        stage,
+        mut from,
+        share_bytes,
+    }: PageQuery,
+    now: Wall,
+    store: &impl Read,
+) -> Result<Option<Box<Page>>, StoreError> {
+    let (journal, state) = (
+        Journal::load(partition, store)?,
+        State::load(partition, store)?,
+    );
+    let after = *from.journal.get_or_insert(journal.start);
+    if !journal.is_recording || !(journal.start..=journal.end).contains(&after) {
+        return Ok(None);
+    }
+    let page = Page {
+        stage,
+        origin: state.origin,
+        as_of: journal.end,
+        read_at: now,
+        responses_until: state.responses_until(),
+        percent: 100,
+        ..Page::default()
+    };
+    let mut reader = Reader {
+        partition,
+        store,
+        page,
+        bytes: 0,
+        share_bytes,
+    };
+    let scan = match &from.scan {
+        Scan::Start => reader.scan_records(partitions, &[])?,
+        Scan::Records(after) => reader.scan_records(partitions, after)?,
+        Scan::Responses(after) => reader.scan_responses(after)?,
+        Scan::Done => Scan::Done,
+    };
+    // A large record fills a page by itself.
+    reader.bytes = reader.bytes.saturating_sub(share_bytes);
+    let journal = Some(reader.add_changes(after)?);
+    reader.add_definitions()?;
+    let mut page = Page {
+        from,
+        to: CopyPosition { journal, scan },
+        ..reader.page
+    };
+    if page.is_complete() {
+        page.inheritance = Some(Inheritance {
+            cache: state.cache.clone(),
+            state,
+        });
+    } else if let Scan::Records(name) = &page.to.scan
+        && let Some(last) = RecordKey::of_stored(name)
+    {
+        page.percent = Token::of(&last.key).leaf_index(partition.range(partitions).1, 100);
+    }
+    Ok(Some(Box::new(page)))
+}
+
+struct Reader<'a, S> {
+    partition: PartitionId,
+    store: &'a S,
+    page: Page,
+    bytes: usize,
+    share_bytes: usize,
+}
+
+impl<S: Read> Reader<'_, S> {
+    /// Adds the rows after an entry of the journal, each at its last change in sight. Returns the last entry that the page has.
+    fn add_changes(&mut self, mut last: u64) -> Result<u64, StoreError> {
+        let (space, mut rows) = (ColumnFamily::Meta, BTreeMap::new());
+        for number in (last + 1..=self.page.as_of).take(self.share_bytes.div_ceil(ROW_BYTES)) {
+            let name = names::journal_entry(self.partition, number);
+            rows.insert(
+                load(self.store, space, &name)?.ok_or(StoreError::Damaged { space, name })?,
+                number,
+            );
+        }
+        for (number, row) in
+            BTreeMap::from_iter(rows.into_iter().map(|(row, number)| (number, row)))
+        {
+            match row {
+                _ if self.bytes >= self.share_bytes => break,
+                RowKey::Record(key) => self.add_current(key)?,
+                RowKey::Response(until, id) => self.add_response(until, id)?,
+            }
+            last = number;
+        }
+        Ok(last)
+    }
+
+    fn add_current(&mut self, key: RecordKey) -> Result<(), StoreError> {
+        let record = load_record(self.partition.records(), &key, self.store)?;
+        self.add_record(key, record);
+        Ok(())
+    }
+
+    fn scan_records(&mut self, partitions: u16, after: &[u8]) -> Result<Scan, StoreError> {
+        let mut next = Scan::Responses(Vec::new());
+        let span = partition_span(self.partition, partitions).after(after);
+        scan_records(self.store, &span, |name, record| {
+            if let Some(key) = RecordKey::of_stored(name) {
+                self.add_record(key, Some(record));
+            }
+            if self.bytes >= self.share_bytes {
+                next = Scan::Records(name.to_vec());
+            }
+            continue_if(self.bytes < self.share_bytes)
+        })?;
+        Ok(next)
+    }
+
+    fn scan_responses(&mut self, after: &[u8]) -> Result<Scan, StoreError> {
+        let [_, index, _] = names::timed_indexes(self.partition);
+        for name in names_in(
+            ColumnFamily::Meta,
+            &index.after(after),
+            self.share_bytes.div_ceil(ROW_BYTES),
+            self.store,
+        )? {
+            self.add_response(names::time_of(&name), names::id_of(&name))?;
+            if self.bytes >= self.share_bytes {
+                return Ok(Scan::Responses(name));
+            }
+        }
+        Ok(Scan::Done)
+    }
+
+    fn add_record(&mut self, key: RecordKey, record: Option<Record>) {
+        self.bytes += ROW_BYTES + key.size() + record.as_ref().map_or(0, Record::size);
+        self.page.records.push((key, record));
+    }
+
+    fn add_response(&mut self, until: Wall, id: u128) -> Result<(), StoreError> {
+        let (space, name) = (ColumnFamily::Meta, names::idempotency(self.partition, id));
+        let entry = names::idempotency_expires(self.partition, until, id);
+        self.bytes += ROW_BYTES;
+        if let (Some(place), Some(stored)) = (
+            self.store.get(space, &entry)?,
+            self.store.get(space, &name)?,
+        ) {
+            let place = (!place.is_empty())
+                .then(|| decode_value(space, &entry, &place))
+                .transpose()?;
+            let value = without_checksum(space, &name, &stored)?;
+            self.bytes += value.len();
+            self.page.responses.push(Response {
+                id,
+                until,
+                place,
+                value,
+            });
+        }
+        Ok(())
+    }
+
+    /// Puts the definitions of tables before their items, so that children need not build the indexes afterwards.
+    fn add_definitions(&mut self) -> Result<(), StoreError> {
+        let tables = self
+            .page
+            .records
+            .iter()
+            .filter_map(|(key, _)| Some(ItemKey::of_record(key)?.0));
+        for key in Vec::from_iter(BTreeSet::from_iter(tables).into_iter().map(Definition::key)) {
+            self.add_current(key)?;
+        }
+        self.page
+            .records
+            .sort_by_key(|(key, _)| matches!(key.element, Element::TableItem(_)));
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! Applies the pages of a parent to a child. Records keep their timestamps and change numbers, so the copies of all regions are equal.
+
+use crate::growth::{Inheritance, Page, Progress};
+use crate::state::{ChangeLog, StateMachine, names};
+use crate::store::{ColumnFamily, Store, StoreError, load, save, with_checksum};
+use crate::{Origin, PartitionId, Read, Record, State};
+
+pub(in crate::state) fn progress(
+    partition: PartitionId,
+    store: &impl Read,
+) -> Result<Progress, StoreError> {
+    Ok(load(store, ColumnFamily::Meta, &names::copy_progress(partition))?.unwrap_or_default())
+}
+
+impl Progress {
+    /// Whether a page leaves no gap, and brings back nothing old.
+    fn accepts(&self, page: &Page) -> bool {
+        page.stage > self.sealed
+            && page.as_of >= self.as_of
+            && page.from.scan <= self.position.scan
+            && (self.position.journal.is_none()
+                || page.origin == self.origin && page.from.journal <= self.position.journal)
+    }
+}
+
+impl StateMachine {
+    /// Applies [`Command::Import`](crate::Command::Import).
+    pub(in crate::state) fn import(
+        &mut self,
+        page: &Page,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let mut progress = progress(self.partition, store)?;
+        if !progress.accepts(page) {
+            return Ok(());
+        }
+        self.import_rows(page, store)?;
+        (progress.origin, progress.as_of, progress.percent) =
+            (page.origin, page.as_of, page.percent);
+        progress.position.journal = progress.position.journal.max(page.to.journal);
+        progress.position.scan = progress.position.scan.max(page.to.scan.clone());
+        // A child gets no sweeps, because nothing may expire in it.
+        self.garbage.refill(store)?;
+        self.sweep_tables(store)?;
+        self.garbage.refill(store)?;
+        if page.is_complete() && self.garbage.tables.first().is_none() {
+            progress.current_at = page.read_at;
+            if let Some(inheritance) = &page.inheritance {
+                self.inherit(inheritance.clone());
+                progress.sealed = page.stage;
+            }
+        }
+        save(
+            store,
+            ColumnFamily::Meta,
+            names::copy_progress(self.partition),
+            &progress,
+        );
+        Ok(())
+    }
+
+    fn import_rows(&mut self, page: &Page, store: &mut impl Store) -> Result<(), StoreError> {
+        for (key, record) in &page.records {
+            let record = if self.is_dropped(key, store)? {
+                None
+            } else {
+                record.as_ref()
+            };
+            if self.replace(key, record, page.read_at, store)?
+                && matches!(record, Some(Record::Clear(_)))
+            {
+                let entry = names::cleared(self.partition, &key.stored(self.partition.records()));
+                self.garbage.cleared.add(entry, store);
+            }
+        }
+        self.sweep_responses(page.responses_until, usize::MAX, store)?;
+        for response in &page.responses {
+            self.index_response(response.until, response.id, response.place, store);
+            let name = names::idempotency(self.partition, response.id);
+            let stored = with_checksum(ColumnFamily::Meta, &name, &response.value);
+            store.set(ColumnFamily::Meta, name, Some(stored));
+        }
+        Ok(())
+    }
+
+    /// Goes on from the parent's state, without its change logs. The parent may still use change numbers, so the incarnation is new.
+    fn inherit(
+        &mut self,
+        Inheritance {
+            state: mut parent,
+            mut cache,
+        }: Inheritance,
+    ) {
+        let origin = self.state.origin.map(|own| {
+            let latest = parent.coverage.incarnations.entry(own.region).or_default();
+            *latest = own.incarnation.max(latest.saturating_add(1));
+            Origin {
+                incarnation: *latest,
+                ..own
+            }
+        });
+        let logs = parent.coverage.applied.iter().map(|dot| {
+            (
+                dot.origin,
+                ChangeLog {
+                    start: dot.number,
+                    bytes: 0,
+                },
+            )
+        });
+        cache.garbage_bytes = 0;
+        self.state = State {
+            cluster_version: self.state.cluster_version,
+            last_applied: self.state.last_applied,
+            live: self.state.live,
+            origin,
+            logs: logs.collect(),
+            cache,
+            ..parent
+        };
+    }
+}
