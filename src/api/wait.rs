@@ -15,7 +15,7 @@ use crate::placement::Keyspace;
 use super::growth::SWITCHING;
 use super::outcome::{outcome_label, plain_error};
 use super::request::TIMEOUT_ALL_REGIONS;
-use super::{Api, Error, NodeHandle};
+use super::{Api, Error, ErrorKind, NodeHandle};
 
 /// Partitions asked at the same time.
 const CONCURRENCY: usize = 64;
@@ -93,9 +93,18 @@ impl<N: NodeHandle> Api<N> {
         let start = Instant::now();
         let failure = loop {
             let topology = self.node.topology();
-            let present = keyspaces.iter().filter_map(|it| topology.successor(it));
+            let Some(present) =
+                Option::<Vec<_>>::from_iter(keyspaces.iter().map(|it| topology.successor(it)))
+            else {
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    "a keyspace was dropped during the wait: try again",
+                ));
+            };
             let requests = Vec::from_iter(
-                present.flat_map(|it| self.wait_requests(it, session, target, timeout)),
+                present
+                    .iter()
+                    .flat_map(|it| self.wait_requests(it, session, target, timeout)),
             );
             let outcomes = stream::iter(requests)
                 .map(|request| {

@@ -1,6 +1,7 @@
 //! Splits statements among partitions, and joins the replies. Each partition runs its statements in their original order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -64,6 +65,11 @@ enum Aggregation {
 impl ScatterGather {
     /// Splits the longest prefix of `statements` whose order across partitions does not matter.
     pub(crate) fn new(statements: &[Statement], slots: Slots) -> Self {
+        Self::within(statements, slots, 0..slots.count)
+    }
+
+    /// Like [`Self::new`], but a statement for every partition goes only to `all`.
+    fn within(statements: &[Statement], slots: Slots, all: Range<u16>) -> Self {
         let mut fragments: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
         let (mut joins, mut has_new_script) = (VecDeque::new(), false);
         for statement in statements {
@@ -78,9 +84,15 @@ impl ScatterGather {
             }
             has_new_script |=
                 uses().any(|it| matches!(it, ScriptUse::Eval(_) | ScriptUse::Load(_)));
-            joins.push_back(split(statement, route, slots, |number, fragment| {
-                fragments.entry(number).or_default().push(fragment);
-            }));
+            joins.push_back(split(
+                statement,
+                route,
+                slots,
+                all.clone(),
+                |number, fragment| {
+                    fragments.entry(number).or_default().push(fragment);
+                },
+            ));
             if is_barrier {
                 break;
             }
@@ -162,7 +174,9 @@ impl ScatterGather {
     ) -> Option<Vec<(u16, Arc<[Statement]>)>> {
         let queue = self.queues.get_mut(&parent)?;
         if queue.children.is_empty() {
-            queue.children = Self::new(&queue.statements, slots);
+            let each = slots.count / self.partition_count;
+            queue.children =
+                Self::within(&queue.statements, slots, parent * each..(parent + 1) * each);
         }
         let wave = queue.children.next_wave(slots, free_bytes);
         if wave.is_empty() {
@@ -227,12 +241,13 @@ fn split(
     statement: &Statement,
     route: Route,
     slots: Slots,
+    all: Range<u16>,
     mut add: impl FnMut(u16, Statement),
 ) -> Join {
     let partitions = match route {
         Route::Anywhere => vec![slots.default_partition],
         Route::To(number) => vec![number],
-        Route::Everywhere => (0..slots.count).collect(),
+        Route::Everywhere => all.collect(),
         // The keyspace had one partition when the statement was accepted.
         Route::Split if !slots.suits_partitions(statement) => Vec::new(),
         Route::Split => {
@@ -476,6 +491,15 @@ mod tests {
         assert_eq!(gather.next_wave(slots(8), 1 << 30), []);
         assert_eq!(gather.take_replies(), [error("ERR")]);
         assert!(gather.is_empty());
+        let mut flush = scatter("FLUSHDB");
+        flush.on_replies(0, vec![Reply::OK]);
+        assert!(
+            flush
+                .next_wave(slots(4), 1 << 30)
+                .iter()
+                .map(|it| it.0)
+                .eq([2, 3])
+        );
     }
 
     #[test]

@@ -152,15 +152,21 @@ impl Handle {
                 stored.keyspace
             ))
         };
-        for Region { id, name, .. } in Topology::parse("topology", next)?
+        let next = Topology::parse("topology", next)?;
+        let is_kept = next.keyspace_named(&stored.keyspace).is_some();
+        for Region { id, name, .. } in next
             .regions
             .iter()
-            .filter(|it| before.region(it.id).is_some())
+            .filter(|it| is_kept && before.region(it.id).is_some())
         {
             let found = self
                 .read_revision(Some(*id))
                 .await
-                .map_err(|_silent| refuse(format!("region `{name}` does not answer: try again")))?;
+                .map_err(|_silent| refuse(format!("region `{name}` does not answer: try again when it is back or recovered, or remove it, too")))?;
+            if *id == current.home() {
+                // It may switch at any moment, so it must abort the growth itself.
+                current.check_no_growth()?;
+            }
             if found.is_some_and(|(theirs, _)| theirs.epoch > current.epoch) {
                 return Err(refuse(format!(
                     "region `{name}` has a later topology: try again there"
@@ -169,7 +175,7 @@ impl Handle {
         }
         // A lost leader of a strong partition may have written to our replicas.
         let mut is_in_use = false;
-        if growth.is_closed && layout.is_strong(growth.source) {
+        if is_kept && growth.is_closed && layout.is_strong(growth.source) {
             for outcome in self
                 .call_all(growth.survey(&layout), COPY_TIMEOUT)
                 .collect::<Vec<_>>()

@@ -255,7 +255,11 @@ impl Revision {
         ))
     }
 
-    pub(super) fn check_no_growth(&self) -> Result<(), ChangeError> {
+    /// Refuses other changes of the topology during a growth.
+    ///
+    /// # Errors
+    /// A keyspace is growing.
+    pub fn check_no_growth(&self) -> Result<(), ChangeError> {
         self.growth.as_ref().map_or(Ok(()), |StoredGrowth { keyspace, .. }| {
             Err(ChangeError::Impossible(format!("keyspace `{keyspace}` is growing: wait for that, or type `sterna keyspace grow {keyspace} --abort`")))
         })

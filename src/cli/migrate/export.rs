@@ -71,6 +71,7 @@ impl Exporter<'_> {
     /// Writes the file, and returns the warnings about it.
     async fn run(&mut self) -> Result<Vec<String>> {
         let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        let partitions = self.client.partition_count().await?;
         for database in 0..DATABASES {
             self.database = database;
             let (mut cursor, mut has_keys) = (text(0), false);
@@ -91,6 +92,15 @@ impl Exporter<'_> {
                     break;
                 }
             }
+        }
+        // A growth restarts the scan, and Redis refuses a file that has a key twice.
+        if partitions
+            .zip(self.client.partition_count().await?)
+            .is_some_and(|(before, now)| before != now)
+        {
+            return Err(CommandError::Stopped(
+                "the keyspace has grown during the export: repeat it".to_owned(),
+            ));
         }
         self.out.push(rdb::FILE_END);
         self.flush()?;

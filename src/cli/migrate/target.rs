@@ -384,12 +384,21 @@ impl TargetClient<'_> {
 
     /// An id that changes when the keyspace is dropped. Earlier releases do not tell it.
     pub(super) async fn keyspace_id(&mut self) -> Result<Option<u32>> {
+        self.server_info("sterna_keyspace_id:").await
+    }
+
+    /// The keyspace's present number of partitions. Earlier releases do not tell it.
+    pub(super) async fn partition_count(&mut self) -> Result<Option<u32>> {
+        self.server_info("sterna_partitions:").await
+    }
+
+    async fn server_info(&mut self, label: &str) -> Result<Option<u32>> {
         let reply = self.ask(0, &["INFO".into(), "server".into()]).await?;
         let Reply::Bulk(info) = &reply else {
             return Err(unexpected("INFO", &reply));
         };
-        let id = |line: &str| line.strip_prefix("sterna_keyspace_id:")?.parse().ok();
-        Ok(String::from_utf8_lossy(info).lines().find_map(id))
+        let number = |line: &str| line.strip_prefix(label)?.parse().ok();
+        Ok(String::from_utf8_lossy(info).lines().find_map(number))
     }
 
     pub(super) async fn has_keys(&mut self) -> Result<bool> {

@@ -118,6 +118,8 @@ pub struct Inheritance {
     pub state: State,
     /// The part of that state which is stored apart.
     pub cache: CacheState,
+    /// Becomes [`Progress::ancestors`].
+    pub ancestors: Vec<Origin>,
 }
 
 /// How far a child is. It is stored with the child's rows.
@@ -135,6 +137,8 @@ pub struct Progress {
     pub current_at: Wall,
     /// The last stage that has sealed it, or 0. It takes no more pages of that stage, or of earlier ones.
     pub sealed: u64,
+    /// The origins of its parent and of earlier ancestors in this region. It has all their changes.
+    pub ancestors: Vec<Origin>,
     /// Whether it has changes of its own, which proves that the switch has happened. Set only in answers.
     pub is_in_use: bool,
     /// What counts against its share of a size limit. Set only in answers.

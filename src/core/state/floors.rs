@@ -9,6 +9,7 @@ use crate::store::{Store, StoreError, continue_if};
 use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp};
 
 use super::StateMachine;
+use super::growth::progress;
 use super::key_view::{KeyTime, KeyView, floor, latest};
 use super::write::Change;
 
@@ -168,11 +169,12 @@ impl StateMachine {
             if !coverage.collected.covers(version.dot) || is_being_filled {
                 return Ok(false);
             }
-            // Only a region whose own change was collected surely has all other records of the key. It may be its parent's.
+            // Only a region whose own change was collected surely has all other records of the key. It may be from before a growth.
             if element != Element::Expiry
                 || self.state.origin == Some(version.dot.origin)
-                || super::growth::progress(self.partition, store)?.origin
-                    == Some(version.dot.origin)
+                || progress(self.partition, store)?
+                    .ancestors
+                    .contains(&version.dot.origin)
             {
                 rest.push(element);
             }

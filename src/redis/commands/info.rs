@@ -102,6 +102,10 @@ impl<N: NodeHandle> RedisServer<N> {
                     "sterna_keyspace_id",
                     &keyspace.map_or(0, |it| it.first_id.0),
                 );
+                add(
+                    "sterna_partitions",
+                    &keyspace.map_or(0, |it| api.partition_count(it)),
+                );
                 add("os", &std::env::consts::OS);
                 add("arch_bits", &usize::BITS);
                 add("process_id", &std::process::id());

@@ -236,6 +236,12 @@ async fn a_growth_needs_all_regions_can_be_aborted_and_keeps_sessions_siblings_a
     );
     cluster.http("eu-1", &put, "new").success();
     cluster.retry("us-1", "verify").await;
+    // A region without disks starts from the original file, and gets records that no change log has.
+    cluster.kill(&["eu-1"]);
+    cluster.wipe("eu-1");
+    cluster.rejoin(&["eu-1"]).await;
+    cluster.retry("eu-1", "get large").await;
+    cluster.retry("us-1", "verify").await;
     assert_eq!(
         cluster
             .http(

@@ -58,6 +58,10 @@ async fn connections_go_on_after_two_growths() {
             client.call_brief("MULTI|SET b 2|EXEC|RENAME b a|HLEN large"),
             "OK|QUEUED|nil|CROSSSLOT|10000"
         );
+        assert_has(
+            &client.call("INFO server"),
+            &[&format!("sterna_partitions:{count}")],
+        );
         let mut keys = BTreeSet::from_iter(page.split_off(1));
         while page[0] != "0" {
             page = client.strings(&format!(

@@ -5,6 +5,7 @@ mod away;
 mod clocks;
 mod evaluations;
 mod fences;
+mod growth;
 mod idle;
 mod logs;
 mod lost;

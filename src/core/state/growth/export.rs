@@ -10,7 +10,7 @@ use crate::store::{ColumnFamily, StoreError, continue_if, decode_value, load, wi
 use crate::tables::{Definition, ItemKey};
 use crate::{Element, PartitionId, Read, Record, RecordKey, State, Token, Wall};
 
-use super::{Journal, RowKey};
+use super::{Journal, RowKey, progress};
 
 /// What a row counts beside its size.
 const ROW_BYTES: usize = 64;
@@ -67,7 +67,10 @@ pub(super) fn page(
         ..reader.page
     };
     if page.is_complete() {
+        let mut ancestors = progress(partition, store)?.ancestors;
+        ancestors.extend(state.origin);
         page.inheritance = Some(Inheritance {
+            ancestors,
             cache: state.cache.clone(),
             state,
         });

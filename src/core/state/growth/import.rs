@@ -47,6 +47,7 @@ impl StateMachine {
             progress.current_at = page.read_at;
             if let Some(inheritance) = &page.inheritance {
                 self.inherit(inheritance.clone());
+                progress.ancestors.clone_from(&inheritance.ancestors);
                 progress.sealed = page.stage;
             }
         }
@@ -89,6 +90,7 @@ impl StateMachine {
         Inheritance {
             state: mut parent,
             mut cache,
+            ..
         }: Inheritance,
     ) {
         let origin = self.state.origin.map(|own| {

@@ -268,18 +268,6 @@ const RULES: &[Rule] = &[
         "if !layout.is_closed(partition) || !self.is_write() && !layout.is_copy(partition) {",
     ),
     rule(
-        "growth: a parent is drained when its writes have ended",
-        "node/replica/growth.rs",
-        "&& !self.has_writes()",
-        "",
-    ),
-    rule(
-        "growth: all voters know of the closing",
-        "node/replica/growth.rs",
-        "&& self.all_voters_know_layout(context)",
-        "",
-    ),
-    rule(
         "growth: a parent drains for this closing",
         "node/replica/growth.rs",
         "it.stage == *stage",

@@ -1,0 +1,72 @@
+//! When a closed parent is drained.
+
+use super::*;
+use crate::growth::{Growth, GrowthData, GrowthRequest};
+use crate::{Refusal, VersionVector};
+
+const REFUSED: Option<Outcome> = Some(Outcome::Unavailable(Unavailable::Growing));
+
+impl Cluster {
+    /// Closes the keyspace, but tells only some nodes.
+    fn close(&mut self, nodes: &[NodeId]) {
+        self.layout.epoch = 1;
+        self.layout.growth = Some(Growth {
+            source: PARTITION.keyspace,
+            copy: KeyspaceId(2),
+            stage: 1,
+            is_closed: true,
+        });
+        for &id in nodes {
+            self.input(id, Input::Layout(Box::new(self.layout_of(id))));
+        }
+        self.advance(SECOND);
+    }
+
+    fn drain(&mut self) -> Option<Outcome> {
+        let request = self.request(A, Operation::Growth(0, Box::new(GrowthRequest::Drain(1))));
+        self.advance(100 * MILLISECOND);
+        self.outcome(request)
+    }
+}
+
+#[test]
+fn a_voter_that_has_not_heard_of_the_closing_holds_up_the_drain() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.close(&[A, B]);
+    assert_eq!(cluster.drain(), REFUSED);
+    cluster.close(&[C]);
+    assert!(matches!(cluster.drain(), Some(Outcome::Read(..))));
+}
+
+#[test]
+fn a_drain_waits_for_the_last_write() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.pause_writer(A);
+    let last = cluster.put(A, "k", "v");
+    cluster.close(&[A, B, C]);
+    let late = cluster.put(B, "k", "late");
+    assert_eq!([cluster.drain(), cluster.outcome(late)], [REFUSED; 2]);
+    cluster.apply(A);
+    let (Some(Outcome::Read(Data::Growth(data), _)), Some(Outcome::Written(written))) =
+        (cluster.drain(), cluster.outcome(last))
+    else {
+        panic!("{:?}", cluster.outcomes);
+    };
+    let mut expected = VersionVector::default();
+    expected.add(written.dot.unwrap());
+    assert_eq!(*data, GrowthData::Drained(expected));
+}
+
+#[test]
+fn a_write_that_waited_for_a_leader_does_not_reach_the_parent_after_the_switch() {
+    let mut cluster = Cluster::down(&[A, B, C]);
+    cluster.start(A);
+    let write = cluster.put(A, "k", "v");
+    cluster.layout.keyspaces.clear();
+    cluster.announce();
+    cluster.advance(SECOND);
+    assert_eq!(
+        cluster.outcome(write),
+        Some(Outcome::Refused(Refusal::NoKeyspace))
+    );
+}
