@@ -169,10 +169,7 @@ impl Simulation {
         if self.growths.goal.is_none() {
             return Ok(());
         }
-        if self.awaits_switch()
-            && self.layout.growth.is_none()
-            && self.growths.stage_at <= self.now
-            && self.are_founded()
+        if self.awaits_switch() && self.layout.growth.is_none() && self.growths.stage_at <= self.now
         {
             self.begin_growth();
         }
@@ -196,6 +193,18 @@ impl Simulation {
             .filter(|it| leaders.get(it) == Some(&node));
         for parent in led.map(Some).chain((node.0 <= 2).then_some(None)) {
             self.drive_job((node, parent), growth, &layout)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the copiers of a node that have their outcomes go on at once. Only a pause lasts until the next tick.
+    pub(crate) fn continue_copiers(&mut self, node: NodeId) -> SimResult {
+        let layout = self.machine(node)?.layout.clone();
+        let busy = self.growths.jobs.iter().filter(|((at, parent), job)| {
+            *at == node && parent.is_some() && !job.outcomes.is_empty()
+        });
+        for (worker, growth) in Vec::from_iter(busy.map(|(worker, job)| (*worker, job.growth))) {
+            self.drive_job(worker, growth, &layout)?;
         }
         Ok(())
     }

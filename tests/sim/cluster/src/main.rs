@@ -154,7 +154,7 @@ mod tests {
         let strong = (100..170).map(|seed| Seed::new(seed, true));
         let tables = (80..83).map(|seed| Seed::new(seed, false));
         // In the last, the aborts of refused transactions kept a closed partition busy.
-        let busy = Seed::new(1149, false)
+        let busy = Seed::new(1188, true)
             .with_own_partitions()
             .with_tables()
             .with_growth();

@@ -62,6 +62,8 @@ enum Event {
     Connection(usize),
     /// The coordinators of tables go on.
     Tables,
+    /// The copiers of a growth go on.
+    Copiers,
 }
 
 pub(crate) struct Simulation {
@@ -476,6 +478,7 @@ impl Simulation {
                 self.read_snapshot(id, partition, to, chunk)
             }
             Event::Connection(number) => self.drive_connection(number),
+            Event::Copiers => self.continue_copiers(id),
             Event::Tables => self.drive_tables(id),
         }
     }
@@ -538,6 +541,7 @@ impl Simulation {
                 }
                 Output::Reply(request, outcome) if Growths::has_request(request) => {
                     self.growths.on_reply(request, outcome);
+                    self.schedule_within(10 * MILLISECOND, id, Event::Copiers);
                 }
                 Output::Reply(send_request, outcome) => {
                     self.on_reply(id, send_request, &outcome)?;
