@@ -47,7 +47,7 @@ impl<N: NodeHandle> Api<N> {
         None
     }
 
-    /// Executes an operation in a keyspace that may switch. If it is about one key, it follows that. Otherwise, its caller must begin again.
+    /// Executes an operation in a keyspace that may switch. Single-key operations are retried after the switch; others fail.
     pub(super) async fn call_across_switch(
         &self,
         operation: Operation,

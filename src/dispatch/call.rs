@@ -131,7 +131,7 @@ impl Call {
             })
     }
 
-    /// Sends the next attempts to the partitions that the keyspace has got by growing. A chosen partition no longer holds.
+    /// Routes the call again after a growth, even if it was created for a specific partition.
     pub fn follow(&mut self, slots: Slots) {
         self.next_slots = Some(slots).filter(|it| it.count != self.slots.count);
     }

@@ -54,7 +54,7 @@ pub struct Copier {
     progress: Vec<Progress>,
     /// The last writes of clients in all regions, once the parent is closed everywhere.
     drained: Option<VersionVector>,
-    /// A position that the journal lacked. Another copier may have been further.
+    /// The last position that was missing from the journal. Only a second miss is fatal: another copier may have truncated it.
     lacked: Option<CopyPosition>,
 }
 

@@ -220,7 +220,7 @@ impl Layout {
             || !self.keyspaces.contains_key(&partition.keyspace)
     }
 
-    /// The id of the keyspace that began with this one.
+    /// Maps the first id of a keyspace to its current one.
     pub fn current_id(&self, first: KeyspaceId) -> KeyspaceId {
         let grown = self.first_ids.iter().find(|(_, known)| **known == first);
         grown.map_or(first, |(id, _)| *id)

@@ -91,7 +91,7 @@ struct Reader<'a, S> {
 }
 
 impl<S: Read> Reader<'_, S> {
-    /// Adds the rows after an entry of the journal, each at its last change in sight. Returns the last entry that the page has.
+    /// Adds the rows that have changed after an entry of the journal, without duplicates. Returns the last entry that the page covers.
     fn add_changes(&mut self, mut last: u64) -> Result<u64, StoreError> {
         let (space, mut rows) = (ColumnFamily::Meta, BTreeMap::new());
         for number in (last + 1..=self.page.as_of).take(self.share_bytes.div_ceil(ROW_BYTES)) {

@@ -175,7 +175,7 @@ impl Evaluations {
         self.queue.extend(self.blocked.admit(batch));
     }
 
-    /// Whether any task may still take effect, unless transactions are open. Their aborts go on arriving while new ones are refused.
+    /// Whether any task may still write. Queued commits and aborts do not count: the caller checks for open transactions.
     pub(super) fn may_write(&self) -> bool {
         self.running
             .iter()
