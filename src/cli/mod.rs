@@ -41,7 +41,6 @@ mod transfer;
 mod watch;
 
 use std::io::{self, IsTerminal, Write};
-use std::num::NonZero;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
@@ -50,6 +49,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::storage::Cores;
 use command::Command;
 use error::{CommandError, Exit, Result};
 use report::ReportStream;
@@ -111,9 +111,7 @@ fn run(version: &'static str) -> Result<ExitCode> {
     let mut notes = ReportStream(terminal::guarded(io::stderr()));
     let mut runtime = runtime::Builder::new_multi_thread();
     if matches!(command, Command::Dev(_) | Command::Serve(_)) {
-        // Half of the processors are for the threads of the store. With more threads here, each event would wake another one.
-        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
-        runtime.worker_threads(processors.div_ceil(2));
+        runtime.worker_threads(Cores::detect().runtime_threads());
     }
     let runtime = (runtime.enable_all().build()).map_err(CommandError::Runtime)?;
     let exit = runtime.block_on(command.run(version, &mut out, &mut notes));

@@ -1,4 +1,4 @@
-//! How many threads a store uses for work that can be divided by partition.
+//! How many threads a process uses for its event loops, and a store for work that can be divided by partition.
 
 use std::num::NonZeroUsize;
 
@@ -9,7 +9,7 @@ const STAGERS_MAX: usize = 4;
 /// Log entries of fewer bytes are staged in less time than it takes to wake another thread and wait for it.
 const STAGE_BYTES_MIN: usize = 4 << 10;
 
-/// The processor cores of a store.
+/// The processor cores of a process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cores {
     count: usize,
@@ -36,6 +36,11 @@ impl Cores {
             count,
             stage_bytes_min: 1,
         }
+    }
+
+    /// The threads of the async runtime. Half of the cores are for the store: with more threads, each event would wake another one.
+    pub fn runtime_threads(self) -> usize {
+        self.count.div_ceil(2).max(1)
     }
 
     pub(super) fn evaluators(self) -> usize {

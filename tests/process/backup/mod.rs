@@ -435,9 +435,8 @@ async fn the_commands_of_the_manual_work() {
     let local = local_topology();
     let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    let dev = cluster.sterna("dev --plain --port-offset 2500");
-    cluster.spawn("cluster", dev);
-    cluster.wait_for_log("cluster", "\nready").await;
+    cluster.spawn_dev("--port-offset 2500");
+    cluster.wait_for_log("dev", "\nready").await;
     let mut printed = String::new();
     for block in manual_blocks() {
         let output = shell(&cluster, "127.0.0.1:9601", &block);

@@ -41,7 +41,14 @@ impl ProcessCluster {
 
     /// Starts all nodes in the process `dev`, but does not wait until they are ready.
     pub(crate) fn start_dev(&mut self) {
-        let dev = self.sterna("dev --plain --topology topology.toml --data data");
+        self.spawn_dev("--topology topology.toml --data data");
+    }
+
+    /// Starts `sterna dev` with these options, as the process `dev`.
+    pub(crate) fn spawn_dev(&mut self, options: &str) {
+        let mut dev = self.sterna(&format!("dev --plain {options}"));
+        // On two cores, all nodes would share one thread. Beside other tests, that gets so little time that leaders lose their followers.
+        dev.env("STERNA_TEST_CORES", "8");
         self.spawn("dev", dev);
     }
 

@@ -99,8 +99,7 @@ pub(crate) fn without(text: &str, name: &str) -> String {
     tables.join("[[")
 }
 
-/// `regions/local.toml` with fewer partitions. On two cores, `sterna dev` has one thread for its nine nodes; in a debug build on
-/// a busy machine, that thread cannot keep up with all their partitions.
+/// `regions/local.toml` with fewer partitions. A debug build on a busy machine cannot keep up with all those of nine nodes.
 pub(crate) fn local_topology() -> String {
     let text = include_str!("../../../regions/local.toml");
     text.replace("partitions = 16", "partitions = 2")
