@@ -22,7 +22,7 @@ pub use request::{
 pub const CLOSED_MAX: Duration = Duration::from_secs(6);
 /// How long a client's request waits for a closed keyspace.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);
-/// A keyspace closes only if all children had everything this recently.
+/// A keyspace closes only if no child lags by this much.
 const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// A growth that is under way. A cluster has one at a time.

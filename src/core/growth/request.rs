@@ -133,8 +133,10 @@ pub struct Progress {
     pub as_of: u64,
     /// How far the scan is.
     pub percent: u16,
-    /// When the child last had all rows, and complete indexes.
+    /// The latest [`Page::read_at`] that the child has caught up with, including its indexes.
     pub current_at: Wall,
+    /// [`Page::as_of`] and [`Page::read_at`] of the page that it is catching up with. Under constant writes, no page may be complete.
+    pub goal: (u64, Wall),
     /// The last stage that has sealed it, or 0. It takes no more pages of that stage, or of earlier ones.
     pub sealed: u64,
     /// The origins of its parent and of earlier ancestors in this region. It has all their changes.

@@ -114,11 +114,14 @@ impl Pending {
         let Request {
             operation, session, ..
         } = &self.request;
-        let ends_earlier = matches!(operation, Operation::AwaitReplication { .. })
-            && session.0.is_empty()
-            || self.ends_transaction(has_transactions);
-        let passes = matches!(operation, Operation::Growth(..))
-            || ends_earlier && !layout.is_copy(partition);
+        let passes = match operation {
+            Operation::Growth(..) => true,
+            // Only a region that has switched asks a child which changes it has, so the child is sealed.
+            Operation::AwaitReplication { regions, .. } => {
+                session.0.is_empty() && (regions.is_empty() || !layout.is_copy(partition))
+            }
+            _ => self.ends_transaction(has_transactions) && !layout.is_copy(partition),
+        };
         (!passes).then_some(Outcome::Unavailable(Unavailable::Growing))
     }
 

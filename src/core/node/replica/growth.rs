@@ -1,4 +1,4 @@
-//! What the leader of a parent or a child does for a [growth](crate::growth).
+//! What the replica of a parent or a child does for a [growth](crate::growth).
 
 use sterna_consensus::LogIndex;
 
@@ -20,8 +20,7 @@ impl Replica {
         let command = match request {
             GrowthRequest::Survey => return Ok(0),
             GrowthRequest::Drain(stage) => {
-                let is_closed = layout.growth.is_some_and(|it| it.stage == *stage);
-                let is_drained = is_closed
+                let is_drained = layout.growth.is_some_and(|it| it.stage == *stage)
                     && self.all_voters_know_layout(context)
                     && !self.has_writes()
                     && !self.evaluations.is_removing();
@@ -43,6 +42,13 @@ impl Replica {
             GrowthRequest::Import(page) => Command::Import(page.clone()),
         };
         self.propose(&command).ok_or(Unavailable::NoLeader)
+    }
+
+    /// Whether this may be a child that is not sealed yet: the switch waits only for a majority. The seal brings the version vector.
+    pub(super) fn may_lack_copy(&self, context: &Context) -> bool {
+        let first_ids = &context.config.layout.first_ids;
+        self.applied.state.coverage.applied.is_empty()
+            && first_ids.contains_key(&self.partition.keyspace)
     }
 
     /// Deletes the journal of a growth that was aborted.

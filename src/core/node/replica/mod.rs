@@ -542,7 +542,10 @@ impl Replica {
         } else {
             session.is_empty()
         };
-        has_seen_all && self.can_serve_reads(context) && !self.is_replaying(context)
+        has_seen_all
+            && self.can_serve_reads(context)
+            && !self.is_replaying(context)
+            && !self.may_lack_copy(context)
     }
 
     /// Whether this replica can answer `eventual` reads. One on a new disk becomes a voter when it has the log, and can answer when

@@ -1,4 +1,4 @@
-//! When a closed parent is drained.
+//! When a closed parent is drained, and what children answer around the switch.
 
 use super::*;
 use crate::growth::{Growth, GrowthData, GrowthRequest};
@@ -69,4 +69,35 @@ fn a_write_that_waited_for_a_leader_does_not_reach_the_parent_after_the_switch()
         cluster.outcome(write),
         Some(Outcome::Refused(Refusal::NoKeyspace))
     );
+}
+
+#[test]
+fn a_follower_that_lacks_the_copy_does_not_answer_after_the_switch() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.pause_writer(C);
+    // Stands for the pages and the seal.
+    cluster.must_put(A, "k", "copied");
+    let first_ids = &mut cluster.layout.first_ids;
+    first_ids.insert(PARTITION.keyspace, KeyspaceId(2));
+    cluster.announce();
+    cluster.consistency = Some(Consistency::Eventual);
+    assert_eq!(cluster.value(C, "k").unwrap(), "copied");
+}
+
+#[test]
+fn a_region_that_has_not_heard_of_the_switch_says_which_changes_it_has() {
+    let mut cluster = Cluster::in_two_regions(&[A], &[D]);
+    cluster.connect(A, D);
+    cluster.must_put(D, "k", "v");
+    cluster.advance(SECOND);
+    let mut layout = cluster.layout_of(D);
+    layout.growth = Some(Growth {
+        source: KeyspaceId(2),
+        copy: PARTITION.keyspace,
+        stage: 1,
+        is_closed: true,
+    });
+    cluster.input(D, Input::Layout(Box::new(layout)));
+    cluster.consistency = Some(Consistency::AllRegions);
+    assert_eq!(cluster.value(A, "k").unwrap(), "v");
 }

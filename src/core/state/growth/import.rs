@@ -1,6 +1,6 @@
 //! Applies the pages of a parent to a child. Records keep their timestamps and change numbers, so the copies of all regions are equal.
 
-use crate::growth::{Inheritance, Page, Progress};
+use crate::growth::{Inheritance, Page, Progress, Scan};
 use crate::state::{ChangeLog, StateMachine, names};
 use crate::store::{ColumnFamily, Store, StoreError, load, save, with_checksum};
 use crate::{Origin, PartitionId, Read, Record, State};
@@ -20,6 +20,15 @@ impl Progress {
             && page.from.scan <= self.position.scan
             && (self.position.journal.is_none()
                 || page.origin == self.origin && page.from.journal <= self.position.journal)
+    }
+
+    /// Notes how recent the rows are, after a page that follows the scan.
+    fn catch_up(&mut self, page: &Page) {
+        let next = (page.as_of, page.read_at);
+        let (as_of, read_at) = if page.is_complete() { next } else { self.goal };
+        if page.to.journal >= Some(as_of) {
+            (self.current_at, self.goal) = (read_at, next);
+        }
     }
 }
 
@@ -43,8 +52,8 @@ impl StateMachine {
         self.garbage.refill(store)?;
         self.sweep_tables(store)?;
         self.garbage.refill(store)?;
-        if page.is_complete() && self.garbage.tables.first().is_none() {
-            progress.current_at = page.read_at;
+        if page.to.scan == Scan::Done && self.garbage.tables.first().is_none() {
+            progress.catch_up(page);
             if let Some(inheritance) = &page.inheritance {
                 self.inherit(inheritance.clone());
                 progress.ancestors.clone_from(&inheritance.ancestors);

@@ -335,3 +335,21 @@ fn a_copy_ends_with_the_rows_of_its_parent_although_pages_come_late_and_twice() 
         "only the extent stays"
     );
 }
+
+#[test]
+fn a_child_catches_up_although_each_page_leaves_overwritten_rows_behind() {
+    let (mut parent, mut child) = (Replica::new(1), Replica::new(1));
+    parent.apply(&define(1));
+    parent.apply(&Command::Journal {
+        epoch: 1,
+        after: Some(0),
+    });
+    for _ in 0..10 {
+        parent.apply(&put_items(3));
+        let import = parent.page_for(&child);
+        assert!(matches!(&import, Command::Import(page) if !page.is_complete()));
+        child.apply(&import);
+    }
+    let progress = growth::progress(PARTITION, &child.store).unwrap();
+    assert_eq!((progress.current_at, progress.sealed), (Wall(NOW), 0));
+}
