@@ -97,7 +97,7 @@ pub enum StartError {
     },
     /// The topology file was edited in a way that would hide the data of a keyspace.
     #[error(
-        "keyspace `{0}` has data that was stored with another value of `strong`, `partitions` or `merge`, which can never change: undo \
+        "keyspace `{0}` has data that was stored with another value of `strong`, `partitions` or `merge`, which a file cannot change: undo \
          that in the topology file. To convert the keyspace, add one with another name, and fill it with `sterna restore --as`"
     )]
     OtherKind(String),

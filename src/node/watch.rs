@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::PeerInfo;
-use crate::placement::{METADATA_KEY, Revision, Topology, layout};
+use crate::placement::{Keyspace, METADATA_KEY, Revision, Topology, layout};
 
 use super::founding::{Decision, report_of, store_version};
 use super::handle::Handle;
@@ -72,6 +72,8 @@ struct Watch {
     has_moved: bool,
     move_pause: Duration,
     moved_at: Option<Instant>,
+    /// The node has taken writes under the topology of its file, while others were absent.
+    began_alone: bool,
 }
 
 /// Runs until this node is removed from the cluster.
@@ -91,6 +93,7 @@ pub(super) async fn watch(
         has_moved: handle.has_moved(),
         move_pause: MOVE_PAUSE_MIN,
         moved_at: None,
+        began_alone: false,
     };
     let mut asked_at = Instant::now();
     let founding = &handle.shared.founding;
@@ -154,6 +157,7 @@ impl Watch {
                     "the first write came while nodes are absent that may run an earlier release, so the cluster begins with a lower \
                      cluster version: when all nodes run, type `sterna upgrade finish`"
                 );
+                self.began_alone = true;
                 (file.cluster_version, file.cluster_version)
             }
             Decision::Wait(_) => return true,
@@ -242,6 +246,9 @@ impl Watch {
         };
         if topology.node(handle.node()).is_none() {
             return false;
+        }
+        if self.began_alone && known.epoch == 0 {
+            report_replaced(&handle.topology(), &topology);
         }
         if self.switch_to(revision, topology).await {
             tracing::info!(epoch, "the cluster has a new topology");
@@ -436,6 +443,18 @@ impl Handle {
     /// Whether this node was removed from the cluster.
     pub fn is_removed(&self) -> bool {
         *self.shared.is_removed.borrow()
+    }
+}
+
+/// Logs the keyspaces of an outdated file that have grown, or were dropped and created again.
+fn report_replaced(file: &Topology, cluster: &Topology) {
+    for Keyspace { name, id, .. } in &file.keyspaces {
+        if cluster.keyspace_named(name).is_some_and(|it| it.id != *id) {
+            tracing::error!(
+                "keyspace `{name}` has grown or was created again, and this node began alone with a file from before that: what clients \
+                 have written to it here is lost. Give all nodes the file from `sterna topology get`"
+            );
+        }
     }
 }
 

@@ -29,7 +29,7 @@ pub mod units;
 pub use access::{AccessToken, Permission};
 pub use addresses::keep_addresses;
 pub use growth::StoredGrowth;
-pub use keyspaces::{KeyspaceChange, KeyspaceOptions, keep_keyspaces, without_generations};
+pub use keyspaces::{KeyspaceChange, KeyspaceOptions, keep_keyspaces};
 pub use layout::{METADATA_KEY, layout};
 pub use location::{Location, usual_location};
 pub use old_names::old_names;

@@ -98,6 +98,9 @@ pub struct DroppedKeyspace {
     /// See [`Keyspace::generation`](super::Keyspace::generation).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
+    /// [`Keyspace::first_id`](super::Keyspace::first_id), if it had grown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_id: Option<u32>,
 }
 
 /// A change in the history.
@@ -212,8 +215,7 @@ impl Revision {
 
     /// Whether a file describes the same topology, except for the addresses of nodes.
     pub fn has_same_topology(&self, file: &Topology) -> bool {
-        let own = super::without_generations(&self.text)
-            .and_then(|text| Topology::parse("topology", &text));
+        let own = Topology::parse("topology", &self.text);
         own.is_ok_and(|own| own.is_same(file))
     }
 

@@ -20,7 +20,7 @@ use super::plan::Plan;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit, Result};
-use crate::placement::{Topology, without_generations};
+use crate::placement::Topology;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
@@ -98,11 +98,7 @@ impl ChangeCommand {
         match self {
             Self::Get(args) => {
                 let now = current(&args.client()?).await?;
-                write!(
-                    out,
-                    "{}",
-                    with_epoch(&without_generations(&now.text)?, now.epoch)
-                )?;
+                write!(out, "{}", with_epoch(&now.text, now.epoch))?;
                 Ok(Exit::Success)
             }
             Self::Plan(args) => {
@@ -198,10 +194,14 @@ async fn change(
             }
             reply => {
                 let changed = reply?.body;
-                let keyspaces = Topology::parse("the cluster's topology", &changed.text)
-                    .map(|it| it.keyspaces)
-                    .unwrap_or_default();
-                for new in keyspaces.iter().filter(|it| it.generation > Some(epoch)) {
+                let [before, after] = [&now.text, &changed.text].map(|text| {
+                    let topology = Topology::parse("the cluster's topology", text);
+                    topology.map(|it| it.keyspaces).unwrap_or_default()
+                });
+                let created = after
+                    .iter()
+                    .filter(|it| before.iter().all(|old| old.id != it.id));
+                for new in created.filter(|it| it.generation > Some(epoch)) {
                     tracing::warn!(
                         "keyspace {} begins empty: it was dropped too long ago to get its data back",
                         new.name

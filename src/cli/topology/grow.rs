@@ -104,7 +104,10 @@ impl GrowArgs {
                 why.map_or("see `sterna topology history`", |it| it.1)
             )));
         }
-        writeln!(out, "done")?;
+        writeln!(
+            out,
+            "done. Give all nodes the file from `sterna topology get`, without a restart: a region that loses its disks starts from it"
+        )?;
         Ok(Exit::Success)
     }
 

@@ -178,7 +178,7 @@ fn partition_notes(before: &Topology, next: &Topology, placement: &Placement) ->
                 format!(". Its limit is {bytes}, with {}", capacity.eviction)
             });
             notes.push(format!(
-                "keyspace {name} has partitions = {count}, which can never change{limit}"
+                "keyspace {name} has partitions = {count}, which can grow, but never fall{limit}"
             ));
         }
         let old = old.map_or_else(Vec::new, |old| spreads(before, &old_placement, old));
@@ -255,7 +255,7 @@ mod tests {
                 "\"cache\"",
                 "\"pages\"",
                 "create keyspace pages\ndrop keyspace cache\n\
-                 keyspace pages has partitions = 4, which can never change. Its limit is 64.00 MiB, with allkeys-lru\n\
+                 keyspace pages has partitions = 4, which can grow, but never fall. Its limit is 64.00 MiB, with allkeys-lru\n\
                  each node of us-east stores 4 of the 4 partitions of pages, and leads 1 to 2",
             ),
         ] {

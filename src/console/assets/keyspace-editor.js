@@ -60,7 +60,7 @@ export function editKeyspace(cluster, old) {
       merge !== "redis" && !isStrong && select("Consistency", "consistency", merge === "tables" ? TABLE_LEVELS : LEVELS, shown.consistency),
       merge === "redis" && input("Size limit", "max_bytes", shown.max_bytes, { placeholder: "None (e.g. 10GB)" }),
       hasLimit && select("When full", "eviction", EVICTIONS, shown.eviction),
-      !old && h("p.muted", null, "Name, Kind, Strong and Partitions cannot change later.", merge === "redis" && !cluster.regions.some(({ nodes }) => nodes.some((node) => node.redis)) && " No node serves Redis clients yet."),
+      !old && h("p.muted", null, "Name, Kind and Strong cannot change later, and Partitions can only grow.", merge === "redis" && !cluster.regions.some(({ nodes }) => nodes.some((node) => node.redis)) && " No node serves Redis clients yet."),
       !!(changed.max_bytes || changed.eviction) && caution(`If the keyspace is above this limit, ${mayEvict ? "keys are deleted" : "writes are refused"} at once, in all regions.`),
       !!changed.ttl_s && caution("Keys that are written without a time to live will be deleted after this time."),
       old && leaving.length > 0 && caution(`The keyspace will no longer be stored in ${leaving.join(", ")}.${isStrong ? "" : " Writes there are refused at once."}`),

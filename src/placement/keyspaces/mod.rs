@@ -43,6 +43,15 @@ impl ChangeEntry {
     }
 }
 
+/// The options `generation` and `first_id`, which the cluster sets.
+type IdOptions = (Option<u64>, Option<u32>);
+
+impl Keyspace {
+    fn id_options(&self) -> IdOptions {
+        (self.generation, self.has_grown().then_some(self.first_id.0))
+    }
+}
+
 impl Topology {
     /// The keyspace of Redis clients that choose none, and whose token names none.
     pub fn default_keyspace(&self) -> Option<&Keyspace> {
@@ -65,15 +74,11 @@ impl Topology {
 pub fn keep_keyspaces(file: &str, text: &str, present: &Topology) -> Result<String, TopologyError> {
     let text = without_units(file, text)?;
     let next = Topology::parse(file, &text)?;
-    let text = with_growths(text, &next, Some(present))?;
-    let generation = |it: &Keyspace| {
-        Ok::<_, TopologyError>(
-            present
-                .keyspace_named(&it.name)
-                .and_then(|old| old.generation),
-        )
-    };
-    let text = with_generations(text, &next, generation)?;
+    let text = with_grown_partitions(text, &next, present)?;
+    let text = with_ids(text, &next, |it| {
+        let old = present.keyspace_named(&it.name);
+        Ok::<_, TopologyError>(old.map(Keyspace::id_options).unwrap_or_default())
+    })?;
     match present
         .default_keyspace()
         .and_then(|it| next.redis_keyspace(&it.name))
@@ -83,62 +88,42 @@ pub fn keep_keyspaces(file: &str, text: &str, present: &Topology) -> Result<Stri
     }
 }
 
-/// The stored text as operators get it.
-///
-/// # Errors
-/// The text has a mistake.
-pub fn without_generations(text: &str) -> Result<String, TopologyError> {
-    let topology = Topology::parse("topology", text)?;
-    let text = with_growths(text.to_owned(), &topology, None)?;
-    with_generations(text, &topology, |_| Ok(None))
-}
-
-/// Keeps in the text of `topology` what growths have changed in `present`, and removes any other `first_id`.
-fn with_growths(
+/// Raises `partitions` in the text of `topology` to what the keyspaces of `present` have grown to.
+fn with_grown_partitions(
     mut text: String,
     topology: &Topology,
-    present: Option<&Topology>,
+    present: &Topology,
 ) -> Result<String, TopologyError> {
     for keyspace in &topology.keyspaces {
-        let grown = present
-            .and_then(|it| it.keyspace_named(&keyspace.name))
-            .filter(|it| it.has_grown());
-        if grown.is_some() || keyspace.has_grown() {
-            let count = keyspace
-                .own_partitions
-                .max(grown.and_then(|it| it.own_partitions));
+        if let Some(old) = present.keyspace_named(&keyspace.name)
+            && old.has_grown()
+            && old.own_partitions > keyspace.own_partitions
+        {
+            let count = old.own_partitions.map(|it| i64::from(it).into());
             let mut document = Document::parse(&text)?;
-            document.set(
-                &keyspace.name,
-                "partitions",
-                count.map(|it| i64::from(it).into()),
-            );
-            document.set(
-                &keyspace.name,
-                "first_id",
-                grown.map(|it| i64::from(it.first_id.0).into()),
-            );
+            document.set(&keyspace.name, "partitions", count);
             text = document.to_string();
         }
     }
     Ok(text)
 }
 
-/// Sets the generation of each keyspace in the text of `topology`.
-fn with_generations<E: From<TopologyError>>(
+/// Sets the [`IdOptions`] of each keyspace in the text of `topology`.
+fn with_ids<E: From<TopologyError>>(
     mut text: String,
     topology: &Topology,
-    generation: impl Fn(&Keyspace) -> Result<Option<u64>, E>,
+    options: impl Fn(&Keyspace) -> Result<IdOptions, E>,
 ) -> Result<String, E> {
     for keyspace in &topology.keyspaces {
-        let wanted = generation(keyspace)?;
-        if wanted != keyspace.generation {
-            let mut document = Document::parse(&text)?;
+        let wanted @ (generation, first_id) = options(keyspace)?;
+        if wanted != keyspace.id_options() {
+            let (mut document, name) = (Document::parse(&text)?, &keyspace.name);
             document.set(
-                &keyspace.name,
+                name,
                 "generation",
-                wanted.map(|it| it.cast_signed().into()),
+                generation.map(|it| it.cast_signed().into()),
             );
+            document.set(name, "first_id", first_id.map(|it| i64::from(it).into()));
             text = document.to_string();
         }
     }
@@ -293,13 +278,13 @@ impl Revision {
         next: &Topology,
         entry: &ChangeEntry,
     ) -> Result<String, ChangeError> {
-        with_generations(text, next, |keyspace| {
+        with_ids(text, next, |keyspace| {
             let Some(old) = self.dropped.get(&keyspace.name) else {
-                return Ok(keyspace.generation);
+                return Ok(keyspace.id_options());
             };
             if !entry.is_by_command() && entry.at_ms.saturating_sub(old.at_ms) <= UNDO_MAX_MS {
                 if old.merge == keyspace.kind() {
-                    return Ok(old.generation);
+                    return Ok((old.generation, old.first_id));
                 }
                 // A mistake in an attempt to undo the drop must not cost the data.
                 return Err(ChangeError::Impossible(format!(
@@ -311,7 +296,9 @@ impl Revision {
                 Feature::Generations,
                 &format!("the name of the dropped keyspace `{}`", keyspace.name),
             )?;
-            Ok(Some(self.epoch + 1))
+            // A cluster that began with the file of another one has generations above its epoch.
+            let latest = self.epoch.max(old.generation.unwrap_or(0));
+            Ok((Some(latest + 1), None))
         })
     }
 
@@ -324,13 +311,14 @@ impl Revision {
     ) -> BTreeMap<String, DroppedKeyspace> {
         let mut dropped = self.dropped.clone();
         dropped.extend(before.keyspaces.iter().map(|old| {
-            let (merge, generation) = (old.kind(), old.generation);
+            let (merge, (generation, first_id)) = (old.kind(), old.id_options());
             (
                 old.name.clone(),
                 DroppedKeyspace {
                     at_ms,
                     merge,
                     generation,
+                    first_id,
                 },
             )
         }));

@@ -8,7 +8,7 @@ use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 
 use crate::keyspaces::UNDO_MAX_MS;
 use crate::tests::{at, change};
-use crate::{AccessToken, ChangeError, KeyspaceChange, Revision, Topology, without_generations};
+use crate::{AccessToken, ChangeError, KeyspaceChange, Revision, Topology};
 
 const LOCAL: &str = include_str!("../../../regions/local.toml");
 /// A file that cluster version 7 allows.
@@ -194,9 +194,16 @@ fn a_reused_name_has_a_new_id_that_no_file_changes() {
             .len(),
         1
     );
-    assert_eq!(
-        change(&second, &without_generations(&second.text).unwrap()),
-        Err(ChangeError::Same)
+    let plain = second.text.replace("\ngeneration =", "\n# generation =");
+    assert_eq!(change(&second, &plain), Err(ChangeError::Same));
+    // Another cluster begins with that file, and gets to the same epoch.
+    let mut other = Revision::first("f", &second.text).unwrap();
+    assert_eq!(id(&other, "cache"), second_id);
+    other = command(&other, "cache", KeyspaceChange::Drop).unwrap();
+    assert_eq!(other.epoch + 1, second.epoch);
+    assert_ne!(
+        id(&command(&other, "cache", again()).unwrap(), "cache"),
+        second_id
     );
     assert_eq!(id(&change(&second, &FILE).unwrap(), "cache"), second_id);
     let dropped = command(&second, "cache", KeyspaceChange::Drop).unwrap();
@@ -360,9 +367,15 @@ fn a_stage_of_a_growth_ends_once_and_old_files_keep_the_result() {
 
     let grown = advance(&closed, Decision::Switch);
     assert!(grown.abort_growth(1, "too late", at(0)).is_err());
-    for file in [FILE.clone(), without_generations(&grown.text).unwrap()] {
-        let next = grown
-            .change("f", &(file + PAGES), at(0), |_| true)
+    let dropped = command(&grown, "redis", KeyspaceChange::Drop).unwrap();
+    let files = [
+        (&grown, &*FILE),
+        (&grown, &grown.text),
+        (&dropped, &grown.text),
+    ];
+    for (from, file) in files {
+        let next = from
+            .change("f", &(file.clone() + PAGES), at(0), |_| true)
             .unwrap()
             .topology()
             .unwrap();
