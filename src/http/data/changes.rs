@@ -75,8 +75,12 @@ pub(crate) async fn read<N: NodeHandle>(
             }
             ("after", text) => {
                 query.position = decode(text, request.keyspace.id, partitions).ok_or_else(|| {
+                    if request.keyspace.has_grown() {
+                        let why = "`after` is not from this feed, perhaps from before the keyspace grew: begin again with `after=start`";
+                        return Problem::new(ErrorKind::PositionLost, why);
+                    }
                     if request.keyspace.generation.is_some() {
-                        let why = "`after` is not from this feed, perhaps from before the keyspace grew, or from a dropped one of the same name: begin again with `after=start`";
+                        let why = "`after` is not from this feed, perhaps from a dropped keyspace of the same name: begin again with `after=start`";
                         return Problem::new(ErrorKind::PositionLost, why);
                     }
                     bad_query("`after` is not from this feed: use `next` of the previous page, `start` or `now`")

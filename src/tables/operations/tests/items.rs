@@ -2,7 +2,7 @@
 
 use crate::parameters::Json;
 
-use super::keyspace::{Fault, Keyspace};
+use super::keyspace::{CREATE, Fault, Keyspace};
 
 fn run(script: &str) {
     for partitions in [1, 4] {
@@ -165,27 +165,71 @@ fn a_transaction_spans_tables() {
 
 #[test]
 fn intents_are_conflicts_until_a_retry_completes_their_transaction() {
-    let (mut keyspace, other) = (Keyspace::new(16), "'p':{'S':'b'}, 's':{'N':'1'}");
-    let write = format!(
-        "TransactWriteItems {{'ClientRequestToken':'t', 'TransactItems':[{{'Update':{{$ADD}}}}, {{'Put':{{$T, 'Item':{{{other}}}}}}}]}}"
-    );
+    let (mut keyspace, [other, _]) = (Keyspace::new(16), SECONDARY);
+    let write = commit_at_the_primary_only(&mut keyspace);
     let read = format!(
         "TransactGetItems {{'TransactItems':[{{'Get':{{$T, 'Key':{{$1}}}}}}, {{'Get':{{$T, 'Key':{{{other}}}}}}}]}}"
     );
-    // Both prepares and the decision arrive, and then nothing.
-    keyspace
-        .faults
-        .lock()
-        .unwrap()
-        .extend([[Fault::None; 3], [Fault::Refused; 3]].concat());
     keyspace.run(&format!(
-        "{write} => InternalServerError committed;
-        GetItem {{$T, 'Key':{{{other}}}}} => {{'Item':null}};
+        "GetItem {{$T, 'Key':{{{other}}}}} => {{'Item':null}};
         PutItem {{$T, 'Item':{{{other}}}}} => TransactionConflictException;
         BatchWriteItem {{'RequestItems':{{'tab':[{{'DeleteRequest':{{'Key':{{{other}}}}}}}]}}}} => ServiceUnavailable transaction;
         {read} => {{'CancellationReasons':[{{'Code':'None'}}, {{'Code':'TransactionConflict'}}]}};
         {write};
         {read} => {{'Responses':[{{'Item':{{'n':{{'N':'1'}}}}}}, {{'Item':{{{other}}}}}]}}"
+    ));
+}
+
+/// An item in another partition than `$1`, and its neighbour.
+const SECONDARY: [&str; 2] = [
+    "'p':{'S':'b'}, 's':{'N':'1'}",
+    "'p':{'S':'b'}, 's':{'N':'2'}",
+];
+
+/// Leaves a transaction committed, with an intent that replaces the first [`SECONDARY`] item. Returns the call.
+fn commit_at_the_primary_only(keyspace: &mut Keyspace) -> String {
+    let write = format!(
+        "TransactWriteItems {{'ClientRequestToken':'t', 'TransactItems':[{{'Update':{{$ADD}}}}, {{'Put':{{$T, 'Item':{{{}}}}}}}]}}",
+        SECONDARY[0]
+    );
+    // Both prepares and the decision arrive, and then nothing.
+    let faults = [[Fault::None; 3], [Fault::Refused; 3]].concat();
+    keyspace.faults.lock().unwrap().extend(faults);
+    keyspace.run(&format!("{write} => InternalServerError committed"));
+    write
+}
+
+#[test]
+fn an_item_does_not_expire_under_an_intent() {
+    let (mut keyspace, [locked, free]) = (Keyspace::new(16), SECONDARY);
+    keyspace.run(
+        "UpdateTimeToLive {$T, 'TimeToLiveSpecification':{'AttributeName':'e', 'Enabled':true}}",
+    );
+    keyspace.sweep();
+    for key in SECONDARY {
+        keyspace.run(&format!(
+            "PutItem {{$T, 'Item':{{{key}, 'e':{{'N':'1800000001'}}}}}}"
+        ));
+    }
+    let write = commit_at_the_primary_only(&mut keyspace);
+    keyspace.expire();
+    keyspace.run(&format!(
+        "DeleteItem {{$T, 'Key':{{{locked}}}}} => TransactionConflictException;
+        GetItem {{$T, 'Key':{{{free}}}}} => {{'Item':null}};
+        GetItem {{$T, 'Key':{{{locked}}}}} => {{'Item':{{'e':{{'N':'1800000001'}}}}}};
+        {write};
+        GetItem {{$T, 'Key':{{{locked}}}}} => {{'Item':{{{locked}, 'e':null}}}}"
+    ));
+}
+
+#[test]
+fn an_intent_does_not_lock_the_successor_of_its_table() {
+    let (mut keyspace, [key, _]) = (Keyspace::new(16), SECONDARY);
+    commit_at_the_primary_only(&mut keyspace);
+    keyspace.run(&format!(
+        "DeleteTable {{$T}}; {CREATE};
+        Scan {{$T}} => {{'Count':0}};
+        PutItem {{$T, 'Item':{{{key}}}}}"
     ));
 }
 

@@ -9,7 +9,7 @@ use sterna_core::evaluation::{
     Access, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, EvictionWork, RoundOutcome,
     Task,
 };
-use sterna_core::state::{KeyTime, tables};
+use sterna_core::state::{KeyTime, Sweepable, tables};
 use sterna_core::{
     CLUSTER_VERSION, Command, Data, KeyspaceId, KeyspaceKind, Memory, Operation, Origin, Outcome,
     PartitionId, RegionId, Rules, StateMachine, Timestamp, Unavailable, Wall,
@@ -46,7 +46,7 @@ const ABBREVIATIONS: [(&str, &str); 10] = [
     ("'", "\""),
 ];
 
-const CREATE: &str = "CreateTable {$T, $BILLING, 'KeySchema':[$HASH, {'AttributeName':'s','KeyType':'RANGE'}],
+pub(super) const CREATE: &str = "CreateTable {$T, $BILLING, 'KeySchema':[$HASH, {'AttributeName':'s','KeyType':'RANGE'}],
     'AttributeDefinitions':[{'AttributeName':'p','AttributeType':'S'}, {'AttributeName':'s','AttributeType':'N'},
         {'AttributeName':'g','AttributeType':'S'}],
     'GlobalSecondaryIndexes':[{'IndexName':'global', 'KeySchema':[{'AttributeName':'g','KeyType':'HASH'}],
@@ -137,6 +137,13 @@ impl Keyspace {
         self.partitions[0].lock().unwrap().is_space_low = true;
     }
 
+    /// From now on, each task first deletes the items of its partition that expire at any time.
+    pub(super) fn expire(&self) {
+        for partition in &self.partitions {
+            partition.lock().unwrap().expires = true;
+        }
+    }
+
     /// Lets the partitions build their indexes.
     pub(super) fn sweep(&self) {
         for partition in &self.partitions {
@@ -220,6 +227,7 @@ struct Partition {
     machine: StateMachine,
     store: Memory,
     is_space_low: bool,
+    expires: bool,
 }
 
 impl Partition {
@@ -232,6 +240,7 @@ impl Partition {
             machine,
             store,
             is_space_low: false,
+            expires: false,
         };
         let origin = Origin {
             region,
@@ -257,7 +266,10 @@ impl Partition {
             applied: 0,
             cancelled: Vec::new(),
             earliest_expiry: Wall(0),
-            sweep: None,
+            sweep: self.expires.then(|| Sweepable {
+                deadlines: Wall(0)..=Wall(u64::MAX),
+                stable: self.machine.state().coverage.applied.clone(),
+            }),
             is_single_region: true,
             is_space_low: self.is_space_low,
             key_bytes_max: 0,
