@@ -72,8 +72,6 @@ struct Watch {
     has_moved: bool,
     move_pause: Duration,
     moved_at: Option<Instant>,
-    /// The node has taken writes under the topology of its file, while others were absent.
-    began_alone: bool,
 }
 
 /// Runs until this node is removed from the cluster.
@@ -93,7 +91,6 @@ pub(super) async fn watch(
         has_moved: handle.has_moved(),
         move_pause: MOVE_PAUSE_MIN,
         moved_at: None,
-        began_alone: false,
     };
     let mut asked_at = Instant::now();
     let founding = &handle.shared.founding;
@@ -157,7 +154,6 @@ impl Watch {
                     "the first write came while nodes are absent that may run an earlier release, so the cluster begins with a lower \
                      cluster version: when all nodes run, type `sterna upgrade finish`"
                 );
-                self.began_alone = true;
                 (file.cluster_version, file.cluster_version)
             }
             Decision::Wait(_) => return true,
@@ -247,7 +243,7 @@ impl Watch {
         if topology.node(handle.node()).is_none() {
             return false;
         }
-        if self.began_alone && known.epoch == 0 {
+        if known.epoch == 0 && !handle.shared.founding.is_joining() {
             report_replaced(&handle.topology(), &topology);
         }
         if self.switch_to(revision, topology).await {
@@ -446,13 +442,13 @@ impl Handle {
     }
 }
 
-/// Logs the keyspaces of an outdated file that have grown, or were dropped and created again.
+/// Logs the keyspaces that the cluster has replaced, on a node that may have served clients with its file alone.
 fn report_replaced(file: &Topology, cluster: &Topology) {
     for Keyspace { name, id, .. } in &file.keyspaces {
         if cluster.keyspace_named(name).is_some_and(|it| it.id != *id) {
             tracing::error!(
-                "keyspace `{name}` has grown or was created again, and this node began alone with a file from before that: what clients \
-                 have written to it here is lost. Give all nodes the file from `sterna topology get`"
+                "keyspace `{name}` has grown or was created again, and this node has run with a file from before that: whatever clients \
+                 have written to it here is lost. Replace the file with the output of `sterna topology get`"
             );
         }
     }

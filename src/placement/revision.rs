@@ -166,13 +166,42 @@ impl Revision {
     /// raises the cluster version. Only the first release stores no revision.
     ///
     /// # Errors
-    /// See [`Self::at_version`].
+    /// The file would hide the data of a keyspace; also see [`Self::at_version`].
     pub fn or_stored(self, stored: Option<Self>) -> Result<Self, TopologyError> {
         match stored {
             Some(stored) if stored.epoch > 0 => Ok(stored),
-            Some(stored) => self.at_version(stored.cluster_version, stored.topology_version()),
+            Some(stored) => {
+                self.check_generations(&stored)?;
+                self.at_version(stored.cluster_version, stored.topology_version())
+            }
             None => self.at_version(FIRST_CLUSTER_VERSION, FIRST_CLUSTER_VERSION),
         }
+    }
+
+    /// Refuses an edit of the file that changes the id of a keyspace with a generation. [`Keyspace::other_ids`](super::Keyspace::other_ids)
+    /// cannot list those.
+    fn check_generations(&self, stored: &Self) -> Result<(), TopologyError> {
+        let before = stored.topology()?;
+        for new in &self.topology()?.keyspaces {
+            if let Some(old) = before.keyspace_named(&new.name)
+                && old.id != new.id
+                && old.generation.or(new.generation).is_some()
+            {
+                let generation = old.generation.map_or("no `generation`".to_owned(), |it| {
+                    format!("generation = {it}")
+                });
+                return Err(TopologyError {
+                    file: "topology".to_owned(),
+                    line: 1,
+                    message: format!(
+                        "keyspace `{}` was stored as `{}`, with {generation}, and this file would hide its data: undo that edit",
+                        old.name,
+                        old.kind()
+                    ),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Adapts this first revision to a cluster version. Options that need a higher one are deferred, unless the cluster uses them already:

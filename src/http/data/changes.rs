@@ -79,6 +79,7 @@ pub(crate) async fn read<N: NodeHandle>(
                         let why = "`after` is not from this feed, perhaps from before the keyspace grew: begin again with `after=start`";
                         return Problem::new(ErrorKind::PositionLost, why);
                     }
+                    // `backup --follow` recognises this case by the words "dropped keyspace".
                     if request.keyspace.generation.is_some() {
                         let why = "`after` is not from this feed, perhaps from a dropped keyspace of the same name: begin again with `after=start`";
                         return Problem::new(ErrorKind::PositionLost, why);

@@ -211,7 +211,7 @@ fn keyspaces(
     }
     let mut names = UniqueNames::new("keyspace");
     let mut ids = UniqueNames::new("keyspace");
-    let mut keyspaces = Vec::with_capacity(raw.len());
+    let mut keyspaces: Vec<Keyspace> = Vec::with_capacity(raw.len());
     for raw in raw {
         let raw = raw.get_ref();
         let name = source.name("keyspace", &raw.name)?;
@@ -263,6 +263,13 @@ fn keyspaces(
             conflicts_kept: seconds(source, "conflicts_kept_s", raw.conflicts_kept_s.as_ref())?,
         };
         partitions::check_ids(source, &mut ids, &keyspace, &raw.name)?;
+        if let Some(other) = keyspaces.iter().find(|it| it.first_id == keyspace.first_id) {
+            let message = format!(
+                "keyspace `{}` has the `first_id` of `{}`: remove that option from the one that you have copied",
+                keyspace.name, other.name
+            );
+            return Err(source.error_at(&raw.name, message));
+        }
         keyspaces.push(keyspace);
     }
     Ok(keyspaces)

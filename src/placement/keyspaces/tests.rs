@@ -386,3 +386,19 @@ fn a_stage_of_a_growth_ends_once_and_old_files_keep_the_result() {
         );
     }
 }
+
+#[test]
+fn the_file_of_another_cluster_can_neither_hide_nor_confuse_keyspaces() {
+    let file = |more: &str| Revision::first("f", &format!("{}{PAGES}{more}", *FILE));
+    let (plain, grown) = (file("").unwrap(), file("generation = 5\n").unwrap());
+    assert_eq!(grown.clone().or_stored(Some(grown.clone())).unwrap(), grown);
+    for (edited, stored) in [(&plain, &grown), (&grown, &plain)] {
+        let refusal = edited.clone().or_stored(Some(stored.clone())).unwrap_err();
+        assert!(refusal.message.contains("would hide its data"), "{refusal}");
+    }
+    let refusal = file(&format!("first_id = {}\n", id(&plain, "redis").0)).unwrap_err();
+    assert!(
+        refusal.message.contains("`first_id` of `redis`"),
+        "{refusal}"
+    );
+}
