@@ -186,8 +186,8 @@ impl CreateArgs {
                 {
                     writeln!(
                         notes,
-                        "note: the cluster has forgotten changes since the last backup, so this is a full one. To copy only \
-                         changes, set `changes_kept_ms` to more than the time between two backups"
+                        "note: the cluster has forgotten changes since the last backup, so this is a full one. Unless a keyspace \
+                         has grown or was created again, set `changes_kept_ms` to more than the time between two backups"
                     )?;
                     previous = None;
                 }

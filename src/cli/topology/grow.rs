@@ -91,7 +91,7 @@ impl GrowArgs {
         }
         writeln!(
             out,
-            "the cluster goes on without this command. Type it again to see the progress, or `sterna keyspace grow {name} --abort`"
+            "if you stop this command, the cluster goes on without it. Repeat it to see the progress; `sterna keyspace grow {name} --abort` cancels"
         )?;
         let end = self.follow(client, now, out).await?;
         if self.keyspace(&end)?.1 < partitions {
@@ -106,7 +106,7 @@ impl GrowArgs {
         }
         writeln!(
             out,
-            "done. Give all nodes the file from `sterna topology get`, without a restart: a region that loses its disks starts from it"
+            "done. Replace the topology file of each node with the output of `sterna topology get`. No restart is needed"
         )?;
         Ok(Exit::Success)
     }
@@ -163,10 +163,10 @@ pub(super) fn progress(growth: &GrowthState) -> String {
     let stage = match growth.percent {
         _ if growth.is_closed => "switching, clients wait".to_owned(),
         _ if growth.closings > 0 => format!(
-            "attempt {} to switch took too long, clients are served again",
+            "attempt {} to switch took too long; regions that reach the home region serve clients again",
             growth.closings
         ),
-        None => "waiting for the new partitions".to_owned(),
+        None => "waiting for a report from the new partitions".to_owned(),
         Some(100) => "copying the latest changes".to_owned(),
         Some(percent) => format!("copied {percent} %"),
     };
@@ -181,20 +181,25 @@ pub(super) fn progress(growth: &GrowthState) -> String {
 
 /// What a growth changes for a keyspace that has `count` partitions.
 fn notes(plan: &GrowthPlan, keyspace: &Keyspace, count: u16, new_count: u16) -> Vec<String> {
-    let size = plan
-        .bytes
-        .filter(|it| *it > 0)
-        .map(|it| format!(", about {} more for each replica", DecimalBytes(it)));
+    let size = plan.bytes.filter(|it| *it > 0).map(|it| {
+        format!(
+            ": its keys and values have {}, without indexes",
+            DecimalBytes(it)
+        )
+    });
     let mut notes = vec![
-        "after the copy, reads and writes wait for the switch: a few seconds, unless a region is cut off just then. It cannot be undone".to_owned(),
+        "after the copy, reads and writes wait for the switch: a few seconds, or until a region that is cut off just then returns. The switch cannot be undone".to_owned(),
         format!("until an hour after the switch, the keyspace takes twice its disk space{}", size.unwrap_or_default()),
         "positions in the change feed become invalid: the next backup copies the whole keyspace, and `backup --follow` has a gap".to_owned(),
     ];
     notes.push(if keyspace.merge == MergePolicy::Tables {
-        format!("tokens stay valid. Transactions may conflict, and a query on a global index asks all {new_count} partitions: see docs/sizing.md")
+        format!("tokens stay valid. Transactions will lock their items, so programs must retry after TransactionConflict. A query on a global index asks all {new_count} partitions: see docs/sizing.md")
     } else {
         "tokens and sessions stay valid. ETags change, and HTTP clients must begin their listings again".to_owned()
     });
+    if keyspace.merge == MergePolicy::Tables && new_count > 64 {
+        notes.push("for tables, more than 64 partitions are rarely worth that".to_owned());
+    }
     if let Some(capacity) = keyspace.capacity {
         let share = DecimalBytes(capacity.bytes_max / u64::from(new_count));
         notes.push(format!("each partition gets {share} of the size limit, and no key or {{tag}} can have more. A cache needs about 10 MB"));

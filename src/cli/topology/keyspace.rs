@@ -64,8 +64,8 @@ enum Action {
     },
     /// Give a keyspace more partitions, so that more nodes share its work
     ///
-    /// Each region copies the keyspace while clients go on. Then they wait for a few seconds, and the copy takes its place. All nodes must
-    /// be up, and have room for the copy. The command first says what will change. See docs/sizing.md.
+    /// Each region copies the keyspace while clients go on. Then requests pause for a few seconds, and the copy takes its place. All nodes
+    /// must be up, and have room for the copy. The command first says what will change. See docs/sizing.md.
     Grow(GrowArgs),
     /// Drop a keyspace in all regions. Its data is deleted after an hour
     Drop {

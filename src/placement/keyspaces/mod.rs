@@ -288,7 +288,7 @@ impl Revision {
                 }
                 // A mistake in an attempt to undo the drop must not cost the data.
                 return Err(ChangeError::Impossible(format!(
-                    "keyspace `{}` was dropped and comes back with its data, so it must be `{}`. For an empty one, use `sterna keyspace create`",
+                    "keyspace `{}` was dropped and comes back with its data, so it must be `{}`: correct that in the file. Only for an empty one, use `sterna keyspace create`",
                     keyspace.name, old.merge
                 )));
             }
