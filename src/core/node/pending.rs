@@ -114,13 +114,13 @@ impl Pending {
         let Request {
             operation, session, ..
         } = &self.request;
-        let passes = match operation {
-            Operation::Growth(..) => true,
+        let is_parent = !layout.is_copy(partition);
+        let passes = if let Operation::AwaitReplication { regions, .. } = operation {
             // Only a region that has switched asks a child which changes it has, so the child is sealed.
-            Operation::AwaitReplication { regions, .. } => {
-                session.0.is_empty() && (regions.is_empty() || !layout.is_copy(partition))
-            }
-            _ => self.ends_transaction(has_transactions) && !layout.is_copy(partition),
+            session.0.is_empty() && (is_parent || regions.is_empty())
+        } else {
+            matches!(operation, Operation::Growth(..))
+                || is_parent && self.ends_transaction(has_transactions)
         };
         (!passes).then_some(Outcome::Unavailable(Unavailable::Growing))
     }
