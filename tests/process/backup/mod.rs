@@ -435,8 +435,9 @@ async fn the_commands_of_the_manual_work() {
     let local = local_topology();
     let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    cluster.spawn_dev("--port-offset 2500");
-    cluster.wait_for_log("dev", "\nready").await;
+    // The manual writes its own `dev.log`.
+    cluster.spawn("cluster", cluster.dev("--port-offset 2500"));
+    cluster.wait_for_log("cluster", "\nready").await;
     let mut printed = String::new();
     for block in manual_blocks() {
         let output = shell(&cluster, "127.0.0.1:9601", &block);

@@ -95,7 +95,7 @@ async fn the_commands_of_the_runbook_work() {
     let local = local_topology();
     let mut cluster = ProcessCluster::new(&local);
     cluster.write("regions/local.toml", local);
-    cluster.spawn_dev(&format!("--port-offset {OFFSET}"));
+    cluster.spawn("dev", cluster.dev(&format!("--port-offset {OFFSET}")));
     let endpoint = format!("http://127.0.0.1:{}", 7101 + OFFSET);
     let client = Client::new(&endpoint).unwrap();
     until("the cluster is ready", async || {

@@ -1,7 +1,7 @@
 //! Starts, kills and stops nodes that run as processes.
 
 use std::fs;
-use std::process::{Child, ExitStatus};
+use std::process::{Child, Command, ExitStatus};
 
 use rustix::process::Signal;
 
@@ -41,15 +41,15 @@ impl ProcessCluster {
 
     /// Starts all nodes in the process `dev`, but does not wait until they are ready.
     pub(crate) fn start_dev(&mut self) {
-        self.spawn_dev("--topology topology.toml --data data");
+        self.spawn("dev", self.dev("--topology topology.toml --data data"));
     }
 
-    /// Starts `sterna dev` with these options, as the process `dev`.
-    pub(crate) fn spawn_dev(&mut self, options: &str) {
+    /// The command that runs all nodes in one process.
+    pub(crate) fn dev(&self, options: &str) -> Command {
         let mut dev = self.sterna(&format!("dev --plain {options}"));
         // On two cores, all nodes would share one thread. Beside other tests, that gets so little time that leaders lose their followers.
         dev.env("STERNA_TEST_CORES", "8");
-        self.spawn("dev", dev);
+        dev
     }
 
     /// Starts a node, but does not wait until it is ready.
