@@ -29,7 +29,7 @@ pub fn encode(command: &Command) -> bytes::Bytes {
     encoded.freeze()
 }
 
-fn decode(encoded: &[u8]) -> Result<Command, CodingError> {
+pub(super) fn decode(encoded: &[u8]) -> Result<Command, CodingError> {
     codec::decode(COMMAND_VERSION, encoded)
 }
 

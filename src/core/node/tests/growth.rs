@@ -101,3 +101,16 @@ fn a_region_that_has_not_heard_of_the_switch_says_which_changes_it_has() {
     cluster.consistency = Some(Consistency::AllRegions);
     assert_eq!(cluster.value(A, "k").unwrap(), "v");
 }
+
+#[test]
+fn a_parent_that_restarts_before_its_first_checkpoint_keeps_its_incarnation() {
+    let mut cluster = Cluster::down(&[A]);
+    cluster.start(A);
+    cluster.pause_writer(A);
+    cluster.advance(5 * SECOND);
+    let restarted = cluster.now / SECOND;
+    cluster.restart(A);
+    cluster.advance(3 * SECOND);
+    let origin = cluster.must_put(A, "k", "v").dot.unwrap().origin;
+    assert!(u64::from(origin.incarnation) < restarted, "{origin:?}");
+}

@@ -7,9 +7,9 @@ pub(super) mod waits;
 
 use std::collections::BTreeMap;
 
-use sterna_consensus::LogIndex;
+use sterna_consensus::{LogIndex, Payload, Raft};
 
-use crate::node::applier::encode;
+use crate::node::applier::{decode, encode};
 use crate::node::context::Context;
 use crate::node::event::{ClockReading, Report};
 use crate::node::message::Message;
@@ -36,6 +36,14 @@ fn moment(step: &mut StepContext<'_>) -> ReplicationContext {
     }
 }
 
+/// Whether the log starts an incarnation, perhaps in an entry that is not applied yet. To a copier, a second one would mean lost data.
+fn has_incarnation(raft: &Raft) -> bool {
+    let mut entries = (raft.log_start().index + 1..).map_while(|index| raft.entry(index));
+    entries.any(|entry| {
+        matches!(&entry.payload, Payload::Command(it) if matches!(decode(it), Ok(Command::StartIncarnation { .. })))
+    })
+}
+
 impl Replica {
     /// Starts replicating to other regions when this replica becomes the leader, and stops when it no longer is.
     pub(in crate::node) fn follow_leadership(&mut self, clocks: ClockReading, context: &Context) {
@@ -60,7 +68,10 @@ impl Replica {
         let group = layout.group(self.partition);
         let origin = state.coverage.new_origin(group, clocks.wall);
         let command = Command::StartIncarnation { origin };
-        if state.origin.is_none() && raft.propose(encode(&command)).is_err() {
+        if state.origin.is_none()
+            && !has_incarnation(raft)
+            && raft.propose(encode(&command)).is_err()
+        {
             return;
         }
         let regions = layout.regions(self.partition).into_iter();
