@@ -16,25 +16,28 @@ use super::handle::Handle;
 use super::metadata::MetadataChange;
 
 /// Half of a page.
-const SHARE_BYTES: usize = 512 << 10;
+pub(super) const SHARE_BYTES: usize = 512 << 10;
 /// The time limit of a copier's requests. A page may have a large value.
-const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of a survey's requests. All together get twice as long, by which they may delay a reopening.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a reopening, clients get this long before the next closing.
 const OPEN_MIN: Duration = Duration::from_secs(10);
 /// The most requests of a copier or a survey that are in flight.
 const CONCURRENT_REQUESTS: usize = 1_024;
 /// The most copiers of a node that have requests in flight.
-const CONCURRENT_COPIERS: usize = 32;
+pub(super) const CONCURRENT_COPIERS: usize = 32;
+/// The pause of a copier that is current or has failed, and between surveys.
+pub(super) const PAUSE: Duration = Duration::from_millis(400);
+/// Replaces [`PAUSE`] while clients wait.
+const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 
-/// The pause of a copier that is current or has failed, and between surveys. It is short while clients wait.
 async fn pause(stored: &StoredGrowth) {
-    sleep(Duration::from_millis(if stored.is_closed {
-        50
+    sleep(if stored.is_closed {
+        CLOSED_PAUSE
     } else {
-        400
-    }))
+        PAUSE
+    })
     .await;
 }
 
@@ -49,6 +52,7 @@ pub(super) async fn run(handle: Handle, stop: CancellationToken) {
             () = stop.cancelled() => return,
             _ = revisions.changed() => {}
             Some(()) = handle.work_on_stage(&revision, &layout) => {}
+            Some(()) = handle.copy_stranded(&layout) => {}
         }
     }
 }
@@ -129,7 +133,11 @@ impl Handle {
         }
     }
 
-    fn call_all(&self, requests: Vec<Request>, timeout: Duration) -> impl Stream<Item = Outcome> {
+    pub(super) fn call_all(
+        &self,
+        requests: Vec<Request>,
+        timeout: Duration,
+    ) -> impl Stream<Item = Outcome> {
         stream::iter(requests)
             .map(move |it| self.call(it, timeout))
             .buffered(CONCURRENT_REQUESTS)

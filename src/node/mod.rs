@@ -15,6 +15,7 @@ mod pubsub;
 mod ready;
 mod sizes;
 mod start;
+mod stranded;
 mod subscriber;
 mod tasks;
 mod trackers;

@@ -28,6 +28,7 @@ use super::inquiry::Inquiries;
 use super::latency::LatencyRecorder;
 use super::pubsub::{self, PubSub};
 use super::sizes::{self, SizeEstimates};
+use super::stranded::{self, STRANDED_FILE, Stranded};
 use super::tasks::Tasks;
 use super::trackers::Trackers;
 use super::watch::{self, peers};
@@ -109,6 +110,9 @@ pub enum StartError {
         /// The cause.
         error: io::Error,
     },
+    /// The list of stranded partitions cannot be read.
+    #[error("read `{STRANDED_FILE}` in the data directory: {0}")]
+    Stranded(io::Error),
     /// The process is already stopping.
     #[error("the start was interrupted: the process is stopping")]
     Interrupted,
@@ -136,12 +140,13 @@ impl RunningNode {
         let topology = Arc::clone(&options.topology);
         let me = topology.node(options.node).ok_or(StartError::NoNode)?;
         let region = topology.region_of(options.node).ok_or(StartError::NoNode)?;
-        let layout = layout(
+        let mut layout = layout(
             &topology,
             options.revision.epoch,
             options.revision.cluster_version,
             options.node,
         );
+        layout.stranded = load_stranded(&options).await?;
         let has_version = has_version(&options).await?;
         let store_options = StoreOptions {
             node: options.node,
@@ -250,6 +255,7 @@ impl RunningNode {
             writes: LatencyRecorder::new(),
             reads: LatencyRecorder::new(),
             topology: ArcSwap::new(Arc::clone(&topology)),
+            is_stranded_copied: AtomicBool::new(false),
             layout: ArcSwap::from_pointee(layout),
             file: options.file,
         });
@@ -344,6 +350,16 @@ async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     });
     let is_new = marked.await.ok_or(StartError::Interrupted)??;
     Ok(!is_new)
+}
+
+/// A node that still uses its file has no stranded partitions, even if it has crashed after it had listed them.
+async fn load_stranded(options: &StartOptions) -> Result<Stranded, StartError> {
+    if options.revision.epoch == 0 {
+        return Ok(Stranded::new());
+    }
+    let data = options.data.path().to_owned();
+    let loaded = Tasks::blocking(move || stranded::load(&data).map_err(StartError::Stranded));
+    loaded.await.ok_or(StartError::Interrupted)?
 }
 
 /// Claims the store for this build when it has run for a while.

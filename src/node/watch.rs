@@ -21,6 +21,7 @@ use crate::placement::{Keyspace, METADATA_KEY, Revision, Topology, layout};
 use super::founding::{Decision, report_of, store_version};
 use super::handle::Handle;
 use super::metadata::{MetadataChange, TIMEOUT, TopologyChangeError, request};
+use super::stranded::{self, Stranded};
 use super::tasks::Tasks;
 
 /// How often a node looks for a new topology.
@@ -64,6 +65,8 @@ struct Watch {
     layouts: mpsc::Sender<Layout>,
     /// The epoch of a topology that this node cannot use.
     unusable: Option<u64>,
+    /// What [`Layout::stranded`] is from the next revision on.
+    stranded: Stranded,
     /// The version of the metadata that was read last.
     read_version: Option<u64>,
     /// The last report that this node has stored.
@@ -86,6 +89,7 @@ pub(super) async fn watch(
         data,
         layouts,
         unusable: None,
+        stranded: handle.shared.layout.load().stranded.clone(),
         read_version: None,
         reported: SettledReport::default(),
         has_moved: handle.has_moved(),
@@ -125,6 +129,7 @@ pub(super) async fn watch(
         if founding.has_version() {
             watch.announce().await;
             watch.complete_change().await;
+            watch.forget_stranded().await;
         }
     }
 }
@@ -188,13 +193,17 @@ impl Watch {
 
     /// Stores a revision, and then uses it. Returns whether it was stored.
     async fn switch_to(&mut self, revision: Revision, topology: Topology) -> bool {
-        let (directory, copy) = (self.data.clone(), revision.clone());
-        let stored = Tasks::blocking(move || store_version(&directory, &copy)).await;
+        let (directory, copy, stranded) =
+            (self.data.clone(), revision.clone(), self.stranded.clone());
+        let store = move || {
+            stranded::store(&directory, &stranded).and_then(|()| store_version(&directory, &copy))
+        };
+        let stored = Tasks::blocking(store).await;
         if let Some(Err(error)) = stored {
             tracing::error!(%error, "cannot store the new topology, trying again");
             return false;
         }
-        let layout = self.handle.adopt(revision, topology);
+        let layout = self.handle.adopt(revision, topology, self.stranded.clone());
         self.has_moved = self.handle.has_moved();
         _ = self.layouts.send(layout).await;
         true
@@ -243,8 +252,14 @@ impl Watch {
         if topology.node(handle.node()).is_none() {
             return false;
         }
-        if known.epoch == 0 && !handle.shared.founding.is_joining() {
-            report_replaced(&handle.topology(), &topology);
+        if known.epoch == 0 {
+            if revision.may_switch_without(handle.shared.layout.load().region) {
+                return true;
+            }
+            self.stranded = stranded::find(&handle.topology(), &topology);
+            if !handle.shared.founding.is_joining() {
+                report_replaced(&handle.topology(), &topology);
+            }
         }
         if self.switch_to(revision, topology).await {
             tracing::info!(epoch, "the cluster has a new topology");
@@ -252,6 +267,19 @@ impl Watch {
             self.read_version = None;
         }
         true
+    }
+
+    /// Lets the stranded partitions be deleted, once they are copied.
+    async fn forget_stranded(&mut self) {
+        let shared = &self.handle.shared;
+        if shared.is_stranded_copied.load(Ordering::Relaxed)
+            && !shared.layout.load().stranded.is_empty()
+        {
+            self.stranded.clear();
+            let (revision, topology) = (self.handle.revision(), self.handle.topology());
+            self.switch_to(Revision::clone(&revision), Topology::clone(&topology))
+                .await;
+        }
     }
 
     /// Tells the cluster where this node is, if it has moved.
@@ -308,7 +336,7 @@ impl Watch {
 
 impl Handle {
     /// Starts to use a revision. Returns the new layout.
-    fn adopt(&self, revision: Revision, topology: Topology) -> Layout {
+    fn adopt(&self, revision: Revision, topology: Topology, stranded: Stranded) -> Layout {
         debug_assert!(
             revision.cluster_version >= self.revision().cluster_version
                 || !self.shared.founding.has_version(),
@@ -316,7 +344,10 @@ impl Handle {
         );
         let report = report_of(&revision);
         let me = self.node();
-        let layout = layout(&topology, revision.epoch, revision.cluster_version, me);
+        let layout = Layout {
+            stranded,
+            ..layout(&topology, revision.epoch, revision.cluster_version, me)
+        };
         let shared = &self.shared;
         let peers = peers(&topology, &shared.file, shared.port_offset, me);
         shared.network.set_version(revision.cluster_version);
@@ -444,11 +475,15 @@ impl Handle {
 
 /// Logs the keyspaces that the cluster has replaced, on a node that may have served clients with its file alone.
 fn report_replaced(file: &Topology, cluster: &Topology) {
-    for Keyspace { name, id, .. } in &file.keyspaces {
-        if cluster.keyspace_named(name).is_some_and(|it| it.id != *id) {
+    for old @ Keyspace { name, id, .. } in &file.keyspaces {
+        if cluster.grown_from(old).is_some() {
+            tracing::info!(
+                "keyspace `{name}` has grown since this node's file was written: what clients have written to it here is copied now"
+            );
+        } else if cluster.keyspace_named(name).is_some_and(|it| it.id != *id) {
             tracing::error!(
-                "keyspace `{name}` has grown or was created again, and this node has run with a file from before that: whatever clients \
-                 have written to it here is lost. Replace the file with the output of `sterna topology get`"
+                "keyspace `{name}` is not the one in this node's file, which was dropped: so is whatever clients have written to it here. \
+                 Replace the file with the output of `sterna topology get`"
             );
         }
     }

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::Feature;
 use sterna_core::growth::{Decision, Growth};
+use sterna_core::{Feature, RegionId};
 
 use super::document::Document;
 use super::{ChangeEntry, ChangeError, Keyspace, Revision, Topology, TopologyError};
@@ -82,6 +82,18 @@ impl Topology {
         self.keyspaces
             .iter()
             .find(|it| it.first_id == earlier.first_id)
+    }
+
+    /// The keyspace of the same name, if that has grown since a node's file was written, and can take the records of the old one.
+    pub fn grown_from(&self, old: &Keyspace) -> Option<&Keyspace> {
+        self.keyspace_named(&old.name).filter(|new| {
+            let [before, now] = [old, new].map(|it| it.partition_count(self.partitions));
+            new.has_grown()
+                && new.id != old.id
+                && new.merge == old.merge
+                && !(new.is_strong || old.is_strong)
+                && now.is_multiple_of(before)
+        })
     }
 
     /// The growth of a keyspace that is under way.
@@ -253,6 +265,12 @@ impl Revision {
             format!("abort the growth of keyspace {}: {why}", growth.keyspace),
             entry,
         ))
+    }
+
+    /// Whether the home may already have switched, on the word of disks that another region has lost since. A node there that has only its
+    /// file waits for the next revision, so that it can tell whether its partitions are stranded.
+    pub fn may_switch_without(&self, region: RegionId) -> bool {
+        self.growth.as_ref().is_some_and(|it| it.is_closed) && region != self.home()
     }
 
     /// Refuses other changes of the topology during a growth.

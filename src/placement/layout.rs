@@ -35,6 +35,7 @@ pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId)
             .filter(|it| it.has_grown())
             .map(|it| (it.id, it.first_id))
             .collect(),
+        stranded: BTreeMap::new(),
         limits: RequestLimits {
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,

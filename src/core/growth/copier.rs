@@ -1,5 +1,6 @@
 //! Copies a parent to its children in one region. The children store how far they are, so a copier may end at any time, and several may run.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 use std::ops::Range;
 
@@ -61,20 +62,22 @@ pub struct Copier {
 impl Copier {
     /// `None` unless the partition is a parent. See [`PageQuery::share_bytes`].
     pub fn new(layout: &Layout, parent: PartitionId, share_bytes: usize) -> Option<Self> {
-        let growth = layout.growth.filter(|it| it.source == parent.keyspace)?;
+        let missed = layout.missed_growth(parent);
+        let growth = missed.or(layout.growth.filter(|it| it.source == parent.keyspace))?;
         let copy = layout.keyspaces.get(&growth.copy)?;
         let count = u16::try_from(copy.replicas.len()).ok()?;
-        let (number, parents) = parent.place(layout.partitions);
-        let each = count / parents;
+        // A stranded parent has no regions to drain, and its writes must be kept whatever their size.
+        let regions = layout.regions(parent).into_iter().flat_map(BTreeMap::keys);
+        let capacity = copy.cache.capacity.filter(|_| missed.is_none());
         Some(Self {
             growth,
             parent,
-            regions: layout.regions(parent)?.keys().copied().collect(),
-            children: number * each..(number + 1) * each,
+            regions: regions.copied().collect(),
+            children: layout.children(parent, growth.copy)?,
             places_per_child: PartitionId::COUNT_MAX / count,
             share_bytes,
             // The children of a full cache vary around their share, and may evict the excess.
-            child_bytes_max: copy.cache.capacity.map_or(u64::MAX, |it| {
+            child_bytes_max: capacity.map_or(u64::MAX, |it| {
                 it.bytes_max / u64::from(count) * if it.eviction == Eviction::Never { 1 } else { 2 }
             }),
             phase: Phase::Idle,

@@ -121,6 +121,8 @@ pub(super) struct Context {
     pub(super) is_stopping: bool,
     /// Ticks since the start.
     pub(super) ticks: u64,
+    /// The partitions for which a stranded replica of this node may have writes.
+    pub(super) stranded_for: BTreeSet<PartitionId>,
 }
 
 impl Context {
@@ -133,6 +135,7 @@ impl Context {
             is_disk_slow: false,
             is_stopping: false,
             ticks: 0,
+            stranded_for: BTreeSet::new(),
             config,
         };
         context.read_own_clock(clocks);

@@ -33,6 +33,9 @@ pub struct Layout {
     pub growth: Option<Growth>,
     /// The first id of each keyspace that has grown. Publish/subscribe keeps using it.
     pub first_ids: BTreeMap<KeyspaceId, KeyspaceId>,
+    /// The partitions of this node's topology file that a growth has replaced, each with the first id of its keyspace. This region may
+    /// have written to them afterwards, so they stay until they are copied.
+    pub stranded: BTreeMap<PartitionId, KeyspaceId>,
 }
 
 /// The keyspace in which the cluster keeps its topology. Clients cannot name it.
@@ -141,9 +144,10 @@ impl Layout {
         let keyspace = request.keyspace;
         let placed = self.keyspaces.get(&keyspace);
         let index = placed.and_then(|placed| placed.replicas.keys().next().copied());
+        let stranded = || self.stranded.keys().find(|it| it.keyspace == keyspace);
         let first = PartitionId {
             keyspace,
-            index: index.unwrap_or(0),
+            index: index.or_else(|| Some(stranded()?.index)).unwrap_or(0),
         };
         let of_key = |key| Token::of(key).partition_index(first.range(self.partitions).1);
         let number = match &request.operation {
@@ -218,6 +222,12 @@ impl Layout {
         self.is_copy(partition)
             || self.growth.is_some_and(|it| it.closes(partition.keyspace))
             || !self.keyspaces.contains_key(&partition.keyspace)
+    }
+
+    /// Whether a request comes from the copier of a stranded partition.
+    pub(super) fn is_for_stranded(&self, request: &Request) -> bool {
+        matches!(request.operation, Operation::Growth(..))
+            && self.stranded.contains_key(&self.partition_of(request))
     }
 
     /// Maps the first id of a keyspace to its current one.

@@ -36,6 +36,7 @@ impl Node {
         context.clock.follow_layout(layout);
         self.leaders.clear();
         self.add_replicas(clocks);
+        self.find_stranded();
         for replica in self.replicas.values_mut() {
             if before.cluster_version == NO_CLUSTER_VERSION {
                 replica.on_first_version(clocks.time, &self.context);

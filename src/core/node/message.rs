@@ -156,6 +156,8 @@ pub struct NodeReport {
     pub log_ends: BTreeMap<PartitionId, Position>,
     /// The strong partitions of which it should have a replica, and has no complete one.
     pub incomplete: BTreeSet<PartitionId>,
+    /// The partitions for which its [stranded](super::Layout::stranded) replicas may have writes.
+    pub stranded_for: BTreeSet<PartitionId>,
 }
 
 /// A question that one node asks another for its console, or the answer. A third node may relay both.

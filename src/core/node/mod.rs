@@ -27,6 +27,7 @@ mod routing;
 mod services;
 mod settled;
 mod stages;
+mod stranded;
 #[cfg(test)]
 mod tests;
 mod tracking;
@@ -150,6 +151,7 @@ impl Node {
             let replica = Replica::new(saved, applied, step);
             node.replicas.insert(partition, replica);
         }
+        node.find_stranded();
         Ok((node, applier))
     }
 
@@ -389,6 +391,7 @@ impl Node {
             self.report_missing(clocks.time);
         }
         if is_hello_due {
+            self.find_stranded();
             let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
             self.send_hello(clocks.time, is_far_due || !self.only_follows());
             self.send_leader_hints(clocks.time);

@@ -65,6 +65,7 @@ impl Node {
             epoch: config.layout.epoch,
             log_ends: log_ends.collect(),
             incomplete: self.incomplete_strong().collect(),
+            stranded_for: self.context.stranded_for.clone(),
         };
         Some(Output::Send(to, Message::Report(Box::new(report))))
     }

@@ -108,7 +108,9 @@ impl Pending {
         if !layout.is_closed(partition) {
             return None;
         }
-        if !layout.keyspaces.contains_key(&partition.keyspace) {
+        if !layout.keyspaces.contains_key(&partition.keyspace)
+            && !layout.is_for_stranded(&self.request)
+        {
             return Some(Outcome::Refused(Refusal::NoKeyspace));
         }
         let Request {

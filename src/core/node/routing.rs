@@ -91,7 +91,7 @@ impl Node {
         if is_too_far_in_future(request, clocks.wall, layout) {
             return Err(Refusal::SessionAhead);
         }
-        if !layout.keyspaces.contains_key(&request.keyspace) {
+        if !layout.keyspaces.contains_key(&request.keyspace) && !layout.is_for_stranded(request) {
             return Err(Refusal::NoKeyspace);
         }
         let partition = layout.partition_of(request);
@@ -226,7 +226,17 @@ impl Node {
         // A node without a replica asks any replica, and learns from it who leads.
         let any_replica = || {
             let has_none = self.own_replica(partition).is_none();
-            has_none.then(|| self.replica_with_leader(clocks, partition))?
+            // A child that waits for its copier says that it has no leader.
+            let is_growth = matches!(pending.request.operation, Operation::Growth(..));
+            let mut members = self
+                .context
+                .config
+                .layout
+                .members(partition)
+                .iter()
+                .copied();
+            let any = || members.find(|it| is_growth && is_alive(it));
+            has_none.then(|| self.replica_with_leader(clocks, partition).or_else(any))?
         };
         match leader.filter(is_alive).or_else(any_replica) {
             Some(node) => self.forward(clocks.time, node, false, pending),

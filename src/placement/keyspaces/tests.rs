@@ -8,7 +8,7 @@ use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 
 use crate::keyspaces::UNDO_MAX_MS;
 use crate::tests::{at, change};
-use crate::{AccessToken, ChangeError, KeyspaceChange, Revision, Topology};
+use crate::{AccessToken, ChangeError, Keyspace, KeyspaceChange, MergePolicy, Revision, Topology};
 
 const LOCAL: &str = include_str!("../../../regions/local.toml");
 /// A file that cluster version 7 allows.
@@ -401,4 +401,52 @@ fn the_file_of_another_cluster_can_neither_hide_nor_confuse_keyspaces() {
         refusal.message.contains("`first_id` of `redis`"),
         "{refusal}"
     );
+}
+
+#[test]
+fn only_a_keyspace_that_has_grown_takes_the_writes_of_an_old_file() {
+    let before = cluster();
+    let advance =
+        |from: &Revision, decision| from.advance_growth(from.epoch, decision, at(0)).unwrap();
+    let open = before.begin_growth("redis", 4, &[], at(0)).unwrap();
+    let closed = advance(&open, Decision::Close);
+    let grown = advance(&closed, Decision::Switch);
+    let other = sterna_core::RegionId::of("another");
+    assert!(closed.may_switch_without(other) && !closed.may_switch_without(closed.home()));
+    assert!(!open.may_switch_without(other) && !grown.may_switch_without(other));
+
+    let dropped = command(&grown, "redis", KeyspaceChange::Drop).unwrap();
+    let created = command(
+        &dropped,
+        "redis",
+        create(json!({"merge": "redis", "partitions": 4})),
+    )
+    .unwrap();
+    let file = before.topology().unwrap();
+    let old = file.keyspace_named("redis").unwrap();
+    for (cluster, takes) in [
+        (&closed, false),
+        (&grown, true),
+        (&dropped, false),
+        (&created, false),
+    ] {
+        assert_eq!(cluster.topology().unwrap().grown_from(old).is_some(), takes);
+    }
+    let grown = grown.topology().unwrap();
+    let with = |merge, own_partitions| Keyspace {
+        merge,
+        own_partitions,
+        ..old.clone()
+    };
+    assert!(
+        grown
+            .grown_from(&with(MergePolicy::Redis, Some(4)))
+            .is_some()
+    );
+    assert!(
+        grown
+            .grown_from(&with(MergePolicy::Redis, Some(8)))
+            .is_none()
+    );
+    assert!(grown.grown_from(&with(MergePolicy::Lww, Some(2))).is_none());
 }

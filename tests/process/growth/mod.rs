@@ -2,6 +2,7 @@
 
 mod load;
 mod redis;
+mod stranded;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -310,26 +311,4 @@ async fn the_forced_removal_of_the_home_ends_a_growth() {
         &["abort the growth"],
     );
     assert_has(&cluster.succeed("eu-1", "get city"), &["Lisbon"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_region_that_begins_alone_needs_the_file_of_the_grown_keyspace() {
-    let old_file = topology("growth", &[("us", 1), ("eu", 1)]);
-    let mut cluster = ProcessCluster::launch(&old_file).await;
-    cluster.succeed("eu-1", "put before growth");
-    cluster.succeed("us-1", "keyspace grow default --partitions 8 --yes");
-    let new_file = cluster.succeed("us-1", "topology get");
-    for (file, is_outdated) in [(new_file, false), (old_file, true)] {
-        cluster.retry("us-1", "verify").await;
-        cluster.kill(&["us-1", "eu-1"]);
-        cluster.wipe("eu-1");
-        cluster.set_topology(&file);
-        cluster.start("eu-1");
-        cluster.retry("eu-1", "put alone Lisbon").await;
-        cluster.rejoin(&["us-1"]).await;
-        cluster.retry("us-1", "get alone").await;
-        cluster.retry("eu-1", "get before").await;
-        let is_reported = cluster.log("eu-1").contains("written to it here is lost");
-        assert_eq!(is_reported, is_outdated);
-    }
 }

@@ -1,13 +1,14 @@
 //! What the replica of a parent or a child does for a [growth](crate::growth).
 
-use sterna_consensus::LogIndex;
+use sterna_consensus::{LogIndex, Raft};
 
 use crate::growth::GrowthRequest;
 use crate::node::context::Context;
 use crate::node::event::DiskSpace;
-use crate::{Command, Feature, Unavailable};
+use crate::{Command, Feature, Operation, Request, Unavailable};
 
 use super::Replica;
+use super::regions::has_incarnation;
 
 impl Replica {
     /// Proposes the command that a request needs. The request is then a read that waits for this log entry.
@@ -33,7 +34,7 @@ impl Replica {
                 epoch: query.stage,
                 after: query.from.journal.or(Some(0)),
             },
-            GrowthRequest::Import(_) if !layout.is_copy(self.partition) => {
+            GrowthRequest::Import(_) if !layout.is_copy(self.partition) && self.has_begun() => {
                 return Err(Unavailable::Growing);
             }
             GrowthRequest::Import(_) if context.disk_space > DiskSpace::Enough => {
@@ -42,6 +43,35 @@ impl Replica {
             GrowthRequest::Import(page) => Command::Import(page.clone()),
         };
         self.propose(&command).ok_or(Unavailable::NoLeader)
+    }
+
+    /// Whether this partition has an incarnation, or is about to get one.
+    fn has_begun(&self) -> bool {
+        self.applied.state.origin.is_some() || self.raft.as_ref().is_some_and(has_incarnation)
+    }
+
+    /// Whether a leader without a replicator serves a request: it is stranded, or a child that waits for a stranded parent.
+    pub(super) fn copies_stranded(&self, request: &Request, context: &Context) -> bool {
+        let Operation::Growth(_, request) = &request.operation else {
+            return false;
+        };
+        match **request {
+            GrowthRequest::Survey | GrowthRequest::Import(_) => {
+                context.may_have_stranded(self.partition)
+            }
+            GrowthRequest::Export(_) | GrowthRequest::Drain(_) => {
+                context.config.layout.stranded.contains_key(&self.partition)
+                    && context.has_region_joined()
+            }
+        }
+    }
+
+    /// Whether this replica has changes, or log entries of a leader that may have some.
+    pub(in crate::node) fn may_have_changes(&self) -> bool {
+        let state = &self.applied.state;
+        let mut last = self.raft.iter().map(Raft::last);
+        !state.coverage.applied.is_empty()
+            || last.any(|it| it.term > 0 && it.index > state.last_applied.index)
     }
 
     /// Whether this may be a child that is not sealed yet: the switch waits only for a majority. The seal brings the version vector.

@@ -422,6 +422,9 @@ impl Replica {
         }
         self.follow_leadership(step.clocks, step.context);
         let Some(replicator) = &self.replicator else {
+            if self.copies_stranded(&pending.request, step.context) {
+                return self.execute(pending, step);
+            }
             return Some(pending);
         };
         // Other regions ask which changes are here.

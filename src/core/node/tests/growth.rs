@@ -1,8 +1,9 @@
-//! When a closed parent is drained, and what children answer around the switch.
+//! When a closed parent is drained, what children answer around the switch, and how they wait for a stranded parent.
 
 use super::*;
-use crate::growth::{Growth, GrowthData, GrowthRequest};
-use crate::{Refusal, VersionVector};
+use crate::growth::{Copier, CopyPosition, Growth, GrowthData, GrowthRequest, PageQuery, Step};
+use crate::node::replica::DELETE_AFTER;
+use crate::{CLUSTER_VERSION, KeyspaceKind, Refusal, VersionVector};
 
 const REFUSED: Option<Outcome> = Some(Outcome::Unavailable(Unavailable::Growing));
 
@@ -113,4 +114,152 @@ fn a_parent_that_restarts_before_its_first_checkpoint_keeps_its_incarnation() {
     cluster.advance(3 * SECOND);
     let origin = cluster.must_put(A, "k", "v").dot.unwrap().origin;
     assert!(u64::from(origin.incarnation) < restarted, "{origin:?}");
+}
+
+const GROWN: KeyspaceId = KeyspaceId(2);
+
+/// A and B have a write in the partition that the cluster has replaced by two on C. `told` know that.
+fn stranded(told: &[NodeId], cluster_version: u16) -> Cluster {
+    let mut cluster = Cluster::down(&[A, B]);
+    cluster.layout.cluster_version = cluster_version;
+    cluster.layout.nodes.insert(C, US);
+    cluster.start_all(&[A, B, C]);
+    cluster.advance(4 * SECOND);
+    cluster.must_put(A, "k", "alone");
+    let layout = &mut cluster.layout;
+    let mut grown = layout.keyspaces.remove(&PARTITION.keyspace).unwrap();
+    let children = PartitionId::indexes(KeyspaceKind::Http, 2);
+    grown.replicas = children
+        .map(|index| (index, BTreeMap::from([(US, vec![C])])))
+        .collect();
+    layout.keyspaces.insert(GROWN, grown);
+    layout.first_ids.insert(GROWN, PARTITION.keyspace);
+    layout.stranded.insert(PARTITION, PARTITION.keyspace);
+    (layout.epoch, layout.cluster_version) = (9, CLUSTER_VERSION);
+    for &id in told {
+        cluster.input(id, Input::Layout(Box::new(cluster.layout_of(id))));
+    }
+    cluster.advance(4 * SECOND);
+    cluster
+}
+
+impl Cluster {
+    /// Sends a request for any keyspace, and waits a second for its outcome.
+    fn call(&mut self, node: NodeId, request: Request) -> Outcome {
+        self.last_request += 1;
+        let id = RequestId(self.last_request);
+        let (request, arrived, deadline) =
+            (Box::new(request), Time(self.now), Time(self.now + SECOND));
+        self.input(
+            node,
+            Input::Request {
+                id,
+                request,
+                arrived,
+                deadline,
+            },
+        );
+        self.advance(2 * SECOND);
+        self.outcome(id).expect("an outcome")
+    }
+
+    /// Runs a copier on the leader of the stranded partition, until it pauses. Returns its requests.
+    fn copy_stranded(&mut self) -> Vec<Request> {
+        let leader = *self
+            .machines
+            .iter()
+            .find(|(_, it)| it.node.leads(PARTITION))
+            .expect("a leader")
+            .0;
+        let mut copier = Copier::new(&self.layout_of(leader), PARTITION, 100).unwrap();
+        let (mut outcomes, mut sent) = (Vec::new(), Vec::new());
+        while let Step::Send(requests) = copier.next(outcomes) {
+            sent.extend(requests.clone());
+            outcomes = requests
+                .into_iter()
+                .map(|it| self.call(leader, it))
+                .collect();
+        }
+        sent
+    }
+
+    fn call_grown(&mut self, operation: Operation) -> Outcome {
+        let survey = self
+            .layout
+            .missed_growth(PARTITION)
+            .unwrap()
+            .survey(&self.layout)
+            .remove(0);
+        self.call(
+            C,
+            Request {
+                operation,
+                ..survey
+            },
+        )
+    }
+
+    fn grown_value(&mut self) -> Option<Bytes> {
+        let Outcome::Read(Data::Value(found), _) = self.call_grown(get("k")) else {
+            return None;
+        };
+        Some(found.live.first().expect("the key").value.clone())
+    }
+}
+
+#[test]
+fn a_child_serves_only_when_it_has_the_writes_of_a_stranded_parent() {
+    let mut cluster = stranded(&[A, B, C], 1);
+    assert_eq!(cluster.grown_value(), None);
+    let (a, b) = (cluster.stop(A), cluster.stop(B));
+    cluster.restart(C);
+    cluster.advance(4 * SECOND);
+    assert_eq!(cluster.grown_value(), None);
+    cluster.start_on(A, a.0, a.1);
+    cluster.start_on(B, b.0, b.1);
+    cluster.advance(4 * SECOND);
+    let sent = cluster.copy_stranded();
+    assert_eq!(cluster.grown_value().unwrap(), "alone");
+
+    let written = cluster.call_grown(Operation::Write(Box::new(put("k", "later"))));
+    assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+    for late in sent {
+        cluster.call(A, late);
+    }
+    assert_eq!(cluster.grown_value().unwrap(), "later");
+}
+
+#[test]
+fn a_stranded_parent_stays_until_the_layout_forgets_it() {
+    let mut cluster = stranded(&[A, B, C], 1);
+    for is_stranded in [true, false] {
+        cluster.now += u64::try_from(DELETE_AFTER.as_micros()).unwrap();
+        cluster.advance(4 * SECOND);
+        assert_eq!(
+            cluster.machine(A).node.applied(PARTITION).is_some(),
+            is_stranded
+        );
+        cluster.layout.stranded.clear();
+        cluster.announce();
+        cluster.advance(SECOND);
+    }
+}
+
+#[test]
+fn a_stranded_parent_is_not_read_while_a_node_could_write_to_it() {
+    let mut cluster = stranded(&[A, C], CLUSTER_VERSION);
+    let query = PageQuery {
+        stage: 1,
+        from: CopyPosition::default(),
+        share_bytes: 100,
+    };
+    let export = cluster.request(
+        A,
+        Operation::Growth(0, Box::new(GrowthRequest::Export(query))),
+    );
+    cluster.advance(4 * SECOND);
+    assert_eq!(cluster.outcome(export), None);
+    cluster.announce();
+    cluster.advance(4 * SECOND);
+    assert!(matches!(cluster.outcome(export), Some(Outcome::Read(..))));
 }

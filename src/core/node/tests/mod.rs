@@ -158,6 +158,7 @@ impl Cluster {
             keyspaces: BTreeMap::from([(PARTITION.keyspace, keyspace)]),
             growth: None,
             first_ids: BTreeMap::new(),
+            stranded: BTreeMap::new(),
             limits: RequestLimits {
                 key_bytes_max: 100,
                 value_bytes_max: 1 << 20,

@@ -102,7 +102,8 @@ impl StateMachine {
             ..
         }: Inheritance,
     ) {
-        let origin = self.state.origin.map(|own| {
+        // The child of a stranded parent has waited for this.
+        let origin = self.state.origin.or(parent.origin).map(|own| {
             let latest = parent.coverage.incarnations.entry(own.region).or_default();
             *latest = own.incarnation.max(latest.saturating_add(1));
             Origin {

@@ -27,6 +27,7 @@ pub fn answer(
                 .is_some_and(|own| state.coverage.applied.get(own) > 0);
             GrowthData::Progress(Progress {
                 is_in_use,
+                has_incarnation: state.origin.is_some(),
                 live_bytes: state.live.bytes,
                 ..progress(partition, store)?
             })

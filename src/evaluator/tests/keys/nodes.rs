@@ -99,6 +99,7 @@ impl Nodes {
             keyspaces: BTreeMap::from([(SIZED.keyspace, keyspace)]),
             growth: None,
             first_ids: BTreeMap::new(),
+            stranded: BTreeMap::new(),
             limits: RequestLimits {
                 key_bytes_max: 100,
                 value_bytes_max: 1 << 20,

@@ -98,6 +98,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         keyspaces: usual.into_iter().chain(cache).collect(),
         growth: None,
         first_ids: BTreeMap::new(),
+        stranded: BTreeMap::new(),
         limits: RequestLimits {
             key_bytes_max: 100,
             value_bytes_max: 1_000,

@@ -31,6 +31,7 @@ impl Leaving {
         let (next, asks) = match *self {
             Self::Deleting => (Self::Deleting, false),
             _ if layout.is_own(partition) => (Self::No, false),
+            _ if layout.stranded.contains_key(&partition) => (Self::Member(now), false),
             Self::Removed(at) => (Self::Removed(at), false),
             Self::Dropped(at) if is_unwanted() => (Self::Dropped(at), false),
             _ if is_unwanted() => (Self::Dropped(now), false),

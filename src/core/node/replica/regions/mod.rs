@@ -37,7 +37,7 @@ fn moment(step: &mut StepContext<'_>) -> ReplicationContext {
 }
 
 /// Whether the log starts an incarnation, perhaps in an entry that is not applied yet. To a copier, a second one would mean lost data.
-fn has_incarnation(raft: &Raft) -> bool {
+pub(super) fn has_incarnation(raft: &Raft) -> bool {
     let mut entries = (raft.log_start().index + 1..).map_while(|index| raft.entry(index));
     entries.any(|entry| {
         matches!(&entry.payload, Payload::Command(it) if matches!(decode(it), Ok(Command::StartIncarnation { .. })))
@@ -70,7 +70,8 @@ impl Replica {
         let command = Command::StartIncarnation { origin };
         if state.origin.is_none()
             && !has_incarnation(raft)
-            && raft.propose(encode(&command)).is_err()
+            && (context.may_have_stranded(self.partition)
+                || raft.propose(encode(&command)).is_err())
         {
             return;
         }
