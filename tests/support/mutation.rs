@@ -78,7 +78,7 @@ fn run_all(mutants: &Mutants, filter: &str, seeds: u64) -> io::Result<bool> {
         let path = copy.join(mutants.source).join(rule.file);
         let source = fs::read_to_string(&path)?;
         fs::write(&path, source.replace(rule.with, rule.without))?;
-        let (failed, example) = count_failures(&copy, mutants.package, seeds)?;
+        let (failed, example) = count_failures(&copy, mutants.package)?;
         fs::write(&path, source)?;
         report(&format!("| {} | {failed} | {example} |", rule.name));
         all_fail &= failed != "0";
@@ -99,11 +99,23 @@ fn copy_all(from: &Path, to: &PathBuf) -> io::Result<()> {
     Ok(())
 }
 
+/// The arguments of a simulator, except `--without-rules` and its value.
+fn other_options(arguments: impl Iterator<Item = String>) -> impl Iterator<Item = String> {
+    let mut is_dropped = false;
+    arguments.filter(move |it| {
+        if it.starts_with("--") {
+            is_dropped = it.starts_with("--without-rules");
+        }
+        !is_dropped
+    })
+}
+
 /// Returns the number of failed seeds, and the first failure.
-fn count_failures(workspace: &Path, package: &str, seeds: u64) -> io::Result<(String, String)> {
+fn count_failures(workspace: &Path, package: &str) -> io::Result<(String, String)> {
     let output = Command::new(env!("CARGO"))
         .args(["run", "--release", "--quiet", "--package", package])
-        .args(["--", "--seeds", &seeds.to_string()])
+        .arg("--")
+        .args(other_options(std::env::args().skip(1)))
         .env("CARGO_TARGET_DIR", workspace.join("target"))
         .env("RUSTFLAGS", "--cap-lints=allow")
         .current_dir(workspace)
