@@ -52,6 +52,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         false
     }
 
+    fn may_be_alone(&self) -> bool {
+        false
+    }
+
     fn warnings(&self) -> BTreeMap<&'static str, String>;
 
     fn scrub(&self) -> ScrubStats;
@@ -155,6 +159,10 @@ impl NodeHandle for Handle {
 
     fn may_be_behind(&self) -> bool {
         Self::may_be_behind(self)
+    }
+
+    fn may_be_alone(&self) -> bool {
+        Self::may_be_alone(self)
     }
 
     fn warnings(&self) -> BTreeMap<&'static str, String> {

@@ -217,6 +217,15 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
             .collect()
     }
 
+    /// If all regions have the keyspace, or it is strong, no table can be created in a region that has begun alone anyway.
+    fn may_be_stranded(&self) -> bool {
+        let keyspace = self.request.keyspace;
+        self.count() > 1
+            && !keyspace.is_strong
+            && keyspace.regions.len() < self.api.topology.regions.len()
+            && self.api.node.may_be_alone()
+    }
+
     fn unique_number(&self) -> u128 {
         fastrand::u128(..)
     }

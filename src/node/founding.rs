@@ -298,6 +298,19 @@ impl Handle {
     pub(crate) fn may_be_behind(&self) -> bool {
         self.shared.founding.may_be_behind(self.revision().epoch)
     }
+
+    /// Whether the node has only its topology file, and some region has not confirmed that the cluster has no later one.
+    pub(crate) fn may_be_alone(&self) -> bool {
+        let (topology, state) = (self.topology(), self.shared.founding.lock());
+        let has_confirmed = |node| node == self.node() || state.reports.contains_key(&node);
+        let mut reports = state.reports.values().flatten();
+        self.revision().epoch == 0
+            && (reports.any(|it| it.epoch > 0)
+                || !topology
+                    .regions
+                    .iter()
+                    .all(|region| region.nodes.iter().any(|it| has_confirmed(it.id))))
+    }
 }
 
 /// What a node that uses this revision tells the others.

@@ -46,8 +46,8 @@ pub(super) struct NodeState {
     pub(super) topology: ArcSwap<Topology>,
     /// The layout that follows from `topology`.
     pub(super) layout: ArcSwap<Layout>,
-    /// No child waits for a partition in [`Layout::stranded`] any more.
-    pub(super) is_stranded_copied: AtomicBool,
+    /// The last epoch in which no child waited for a partition in [`Layout::stranded`] any more.
+    pub(super) stranded_copied_in: AtomicU64,
     /// See [`StartOptions::file`](super::StartOptions::file).
     pub(super) file: Arc<Topology>,
     pub(super) revision: watch::Sender<Arc<Revision>>,

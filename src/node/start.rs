@@ -146,7 +146,7 @@ impl RunningNode {
             options.revision.cluster_version,
             options.node,
         );
-        layout.stranded = load_stranded(&options).await?;
+        layout.stranded = load_stranded(&options, &layout).await?;
         let has_version = has_version(&options).await?;
         let store_options = StoreOptions {
             node: options.node,
@@ -255,7 +255,7 @@ impl RunningNode {
             writes: LatencyRecorder::new(),
             reads: LatencyRecorder::new(),
             topology: ArcSwap::new(Arc::clone(&topology)),
-            is_stranded_copied: AtomicBool::new(false),
+            stranded_copied_in: AtomicU64::new(0),
             layout: ArcSwap::from_pointee(layout),
             file: options.file,
         });
@@ -352,14 +352,13 @@ async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     Ok(!is_new)
 }
 
-/// A node that still uses its file has no stranded partitions, even if it has crashed after it had listed them.
-async fn load_stranded(options: &StartOptions) -> Result<Stranded, StartError> {
-    if options.revision.epoch == 0 {
-        return Ok(Stranded::new());
-    }
+/// The node may have crashed before it stored the topology that strands them.
+async fn load_stranded(options: &StartOptions, layout: &Layout) -> Result<Stranded, StartError> {
     let data = options.data.path().to_owned();
     let loaded = Tasks::blocking(move || stranded::load(&data).map_err(StartError::Stranded));
-    loaded.await.ok_or(StartError::Interrupted)?
+    let mut stranded = loaded.await.ok_or(StartError::Interrupted)??;
+    stranded.retain(|it, _| !layout.keyspaces.contains_key(&it.keyspace));
+    Ok(stranded)
 }
 
 /// Claims the store for this build when it has run for a while.

@@ -5,13 +5,13 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::ready;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::growth::{Copier, Progress, Step, WAIT_MAX};
 use sterna_core::node::Layout;
 use sterna_core::{KeyspaceId, PartitionId};
 use tokio::time::{Instant, sleep};
 
-use crate::placement::Topology;
 use crate::storage::file;
 
 use super::growth::{CONCURRENT_COPIERS, COPY_TIMEOUT, PAUSE, SHARE_BYTES, SURVEY_TIMEOUT};
@@ -46,19 +46,6 @@ pub(super) fn store(data: &Path, stranded: &Stranded) -> io::Result<()> {
     )
 }
 
-/// The partitions that are stranded when a node goes from the topology of its file to that of its cluster.
-pub(super) fn find(file: &Topology, cluster: &Topology) -> Stranded {
-    let grown = file
-        .keyspaces
-        .iter()
-        .filter_map(|old| Some((old, cluster.grown_from(old)?)));
-    let parents = grown.flat_map(|(old, new)| {
-        (0..old.partition_count(file.partitions))
-            .map(|number| (old.partition(number), new.first_id))
-    });
-    parents.collect()
-}
-
 impl Handle {
     /// Copies the stranded partitions that this node leads, until no child waits. Returns `None` then.
     pub(super) async fn copy_stranded(&self, layout: &Layout) -> Option<()> {
@@ -72,17 +59,17 @@ impl Handle {
             let copiers = stream::iter(led).map(|it| self.copy_until_pause(it, layout));
             let obstacles: Vec<_> = copiers.buffer_unordered(CONCURRENT_COPIERS).collect().await;
             let obstacle = obstacles.into_iter().flatten().next();
-            let have_begun = self.survey_children(layout).await;
-            let is_slow = have_begun.contains(&Some(false)) && start.elapsed() > WAIT_MAX;
+            let have_begun = self.have_children_begun(layout).await;
+            let is_slow = !have_begun && start.elapsed() > WAIT_MAX;
             let warning = format!(
-                "a keyspace that has grown is closed in this region until the writes that were made with an old topology file are copied: {}",
+                "a keyspace has grown since this node's topology file was written, and opens in this region when its new partitions are filled: {}",
                 obstacle.unwrap_or("that needs all nodes of the region")
             );
             self.set_warning("stranded", is_slow.then_some(warning));
-            if have_begun.iter().all(|it| *it == Some(true)) {
+            if have_begun {
                 self.shared
-                    .is_stranded_copied
-                    .store(true, Ordering::Relaxed);
+                    .stranded_copied_in
+                    .store(layout.epoch, Ordering::Relaxed);
                 return None;
             }
             sleep(PAUSE).await;
@@ -103,16 +90,14 @@ impl Handle {
         }
     }
 
-    /// For each child in this region that answers, whether it has an incarnation.
-    async fn survey_children(&self, layout: &Layout) -> Vec<Option<bool>> {
+    /// Whether all children in this region have an incarnation.
+    async fn have_children_begun(&self, layout: &Layout) -> bool {
         let firsts = layout.stranded.keys().filter(|it| it.number() == 0);
         let growths = firsts.filter_map(|it| layout.missed_growth(*it));
         let surveys = growths.flat_map(|it| it.survey(layout));
         let own = Vec::from_iter(surveys.filter(|it| it.region == Some(layout.region)));
-        let outcomes = self.call_all(own, SURVEY_TIMEOUT);
-        outcomes
-            .map(|it| Some(Progress::of(it)?.has_incarnation))
-            .collect()
+        self.call_all(own, SURVEY_TIMEOUT)
+            .all(|it| ready(Progress::of(it).is_some_and(|child| child.has_incarnation)))
             .await
     }
 }

@@ -65,8 +65,6 @@ struct Watch {
     layouts: mpsc::Sender<Layout>,
     /// The epoch of a topology that this node cannot use.
     unusable: Option<u64>,
-    /// What [`Layout::stranded`] is from the next revision on.
-    stranded: Stranded,
     /// The version of the metadata that was read last.
     read_version: Option<u64>,
     /// The last report that this node has stored.
@@ -89,7 +87,6 @@ pub(super) async fn watch(
         data,
         layouts,
         unusable: None,
-        stranded: handle.shared.layout.load().stranded.clone(),
         read_version: None,
         reported: SettledReport::default(),
         has_moved: handle.has_moved(),
@@ -178,7 +175,7 @@ impl Watch {
         let cluster_version = revision.cluster_version;
         match self.handle.parse(&revision) {
             Ok(topology) => {
-                if self.switch_to(revision, topology).await {
+                if self.switch_to(revision, topology, Stranded::new()).await {
                     tracing::info!(
                         level = cluster_version,
                         "the node has learned the cluster version"
@@ -192,18 +189,22 @@ impl Watch {
     }
 
     /// Stores a revision, and then uses it. Returns whether it was stored.
-    async fn switch_to(&mut self, revision: Revision, topology: Topology) -> bool {
-        let (directory, copy, stranded) =
-            (self.data.clone(), revision.clone(), self.stranded.clone());
+    async fn switch_to(
+        &mut self,
+        revision: Revision,
+        topology: Topology,
+        stranded: Stranded,
+    ) -> bool {
+        let (directory, copy, listed) = (self.data.clone(), revision.clone(), stranded.clone());
         let store = move || {
-            stranded::store(&directory, &stranded).and_then(|()| store_version(&directory, &copy))
+            stranded::store(&directory, &listed).and_then(|()| store_version(&directory, &copy))
         };
         let stored = Tasks::blocking(store).await;
         if let Some(Err(error)) = stored {
             tracing::error!(%error, "cannot store the new topology, trying again");
             return false;
         }
-        let layout = self.handle.adopt(revision, topology, self.stranded.clone());
+        let layout = self.handle.adopt(revision, topology, stranded);
         self.has_moved = self.handle.has_moved();
         _ = self.layouts.send(layout).await;
         true
@@ -252,16 +253,16 @@ impl Watch {
         if topology.node(handle.node()).is_none() {
             return false;
         }
-        if known.epoch == 0 {
-            if revision.may_switch_without(handle.shared.layout.load().region) {
-                return true;
-            }
-            self.stranded = stranded::find(&handle.topology(), &topology);
-            if !handle.shared.founding.is_joining() {
-                report_replaced(&handle.topology(), &topology);
-            }
+        let layout = handle.shared.layout.load_full();
+        if known.epoch == 0 && revision.may_switch_without(layout.region) {
+            return true;
         }
-        if self.switch_to(revision, topology).await {
+        if known.epoch == 0 && !handle.shared.founding.is_joining() {
+            report_replaced(&handle.topology(), &topology);
+        }
+        let mut stranded = topology.stranded(&handle.topology(), layout.region);
+        stranded.extend(&layout.stranded);
+        if self.switch_to(revision, topology, stranded).await {
             tracing::info!(epoch, "the cluster has a new topology");
         } else {
             self.read_version = None;
@@ -271,14 +272,17 @@ impl Watch {
 
     /// Lets the stranded partitions be deleted, once they are copied.
     async fn forget_stranded(&mut self) {
-        let shared = &self.handle.shared;
-        if shared.is_stranded_copied.load(Ordering::Relaxed)
-            && !shared.layout.load().stranded.is_empty()
+        let (shared, layout) = (&self.handle.shared, self.handle.shared.layout.load_full());
+        if !layout.stranded.is_empty()
+            && shared.stranded_copied_in.load(Ordering::Relaxed) == layout.epoch
         {
-            self.stranded.clear();
             let (revision, topology) = (self.handle.revision(), self.handle.topology());
-            self.switch_to(Revision::clone(&revision), Topology::clone(&topology))
-                .await;
+            self.switch_to(
+                Revision::clone(&revision),
+                Topology::clone(&topology),
+                Stranded::new(),
+            )
+            .await;
         }
     }
 

@@ -2,11 +2,11 @@
 //!
 //! The text of the topology changes only at the switch. The keyspace then gets a `generation`, and with it the id of its copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::growth::{Decision, Growth};
-use sterna_core::{Feature, RegionId};
+use sterna_core::{Feature, KeyspaceId, PartitionId, RegionId};
 
 use super::document::Document;
 use super::{ChangeEntry, ChangeError, Keyspace, Revision, Topology, TopologyError};
@@ -84,7 +84,22 @@ impl Topology {
             .find(|it| it.first_id == earlier.first_id)
     }
 
-    /// The keyspace of the same name, if that has grown since a node's file was written, and can take the records of the old one.
+    /// The partitions that are [stranded](sterna_core::node::Layout::stranded) when a node of a region goes from `known` to this topology.
+    /// A growth needs all nodes, so only one that has run apart from the cluster can have missed it.
+    pub fn stranded(&self, known: &Self, region: RegionId) -> BTreeMap<PartitionId, KeyspaceId> {
+        let own = known
+            .keyspaces
+            .iter()
+            .filter(|it| it.regions.contains(&region) && known.growth_of(it).is_none());
+        let grown = own.filter_map(|old| Some((old, self.grown_from(old)?.first_id)));
+        let parents = grown.flat_map(|(old, first_id)| {
+            (0..old.partition_count(known.partitions))
+                .map(move |number| (old.partition(number), first_id))
+        });
+        parents.collect()
+    }
+
+    /// The keyspace of the same name, if that has grown, and can take the records of the old one.
     pub fn grown_from(&self, old: &Keyspace) -> Option<&Keyspace> {
         self.keyspace_named(&old.name).filter(|new| {
             let [before, now] = [old, new].map(|it| it.partition_count(self.partitions));

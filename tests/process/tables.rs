@@ -295,6 +295,27 @@ async fn a_home_without_its_disks_changes_no_table_before_it_has_heard_from_the_
     eu.finds("ab").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_that_may_have_missed_a_growth_creates_no_table_in_several_partitions() {
+    let text = topology("tables", &[("us", 1), ("eu", 1)]) + KEYSPACES + "regions = [\"eu\"]\n";
+    let mut cluster = ProcessCluster::launch(&text).await;
+    let eu = Orders::at(&cluster, "eu-1", "wide");
+    cluster.kill(&["us-1"]);
+    cluster.ready("eu-1", 0).await;
+    until("the node has lost its peer", async || {
+        cluster.get("eu-1", "status")["peers"][0]["up"] == false
+    })
+    .await;
+    let (status, reply) = eu.attempt((1, 1), "CreateTable", declaration());
+    assert_eq!(status, 503, "{reply}");
+    assert!(
+        reply.to_string().contains("must reach all regions"),
+        "{reply}"
+    );
+    cluster.rejoin(&["us-1"]).await;
+    eu.create().await;
+}
+
 const ACCOUNTS: usize = 12;
 
 impl Orders {

@@ -143,10 +143,10 @@ pub struct Progress {
     pub ancestors: Vec<Origin>,
     /// Whether it has changes of its own, which proves that the switch has happened. Set only in answers.
     pub is_in_use: bool,
-    /// Whether it has an incarnation, and so waits for no stranded parent. Set only in answers.
-    pub has_incarnation: bool,
     /// What counts against its share of a size limit. Set only in answers.
     pub live_bytes: u64,
+    /// Whether it has an incarnation, and so waits for no stranded parent. Set only in answers.
+    pub has_incarnation: bool,
 }
 
 impl Progress {

@@ -282,7 +282,9 @@ impl Node {
             update(replica, step);
             let has_new_leader = replica.leader().is_some() && replica.leader() != last_leader;
             if has_new_leader {
-                step.services.to_route.extend(replica.take_unserved());
+                step.services
+                    .to_route
+                    .extend(replica.take_unserved(step.context));
             }
             has_new_leader
         });

@@ -88,7 +88,8 @@ impl Node {
         // Without an answer, the receiver waits. That is right for a partition whose data was lost here.
         let is_initialized = |partition: &PartitionId| {
             let replica = self.replicas.get(partition);
-            let has_it = replica.is_some_and(|replica| !replica.is_uninitialized());
+            let has_it = replica.is_some_and(|replica| !replica.is_uninitialized())
+                || config.layout.may_have_outgrown(*partition);
             let is_known = has_it || !config.lost.contains(partition);
             is_known.then_some((*partition, has_it))
         };

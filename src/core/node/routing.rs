@@ -463,7 +463,7 @@ impl Node {
         let mut retried = self.requests.take_parked(|_| true);
         for replica in self.replicas.values_mut() {
             replica.expire(clocks.time, &mut self.services.outputs);
-            retried.extend(replica.take_unserved());
+            retried.extend(replica.take_unserved(&self.context));
         }
         for pending in retried {
             if pending.deadline <= clocks.time {

@@ -26,6 +26,13 @@ impl Layout {
         })
     }
 
+    /// Whether a partition may be from an older topology file than this node's. It must not begin: its children would not wait for it.
+    pub(super) fn may_have_outgrown(&self, partition: PartitionId) -> bool {
+        self.epoch == 0
+            && !self.first_ids.is_empty()
+            && !self.keyspaces.contains_key(&partition.keyspace)
+    }
+
     /// The numbers of a parent's children in a copy.
     pub(crate) fn children(&self, parent: PartitionId, copy: KeyspaceId) -> Option<Range<u16>> {
         let count = u16::try_from(self.keyspaces.get(&copy)?.replicas.len()).ok()?;

@@ -432,7 +432,11 @@ fn only_a_keyspace_that_has_grown_takes_the_writes_of_an_old_file() {
     ] {
         assert_eq!(cluster.topology().unwrap().grown_from(old).is_some(), takes);
     }
-    let grown = grown.topology().unwrap();
+    let (grown, region) = (grown.topology().unwrap(), closed.home());
+    let stranded = Vec::from_iter(grown.stranded(&file, region));
+    assert_eq!(stranded, [(old.partition(0), old.id)]);
+    assert!(grown.stranded(&file, other).is_empty());
+    assert!(grown.stranded(&open.topology().unwrap(), region).is_empty());
     let with = |merge, own_partitions| Keyspace {
         merge,
         own_partitions,

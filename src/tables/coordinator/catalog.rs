@@ -38,6 +38,11 @@ impl Coordinator<'_> {
         name: &str,
         change: &(dyn Fn(Option<Description>) -> Result<Description, Error> + Sync),
     ) -> Result<Arc<Table>, Error> {
+        if self.partitions.may_be_stranded() {
+            let message = "Nothing happened: this node has only its topology file, and must reach all regions to learn whether the \
+                           keyspace has grown. See `sterna status`";
+            return Err(Error::new(ErrorKind::ServiceUnavailable, message));
+        }
         self.ensure_mandate().await?;
         let mut present = self.decided(name).await?;
         for _ in 0..RESTARTS_MAX {

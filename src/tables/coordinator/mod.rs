@@ -43,6 +43,11 @@ pub trait Partitions: Sync {
     /// The other regions with a Raft group for each partition. A strong keyspace has none.
     fn other_regions(&self) -> Vec<RegionId>;
 
+    /// Whether the partitions may turn out to be stranded, which would leave their open transactions half done.
+    fn may_be_stranded(&self) -> bool {
+        false
+    }
+
     /// A number that no node has drawn before.
     fn unique_number(&self) -> u128;
 

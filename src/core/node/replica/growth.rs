@@ -47,7 +47,9 @@ impl Replica {
 
     /// Whether this partition has an incarnation, or is about to get one.
     fn has_begun(&self) -> bool {
-        self.applied.state.origin.is_some() || self.raft.as_ref().is_some_and(has_incarnation)
+        self.raft
+            .as_ref()
+            .is_some_and(|raft| has_incarnation(raft, &self.applied.state))
     }
 
     /// Whether a leader without a replicator serves a request: it is stranded, or a child that waits for a stranded parent.
@@ -59,7 +61,8 @@ impl Replica {
             GrowthRequest::Survey | GrowthRequest::Import(_) => {
                 context.may_have_stranded(self.partition)
             }
-            GrowthRequest::Export(_) | GrowthRequest::Drain(_) => {
+            GrowthRequest::Drain(_) => false,
+            GrowthRequest::Export(_) => {
                 context.config.layout.stranded.contains_key(&self.partition)
                     && context.has_region_joined()
             }

@@ -700,10 +700,15 @@ impl Replica {
         self.writes.propose(raft, rules, tuning, step)
     }
 
-    /// If this replica no longer leads: takes back the requests that had no effect, for another leader.
-    pub(super) fn take_unserved(&mut self) -> Vec<Pending> {
+    /// If this replica no longer leads, or its keyspace is gone: takes back the requests that had no effect, to route them again.
+    pub(super) fn take_unserved(&mut self, context: &Context) -> Vec<Pending> {
         if self.is_leader() {
-            return Vec::new();
+            if self.rules(context).is_some() {
+                return Vec::new();
+            }
+            // A round that stayed open would hold up the next cluster version, and all commands if the keyspace returns.
+            let writes = self.writes.take_queued().into_iter();
+            return writes.chain(self.evaluations.take_unserved()).collect();
         }
         let writes = self.writes.take_queued().into_iter();
         let tasks = if self.is_serving_commands() {

@@ -263,3 +263,42 @@ fn a_stranded_parent_is_not_read_while_a_node_could_write_to_it() {
     cluster.advance(4 * SECOND);
     assert!(matches!(cluster.outcome(export), Some(Outcome::Read(..))));
 }
+
+#[test]
+fn a_round_ends_when_its_keyspace_goes() {
+    let mut cluster = Cluster::down(&[A]);
+    let keyspace = cluster
+        .layout
+        .keyspaces
+        .get_mut(&PARTITION.keyspace)
+        .unwrap();
+    keyspace.replicas = BTreeMap::from([(PartitionId::ONLY, BTreeMap::from([(US, vec![A])]))]);
+    cluster.layout.cluster_version = 4;
+    cluster.start(A);
+    cluster.advance(5 * SECOND);
+    let (partition, batch) = (cluster.partition(), cluster.send_batch(A));
+    cluster.layout.keyspaces.clear();
+    cluster.layout.cluster_version = CLUSTER_VERSION;
+    cluster.announce();
+    cluster.evaluate(A, evaluations::adds(1));
+    cluster.advance(SECOND);
+    assert!(cluster.outcome(batch).is_some());
+    let state = &cluster.machine(A).node.applied(partition).unwrap().state;
+    assert_eq!(state.cluster_version, CLUSTER_VERSION);
+    assert!(state.coverage.applied.is_empty());
+}
+
+#[test]
+fn a_parent_does_not_begin_beside_a_node_whose_file_has_its_children() {
+    let mut cluster = Cluster::down(&[A]);
+    cluster.layout.nodes.insert(B, US);
+    cluster.start(A);
+    let layout = &mut cluster.layout;
+    let grown = layout.keyspaces.remove(&PARTITION.keyspace).unwrap();
+    layout.keyspaces.insert(GROWN, grown);
+    layout.first_ids.insert(GROWN, PARTITION.keyspace);
+    cluster.start(B);
+    let write = cluster.put(A, "k", "v");
+    cluster.advance(5 * SECOND);
+    assert_eq!(cluster.outcome(write), None);
+}

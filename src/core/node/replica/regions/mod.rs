@@ -18,7 +18,7 @@ use crate::node::query::{Query, QueryAnswer};
 use crate::node::services::StepContext;
 use crate::replicate::{Completeness, Effect, RegionMessage, ReplicationContext, Replicator};
 use crate::request::{Outcome, Unavailable, WhenBehind};
-use crate::state::{Command, Reply};
+use crate::state::{Command, Reply, State};
 use crate::{NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
@@ -36,10 +36,10 @@ fn moment(step: &mut StepContext<'_>) -> ReplicationContext {
     }
 }
 
-/// Whether the log starts an incarnation, perhaps in an entry that is not applied yet. To a copier, a second one would mean lost data.
-pub(super) fn has_incarnation(raft: &Raft) -> bool {
-    let mut entries = (raft.log_start().index + 1..).map_while(|index| raft.entry(index));
-    entries.any(|entry| {
+/// Whether a partition has an incarnation, perhaps in an entry that is not applied yet. To a copier, a second one would mean lost data.
+pub(super) fn has_incarnation(raft: &Raft, state: &State) -> bool {
+    let mut entries = (state.last_applied.index + 1..).map_while(|index| raft.entry(index));
+    state.origin.is_some() || entries.any(|entry| {
         matches!(&entry.payload, Payload::Command(it) if matches!(decode(it), Ok(Command::StartIncarnation { .. })))
     })
 }
@@ -68,10 +68,8 @@ impl Replica {
         let group = layout.group(self.partition);
         let origin = state.coverage.new_origin(group, clocks.wall);
         let command = Command::StartIncarnation { origin };
-        if state.origin.is_none()
-            && !has_incarnation(raft)
-            && (context.may_have_stranded(self.partition)
-                || raft.propose(encode(&command)).is_err())
+        if state.origin.is_none() && context.may_have_stranded(self.partition)
+            || !has_incarnation(raft, state) && raft.propose(encode(&command)).is_err()
         {
             return;
         }
