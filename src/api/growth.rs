@@ -27,7 +27,10 @@ impl<N: NodeHandle> Api<N> {
     /// Nodes that have switched no longer know the old keyspace. Their refusal becomes [`SWITCHING`].
     pub(super) fn or_switching(&self, outcome: Outcome, keyspace: &Keyspace) -> Outcome {
         let is_switching = matches!(outcome, Outcome::Refused(Refusal::NoKeyspace))
-            && (self.node.topology().growth_of(keyspace).is_some() || self.has_switched(keyspace));
+            && (self.node.topology().growth_of(keyspace).is_some()
+                || self.has_switched(keyspace)
+                // This region has begun alone, and may have missed a growth.
+                || self.node.may_be_alone() && self.node.may_be_behind());
         if is_switching { SWITCHING } else { outcome }
     }
 

@@ -469,6 +469,7 @@ impl Handle {
         }
         let revision = self.revision();
         revision.epoch == 0
+            && self.shared.founding.has_version()
             && Feature::Founding.is_in(revision.cluster_version)
             && view
                 .lowest_version

@@ -479,15 +479,16 @@ impl Handle {
 
 /// Logs the keyspaces that the cluster has replaced, on a node that may have served clients with its file alone.
 fn report_replaced(file: &Topology, cluster: &Topology) {
-    for old @ Keyspace { name, id, .. } in &file.keyspaces {
+    // A strong keyspace takes no writes without its cluster.
+    for old @ Keyspace { name, id, .. } in file.keyspaces.iter().filter(|it| !it.is_strong) {
         if cluster.grown_from(old).is_some() {
             tracing::info!(
-                "keyspace `{name}` has grown since this node's file was written: what clients have written to it here is copied now"
+                "keyspace `{name}` has grown since this node's file was written: it opens here when the writes of this region are copied"
             );
         } else if cluster.keyspace_named(name).is_some_and(|it| it.id != *id) {
             tracing::error!(
-                "keyspace `{name}` is not the one in this node's file, which was dropped: so is whatever clients have written to it here. \
-                 Replace the file with the output of `sterna topology get`"
+                "the cluster has created keyspace `{name}` again, or with other options than this node's file has: whatever clients have \
+                 written to it here is lost. Replace the file with the output of `sterna topology get`"
             );
         }
     }

@@ -194,7 +194,7 @@ impl Revision {
                     file: "topology".to_owned(),
                     line: 1,
                     message: format!(
-                        "keyspace `{}` was stored as `{}`, with {generation}, and this file would hide its data: undo that edit",
+                        "keyspace `{}` was stored as `{}`, with {generation}, and this file would hide its data: start with the earlier file. If this one is from `sterna topology get`, use it once the node has reached its cluster",
                         old.name,
                         old.kind()
                     ),

@@ -11,6 +11,7 @@ async fn begin_alone(cluster: &mut ProcessCluster, file: &str) {
     EU.iter().for_each(|node| cluster.wipe(node));
     cluster.set_topology(file);
     cluster.start_each(&EU);
+    cluster.ready_all(&EU).await;
     cluster.retry("eu-1", "put alone Lisbon").await;
 }
 
