@@ -13,7 +13,7 @@
 //! A node that finds a running cluster is *joining*, and serves no clients: while the others refuse it because their topology does not
 //! list it, and then until it uses their topology, which has the keyspaces and tokens.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -132,6 +132,8 @@ pub(super) struct Founding {
 struct State {
     own: Option<VersionReport>,
     reports: Reports,
+    /// The nodes that have reported a cluster version since this one started.
+    have_reported: BTreeSet<NodeId>,
     /// The highest epoch that peers reported while this node had no cluster version.
     joined_epoch: u64,
     /// Since when all partitions of this node are available.
@@ -257,6 +259,7 @@ impl Founding {
     pub(super) fn on_report(&self, from: NodeId, report: Option<VersionReport>, network: &Network) {
         let mut state = self.lock();
         state.reports.insert(from, report);
+        state.have_reported.extend(report.map(|_| from));
         if let Some(report) = report
             && state.own.is_none()
             && report.epoch > state.joined_epoch
@@ -302,7 +305,7 @@ impl Handle {
     /// Whether the node has only its topology file, and some region has not confirmed that the cluster has no later one.
     pub(crate) fn may_be_alone(&self) -> bool {
         let (topology, state) = (self.topology(), self.shared.founding.lock());
-        let has_confirmed = |node| node == self.node() || state.reports.contains_key(&node);
+        let has_confirmed = |node| node == self.node() || state.have_reported.contains(&node);
         let mut reports = state.reports.values().flatten();
         self.revision().epoch == 0
             && (reports.any(|it| it.epoch > 0)

@@ -412,6 +412,42 @@ impl Handle {
         }
     }
 
+    /// Stores this node's revision again, if one that [began again](Revision::began_again_after) has replaced it. All regions would
+    /// otherwise lose the keyspaces that were created or have grown since the file was written. Returns whether `stored` is such a one.
+    pub(super) async fn undo_restart(&self, stored: &Revision, etag: Option<Etag>) -> bool {
+        let known = self.revision();
+        if stored.epoch > FORCED_EPOCHS || !stored.began_again_after(&known) {
+            return false;
+        }
+        let again = Revision {
+            epoch: known.epoch.max(stored.epoch + 1),
+            ..Revision::clone(&known)
+        };
+        let (Ok(value), Some(etag)) = (serde_json::to_vec(&again), etag) else {
+            return true;
+        };
+        let op = WriteOp::Put {
+            value: value.into(),
+            context: None,
+        };
+        let write = Write {
+            condition: Some(Condition::Matches(etag)),
+            ..Write::new(Bytes::from_static(METADATA_KEY), op)
+        };
+        if let Outcome::Written(_) = self
+            .call(request(None, Operation::Write(Box::new(write))), TIMEOUT)
+            .await
+        {
+            let changes = Vec::from_iter(stored.history.iter().flat_map(|it| &it.changes));
+            tracing::error!(
+                ?changes,
+                "region `{}` has made these changes without knowing the cluster's topology, so they are undone",
+                stored.home
+            );
+        }
+        true
+    }
+
     /// Checks whether all nodes know a cluster version.
     fn check_version(&self, revision: &Revision, cluster_version: u16) -> Result<(), ChangeError> {
         let peers = self.shared.network.stats().into_iter();

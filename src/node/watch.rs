@@ -230,9 +230,13 @@ impl Watch {
             Err(_) => return true,
         };
         self.read_version = version;
-        let Some((revision, _)) = found else {
+        let Some((revision, etag)) = found else {
             return true;
         };
+        if handle.undo_restart(&revision, etag).await {
+            self.read_version = None;
+            return true;
+        }
         let is_unusable = self.unusable == Some(revision.epoch);
         let outdated = &handle.shared.is_outdated;
         outdated.store(is_unusable, Ordering::Relaxed);

@@ -248,6 +248,13 @@ impl Revision {
         own.is_ok_and(|own| own.is_same(file))
     }
 
+    /// Whether this revision goes back to the topology file, although `known` had changed that before: a home region without its disks has
+    /// made it, while it could not know of the cluster's changes.
+    pub fn began_again_after(&self, known: &Self) -> bool {
+        let firsts = self.history.first().zip(known.history.first());
+        firsts.is_some_and(|(own, known)| own.epoch == 1 && own.at_ms > known.at_ms)
+    }
+
     /// The id of the home region.
     pub fn home(&self) -> RegionId {
         RegionId::of(&self.home)

@@ -300,18 +300,16 @@ async fn a_region_that_may_have_missed_a_growth_creates_no_table_in_several_part
     let text = topology("tables", &[("us", 1), ("eu", 1)]) + KEYSPACES + "regions = [\"eu\"]\n";
     let mut cluster = ProcessCluster::launch(&text).await;
     let eu = Orders::at(&cluster, "eu-1", "wide");
-    cluster.kill(&["us-1"]);
+    cluster.kill(&["us-1", "eu-1"]);
+    cluster.wipe("eu-1");
+    cluster.start("eu-1");
     cluster.ready("eu-1", 0).await;
-    until("the node has lost its peer", async || {
-        cluster.get("eu-1", "status")["peers"][0]["up"] == false
+    until("the creation is refused", async || {
+        let (status, reply) = eu.attempt((1, 1), "CreateTable", declaration());
+        assert_eq!(status, 503, "{reply}");
+        reply.to_string().contains("must reach all regions once")
     })
     .await;
-    let (status, reply) = eu.attempt((1, 1), "CreateTable", declaration());
-    assert_eq!(status, 503, "{reply}");
-    assert!(
-        reply.to_string().contains("must reach all regions"),
-        "{reply}"
-    );
     cluster.rejoin(&["us-1"]).await;
     eu.create().await;
 }

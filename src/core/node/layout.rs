@@ -33,8 +33,8 @@ pub struct Layout {
     pub growth: Option<Growth>,
     /// The first id of each keyspace that has grown. Publish/subscribe keeps using it.
     pub first_ids: BTreeMap<KeyspaceId, KeyspaceId>,
-    /// The partitions of this node's topology file that a growth has replaced, each with the first id of its keyspace. This region may
-    /// have written to them afterwards, so they stay until they are copied.
+    /// The partitions that a growth has replaced without this node, each with the first id of its keyspace. This region may have
+    /// written to them afterwards, so they stay until they are copied.
     pub stranded: BTreeMap<PartitionId, KeyspaceId>,
 }
 

@@ -38,11 +38,6 @@ impl Coordinator<'_> {
         name: &str,
         change: &(dyn Fn(Option<Description>) -> Result<Description, Error> + Sync),
     ) -> Result<Arc<Table>, Error> {
-        if self.partitions.may_be_stranded() {
-            let message = "Nothing happened: this node has only its topology file, and must reach all regions to learn whether the \
-                           keyspace has grown. See `sterna status`";
-            return Err(Error::new(ErrorKind::ServiceUnavailable, message));
-        }
         self.ensure_mandate().await?;
         let mut present = self.decided(name).await?;
         for _ in 0..RESTARTS_MAX {
@@ -63,6 +58,11 @@ impl Coordinator<'_> {
                 .transpose()?;
             let next = change(table.map(|it| it.description))?
                 .to_definition(present.table.clone(), self.attempt.request);
+            if !version.is_live() && self.partitions.may_be_stranded() {
+                let message = "Nothing happened: this node has only its topology file, and must reach all regions once, to learn \
+                               whether the keyspace has grown. See `sterna status`";
+                return Err(Error::new(ErrorKind::ServiceUnavailable, message));
+            }
             if version.is_live() && next.description == present.description {
                 return self.publish(present).await;
             }
