@@ -58,11 +58,8 @@ impl Node {
     pub(super) fn find_stranded(&mut self) {
         let layout = &self.context.config.layout;
         let parents = layout.stranded.keys();
-        let used = parents.filter(|it| {
-            self.replicas
-                .get(it)
-                .is_some_and(Replica::may_have_changes)
-        });
+        let used =
+            parents.filter(|it| self.replicas.get(it).is_some_and(Replica::may_have_changes));
         let children = used.filter_map(|parent| layout.children_of_stranded(*parent));
         self.context.stranded_for = BTreeSet::from_iter(children.flatten());
     }
