@@ -49,8 +49,8 @@ pub struct Copier {
     children: Range<u16>,
     places_per_child: u16,
     share_bytes: usize,
-    /// The most live data of a child.
-    child_bytes_max: u64,
+    /// A child's share of the size limit, and what it does when that is full.
+    child_capacity: Option<(u64, Eviction)>,
     phase: Phase,
     progress: Vec<Progress>,
     /// The last writes of clients in all regions, once the parent is closed everywhere.
@@ -76,10 +76,7 @@ impl Copier {
             children: layout.children(parent, growth.copy)?,
             places_per_child: PartitionId::COUNT_MAX / count,
             share_bytes,
-            // The children of a full cache vary around their share, and may evict the excess.
-            child_bytes_max: capacity.map_or(u64::MAX, |it| {
-                it.bytes_max / u64::from(count) * if it.eviction == Eviction::Never { 1 } else { 2 }
-            }),
+            child_capacity: capacity.map(|it| (it.bytes_max / u64::from(count), it.eviction)),
             phase: Phase::Idle,
             progress: Vec::new(),
             drained: None,
@@ -109,11 +106,7 @@ impl Copier {
             .into_iter()
             .map(Progress::of)
             .collect::<Option<_>>()?;
-        if self
-            .progress
-            .iter()
-            .any(|it| it.live_bytes > self.child_bytes_max)
-        {
+        if self.is_a_child_overfull() {
             return Some(Step::Abort(
                 "a new partition would exceed its share of the size limit. Raise --max-size, or take fewer partitions",
             ));
@@ -144,6 +137,18 @@ impl Copier {
             )
         };
         Some(Step::Send(self.regions.iter().map(drain).collect()))
+    }
+
+    fn is_a_child_overfull(&self) -> bool {
+        let mut sizes = self.progress.iter().map(|it| it.live_bytes);
+        let mean = sizes.clone().sum::<u64>() / self.progress.len().max(1) as u64;
+        let bytes_max = match self.child_capacity {
+            None => return false,
+            Some((share, Eviction::Never)) => share,
+            // Children vary around their share, and a parent may close before it has evicted its own excess. They evict both later.
+            Some((share, _)) => 2 * share.max(mean),
+        };
+        sizes.any(|it| it > bytes_max)
     }
 
     fn on_drained(&mut self, outcomes: Vec<Outcome>) -> Step {

@@ -261,7 +261,10 @@ impl Simulation {
             Step::Send(requests) => requests
                 .into_iter()
                 .try_for_each(|it| self.send_for_growth(node, it, Some(worker)))?,
-            Step::Abort(_) => self.end_stage(growth, None),
+            Step::Abort(why) => {
+                self.trace(|| format!("{node:?} aborts the growth: {why}"));
+                self.end_stage(growth, None);
+            }
             Step::Pause => {}
         }
         Ok(())

@@ -158,10 +158,12 @@ mod tests {
             .with_own_partitions()
             .with_tables()
             .with_growth();
+        // A cache closed while it was above its limit.
+        let overfull = Seed::new(75, false).with_growth();
         let growths = [72, 73, 76, 96]
             .map(|seed| Seed::new(seed, false))
             .into_iter()
-            .chain([busy]);
+            .chain([busy, overfull]);
         for seed in usual
             .chain(trims)
             .chain(strong)
