@@ -20,8 +20,8 @@ use super::lane::Lane;
 
 /// The flow control window of a lane, in bytes. Enough for 55 MB/s with a round-trip time of 150 ms.
 const STREAM_WINDOW: u32 = 8 << 20;
-const LANES: u32 = 6;
-const _: () = assert!(Lane::ALL.len() == 6);
+#[expect(clippy::cast_possible_truncation, reason = "there are only a few")]
+const LANES: u32 = Lane::ALL.len() as u32;
 /// The flow control window of a connection, in bytes. It covers all lanes, so that a full lane does not block the others.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * LANES;
 /// The UDP socket buffers, in bytes. They must hold the bursts of fast links with high latency.

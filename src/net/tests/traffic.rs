@@ -22,9 +22,10 @@ async fn messages_keep_their_order_on_every_lane() {
             }
         }
         let ids = [first.id, second.id];
+        let count = 1000 * Lane::ALL.len();
         for (node, other) in [(&mut first, ids[1]), (&mut second, ids[0])] {
-            let mut next = [0; 6];
-            for (from, message) in node.messages(6000).await {
+            let mut next = [0; Lane::ALL.len()];
+            for (from, message) in node.messages(count).await {
                 assert_eq!(from, other);
                 let id = small_id(&message);
                 let lane = usize::try_from(id / 10_000).unwrap();
@@ -34,7 +35,8 @@ async fn messages_keep_their_order_on_every_lane() {
         }
         let stats = first.network.stats()[0];
         assert!(stats.is_connected);
-        assert_eq!((stats.sent_messages, stats.received_messages), (6000, 6000));
+        assert_eq!(stats.sent_messages, count as u64);
+        assert_eq!(stats.received_messages, count as u64);
         assert_eq!((stats.dropped_full, stats.connects), (0, 1));
         assert!(stats.sent_bytes > 0 && stats.received_bytes > 0);
         assert!(stats.udp_sent_bytes > stats.sent_bytes);
