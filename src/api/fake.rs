@@ -304,6 +304,7 @@ impl NodeHandle for Arc<Fake> {
             repaired: 2,
             is_reachable: false,
             complete_until: BTreeMap::from([(partition, Wall(1_764_000_000_123_456))]),
+            keyspaces: BTreeMap::new(),
         };
         Arc::new(View {
             partitions: 8,

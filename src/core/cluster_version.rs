@@ -7,7 +7,7 @@
 /// - Add a [`Feature`] and a row to the table in `docs/reference/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has reached that version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const CLUSTER_VERSION: u16 = 8;
+pub const CLUSTER_VERSION: u16 = 9;
 
 /// The cluster version of the first release. It has no [`Feature`].
 pub const FIRST_CLUSTER_VERSION: u16 = 1;
@@ -108,6 +108,11 @@ pub enum Feature {
     Tables,
     /// A keyspace can get more partitions. For that, the response to a write notes the place of its key.
     Growth,
+    /// Links pull the changes for other regions, and a scan fills a region that is behind the change log. Statuses have a lane of their
+    /// own, which depends on the version of the connection.
+    Streaming,
+    /// Caps of links and priorities of keyspaces in the topology file.
+    TrafficPolicy,
 }
 
 impl Feature {
@@ -151,6 +156,7 @@ impl Feature {
             | Self::Tables
             | Self::Growth
             | Self::TokenKeyspaces => 8,
+            Self::Streaming | Self::TrafficPolicy => 9,
         }
     }
 

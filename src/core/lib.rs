@@ -31,6 +31,7 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 mod time;
+mod traffic;
 
 pub use addition::{Added, Addition, Extra};
 pub use capacity::{CacheOptions, Capacity, Eviction};
@@ -55,3 +56,4 @@ pub use state::{
 };
 pub use store::{ColumnFamily, Disk, Memory, Order, Read, Span, Store, StoreError, Visit, overlay};
 pub use time::{Duration, Time, Timestamp, Wall};
+pub use traffic::{Priority, TrafficPolicy};

@@ -8,7 +8,10 @@ use sterna_consensus::ReplicaId;
 use crate::growth::Growth;
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
-use crate::{CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token};
+use crate::{
+    CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token,
+    TrafficPolicy,
+};
 
 /// The cluster as one node sees it.
 #[derive(Clone, PartialEq, Debug)]
@@ -36,6 +39,8 @@ pub struct Layout {
     /// The partitions that a growth has replaced without this node, each with the first id of its keyspace. This region may have
     /// written to them afterwards, so they stay until they are copied.
     pub stranded: BTreeMap<PartitionId, KeyspaceId>,
+    /// The caps of links and the priorities of keyspaces.
+    pub traffic: TrafficPolicy,
 }
 
 /// The keyspace in which the cluster keeps its topology. Clients cannot name it.

@@ -58,7 +58,7 @@ pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
-pub use view::{RegionView, View};
+pub use view::{FlowView, RegionView, View};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;

@@ -75,4 +75,23 @@ pub struct RegionView {
     pub is_reachable: bool,
     /// For each partition that cannot reach the region: all writes that it acknowledged before this time are here.
     pub complete_until: BTreeMap<PartitionId, Wall>,
+    /// The replication of each keyspace.
+    pub keyspaces: BTreeMap<KeyspaceId, FlowView>,
+}
+
+/// The replication of one keyspace between this node and another region. Bytes are counted before compression.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FlowView {
+    /// How far the most delayed partition that is led here is behind that region.
+    pub lag: Option<Duration>,
+    /// Changes of this region that the other has not acknowledged.
+    pub backlog: u64,
+    /// An estimate of the bytes that the region has yet to get from this node: of the backlog, or of a scan.
+    pub backlog_bytes: u64,
+    /// Bytes of records that this node has sent to the region since the start.
+    pub sent_bytes: u64,
+    /// Bytes of records that this node has received from the region since the start.
+    pub received_bytes: u64,
+    /// Partitions led here that are behind the change log, and that the region fills by a scan.
+    pub scans: usize,
 }

@@ -159,6 +159,7 @@ impl Cluster {
             growth: None,
             first_ids: BTreeMap::new(),
             stranded: BTreeMap::new(),
+            traffic: crate::TrafficPolicy::default(),
             limits: RequestLimits {
                 key_bytes_max: 100,
                 value_bytes_max: 1 << 20,

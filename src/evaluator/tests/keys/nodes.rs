@@ -100,6 +100,7 @@ impl Nodes {
             growth: None,
             first_ids: BTreeMap::new(),
             stranded: BTreeMap::new(),
+            traffic: sterna_core::TrafficPolicy::default(),
             limits: RequestLimits {
                 key_bytes_max: 100,
                 value_bytes_max: 1 << 20,

@@ -99,6 +99,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         growth: None,
         first_ids: BTreeMap::new(),
         stranded: BTreeMap::new(),
+        traffic: sterna_core::TrafficPolicy::default(),
         limits: RequestLimits {
             key_bytes_max: 100,
             value_bytes_max: 1_000,
