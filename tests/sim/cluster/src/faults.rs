@@ -126,6 +126,16 @@ impl Faults {
         }
     }
 
+    /// No faults, and fast disks.
+    pub(crate) fn none(rng: &mut Rng) -> Self {
+        let mut faults = Self {
+            sync_max: 2 * MILLISECOND,
+            ..Self::draw(rng)
+        };
+        faults.stop();
+        faults
+    }
+
     pub(crate) fn are_on(&self) -> bool {
         self.next_at < u64::MAX
     }

@@ -20,6 +20,8 @@ pub(crate) const QUEUES: KeyspaceId = KeyspaceId(20);
 pub(crate) const CACHE: KeyspaceId = KeyspaceId(50);
 /// It has tables.
 pub(crate) const TABLES: KeyspaceId = KeyspaceId(70);
+/// With `--wan`, it competes with [`KEYSPACE`] for the links.
+pub(crate) const NEIGHBOUR: KeyspaceId = KeyspaceId(90);
 
 /// Draws one to five regions. More regions have fewer nodes, to limit the duration of a run.
 pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
@@ -61,17 +63,8 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         (index, replicas)
     };
     let keyspace = Keyspace {
-        rules: Rules {
-            has_siblings: false,
-            siblings_max: 64,
-            siblings_bytes_max: 1 << 20,
-            conflicts_kept_s: 0,
-        },
-        consistency: Consistency::Regional,
         replicas: of_values.enumerate().map(place).collect(),
-        closing: BTreeSet::new(),
-        joining: BTreeSet::new(),
-        cache: CacheOptions::default(),
+        ..plain_keyspace()
     };
     let tasks = Keyspace {
         replicas: of_tasks.enumerate().map(place).collect(),
@@ -113,9 +106,26 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     }
 }
 
+/// A keyspace without options and without replicas.
+pub(crate) fn plain_keyspace() -> Keyspace {
+    Keyspace {
+        rules: Rules {
+            has_siblings: false,
+            siblings_max: 64,
+            siblings_bytes_max: 1 << 20,
+            conflicts_kept_s: 0,
+        },
+        consistency: Consistency::Regional,
+        replicas: BTreeMap::new(),
+        closing: BTreeSet::new(),
+        joining: BTreeSet::new(),
+        cache: CacheOptions::default(),
+    }
+}
+
 /// The partitions that clients use, and those of a copy.
 pub(crate) fn partitions(layout: &Layout) -> impl Iterator<Item = PartitionId> + use<> {
-    let all = [KEYSPACE, TASKS, QUEUES, CACHE, TABLES]
+    let all = [KEYSPACE, TASKS, QUEUES, CACHE, TABLES, NEIGHBOUR]
         .into_iter()
         .chain(layout.growth.map(|it| it.copy));
     Vec::from_iter(all.flat_map(|keyspace| partitions_of(layout, keyspace))).into_iter()

@@ -171,6 +171,27 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// A machine with an empty disk and a true clock. Its release knows no later cluster version than that of the layout.
+    pub(crate) fn new(id: NodeId, region: RegionId, layout: &Layout, rng: &mut Rng) -> Self {
+        Self {
+            region,
+            layout: Layout {
+                me: id,
+                region,
+                ..layout.clone()
+            },
+            disk: Disk::new(rng),
+            lost: BTreeSet::new(),
+            set_aside: None,
+            cluster_version: layout.cluster_version,
+            process: None,
+            skew: 0,
+            clock_jump: (0, 0),
+            frozen_until: 0,
+            hangs_until: 0,
+        }
+    }
+
     /// The time on its clock, in microseconds.
     pub(crate) fn wall(&self, now: u64) -> u64 {
         let (jump, until) = self.clock_jump;

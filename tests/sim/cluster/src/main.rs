@@ -7,6 +7,7 @@ mod connections;
 mod faults;
 mod growth;
 mod layout;
+mod links;
 mod machine;
 mod mutants;
 mod regions;
@@ -14,14 +15,17 @@ mod simulation;
 mod strong;
 mod tables;
 mod tasks;
+mod wan;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+use sterna_core::CLUSTER_VERSION;
 use sterna_test_support::mutation;
 
 use simulation::Seed;
+use wan::Scenario;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -61,6 +65,16 @@ struct Arguments {
     /// Let a keyspace grow in all seeds.
     #[arg(long)]
     growth: bool,
+    /// Check progress and cost instead: nodes with the limits of a server replicate over links that have a rate and a queue. Runs the named
+    /// scenarios with the first seed and prints their figures. Without a name, each seed draws links, bursts and faults.
+    #[arg(long, value_name = "NAME", num_args = 0.., group = "on_wan")]
+    wan: Option<Vec<Scenario>>,
+    /// Run all scenarios of --wan.
+    #[arg(long, group = "on_wan")]
+    wan_scenarios: bool,
+    /// The cluster version for --wan. Up to 8, regions repeat their messages by timers, and most scenarios fail.
+    #[arg(long, requires = "on_wan", default_value_t = CLUSTER_VERSION, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLUSTER_VERSION)))]
+    cluster_version: u16,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -83,6 +97,9 @@ fn main() -> ExitCode {
         connections,
         tables,
         growth,
+        wan,
+        wan_scenarios,
+        cluster_version,
         trace,
         record,
         without_rules,
@@ -90,6 +107,18 @@ fn main() -> ExitCode {
     if let Some(name) = without_rules {
         return mutation::run(&mutants::MUTANTS, &name, seeds);
     }
+    let run = wan::Run {
+        seed: from,
+        cluster_version,
+        is_traced: trace,
+    };
+    match wan.as_deref() {
+        Some([]) => return run_wan_seeds(run, seeds),
+        Some(scenarios) => return run_scenarios(run, scenarios),
+        None if wan_scenarios => return run_scenarios(run, Scenario::value_variants()),
+        None => {}
+    }
+
     let (mut failed, mut all) = (0, BTreeMap::new());
     let mut recorded = record.then(BTreeMap::new);
     for seed in from..from + seeds {
@@ -123,6 +152,36 @@ fn main() -> ExitCode {
     }
     println!("{all:?}");
     println!("{seeds} seeds from {from}, {failed} failed");
+    exit_code(failed)
+}
+
+#[expect(clippy::print_stdout, reason = "a command line tool")]
+fn run_wan_seeds(first: wan::Run, seeds: u64) -> ExitCode {
+    let mut failed = 0;
+    for seed in first.seed..first.seed + seeds {
+        let figures = wan::run_seed(wan::Run { seed, ..first });
+        failed += u64::from(!figures.hold());
+        if !figures.hold() || seeds == 1 {
+            print!("seed {seed}:\n{figures}");
+        }
+    }
+    println!("{seeds} seeds from {}, {failed} failed", first.seed);
+    exit_code(failed)
+}
+
+#[expect(clippy::print_stdout, reason = "a command line tool")]
+fn run_scenarios(run: wan::Run, scenarios: &[Scenario]) -> ExitCode {
+    let mut failed = 0;
+    for scenario in scenarios {
+        let figures = scenario.run(run);
+        failed += u64::from(!figures.hold());
+        print!("{scenario:?}:\n{figures}");
+    }
+    println!("{} scenarios, {failed} failed", scenarios.len());
+    exit_code(failed)
+}
+
+fn exit_code(failed: u64) -> ExitCode {
     if failed == 0 {
         ExitCode::SUCCESS
     } else {

@@ -9,13 +9,15 @@ use sterna_consensus::{Config, WriteId};
 use sterna_core::codec;
 use sterna_core::evaluation::{EvalRound, Evaluate};
 use sterna_core::node::{
-    self, Applied, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, Layout, Message, Node,
-    NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, SnapshotCursor, StoreOp, SyncId,
-    TICK,
+    self, Applied, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Message,
+    Node, NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, RequestId, SnapshotCursor,
+    StoreOp, SyncId, TICK, UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
-use sterna_core::{CLUSTER_VERSION, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
+use sterna_core::{
+    CLUSTER_VERSION, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Time, Wall,
+};
 use sterna_evaluator::{Evaluator, Sizes};
 use sterna_test_support::history::SimResult;
 
@@ -24,7 +26,8 @@ use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
 use crate::growth::Growths;
 use crate::layout::{QUEUES, TASKS, draw_layout, partitions};
-use crate::machine::{Disk, Machine, Process, Transfer};
+use crate::links::{Envelope, Lane, LinkState, Links};
+use crate::machine::{Machine, Process, Transfer};
 use crate::regions::RegionChanges;
 use crate::strong::Strong;
 use crate::tables::{self, Tables};
@@ -75,7 +78,9 @@ pub(crate) struct Simulation {
     queue: BTreeMap<(u64, u64), (NodeId, Box<Event>)>,
     last_event: u64,
     /// When the last message of each stream arrives. Messages of one stream stay in order.
-    streams: BTreeMap<(NodeId, NodeId, u8), u64>,
+    streams: BTreeMap<(NodeId, NodeId, Lane), u64>,
+    pub(crate) links: Links,
+    script: Option<Script>,
     pub(crate) faults: Faults,
     pub(crate) regions: RegionChanges,
     pub(crate) clients: Clients,
@@ -88,11 +93,18 @@ pub(crate) struct Simulation {
     pub(crate) strong: Option<Strong>,
     /// Digests by group, partition and log index. They must be equal on all replicas.
     pub(crate) states: BTreeMap<(RegionId, PartitionId, u64), u128>,
-    is_traced: bool,
+    pub(crate) is_traced: bool,
     /// With `--record`.
     recorded: Option<Recorded>,
     /// How often each kind of event happened.
     pub(crate) counts: BTreeMap<&'static str, u64>,
+}
+
+/// With `--wan`, a script replaces the random clients and faults, and nodes have the limits of a server.
+struct Script {
+    settings: Settings,
+    /// The replies that the script has not taken yet.
+    replies: Vec<(RequestId, Outcome)>,
 }
 
 /// Encoded messages in hexadecimal, by their first bytes, which say what kind of message it is.
@@ -199,31 +211,6 @@ fn first_version(seed: u64) -> u16 {
     }
 }
 
-/// The stream with requests and their answers.
-const REQUESTS: u8 = 2;
-
-/// Messages of one stream stay in order.
-fn stream(message: &Message) -> u8 {
-    match message {
-        Message::Hello { .. }
-        | Message::IsMember { .. }
-        | Message::Removed(_)
-        | Message::Report(_)
-        | Message::ClusterVersion(_) => 0,
-        Message::Consensus(_) => 1,
-        Message::Request { .. }
-        | Message::Response { .. }
-        | Message::Goodbye { .. }
-        | Message::Forward(_)
-        | Message::ProcessEnds { .. }
-        | Message::Leading(_)
-        | Message::Tracking(_) => REQUESTS,
-        Message::Region { .. } => 3,
-        Message::FetchSnapshot { .. } | Message::Snapshot { .. } => 4,
-        Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => 5,
-    }
-}
-
 impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
@@ -249,30 +236,43 @@ impl Simulation {
             tables::add_keyspace(&mut layout, &mut rng);
         }
         let strong = seed.is_strong.then(|| Strong::draw(&mut layout, &mut rng));
-        let machines = layout.nodes.iter().map(|(&id, &region)| {
-            let machine = Machine {
-                region,
-                layout: Layout {
-                    me: id,
-                    region,
-                    ..layout.clone()
-                },
-                disk: Disk::new(&mut rng),
-                lost: BTreeSet::new(),
-                set_aside: None,
-                cluster_version: if rng.u8(0..8) == 0 {
-                    layout.cluster_version
-                } else {
-                    CLUSTER_VERSION
-                },
-                process: None,
-                skew: rng.i64(-100_000..=100_000),
-                clock_jump: (0, 0),
-                frozen_until: 0,
-                hangs_until: 0,
-            };
-            (id, machine)
+        let mut simulation = Self::with_layout(layout, rng);
+        simulation.strong = strong;
+        simulation.is_traced = is_traced;
+        simulation.is_tiny = simulation.rng.bool();
+        simulation.faults = Faults::draw(&mut simulation.rng);
+        for machine in simulation.machines.values_mut() {
+            machine.skew = simulation.rng.i64(-100_000..=100_000);
+            if simulation.rng.u8(0..8) > 0 {
+                machine.cluster_version = CLUSTER_VERSION;
+            }
+        }
+
+        if seed.has_connections {
+            simulation.open_connections();
+        }
+        if seed.grows {
+            simulation.growths = Growths::draw(&simulation.layout, &mut simulation.rng);
+        }
+        simulation
+    }
+
+    /// A cluster without random clients and faults.
+    pub(crate) fn scripted(layout: Layout, settings: Settings, rng: Rng) -> Self {
+        let mut simulation = Self::with_layout(layout, rng);
+        simulation.clients.stop();
+        simulation.script = Some(Script {
+            settings,
+            replies: Vec::new(),
         });
+        simulation
+    }
+
+    /// A healthy cluster whose nodes are about to start.
+    fn with_layout(layout: Layout, mut rng: Rng) -> Self {
+        let nodes = layout.nodes.iter();
+        let machines =
+            nodes.map(|(&id, &region)| (id, Machine::new(id, region, &layout, &mut rng)));
         let mut simulation = Self {
             now: BEGIN,
             machines: machines.collect(),
@@ -280,26 +280,22 @@ impl Simulation {
             queue: BTreeMap::new(),
             last_event: 0,
             streams: BTreeMap::new(),
-            faults: Faults::draw(&mut rng),
+            links: Links::default(),
+            script: None,
+            faults: Faults::none(&mut rng),
             regions: RegionChanges::default(),
             clients: Clients::new(BEGIN),
             connections: Connections::default(),
             tables: Tables::default(),
             growths: Growths::default(),
-            is_tiny: rng.bool(),
-            strong,
+            is_tiny: false,
+            strong: None,
             states: BTreeMap::new(),
-            is_traced,
+            is_traced: false,
             recorded: None,
             counts: BTreeMap::new(),
             rng,
         };
-        if seed.has_connections {
-            simulation.open_connections();
-        }
-        if seed.grows {
-            simulation.growths = Growths::draw(&simulation.layout, &mut simulation.rng);
-        }
         for id in simulation.nodes() {
             simulation.start_after(id, 100 * MILLISECOND);
         }
@@ -309,7 +305,12 @@ impl Simulation {
     #[expect(clippy::print_stdout, reason = "asked for with --trace")]
     pub(crate) fn trace(&self, what: impl FnOnce() -> String) {
         if self.is_traced {
-            println!("{:9} {}", self.now - BEGIN, what());
+            // The values of a script would fill the screen.
+            let mut line = what();
+            if self.script.is_some() {
+                line = line.chars().take(600).collect();
+            }
+            println!("{:9} {line}", self.now - BEGIN);
         }
     }
 
@@ -319,6 +320,21 @@ impl Simulation {
 
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.machines.keys().copied().collect()
+    }
+
+    /// Each pair of regions, once.
+    pub(crate) fn region_pairs(&self) -> BTreeSet<(RegionId, RegionId)> {
+        let regions = || self.layout.nodes.values().copied();
+        let pairs = regions().flat_map(|one| regions().map(move |other| (one, other)));
+        pairs.filter(|(one, other)| one < other).collect()
+    }
+
+    /// The replies to a script's requests since the last call.
+    pub(crate) fn take_replies(&mut self) -> Vec<(RequestId, Outcome)> {
+        let script = self.script.as_mut();
+        script
+            .map(|it| std::mem::take(&mut it.replies))
+            .unwrap_or_default()
     }
 
     pub(crate) fn region_of(&self, id: NodeId) -> RegionId {
@@ -376,6 +392,10 @@ impl Simulation {
         self.schedule_within(max, id, Event::Start);
     }
 
+    pub(crate) fn start_at(&mut self, id: NodeId, at: u64) {
+        self.schedule(at, id, Event::Start);
+    }
+
     pub(crate) fn drive_at(&mut self, at: u64, id: NodeId, connection: usize) {
         self.schedule(at, id, Event::Connection(connection));
     }
@@ -390,6 +410,13 @@ impl Simulation {
         loop {
             let next = self.queue.first_key_value().map_or(end, |((at, _), _)| *at);
             let others = self.clients.next_at.min(self.faults.next_at);
+            if self.links.next_at() < next.min(others).min(end) {
+                self.now = self.now.max(self.links.next_at());
+                for (arrives, envelope) in self.links.transmit(self.now) {
+                    self.deliver(arrives, envelope);
+                }
+                continue;
+            }
             if next.min(others) >= end {
                 self.now = end;
                 return Ok(());
@@ -492,6 +519,7 @@ impl Simulation {
         // Sometimes several inputs are processed before the outputs. A tick always flushes, and so does each input of a scenario.
         let has_more = !matches!(input, Input::Tick)
             && !self.connections.is_in_scenario
+            && self.script.is_none()
             && self.rng.u8(0..8) == 0;
         let Some(process) = self.process(id) else {
             return Ok(());
@@ -507,7 +535,7 @@ impl Simulation {
         };
         for output in process.node.flush(present) {
             match output {
-                Output::Send(to, message) => self.send(id, to, message),
+                Output::Send(to, message) => self.send(id, to, message)?,
                 Output::WriteLog(partition, write) => {
                     if let Some(process) = self.process(id) {
                         process.log_queue.push((partition, write));
@@ -543,9 +571,10 @@ impl Simulation {
                     self.growths.on_reply(request, outcome);
                     self.schedule_within(10 * MILLISECOND, id, Event::Copiers);
                 }
-                Output::Reply(send_request, outcome) => {
-                    self.on_reply(id, send_request, &outcome)?;
-                }
+                Output::Reply(request, outcome) => match &mut self.script {
+                    Some(script) => script.replies.push((request, outcome)),
+                    None => self.on_reply(id, request, &outcome)?,
+                },
                 Output::Invalidate(_, invalidation) => self.on_invalidation(id, &invalidation),
                 Output::Publish(_) => {}
                 Output::Report(report) => self.on_report(id, &report)?,
@@ -578,7 +607,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
+    fn send(&mut self, from: NodeId, to: NodeId, message: Message) -> SimResult {
         self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
         if let Some(recorded) = &mut self.recorded
             && let Ok(bytes) = codec::encode(1, &message)
@@ -606,16 +635,42 @@ impl Simulation {
             || self.strong.as_ref().is_some_and(is_broken)
             || self.faults.loses(self.now, (from, to), &mut self.rng)
         {
-            return;
+            return Ok(());
         }
-        let stream = stream(&message);
+
+        let common_version = self
+            .machine(from)?
+            .cluster_version
+            .min(self.machine(to)?.cluster_version);
+        let envelope = Envelope {
+            from,
+            to,
+            lane: Lane::of(&message, common_version),
+            message,
+        };
         let regions = (self.region_of(from), self.region_of(to));
+        if self.links.state(regions).is_some() {
+            return self.links.push(regions, envelope);
+        }
+
         let (delay, jitter) = match &self.strong {
             _ if regions.0 == regions.1 => (100, 100),
             Some(strong) => (strong.delay(regions), MILLISECOND),
             None => (30 * MILLISECOND, 30 * MILLISECOND),
         };
-        let mut arrives = self.now + delay + self.rng.u64(0..jitter);
+        let arrives = self.now + delay + self.rng.u64(0..jitter);
+        self.deliver(arrives, envelope);
+        Ok(())
+    }
+
+    /// Lets a message arrive at a time, or later if its link is stalled or its stream has earlier messages.
+    fn deliver(&mut self, mut arrives: u64, envelope: Envelope) {
+        let Envelope {
+            from,
+            to,
+            lane,
+            message,
+        } = envelope;
         if let Some(until) = self
             .faults
             .stalls
@@ -625,7 +680,7 @@ impl Simulation {
             // Each stream is sent again at a time of its own.
             arrives += until - self.now + self.rng.u64(0..100 * MILLISECOND);
         }
-        let last = self.streams.entry((from, to, stream)).or_default();
+        let last = self.streams.entry((from, to, lane)).or_default();
         *last = arrives.max(*last);
         let arrives = *last;
         self.schedule(arrives, to, Event::Input(Input::Message(from, message)));
@@ -640,6 +695,8 @@ impl Simulation {
 
     /// Breaks the connection between two nodes, which they make again at once. Messages in flight are lost.
     pub(crate) fn disconnect(&mut self, one: NodeId, other: NodeId) {
+        self.links
+            .close(|from, to| [(one, other), (other, one)].contains(&(from, to)));
         self.queue.retain(|_, (to, event)| {
             !matches!(&**event, Event::Input(Input::Message(from, _))
                 if (*from, *to) == (one, other) || (*from, *to) == (other, one))
@@ -804,33 +861,7 @@ impl Simulation {
             machine.disk = disk;
             machine.lost.clear();
         }
-        let config = NodeConfig {
-            layout: self.machine(id)?.layout.clone(),
-            disk: self.machine(id)?.disk.id,
-            process: ProcessId(self.rng.u64(..)),
-            consensus: Config {
-                max_message_bytes: 2_000,
-                max_in_flight_bytes: 8_000,
-                ..Config::default()
-            },
-            regions: Settings {
-                log_bytes_max: 4_000,
-                page_bytes_max: 1_000,
-                send_window: 2_000,
-                merge_window: 1_000,
-                backlog_min: 2,
-                ..Settings::default()
-            },
-            log_entries_max: self.faults.log_entries_max,
-            log_bytes_max: match self.strong {
-                Some(_) => self.faults.log_entries_max * 100,
-                None => LOG_BYTES_MAX,
-            },
-            unapplied_bytes_max: 5_000,
-            lost: self.machine(id)?.lost.clone(),
-            starts_empty: false,
-            recovers_without_quorum: false,
-        };
+        let config = self.node_config(id)?;
         let machine = self.machine(id)?;
         let opened = Node::open(present, config, &machine.disk);
         let (node, mut applier) = opened.map_err(|error| error.to_string())?;
@@ -879,15 +910,63 @@ impl Simulation {
             .all(|it| it.layout.cluster_version == CLUSTER_VERSION);
         self.queue.retain(|_, (_, event)| {
             !matches!(&**event, Event::Input(Input::Message(from, message))
-                if *from == id && !(may_be_late && stream(message) == REQUESTS))
+                if *from == id && !(may_be_late && Lane::of(message, CLUSTER_VERSION) == Lane::Requests))
         });
+        self.links.close(|from, _| from == id);
         self.schedule(self.now, id, Event::Tick);
         self.learn_layout(id);
         for peer in self.nodes().into_iter().filter(|peer| *peer != id) {
+            let is_cut = self.links.state((region, self.region_of(peer))) == Some(LinkState::Down);
+            if self.script.is_some() && (is_cut || !self.is_awake(peer)) {
+                continue;
+            }
             self.schedule_within(MILLISECOND, id, Event::Input(Input::Connected(peer)));
             self.schedule_within(MILLISECOND, peer, Event::Input(Input::Connected(id)));
         }
         self.connect(id)
+    }
+
+    /// Random clients write little, so their nodes have tiny limits.
+    fn node_config(&mut self, id: NodeId) -> SimResult<NodeConfig> {
+        let tiny = NodeConfig {
+            layout: self.machine(id)?.layout.clone(),
+            disk: self.machine(id)?.disk.id,
+            process: ProcessId(self.rng.u64(..)),
+            consensus: Config {
+                max_message_bytes: 2_000,
+                max_in_flight_bytes: 8_000,
+                ..Config::default()
+            },
+            regions: Settings {
+                log_bytes_max: 4_000,
+                page_bytes_max: 1_000,
+                send_window: 2_000,
+                merge_window: 1_000,
+                backlog_min: 2,
+                ..Settings::default()
+            },
+            log_entries_max: self.faults.log_entries_max,
+            log_bytes_max: match self.strong {
+                Some(_) => self.faults.log_entries_max * 100,
+                None => LOG_BYTES_MAX,
+            },
+            unapplied_bytes_max: 5_000,
+            lost: self.machine(id)?.lost.clone(),
+            starts_empty: false,
+            recovers_without_quorum: false,
+        };
+        let Some(script) = &self.script else {
+            return Ok(tiny);
+        };
+
+        Ok(NodeConfig {
+            consensus: Config::default(),
+            regions: script.settings.clone(),
+            log_entries_max: LOG_ENTRIES_MAX,
+            log_bytes_max: LOG_BYTES_MAX,
+            unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
+            ..tiny
+        })
     }
 
     /// Tells a node about the newest layout within a second. Some hear of a closing much later.
@@ -921,7 +1000,7 @@ impl Simulation {
             .map(|(_, peer)| peer)
             .or(self.rng.choice(self.nodes()))
         {
-            let last = self.streams.entry((id, peer, REQUESTS)).or_default();
+            let last = self.streams.entry((id, peer, Lane::Requests)).or_default();
             *last = (self.now + self.rng.u64(0..LONGEST)).max(*last);
         }
         self.flush(id)?;
@@ -938,6 +1017,7 @@ impl Simulation {
     }
 
     fn lose_messages_from(&mut self, id: NodeId) {
+        self.links.close(|from, _| from == id);
         self.queue.retain(
             |_, (_, event)| !matches!(&**event, Event::Input(Input::Message(from, _)) if *from == id),
         );
@@ -957,6 +1037,7 @@ impl Simulation {
         machine.disk.crash(&mut rng);
         (machine.frozen_until, machine.hangs_until) = (0, 0);
         self.queue.retain(|_, (to, _)| *to != id);
+        self.links.close(|_, to| to == id);
         for peer in self.nodes().into_iter().filter(|peer| *peer != id) {
             self.schedule_within(MILLISECOND, peer, Event::Input(Input::Disconnected(id)));
             if let Some(strong) = &mut self.strong {
@@ -994,6 +1075,10 @@ impl Simulation {
             self.input(id, Input::DiskSlow(is_slow))?;
         }
         self.input(id, Input::Tick)?;
+        if self.script.is_some() {
+            return Ok(());
+        }
+
         self.recover_transactions(id)?;
         self.drive_growth(id)?;
         self.follow_claims(id)
@@ -1036,7 +1121,7 @@ impl Simulation {
     }
 
     /// Checks that the stored records of every replica match its digest.
-    fn audit(&self) -> Result<(), String> {
+    pub(crate) fn audit(&self) -> Result<(), String> {
         let go_on = &mut |_| ControlFlow::Continue(());
         for (id, machine) in &self.machines {
             for partition in partitions(&self.layout) {
@@ -1054,7 +1139,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn is_equal(&self) -> bool {
+    pub(crate) fn is_equal(&self) -> bool {
         partitions(&self.layout).all(|partition| {
             let present = self.machines.values();
             let present = present.filter(|one| !self.regions.is_absent(one.region));

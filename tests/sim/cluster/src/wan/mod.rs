@@ -1,0 +1,47 @@
+//! Checks the progress and the cost of replication: nodes with the sizes and timeouts of a server, on links that have a rate.
+
+mod cluster;
+mod figures;
+mod ledger;
+mod random;
+mod scenarios;
+
+pub(crate) use random::run_seed;
+pub(crate) use scenarios::Scenario;
+
+/// One Mbit/s, in bytes per second.
+const MBIT: u64 = 125_000;
+const KB: u64 = 1_000;
+const MB: u64 = 1_000 * KB;
+
+/// What a run depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Run {
+    pub(crate) seed: u64,
+    pub(crate) cluster_version: u16,
+    pub(crate) is_traced: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Cluster version 8 repeats its messages by timers. The simulator must notice what that does to a full link.
+    #[test]
+    fn the_faults_of_version_8_are_found() {
+        let run = Run {
+            seed: 0,
+            cluster_version: 8,
+            is_traced: false,
+        };
+        for scenario in [
+            Scenario::Collapse,
+            Scenario::LargeValue,
+            Scenario::StuckRepair,
+            Scenario::SlowRegion,
+        ] {
+            let figures = scenario.run(run);
+            assert!(figures.misses_a_limit(), "{scenario:?}:\n{figures}");
+        }
+    }
+}
