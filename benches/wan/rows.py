@@ -1,0 +1,411 @@
+"""The rows of the benchmark. Unless a row says otherwise, region a writes, and region b has to catch up."""
+
+import json
+import math
+import signal
+import statistics
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from clients import Watcher, Writer, outlast_log, quiet_bytes
+from cluster import RTT_MS, Cluster, require, wait
+
+
+@dataclass
+class Options:
+    binary: Path
+    old: Path
+    nodes: int
+    scale: float
+    limit_s: float
+    gigabytes: float
+
+
+@dataclass
+class Figure:
+    """The value is infinite if the time limit came first."""
+
+    what: str
+    value: float
+    at_most: float | None = None
+    at_least: float | None = None
+
+
+Figures = Iterator[Figure]
+
+
+def collapse(options: Options) -> Figures:
+    """5 Mbit/s; 16 partitions write twice that for 30 s, then half of it"""
+    with Cluster(options.binary, options.nodes, partitions=16) as cluster:
+        cluster.relay.shape(mbit=5)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        before = cluster.relay.sent_bytes()
+        burst_s = 30 * options.scale
+        with writer.steady(mbit=10):
+            time.sleep(burst_s)
+        memory = peak_memory_mb(cluster, "a")
+
+        with writer.steady(mbit=2.5):
+            yield Figure("level at second", burst_s + wait(watcher.is_level, options.limit_s), at_most=110)
+        sent = cluster.relay.sent_bytes() - before
+        yield Figure("longest lag, s", watcher.peak_lag_s())
+        yield Figure("bytes sent for one", sent / max(1, writer.written_bytes() - writer.missing_bytes("b")), at_most=1.3)
+        yield Figure("sender's memory in the burst, MB", memory)
+        yield Figure("sender's memory after it, MB", peak_memory_mb(cluster, "a"), at_most=2 * memory)
+
+
+def large_value(options: Options) -> Figures:
+    """5 Mbit/s; one SET of 4 MB"""
+    with Cluster(options.binary, options.nodes) as cluster:
+        cluster.relay.shape(mbit=5)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        before = cluster.relay.sent_bytes()
+        writer.write([0], int(4e6 * options.scale))
+
+        yield Figure("visible after, s", wait(watcher.has_all, options.limit_s))
+        yield Figure("bytes sent for one", (quiet_bytes(cluster, options.limit_s) - before) / writer.written_bytes(), at_most=1.3)
+
+
+def stuck_repair(options: Options) -> Figures:
+    """5 Mbit/s; the log is gone, and a region lacks one value of 8 MB"""
+    with Cluster(options.binary, options.nodes, has_short_log=True) as cluster:
+        cluster.relay.shape(mbit=5)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        cluster.cut()
+        writer.write([0], int(8e6 * options.scale))
+        outlast_log(cluster)
+
+        before = cluster.relay.sent_bytes()
+        cluster.heal()
+        yield Figure("repaired after, s", wait(watcher.has_all, options.limit_s), at_most=20)
+        yield Figure("sent, MB", (cluster.relay.sent_bytes() - before) / 1e6)
+
+
+def slow_region(options: Options) -> Figures:
+    """8 Mbit/s of writes for a minute; the links to one of three regions have 6"""
+    with Cluster(options.binary, options.nodes, regions="abc") as cluster:
+        cluster.relay.shape(mbit=100)
+        writer = Writer(cluster)
+        healthy_region = Watcher(writer)
+        slow = Watcher(writer, "c")
+        with writer.steady(mbit=8):
+            usual = usual_lag_s(healthy_region)
+            cluster.relay.shape("c", mbit=6)
+            time.sleep(60 * options.scale)
+
+        yield Figure("longest lag before, s", usual)
+        yield Figure("longest lag of the healthy region, s", healthy_region.peak_lag_s(), at_most=usual + 0.25)
+        yield Figure("longest lag of the slow region, s", slow.peak_lag_s())
+
+
+def noisy_keyspace(options: Options) -> Figures:
+    """20 Mbit/s; one keyspace imports 30 MB"""
+    with Cluster(options.binary, options.nodes, partitions=16, keyspaces=("data", "other")) as cluster:
+        cluster.relay.shape(mbit=20)
+        importer = Writer(cluster)
+        imported = Watcher(importer)
+        neighbour = Writer(cluster, keyspace="other")
+        watcher = Watcher(neighbour)
+        with neighbour.steady(mbit=0.016, size=100):
+            usual = usual_lag_s(watcher)
+            importer.fill(30e6 * options.scale)
+            yield Figure("import visible after, s", wait(imported.has_all, options.limit_s))
+        wait(watcher.has_all, options.limit_s)
+
+        yield Figure("longest lag before, s", usual)
+        yield Figure("longest lag of the other keyspace, s", watcher.peak_lag_s(), at_most=usual + 0.5)
+
+
+def same_record(options: Options) -> Figures:
+    """100 Mbit/s; a value of 300 KB changes 300 times in a cut"""
+    with Cluster(options.binary, options.nodes) as cluster:
+        cluster.relay.shape(mbit=100)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        cluster.cut()
+        for _ in range(math.ceil(300 * options.scale)):
+            writer.write([0], 300_000)
+
+        before = cluster.relay.sent_bytes()
+        cluster.heal()
+        yield Figure("visible after, s", wait(watcher.has_all, options.limit_s))
+        yield Figure("sent, MB", (quiet_bytes(cluster, options.limit_s) - before) / 1e6, at_most=1)
+
+
+def new_region(options: Options) -> Figures:
+    """100 Mbit/s; a new region copies a partition of 250 MB from sources 20 and 200 ms away, then from the far one alone"""
+    for name, regions in {"both sources": "abc", "far source": "ac"}.items():
+        with Cluster(options.binary, options.nodes, regions=regions, absent="c", has_short_log=True) as cluster:
+            cluster.relay.shape("a", "b", rtt_ms=0)  # only to fill b quickly
+            writer = Writer(cluster)
+            writer.fill(250e6 * options.scale)
+            outlast_log(cluster)
+            cluster.run("verify --wait 10m")
+
+            cluster.relay.shape(rtt_ms=200, mbit=100)
+            cluster.relay.shape("b", "c", rtt_ms=20)
+            began = time.monotonic()
+            cluster.join()
+            # The copy has begun when more has been sent than handshakes and the topology need.
+            wait(lambda: cluster.relay.sent_bytes("c") > 200_000, options.limit_s)
+            start_s = time.monotonic() - began
+            copy_s = wait(lambda: is_ready(cluster, "c"), options.limit_s)
+            sent = cluster.relay.sent_bytes("c")
+
+            yield Figure(f"{name}: ready after, s", start_s + copy_s)
+            yield Figure(f"{name}: on the links, Mbit/s", 8e-6 * sent / min(copy_s, options.limit_s))
+            if "b" in regions:
+                yield Figure(f"{name}: from the near one, %", 100 * cluster.relay.sent_bytes("b", "c") / max(1, sent), at_least=90)
+            if math.isfinite(copy_s):
+                yield Figure(f"{name}: useful, Mbit/s", 8e-6 * writer.written_bytes() / copy_s, at_least=70)
+                yield Figure(f"{name}: missing bytes", writer.missing_bytes("c"), at_most=0)
+
+
+def busy_repair(options: Options) -> Figures:
+    """100 Mbit/s; 13 Mbit/s of overwrites in 50 MB; a cut outlasts the log"""
+    with Cluster(options.binary, options.nodes, has_short_log=True) as cluster:
+        cluster.relay.shape(mbit=100)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        cluster.cut()
+        writer.fill(50e6 * options.scale, size=500)
+        outlast_log(cluster)
+
+        before = cluster.relay.sent_bytes()
+        with writer.steady(mbit=13, size=500, keys=len(writer.writes)):
+            cluster.heal()
+            yield Figure("level after, s", wait(lambda: watcher.oldest_missing and watcher.is_level(), options.limit_s))
+            yield Figure("sent, MB", (cluster.relay.sent_bytes() - before) / 1e6)
+            yield Figure("longest lag afterwards, s", usual_lag_s(watcher), at_most=1)
+
+
+def digests(options: Options) -> Figures:
+    """100 Mbit/s; the log is gone, and 10,000 keys of a million differ, or one field of 100,000; values have 100 bytes"""
+    for name, hash_key, count, step in [("keys", b"", 1_000_000, 100), ("field", b"hash", 100_000, 100_000)]:
+        with Cluster(options.binary, options.nodes, has_short_log=True) as cluster:
+            cluster.relay.shape(rtt_ms=0)  # only to fill b quickly
+            writer = Writer(cluster, hash_key=hash_key)
+            keys = range(math.ceil(count * options.scale))
+            writer.write(keys, 100)
+            cluster.run("verify --wait 10m")
+
+            cluster.cut()
+            cluster.relay.shape(rtt_ms=RTT_MS, mbit=100)
+            watcher = Watcher(writer)
+            writer.write(keys[::step], 100)
+            outlast_log(cluster)
+
+            before = reconnect(cluster)
+            seconds = wait(watcher.has_all, options.limit_s)
+            yield Figure(f"{name}: time in round trips", 1000 * seconds / RTT_MS, at_most=20)
+            sent = quiet_bytes(cluster, options.limit_s) - before
+            yield Figure(f"{name}: sent, KB", sent / 1e3, at_most=30 + 0.4 * len(keys[::step]))
+
+
+def loss(options: Options) -> Figures:
+    """50 Mbit/s; 80 MB at 5 % loss; then 8 Mbit/s of writes for a minute at 15 %, beside a healthy way through a third region"""
+    with Cluster(options.binary, options.nodes, partitions=16) as cluster:
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        cluster.cut()
+        cluster.relay.shape(mbit=50, loss=0.05)
+        writer.fill(80e6 * options.scale)
+
+        reconnect(cluster)
+        seconds = min(wait(watcher.has_all, options.limit_s), options.limit_s)
+        cluster.relay.shape(is_cut=True)  # nothing more may arrive while the keys are read
+        yield Figure("5 %: useful, Mbit/s", 8e-6 * (writer.written_bytes() - writer.missing_bytes("b")) / seconds, at_least=25)
+
+    with Cluster(options.binary, options.nodes, regions="abc", partitions=16) as cluster:
+        cluster.relay.shape(mbit=50)
+        cluster.relay.shape("a", "b", loss=0.15)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        with writer.steady(mbit=8):
+            time.sleep(60 * options.scale)
+        yield Figure("15 %: longest lag, s", watcher.peak_lag_s(), at_most=10)
+
+
+def path_change(options: Options) -> Figures:
+    """100 Mbit/s; 16 MB wait for the end of each of eight cuts; then a NAT gives new ports, three times"""
+    with Cluster(options.binary, options.nodes, partitions=16) as cluster:
+        cluster.relay.shape(mbit=100)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        times = []
+        for number in range(math.ceil(8 * options.scale)):
+            cluster.cut()
+            writer.fill(16e6)
+            time.sleep(0.4 * number)  # each cut ends at another point of an attempt to connect
+            reconnect(cluster)
+            times.append(wait(watcher.has_all, options.limit_s))
+        yield Figure("fastest after a cut, s", min(times))
+        # The link needs 1.4 s, and slow start about ten round trips.
+        yield Figure("slowest after a cut, s", max(times), at_most=4)
+
+        with writer.steady(mbit=0.016, size=100):
+            yield Figure("longest lag before a new port, s", usual_lag_s(watcher))
+            for number in range(1, 4):
+                cluster.relay.rebind()
+                time.sleep(3)
+                wait(watcher.is_level, options.limit_s)
+                yield Figure(f"longest lag with new port {number}, s", watcher.peak_lag_s(), at_most=1.5)
+
+
+def true_lag(options: Options) -> Figures:
+    """5 Mbit/s; the lag in the metrics beside the real one, while the backlog of a burst of 20 s drains"""
+    with Cluster(options.binary, options.nodes) as cluster:
+        cluster.relay.shape(mbit=5)
+        writer = Writer(cluster)
+        watcher = Watcher(writer)
+        with writer.steady(mbit=10):
+            time.sleep(20 * options.scale)
+
+        samples: list[tuple[float, float, float]] = []
+        with writer.steady(mbit=2):
+            # The ratio of shorter lags would show only when each was sampled.
+            while (real := watcher.lag_s()) > 3 and len(samples) < options.limit_s:
+                shown = max([0.001, *cluster.metric("b", 'sterna_replication_lag_seconds{from="a"')])
+                samples.append((max(shown / real, real / shown), shown, real))
+                time.sleep(1)
+        if not samples:
+            raise RuntimeError("the burst has left no backlog: raise --scale")
+
+        factor, shown, real = max(samples)
+        yield Figure("median factor", statistics.median(sample[0] for sample in samples))
+        yield Figure(f"worst factor ({shown:.1f} s shown, {real:.1f} s real)", factor, at_most=1.5)
+
+
+def large(options: Options) -> Figures:
+    """--gigabytes reach a new region on an unshaped link while clients write; a sender and a receiver are killed on the way"""
+    with Cluster(options.binary, options.nodes, absent="b", partitions=4, has_short_log=True) as cluster:
+        cluster.relay.shape(rtt_ms=0)
+        total = options.gigabytes * 1e9
+        writer = Writer(cluster)
+        writer.fill(total, size=250_000)
+        outlast_log(cluster)
+        yield Figure("memory of a while it was filled, MB", peak_memory_mb(cluster, "a"))
+
+        began = time.monotonic()
+        victims = {3: cluster.region("a")[0], 6: cluster.region("b")[0]}
+        with writer.steady(mbit=2):
+            cluster.join()
+            for tenth in range(1, 10):
+                wait_for_bytes(cluster, total * tenth / 10, options.limit_s)
+                for region in "ab":
+                    yield Figure(f"{tenth}0 %, {time.monotonic() - began:.0f} s: memory of {region}, MB", peak_memory_mb(cluster, region))
+                if node := victims.get(tenth):
+                    node.stop(signal.SIGKILL)
+                    cluster.start(node)
+                    yield Figure(f"killed and started {node.name} at, GB", cluster.relay.sent_bytes() / 1e9)
+            elapsed = time.monotonic() - began
+            yield Figure("ready after, s", elapsed + wait(lambda: is_ready(cluster, "b"), options.limit_s))
+
+        for region in "ab":
+            yield Figure(f"the rest: memory of {region}, MB", peak_memory_mb(cluster, region))
+        yield from verify(cluster, [writer], options)
+        yield Figure("sent, GB", cluster.relay.sent_bytes() / 1e9)
+        yield Figure("bytes sent for one", cluster.relay.sent_bytes() / writer.written_bytes(), at_most=1.3)
+
+
+def upgrade(options: Options) -> Figures:
+    """10 Mbit/s; a cluster of --old is upgraded node by node while it repairs 100 MB, and both regions write"""
+    with Cluster(options.old, options.nodes, partitions=4, has_short_log=True) as cluster:
+        cluster.relay.shape(mbit=10)
+        writers = [Writer(cluster, region) for region in "ab"]
+        watcher = Watcher(writers[0])
+        total = 100e6 * options.scale
+        cluster.cut()
+        writers[0].fill(total)
+        outlast_log(cluster)
+
+        with writers[0].steady(mbit=0.2, size=1000), writers[1].steady(mbit=0.2, size=1000):
+            reconnect(cluster)
+            cluster.binary = options.binary
+            for node in cluster.nodes:
+                # Each mix of releases has to carry a part of the repair.
+                wait_for_bytes(cluster, cluster.relay.sent_bytes() + total / 5 / len(cluster.nodes), options.limit_s)
+                node.stop()
+                cluster.start(node)
+                require(f"{node.name} is ready", node.is_ready)
+            require("the upgrade is finished", lambda: cluster.run("upgrade finish", check=False).returncode == 0)
+
+            yield Figure("lag at `upgrade finish`, s", watcher.lag_s(), at_least=1)
+            yield Figure("level after it, s", wait(watcher.is_level, options.limit_s))
+        yield from verify(cluster, writers, options)
+
+
+def healthy(options: Options) -> Figures:
+    """--old and BINARY in five turns: lag at 100 writes a second, and the highest write rate of a region that replicates"""
+    turns: dict[str, list[tuple[float, float, float]]] = {"old": [], "new": []}
+    for _ in range(math.ceil(5 * options.scale)):
+        for name, binary in {"old": options.old, "new": options.binary}.items():
+            with Cluster(binary, options.nodes, partitions=16, keyspaces=("default",)) as cluster:
+                bench = "bench --json --regions a --warmup 2s"
+                lag = json.loads(cluster.run(f"{bench} --duration 8s --rate 100 --lag").stdout)["lags"][0]["since_acked_micros"]
+                load = json.loads(cluster.run(f"{bench} --duration 4s --concurrency 64 --value-bytes 100").stdout)["lines"][0]
+                turns[name].append((lag["p50"] / 1e3, lag["p90"] / 1e3, load["ops_per_second"]))
+
+    for column, what in enumerate(["lag p50, ms", "lag p90, ms", "writes a second"]):
+        old = statistics.median(turn[column] for turn in turns["old"])
+        for name, results in turns.items():
+            values = [turn[column] for turn in results]
+            figure = Figure(f"{name}: {what} ({min(values):.0f} to {max(values):.0f})", statistics.median(values))
+            if name == "new" and what.startswith("lag"):
+                figure.at_most = 1.1 * old
+            elif name == "new":
+                figure.at_least = 0.9 * old
+            yield figure
+
+
+def usual_lag_s(watcher: Watcher) -> float:
+    """The longest lag in five seconds, after the congestion window has had time to grow."""
+    time.sleep(3)
+    watcher.peak_lag_s()
+    time.sleep(5)
+    return watcher.peak_lag_s()
+
+
+def reconnect(cluster: Cluster) -> int:
+    """Ends a cut, and waits for a connection. Returns the bytes that were sent before the cut ended."""
+    before = cluster.relay.sent_bytes()
+    cluster.heal()
+    require("the regions are connected", cluster.is_connected)
+    return before
+
+
+def wait_for_bytes(cluster: Cluster, total: float, limit_s: float) -> None:
+    if math.isinf(wait(lambda: cluster.relay.sent_bytes() >= total, limit_s)):
+        raise RuntimeError(f"the catch-up has stalled after {cluster.relay.sent_bytes() / 1e6:.0f} MB")
+
+
+def is_ready(cluster: Cluster, region: str) -> bool:
+    return all(node.is_ready() for node in cluster.region(region))
+
+
+def peak_memory_mb(cluster: Cluster, region: str) -> float:
+    return max(node.peak_memory_mb() for node in cluster.region(region))
+
+
+def verify(cluster: Cluster, writers: list[Writer], options: Options) -> Figures:
+    result = cluster.run(f"verify --wait {math.ceil(options.limit_s)}s", check=False)
+    print(result.stdout + result.stderr, end="")
+    yield Figure("exit code of `sterna verify`", result.returncode, at_most=0)
+
+    if result.returncode == 0:
+        missing = sum(writer.missing_bytes(region) for writer in writers for region in cluster.regions)
+        yield Figure(f"bytes missing of {sum(len(writer.writes) for writer in writers)} acknowledged writes", missing, at_most=0)
+
+
+Row = Callable[[Options], Figures]
+USUAL: list[Row] = [
+    collapse, large_value, stuck_repair, slow_region, noisy_keyspace, same_record,
+    new_region, busy_repair, digests, loss, path_change, true_lag,
+]
+WITH_OLD: list[Row] = [upgrade, healthy]
+ALL: list[Row] = [*USUAL, large, *WITH_OLD]
