@@ -89,6 +89,11 @@ impl Element {
         }
     }
 
+    /// Whether it says when a Redis key begins or ends, and has no data of a client.
+    pub(crate) fn is_about_life(&self) -> bool {
+        matches!(self, Self::Expiry | Self::Floor | Self::Birth(_))
+    }
+
     /// The byte that follows [`stored_key`]. [`Element::Value`] has none.
     fn tag(&self) -> Option<u8> {
         Some(match self {

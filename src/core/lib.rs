@@ -9,7 +9,6 @@ mod causality;
 mod clear;
 mod cluster_version;
 pub mod codec;
-pub mod compare;
 pub mod databases;
 mod digest;
 mod element;

@@ -376,6 +376,23 @@ impl Record {
         }
     }
 
+    /// The record with empty values. It names the versions for a region that has them already. `None` if it is of a kind without versions.
+    pub fn outline(&self) -> Option<Self> {
+        let mut outline = self.clone();
+        let versions = match &mut outline {
+            Self::Latest(version) => std::slice::from_mut(version),
+            Self::Siblings(siblings) => siblings.versions.as_mut_slice(),
+            Self::Counter(_) | Self::Clear(_) | Self::Conflict(_) | Self::Expired(_) => {
+                return None;
+            }
+        };
+
+        for value in versions.iter_mut().filter_map(|it| it.value.as_mut()) {
+            *value = Bytes::new();
+        }
+        Some(outline)
+    }
+
     /// Removes tombstones of changes in `at.collected`, which all regions have. Returns the rest of the record.
     pub(crate) fn collect(self, at: &Coverage) -> Option<Self> {
         let now = Wall(at.collected_at.micros);

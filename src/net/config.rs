@@ -31,6 +31,8 @@ pub struct NetConfig {
     pub lane_bytes_max: usize,
     /// Bytes in the send queue of [`Lane::Requests`]. No window limits requests, many may have the largest value, and clients wait.
     pub request_bytes_max: usize,
+    /// Bytes in the send queue of [`Lane::Changes`]. It has room for the largest window of a link.
+    pub change_bytes_max: usize,
     /// Messages in the send queue of a lane. Beyond the limit, messages are dropped.
     pub lane_messages_max: usize,
     /// Events in the queue to the event loop. Beyond the limit, readers wait, and QUIC's flow control slows the peers down.
@@ -53,6 +55,7 @@ impl NetConfig {
             warn_after: Duration::from_secs(10),
             lane_bytes_max: 16 << 20,
             request_bytes_max: 128 << 20,
+            change_bytes_max: 40 << 20,
             lane_messages_max: 4096,
             events_max: 1024,
             received_bytes_max: 64 << 20,

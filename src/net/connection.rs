@@ -319,7 +319,14 @@ async fn write_lane(peer: Arc<Peer>, lane: Lane, mut stream: SendStream) -> Resu
             }
         };
         if let Some(compressor) = &mut compressor {
+            let plain_bytes = frames.len();
             frames = compressor.compress(frames);
+            if lane == Lane::Changes {
+                add(
+                    &peer.counters.saved_bytes,
+                    plain_bytes.saturating_sub(frames.len()),
+                );
+            }
         }
         add(&peer.counters.sent_bytes, frames.len());
         stream.write_chunk(frames).await?;

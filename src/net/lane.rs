@@ -22,18 +22,21 @@ pub enum Lane {
     Requests,
     /// Changes for other regions.
     Changes,
-    /// Snapshots, and the answers of anti-entropy.
+    /// Snapshots, and anti-entropy up to cluster version 8.
     Bulk,
     /// Pub/sub messages, subscriber counts and inquiries, none of which the event loop handles. Since cluster version 4.
     Published,
+    /// Statuses and receipts between regions, which must not wait behind the changes. Since cluster version 9.
+    Feedback,
 }
 
 impl Lane {
     /// All lanes, the most urgent first.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Control,
         Self::Consensus,
         Self::Requests,
+        Self::Feedback,
         Self::Changes,
         Self::Published,
         Self::Bulk,
@@ -41,12 +44,16 @@ impl Lane {
 
     /// Whether a connection has this lane. `cluster_version` is the highest that both nodes know.
     pub(super) fn is_open_at(self, cluster_version: u16) -> bool {
-        Feature::PubSub.is_in(cluster_version) || self != Self::Published
+        match self {
+            Self::Published => Feature::PubSub.is_in(cluster_version),
+            Self::Feedback => Feature::Streaming.is_in(cluster_version),
+            Self::Control | Self::Consensus | Self::Requests | Self::Changes | Self::Bulk => true,
+        }
     }
 
-    /// The priority of the lane's stream. Published messages and changes have equal priority, so neither starves the other.
+    /// The priority of the lane's stream. Published messages, feedback and changes have equal priority, so none starves another.
     pub(super) fn priority(self) -> i32 {
-        let like = if self == Self::Published {
+        let like = if matches!(self, Self::Published | Self::Feedback) {
             Self::Changes
         } else {
             self
@@ -70,10 +77,14 @@ impl Lane {
             | Message::Forward(_)
             | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
+            Message::Link(_) if message.is_feedback() => Self::Feedback,
+            Message::Link(_) => Self::Changes,
             Message::Region { message, .. } => match **message {
-                RegionMessage::Status(_) | RegionMessage::Page(_) | RegionMessage::Truncated(_) => {
-                    Self::Changes
-                }
+                RegionMessage::StreamStatus(..) => Self::Feedback,
+                RegionMessage::Stream(_)
+                | RegionMessage::Status(_)
+                | RegionMessage::Page(_)
+                | RegionMessage::Truncated(_) => Self::Changes,
                 RegionMessage::DigestRequest(_) | RegionMessage::DigestResponse(_) => Self::Bulk,
                 // Clients may wait for the eviction, so it must not wait behind changes.
                 RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {

@@ -233,6 +233,19 @@ impl Network {
         peer.is_some_and(|peer| peer.send(lane, message))
     }
 
+    /// The bytes that compression has saved on [`Lane::Changes`] since the last call, for each peer with any.
+    pub fn take_saved_bytes(&self) -> Vec<(NodeId, u64)> {
+        let peers = self.peers.load();
+        let take = |peer: &Arc<Peer>| {
+            (
+                peer.node,
+                peer.counters.saved_bytes.swap(0, Ordering::Relaxed),
+            )
+        };
+        let saved = peers.present.values().map(take);
+        saved.filter(|(_, bytes)| *bytes > 0).collect()
+    }
+
     /// Statistics of one peer.
     pub fn stats_of(&self, peer: NodeId) -> Option<NetStats> {
         Some(self.peers.load().present.get(&peer)?.stats())

@@ -46,6 +46,8 @@ pub(super) struct Counters {
     pub(super) received_bytes: AtomicU64,
     pub(super) sent_messages: AtomicU64,
     pub(super) received_messages: AtomicU64,
+    /// What compression has saved on [`Lane::Changes`]. Its reader resets it.
+    pub(super) saved_bytes: AtomicU64,
     dropped_full: AtomicU64,
     dropped_unsent: AtomicU64,
     connects: AtomicU64,
@@ -71,10 +73,11 @@ impl Peer {
         stop: CancellationToken,
     ) -> Self {
         let queue = |lane| match lane {
-            // Published messages are short, and clients may send many at once.
-            Lane::Published => LaneQueue::new(config.lane_bytes_max, usize::MAX),
+            // These messages are short, and clients or partitions may send many at once.
+            Lane::Published | Lane::Feedback => LaneQueue::new(config.lane_bytes_max, usize::MAX),
             Lane::Requests => LaneQueue::new(config.request_bytes_max, config.lane_messages_max),
-            Lane::Control | Lane::Consensus | Lane::Changes | Lane::Bulk => {
+            Lane::Changes => LaneQueue::new(config.change_bytes_max, usize::MAX),
+            Lane::Control | Lane::Consensus | Lane::Bulk => {
                 LaneQueue::new(config.lane_bytes_max, config.lane_messages_max)
             }
         };
@@ -111,12 +114,21 @@ impl Peer {
     }
 
     pub(super) fn lane(&self, lane: Lane) -> &LaneQueue {
-        let [control, consensus, requests, changes, published, bulk] = &self.lanes;
+        let [
+            control,
+            consensus,
+            requests,
+            feedback,
+            changes,
+            published,
+            bulk,
+        ] = &self.lanes;
         match lane {
             Lane::Control => control,
             Lane::Consensus => consensus,
             Lane::Requests => requests,
             Lane::Changes => changes,
+            Lane::Feedback => feedback,
             Lane::Bulk => bulk,
             Lane::Published => published,
         }

@@ -154,6 +154,9 @@ impl EventLoop {
         }
         if now.time >= self.state.last_tick.next_multiple_of(TICK) {
             self.state.last_tick = now.time;
+            for (peer, bytes) in self.shared.network.take_saved_bytes() {
+                self.node.step(now, Input::Compressed(peer, bytes));
+            }
             self.node.step(now, Input::Tick);
             self.check_disk();
             self.check_trackers(now);

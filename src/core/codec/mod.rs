@@ -80,6 +80,12 @@ pub fn encode_into<T: Serialize + ?Sized>(
     })
 }
 
+/// The length of what [`encode`] returns.
+pub fn size<T: Serialize + ?Sized>(value: &T) -> usize {
+    let counter = postcard::ser_flavors::Size::default();
+    1 + postcard::serialize_with_flavor(value, counter).unwrap_or(0)
+}
+
 /// Decodes a value from all of `bytes`.
 pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodingError> {
     let (value, rest) = decode_within(version, bytes, &mut memory_max(bytes.len()))?;

@@ -95,6 +95,8 @@ pub struct Applied {
     pub earliest_expiry: Option<Wall>,
     /// See [`StateMachine::sweep_progress`].
     pub sweeps: SweepProgress,
+    /// See [`StateMachine::written_bytes`].
+    pub written_bytes: u64,
     /// See [`StateMachine::has_transactions`].
     pub has_transactions: bool,
     /// See [`StateMachine::journal`].
@@ -113,6 +115,7 @@ impl Applied {
             garbage_at: None,
             earliest_expiry: None,
             sweeps: SweepProgress::default(),
+            written_bytes: 0,
             has_transactions: false,
             journal: Journal::default(),
             replies: Vec::new(),
@@ -127,6 +130,7 @@ impl Applied {
             garbage_at: self.garbage_at,
             earliest_expiry: self.earliest_expiry,
             sweeps: self.sweeps,
+            written_bytes: self.written_bytes,
         }
     }
 
@@ -138,6 +142,7 @@ impl Applied {
             garbage_at: machine.garbage_at(),
             earliest_expiry: machine.earliest_expiry(),
             sweeps: machine.sweep_progress(),
+            written_bytes: machine.written_bytes(),
             has_transactions: machine.has_transactions(),
             journal: machine.journal(),
             replies,

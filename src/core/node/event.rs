@@ -50,6 +50,8 @@ pub enum Input {
     Disconnected(NodeId),
     /// A message from a node.
     Message(NodeId, Message),
+    /// Compression has saved this many bytes of the changes that were sent to a node. They do not count towards a cap.
+    Compressed(NodeId, u64),
     /// The writer has applied log entries to the store, and readers see the changes.
     Applied(Vec<Applied>),
     /// These writes to Raft logs are synced, and all before them.

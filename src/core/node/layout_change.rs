@@ -18,6 +18,8 @@ impl Node {
         let is_same = before
             == Layout {
                 epoch: before.epoch,
+                // The links follow this by themselves.
+                traffic: before.traffic.clone(),
                 ..context.config.layout.clone()
             };
         if is_same {

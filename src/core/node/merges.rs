@@ -1,25 +1,34 @@
 //! Merges of changes from other regions wait here before they are proposed. Otherwise the clients of a region that catches
 //! up after a long network outage would wait behind everything that it has missed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use sterna_consensus::LogIndex;
 
 use crate::state::Command;
-use crate::{Duration, PartitionId, Time};
+use crate::{Duration, KeyspaceId, PartitionId, Time};
 
 /// A merge that takes longer than this no longer holds up others: its partition may have lost its quorum.
 const MERGING_MAX: Duration = Duration::from_millis(200);
-/// When this many bytes wait, further merges are dropped. The other region sends them again.
-const WAITING_BYTES_FULL: usize = 32 << 20;
+/// When this many bytes of a keyspace wait, its further merges are dropped, and the other region sends them again. Links pause long
+/// before, so this has room for what they have in flight then.
+const WAITING_BYTES_FULL: usize = 64 << 20;
 
-/// The merges of all partitions that this node leads, in the order in which they arrived.
+/// The merges of all partitions that this node leads. The keyspaces take turns.
 #[derive(Debug, Default)]
 pub(super) struct Merges {
-    waiting: VecDeque<(PartitionId, Command)>,
-    waiting_bytes: usize,
+    waiting: BTreeMap<KeyspaceId, Queue>,
+    /// The keyspace that had the last turn.
+    served: Option<KeyspaceId>,
     /// Proposed, but not applied yet.
     proposed: Vec<Proposed>,
+}
+
+/// The merges of one keyspace, with their sizes, in the order in which they arrived.
+#[derive(Debug, Default)]
+struct Queue {
+    merges: VecDeque<(PartitionId, Command, usize)>,
+    bytes: usize,
 }
 
 /// What became of a merge that was to be proposed.
@@ -43,18 +52,28 @@ struct Proposed {
 impl Merges {
     /// Queues a [`Command::Merge`], or another command that must wait like one. Returns false if the queue is full.
     pub(super) fn push(&mut self, partition: PartitionId, merge: Command) -> bool {
-        let is_accepted = self.waiting_bytes < WAITING_BYTES_FULL;
-        if is_accepted {
-            self.waiting_bytes += merge.size_hint();
-            self.waiting.push_back((partition, merge));
+        let queue = self.waiting.entry(partition.keyspace).or_default();
+        if queue.bytes >= WAITING_BYTES_FULL {
+            return false;
         }
-        is_accepted
+
+        let bytes = merge.size_hint();
+        queue.bytes += bytes;
+        queue.merges.push_back((partition, merge, bytes));
+        true
+    }
+
+    /// The keyspaces of which more than so many bytes wait.
+    pub(super) fn fuller_than(&self, bytes: usize) -> BTreeSet<KeyspaceId> {
+        let full = self.waiting.iter().filter(|(_, queue)| queue.bytes > bytes);
+        full.map(|(keyspace, _)| *keyspace).collect()
     }
 
     /// The numbers of proposed and of waiting merges.
     #[cfg(test)]
     pub(super) fn counts(&self) -> (usize, usize) {
-        (self.proposed.len(), self.waiting.len())
+        let waiting = self.waiting.values().map(|queue| queue.merges.len());
+        (self.proposed.len(), waiting.sum())
     }
 
     /// Forgets the merges that were proposed and are applied now, or take too long.
@@ -76,29 +95,34 @@ impl Merges {
         mut propose: impl FnMut(PartitionId, &Command) -> Proposal,
     ) {
         let mut merging: usize = self.proposed.iter().map(|merge| merge.bytes).sum();
-        let mut later = Vec::new();
-        while merging < window
-            && let Some((partition, merge)) = self.waiting.pop_front()
-        {
-            let bytes = merge.size_hint();
-            let proposal = propose(partition, &merge);
-            if proposal == Proposal::Later {
-                later.push((partition, merge));
-                continue;
-            }
-            self.waiting_bytes -= bytes;
-            if let Proposal::At(index) = proposal {
-                merging += bytes;
-                self.proposed.push(Proposed {
-                    partition,
-                    index,
-                    bytes,
-                    at: now,
-                });
+        let mut turns: Vec<_> = self.waiting.iter_mut().collect();
+        turns.sort_by_key(|(keyspace, _)| Some(**keyspace) <= self.served);
+
+        for (keyspace, queue) in turns {
+            let mut next = 0;
+            while merging < window
+                && let Some(&(partition, ref merge, bytes)) = queue.merges.get(next)
+            {
+                let proposal = propose(partition, merge);
+                if proposal == Proposal::Later {
+                    next += 1;
+                    continue;
+                }
+
+                queue.merges.remove(next);
+                queue.bytes -= bytes;
+                if let Proposal::At(index) = proposal {
+                    merging += bytes;
+                    self.served = Some(*keyspace);
+                    self.proposed.push(Proposed {
+                        partition,
+                        index,
+                        bytes,
+                        at: now,
+                    });
+                }
             }
         }
-        for merge in later.into_iter().rev() {
-            self.waiting.push_front(merge);
-        }
+        self.waiting.retain(|_, queue| !queue.merges.is_empty());
     }
 }

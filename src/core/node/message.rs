@@ -10,6 +10,7 @@ use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
 use crate::node::fence::{Fence, Fenced, ProcessId};
 use crate::node::layout::DiskId;
+use crate::node::link::LinkMessage;
 use crate::node::pubsub::{Publication, Topic};
 use crate::node::stages::WriteTimes;
 use crate::replicate::RegionMessage;
@@ -126,6 +127,21 @@ pub enum Message {
     },
     /// Follows each [`Message::Hello`]. Since cluster version 8.
     Report(Box<NodeReport>),
+    /// The streams between regions, and their flow control. Since cluster version 9.
+    Link(LinkMessage),
+}
+
+impl Message {
+    /// Whether it steers the streams between regions, and so must not wait behind them.
+    pub fn is_feedback(&self) -> bool {
+        if let Self::Region { message, .. } = self {
+            return matches!(**message, RegionMessage::StreamStatus(..));
+        }
+        matches!(
+            self,
+            Self::Link(LinkMessage::Receipt(_) | LinkMessage::Usage(..))
+        )
+    }
 }
 
 /// A forwarded client request.

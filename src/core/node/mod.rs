@@ -13,6 +13,7 @@ mod group_commit;
 mod layout;
 mod layout_change;
 mod leader_hints;
+mod link;
 mod merges;
 mod message;
 mod neighbours;
@@ -51,6 +52,7 @@ pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MA
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Fence, Fenced, ProcessId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
+pub use link::{LinkMessage, Receipt, Segment, Usage};
 pub use message::{
     Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, VersionReport,
 };
@@ -177,11 +179,13 @@ impl Node {
             Input::Connected(peer) => self.on_connected(clocks.time, peer),
             Input::Disconnected(peer) => {
                 self.context.connected.remove(&peer);
+                self.services.links.forget(peer);
                 let outputs = &mut self.services.outputs;
                 self.services.tracking.on_disconnected(peer, outputs);
                 self.on_disconnected(clocks, peer);
             }
             Input::Message(from, message) => self.on_message(clocks, from, message),
+            Input::Compressed(to, saved) => self.services.links.on_compressed(to, saved),
             Input::Applied(all) => {
                 for applied in all {
                     let retried = self.with_replica(applied.partition, clocks, |replica, step| {
@@ -207,6 +211,9 @@ impl Node {
                 }
             }
             Input::Answered(query, partition, answer) => {
+                if matches!(answer, QueryAnswer::Stream(_)) {
+                    self.services.links.on_answered(partition, query);
+                }
                 self.with_replica(partition, clocks, |replica, step| {
                     replica.on_query_answer(query, answer, step);
                 });
@@ -333,6 +340,7 @@ impl Node {
             }
         }
         self.route_returned(clocks);
+        self.flush_links(clocks);
         let clock = self.services.timestamp(clocks);
         let sends = outbox.into_batches().map(|(to, messages)| {
             let messages = ConsensusMessages { clock, messages };
@@ -406,6 +414,7 @@ impl Node {
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
         self.services.far_chunks = fetching.filter(is_far).count();
         self.delete_removed(clocks);
+        self.tick_links(clocks.time);
         self.services.allow_transfers(1 + self.replicas.len() / 64);
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for replica in self.replicas.values_mut() {
@@ -523,6 +532,7 @@ impl Node {
                 StepContext::new(clocks, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
+            Message::Link(message) => self.on_link_message(clocks, from, message),
             Message::Leading(led) => self.on_leader_hints(clocks.time, from, led),
             // The caller handles these, for example with `Subscriptions`.
             Message::Published(_)
@@ -541,9 +551,7 @@ impl Node {
         partition: PartitionId,
         message: Box<RegionMessage>,
     ) {
-        if let RegionMessage::Status(status) = &*message {
-            self.on_region_clock(clocks.time, region, from, partition, status);
-        }
+        self.on_region_clock(clocks.time, region, from, partition, &message);
         let layout = &self.context.config.layout;
         let (me, is_direct) = (layout.me, layout.nodes.get(&from) == Some(&region));
         let leader = self.replicas.get(&partition).and_then(Replica::leader);

@@ -12,7 +12,7 @@ use crate::node::layout::replica_id;
 use crate::node::message::{Message, NodeReport};
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
-use crate::replicate::{RegionMessage, Status};
+use crate::replicate::RegionMessage;
 use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 
 impl Node {
@@ -145,6 +145,11 @@ impl Node {
     pub(super) fn on_connected(&mut self, now: Time, peer: NodeId) {
         self.context.connected.insert(peer);
         self.greet(now, peer);
+
+        self.services.links.forget(peer);
+        for replica in self.replicas.values_mut() {
+            replica.on_new_connection(peer);
+        }
     }
 
     pub(super) fn on_hello(
@@ -241,8 +246,12 @@ impl Node {
         region: RegionId,
         from: NodeId,
         partition: PartitionId,
-        status: &Status,
+        message: &RegionMessage,
     ) {
+        let Some(status) = message.status() else {
+            return;
+        };
+
         let layout = &self.context.config.layout;
         let clock = &mut self.context.clock;
         let is_new = clock.on_region(now, region, status.sent_at, layout);
@@ -259,7 +268,7 @@ impl Node {
             let message = Message::Region {
                 partition,
                 from: region,
-                message: Box::new(RegionMessage::Status(status.clone())),
+                message: Box::new(message.clone()),
             };
             self.services.outputs.push(Output::Send(node, message));
         }

@@ -114,7 +114,19 @@ impl Node {
             for &region in replicator.regions() {
                 let seen = view.regions.entry(region).or_default();
                 let last_change = last_changes.get(&region).copied().unwrap_or_default();
-                seen.lag = seen.lag.max(replicator.lag(now, region, last_change));
+                let lag = replicator.lag(now, region, last_change);
+                seen.lag = seen.lag.max(lag);
+
+                let flow = seen
+                    .keyspaces
+                    .entry(replica.partition().keyspace)
+                    .or_default();
+                flow.lag = flow.lag.max(lag);
+                flow.backlog_bytes = flow
+                    .backlog_bytes
+                    .saturating_add(replicator.backlog_bytes(region, state));
+                flow.scans += usize::from(replicator.scan_source() == Some(region));
+
                 if replicator.is_reachable(now.time, region) {
                     seen.is_reachable = true;
                 } else {
@@ -129,10 +141,13 @@ impl Node {
                     let has = replicator
                         .status(region)
                         .map_or(truncated, |status| status.coverage.applied.get(origin));
-                    seen.backlog += state.coverage.applied.get(origin).saturating_sub(has);
+                    let backlog = state.coverage.applied.get(origin).saturating_sub(has);
+                    seen.backlog += backlog;
+                    flow.backlog += backlog;
                 }
             }
         }
+        self.add_link_totals(&mut view);
         let steady = self
             .leader_hints
             .steady(clocks.time)
@@ -141,6 +156,18 @@ impl Node {
             });
         view.steady_leaders = steady.collect();
         view
+    }
+
+    fn add_link_totals(&self, view: &mut View) {
+        let keyspaces = &self.context.config.layout.keyspaces;
+        for (region, seen) in &mut view.regions {
+            let totals = self.services.links.totals(*region);
+            for (keyspace, total) in totals.filter(|(id, _)| keyspaces.contains_key(id)) {
+                let flow = seen.keyspaces.entry(*keyspace).or_default();
+                flow.sent_bytes = total.sent_bytes;
+                flow.received_bytes = total.received_bytes;
+            }
+        }
     }
 
     /// For each other region, the time of its last change that is on this node.

@@ -1,20 +1,22 @@
 //! Queries to the store, answered from a snapshot of it.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::compare::{DigestData, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredPage, ExpiredQuery};
+use crate::replicate::{
+    CompareResponse, DigestData, DigestRequest, DigestResponse, StreamQuery, StreamRead,
+};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
+use crate::state::ranges::{self, Scope, Summaries};
 use crate::state::{
     self, CandidatesPage, CandidatesQuery, Deadline, FeedExpiry, KeyTime, MembersQuery, PageQuery,
     ReplicationBatch, State, Sweepable,
 };
 use crate::store::{Read, StoreError};
 use crate::tables::TableRead;
-use crate::{Element, KeyspaceId, PartitionId, VersionVector, Wall};
+use crate::{Dot, Element, KeyspaceId, PartitionId, VersionVector, Wall};
 
 /// The most bytes of members in one answer, which has to fit into a message.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
@@ -28,9 +30,13 @@ const ANSWER_BYTES: usize = 256 << 10;
 pub enum Query {
     /// A client's read. Values that have expired at this time are hidden.
     Client(KeyspaceId, Operation, Wall),
-    /// A page of a change log.
+    /// The next message for another region.
+    Stream(StreamQuery),
+    /// Hashes of records, for anti-entropy.
+    Summaries(Vec<Scope>),
+    /// Up to cluster version 8: a page of a change log.
     Page(PageQuery),
-    /// A request of another region, for anti-entropy.
+    /// Up to cluster version 8: a request of another region, for anti-entropy.
     Compare(DigestRequest),
     /// Expired values that take space.
     Expired(ExpiredQuery),
@@ -65,6 +71,10 @@ impl Query {
 pub enum QueryAnswer {
     /// For a client.
     Client(Outcome),
+    /// The next message for another region.
+    Stream(StreamRead),
+    /// Hashes of records.
+    Summaries(Summaries),
     /// A page of a change log; `None` if the log no longer reaches back far enough.
     Page(Option<ReplicationBatch>),
     /// For anti-entropy.
@@ -93,6 +103,12 @@ pub fn answer(
     let found = match query {
         Query::Client(keyspace, operation, now) => {
             client(partition, partitions, keyspace, operation, now, store).map(QueryAnswer::Client)
+        }
+        Query::Stream(query) => {
+            stream(partition, partitions, query, store).map(QueryAnswer::Stream)
+        }
+        Query::Summaries(scopes) => {
+            ranges::summarize(partition, partitions, scopes, store).map(QueryAnswer::Summaries)
         }
         Query::Page(query) => State::load(partition, store)
             .and_then(|state| state.page(partition, query, store))
@@ -225,6 +241,35 @@ fn read(
     })
 }
 
+fn stream(
+    partition: PartitionId,
+    partitions: u16,
+    query: StreamQuery,
+    store: &impl Read,
+) -> Result<StreamRead, StoreError> {
+    let state = State::load(partition, store)?;
+    Ok(match query {
+        StreamQuery::Changes(query) => match state.page(partition, query, store)? {
+            Some(page) if page.upto > query.after => StreamRead::Changes(page),
+            Some(_) | None => StreamRead::Unsendable(Dot {
+                origin: query.origin,
+                number: query.after + 1,
+            }),
+        },
+        StreamQuery::Scan(query) => {
+            let batch = state.scan_batch(partition, partitions, query, store)?;
+            let (_, count) = partition.range(partitions);
+            let shares = [batch.from.share(count), batch.to.share(count)];
+            StreamRead::Scan(Box::new(batch), shares)
+        }
+        StreamQuery::Compare(request, bytes_max) => StreamRead::Compared(CompareResponse {
+            id: request.id,
+            findings: ranges::examine(partition, partitions, &request.summaries, bytes_max, store)?,
+            sender: state.coverage,
+        }),
+    })
+}
+
 fn compare(
     partition: PartitionId,
     partitions: u16,
@@ -252,22 +297,14 @@ fn compare(
             store,
         )?),
         DigestRequest::Records(keys) => {
-            let (mut records, mut sent, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+            let mut outgoing = state::Outgoing::new(partition, state.cluster_version);
             for key in keys {
-                if bytes >= ANSWER_BYTES {
+                if outgoing.bytes >= ANSWER_BYTES {
                     break;
                 }
-                let version = state.cluster_version;
-                bytes += state::read_to_send(
-                    partition,
-                    version,
-                    key.clone(),
-                    &mut sent,
-                    &mut records,
-                    store,
-                )?;
+                outgoing.read(key.clone(), store)?;
             }
-            DigestData::Records(records)
+            DigestData::Records(outgoing.records)
         }
     };
     Ok(DigestResponse {

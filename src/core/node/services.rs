@@ -9,6 +9,7 @@ use crate::node::changed_keys::Changed;
 use crate::node::context::Context;
 use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::Layout;
+use crate::node::link::Links;
 use crate::node::merges::Merges;
 use crate::node::message::{Answer, Message};
 use crate::node::pending::{Pending, ReplyTo};
@@ -31,11 +32,12 @@ pub(super) struct Services {
     /// Requests that replicas give back to be routed.
     pub(super) to_route: Vec<Pending>,
     pub(super) merges: Merges,
+    pub(super) links: Links,
     pub(super) settled: SettledReport,
     pub(super) tracking: Tracking,
     /// Counts what merges have changed, and the stages of writes.
     pub(super) view: View,
-    /// Bytes of changes that were sent to other regions. What they have acknowledged is subtracted at each tick.
+    /// Up to cluster version 8: bytes of changes that were sent to other regions. What they have acknowledged is subtracted at each tick.
     pub(super) unacknowledged: usize,
     /// Bytes of log entries that are being applied. What was applied is subtracted at each tick.
     pub(super) unapplied: u64,
@@ -59,6 +61,7 @@ impl Services {
             outputs: Vec::new(),
             to_route: Vec::new(),
             merges: Merges::default(),
+            links: Links::default(),
             settled: SettledReport::new(epoch),
             tracking: Tracking::default(),
             view: View::default(),

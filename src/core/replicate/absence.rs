@@ -72,16 +72,14 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let sender = match message {
-            _ if state.cache.is_emptying() => return true,
-            RegionMessage::Status(status) => &status.coverage,
-            RegionMessage::Page(page) => &page.sender,
-            RegionMessage::DigestResponse(answer) => &answer.coverage,
-            RegionMessage::Truncated(_)
-            | RegionMessage::DigestRequest(_)
-            | RegionMessage::IdleRequest { .. }
-            | RegionMessage::IdleResponse { .. } => return false,
+        if state.cache.is_emptying() {
+            return true;
+        }
+        let of_status = message.status().map(|status| &status.coverage);
+        let Some(sender) = of_status.or_else(|| message.visit_records(|_| {})) else {
+            return false;
         };
+
         let is_given_up = self.may_be_emptied(state) && state.is_given_up_by(sender);
         if is_given_up {
             let (origin, sender) = (sender.new_origin(self.region, moment.wall), sender.clone());

@@ -1,9 +1,85 @@
 //! What the leader knows of other regions: whether they are reachable, and how far each is behind the other.
 
-use crate::state::State;
-use crate::{Duration, RegionId, Time, Wall};
+use std::collections::VecDeque;
+
+use crate::state::{ReplicationBatch, State};
+use crate::time::micros;
+use crate::{Dot, Duration, RegionId, Time, VersionVector, Wall};
 
 use super::{Peer, ReplicationContext, Replicator, Status};
+
+/// A lag is overestimated by at most one part in this many. So a backlog of a day costs about 250 milestones.
+const PRECISION: u64 = 16;
+/// A lag up to this one may come from a burst or an election, and goes by itself.
+const BEHIND_AFTER: Duration = Duration::from_secs(2);
+
+/// When another region made the changes that have not been merged here yet.
+#[derive(Debug, Default)]
+pub(super) struct Milestones {
+    /// From its statuses: by this time, it had made only these changes.
+    statuses: VecDeque<(Wall, VersionVector)>,
+    /// From the batches that are being merged: a timestamp among their changes, and the last change. After a cut, which had no statuses,
+    /// only these show the progress.
+    batches: VecDeque<(Wall, Dot)>,
+    /// The latest of those timestamps that is merged. It may be ahead of the clock, so no guarantee rests on it.
+    merged_until: Wall,
+}
+
+impl Milestones {
+    pub(super) fn on_status(&mut self, region: RegionId, status: &Status, state: &State) {
+        let changes = status.coverage.applied.iter();
+        let own = changes.filter(|dot| dot.origin.region == region);
+        let missing: VersionVector = own
+            .filter(|dot| !state.coverage.applied.covers(*dot))
+            .collect();
+        if missing.is_empty() {
+            self.statuses.clear();
+        } else {
+            push_spaced(&mut self.statuses, status.sent_at, missing);
+        }
+    }
+
+    pub(super) fn on_changes(&mut self, page: &ReplicationBatch) {
+        let mut latest = 0;
+        for record in page.records.iter().flat_map(|(_, record)| record) {
+            record.for_each_version(|timestamp, dot| {
+                if dot.origin == page.origin && dot.number <= page.upto {
+                    latest = latest.max(timestamp.micros);
+                }
+            });
+        }
+
+        let last = Dot {
+            origin: page.origin,
+            number: page.upto,
+        };
+        push_spaced(&mut self.batches, Wall(latest), last);
+    }
+
+    /// Forgets the milestones that are reached. Returns the time of the last such status.
+    fn pass(&mut self, applied: &VersionVector) -> Wall {
+        let merged = pop_reached(&mut self.batches, |last| applied.covers(*last));
+        self.merged_until = self.merged_until.max(merged);
+
+        pop_reached(&mut self.statuses, |changes| applied.includes(changes))
+    }
+}
+
+/// Adds a milestone, unless it is too close to the last one for the [`PRECISION`].
+fn push_spaced<T>(milestones: &mut VecDeque<(Wall, T)>, at: Wall, changes: T) {
+    let since = |(earlier, _): &(Wall, T)| at.0.saturating_sub(earlier.0);
+    let spacing = milestones.front().map_or(0, since) / PRECISION;
+    if milestones.back().is_none_or(|last| since(last) > spacing) {
+        milestones.push_back((at, changes));
+    }
+}
+
+/// Removes the milestones up to the last that is reached, and returns its time. An earlier one may name changes that were lost for good.
+fn pop_reached<T>(milestones: &mut VecDeque<(Wall, T)>, is_reached: impl Fn(&T) -> bool) -> Wall {
+    let last = milestones.iter().rposition(|(_, it)| is_reached(it));
+    let reached = last.and_then(|last| milestones.drain(..=last).next_back());
+    reached.map_or(Wall(0), |(at, _)| at)
+}
 
 /// Whether a region has all data that it should have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,8 +116,8 @@ impl Replicator {
         self.may_be_reachable(now, region) && self.status(region).is_some()
     }
 
-    /// The replication lag behind another region: the delay of its last status, or the time since this region last had
-    /// everything. `None` while this leader is too new to know.
+    /// The replication lag behind another region: the delay of its last status, or the age of the oldest change that may be
+    /// missing. `None` while this leader is too new to know.
     ///
     /// If this leader has never heard of the region, the lag counts from `last_change`, the last change of it that is here.
     pub fn lag(
@@ -51,7 +127,8 @@ impl Replicator {
         last_change: Wall,
     ) -> Option<Duration> {
         let peer = self.peers.get(&region)?;
-        if peer.as_of.0 == 0 {
+        let mut complete_until = peer.as_of.max(peer.milestones.merged_until);
+        if complete_until.0 == 0 {
             let since_start = moment.time.since(self.began_at);
             let since_change = moment.wall.0.saturating_sub(last_change.0);
             let is_known = last_change.0 > 0 && peer.status.is_none();
@@ -69,9 +146,27 @@ impl Replicator {
         if is_current && self.is_reachable(moment.time, region) {
             return Some(peer.delay);
         }
+
+        // An idle region sends few statuses, but one soon after its first change.
+        if let Some((announced_at, _)) = peer.milestones.statuses.front()
+            && announced_at.0.saturating_sub(peer.as_of.0)
+                <= 2 * micros(self.settings.idle_status_every)
+        {
+            let changed_at = announced_at
+                .0
+                .saturating_sub(micros(self.settings.status_every));
+            complete_until = complete_until.max(Wall(changed_at));
+        }
         Some(Duration::from_micros(
-            moment.wall.0.saturating_sub(peer.as_of.0),
+            moment.wall.0.saturating_sub(complete_until.0),
         ))
+    }
+
+    /// Whether the changes of a region arrive much later than the link's delay explains.
+    pub(super) fn is_behind(&self, moment: ReplicationContext, region: RegionId) -> bool {
+        let delay = self.delay(region).unwrap_or_default();
+        self.lag(moment, region, Wall(0))
+            .is_none_or(|lag| lag > delay + BEHIND_AFTER)
     }
 
     /// The regions whose changes are refused until their timestamps are no longer far ahead, and for how many milliseconds.
@@ -132,6 +227,10 @@ impl Replicator {
 
     pub(super) fn update_as_of(&mut self, state: &State) {
         for (region, peer) in &mut self.peers {
+            peer.as_of = peer
+                .as_of
+                .max(peer.milestones.pass(&state.coverage.applied));
+
             let Some(status) = &peer.status else { continue };
             let mut own = status
                 .coverage

@@ -4,33 +4,51 @@
 //!
 //! Every leader sends its version vector to the others ([`Status`]), again and again, so any message may be lost. A
 //! status is also a subscription: when region B sends one to region A, it names the origins whose changes B wants from A.
-//! A sends these changes without waiting for acknowledgements, up to a window.
+//! A reads them when the link has room ([`Replicator::pull`]). `docs/internals/replication.md` describes the design.
 
 mod absence;
 mod anti_entropy;
-mod catch_up;
+mod backlog;
+mod comparison;
 mod garbage;
 mod lag;
+mod legacy;
+mod message;
+mod outlines;
 mod receive;
+mod scan;
 mod send;
+mod sources;
+mod status;
 mod truncate;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::compare::{Comparison, DigestRequest, DigestResponse};
 use crate::expired::{ExpiredQuery, ExpiredValues};
-use crate::state::{Command, PageQuery, ReplicationBatch, Rules, State, SweepProgress};
-use crate::{
-    Coverage, Dot, Duration, Origin, RegionId, Time, Timestamp, Token, VersionVector, Wall,
-};
+use crate::state::ranges::Scope;
+use crate::state::{Command, PageQuery, Reply, Rules, State, SweepProgress};
+use crate::{Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
+use backlog::Backlog;
+use comparison::Comparison;
 use garbage::{GarbageCollectionCandidate, Sweeps};
-use send::SendWindow;
+use lag::Milestones;
+use legacy::{Legacy, LegacyPeer};
+use scan::Scan;
+use send::Stream;
+use sources::Detour;
 use truncate::KeptChanges;
 
 pub use lag::Completeness;
+pub use legacy::{DigestData, DigestRequest, DigestResponse};
+pub use message::{
+    CompareRequest, CompareResponse, LinkLoad, RegionMessage, ScanStatus, Status, StreamItem,
+    StreamMessage, Subscription,
+};
+pub use send::{StreamQuery, StreamRead};
+#[cfg(test)]
 pub(crate) use truncate::TRUNCATE_STEP;
 
 /// The most sweeps, and the most truncations of one log, that are proposed and not applied.
@@ -49,13 +67,19 @@ pub struct Settings {
     pub page_bytes_max: usize,
     /// Unacknowledged pages to one region, for each origin. If a partition commits more often in a round trip, changes wait.
     pub pages_in_flight_max: usize,
-    /// When a node has sent this many bytes of changes that are not acknowledged, each of its partitions sends one page at
-    /// a time. After a long network outage, the send queue would otherwise overflow.
+    /// Up to cluster version 8: when a node has sent this many bytes of changes that are not acknowledged, each of its partitions sends
+    /// one page at a time.
     pub send_window: usize,
     /// When a node is merging this many bytes of changes, further ones wait.
     pub merge_window: usize,
     /// The greatest size of a change log that is kept for regions that are behind, in bytes.
     pub log_bytes_max: u64,
+    /// While a reachable region needs it, a change log may exceed its limit by that limit, or by this many bytes if that is more.
+    pub log_reserve_bytes: u64,
+    /// A change log of more than this many bytes is truncated even if only a few changes can be dropped.
+    pub truncate_bytes_min: u64,
+    /// A record of this size is sent once, even if several batches of a backlog have a change of it.
+    pub outline_bytes_min: usize,
     /// How long changes are kept for readers of the change feed, if the log does not become too large.
     pub changes_kept: Duration,
     /// How long the digest of another region with the same version vector must differ before the records are compared.
@@ -66,7 +90,7 @@ pub struct Settings {
     pub max_offset: Duration,
     /// The partition's number, and how many its keyspace has.
     pub place: (u16, u16),
-    /// After an outage, fewer changes than these do not wait for their partition's turn.
+    /// Fewer changes than these take no detour. Up to cluster version 8, they do not wait for their partition's turn after an outage.
     pub backlog_min: u64,
     /// In a cache that may forget any key: with more bytes of tombstones, regions that are away are given up.
     pub garbage_bytes_max: Option<u64>,
@@ -83,6 +107,9 @@ impl Default for Settings {
             send_window: 4 << 20,
             merge_window: 256 << 10,
             log_bytes_max: 64 << 20,
+            log_reserve_bytes: 64 << 20,
+            truncate_bytes_min: 1 << 20,
+            outline_bytes_min: 256,
             changes_kept: Duration::ZERO,
             compare_every: Duration::from_secs(10),
             max_offset: Duration::from_millis(500),
@@ -121,51 +148,17 @@ pub struct LocalState<'a> {
     pub earliest_expiry: Option<Wall>,
     /// How the sweeps keep up with the writes.
     pub sweeps: SweepProgress,
+    /// See [`StateMachine::written_bytes`](crate::StateMachine::written_bytes).
+    pub written_bytes: u64,
 }
 
-/// What a leader reports to the leaders of other regions.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Status {
-    /// The changes that the sender's region has.
-    pub coverage: Coverage,
-    /// Every later change of the sender's region gets a greater timestamp, like CockroachDB's closed timestamp.
-    pub closed_timestamp: Timestamp,
-    /// The root of the digest over all records.
-    pub root: u128,
-    /// The sender subscribes to changes of these origins.
-    pub wants: Vec<Origin>,
-    /// The median of the clocks of the sender's region.
-    pub sent_at: Wall,
-}
-
-/// A message between the leaders of one partition in two regions.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum RegionMessage {
-    /// The sender's state.
-    Status(Status),
-    /// Changes.
-    Page(ReplicationBatch),
-    /// The sender has truncated this change from its log, or cannot fit it into a message. If the receiver lacks it, it has to run
-    /// anti-entropy.
-    Truncated(Dot),
-    /// A request of anti-entropy.
-    DigestRequest(DigestRequest),
-    /// The answer to a [`RegionMessage::DigestRequest`].
-    DigestResponse(DigestResponse),
-    /// Asks when the receiver's clients last used some keys that the sender may evict. Since cluster version 7.
-    IdleRequest {
-        /// The sender's number for the request.
-        id: u64,
-        /// The tokens, in the order in which the sender has read them.
-        tokens: Vec<Token>,
-    },
-    /// The answer to a [`RegionMessage::IdleRequest`]. Since cluster version 7.
-    IdleResponse {
-        /// The receiver's number for the request.
-        id: u64,
-        /// For each token, the milliseconds since its last use. `u32::MAX` if none is known.
-        idle_ms: Vec<u32>,
-    },
+/// What the leader's node knows about its link to another region.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LinkState {
+    /// The round trip without queues. `None` until it is measured.
+    pub round_trip: Option<Duration>,
+    /// What limits the link in the direction to that region.
+    pub load: LinkLoad,
 }
 
 /// Something that the leader's node has to do.
@@ -173,12 +166,14 @@ pub enum RegionMessage {
 pub enum Effect {
     /// Send a message to the leader in another region. It may be lost.
     Send(RegionId, RegionMessage),
-    /// Read a page from the store for that region, and pass it to [`Replicator::on_page`].
+    /// Up to cluster version 8: read a page from the store for that region, and pass it to [`Replicator::on_page`].
     ReadPage(RegionId, PageQuery),
-    /// Answer a request of that region from the store.
+    /// Up to cluster version 8: answer a request of that region from the store.
     ReadAnswer(RegionId, DigestRequest),
-    /// Answer a request from the store, and pass the answer to [`Replicator::on_own_answer`].
+    /// Up to cluster version 8: answer a request from the store, and pass the answer to [`Replicator::on_own_answer`].
     ReadOwn(DigestRequest),
+    /// Summarise records in the store, and pass the result to [`Replicator::on_summaries`].
+    Summarize(Vec<Scope>),
     /// Search the store for expired values, and pass them to [`Replicator::on_expired`].
     ReadExpired(ExpiredQuery),
     /// Tell the operator that a region was given up. It may be the local one.
@@ -196,17 +191,26 @@ struct Peer {
     delay: Duration,
     /// All changes that the region had made by this time have been applied here.
     as_of: Wall,
-    /// When it is this partition's [turn](catch_up) after the last outage.
-    catch_up_at: Time,
-    /// The changes in flight to this region, by origin.
-    windows: BTreeMap<Origin, SendWindow>,
+    /// Came with the last status. `None` if the region uses the protocol of cluster version 8.
+    subscription: Option<Box<Subscription>>,
+    /// The region gets a status without waiting for the interval.
+    is_status_due: bool,
+    /// The last [`Subscription::truncated`] that it was sent.
+    told_truncated: VersionVector,
+    /// The number of the last message of its stream that was handled.
+    handled: Option<u64>,
+    /// The stream to the region.
+    stream: Stream,
+    backlog: Backlog,
+    milestones: Milestones,
+    link: LinkState,
+    detour: Option<Detour>,
+    legacy: LegacyPeer,
     /// Messages with timestamps too far ahead of this region's clock, and those behind them, except statuses. Each with
     /// its latest timestamp, in microseconds.
     early: VecDeque<(u64, RegionMessage)>,
     /// When a message was last refused because its timestamps were even further ahead, and the latest one, in microseconds.
     refused: Option<(Time, u64)>,
-    /// When the region last sent a request for anti-entropy.
-    requested_at: Option<Time>,
     /// When the digests were last equal, the region was last unreachable, or anti-entropy with it last ran.
     agreed_at: Time,
 }
@@ -216,6 +220,34 @@ impl Peer {
     fn applied(&self, origin: Origin) -> u64 {
         let status = self.status.as_ref();
         status.map_or(0, |status| status.coverage.applied.get(origin))
+    }
+
+    /// The last change of an origin that the region has, or is merging.
+    fn accepted(&self, origin: Origin) -> u64 {
+        let merging = self.subscription.as_ref().map(|it| it.merging.get(origin));
+        self.applied(origin).max(merging.unwrap_or(0))
+    }
+
+    /// The last change of an origin that the region will not need from a log.
+    fn provided(&self, origin: Origin) -> u64 {
+        let target = self.scan().map(|scan| scan.target.get(origin));
+        self.applied(origin).max(target.unwrap_or(0))
+    }
+
+    /// The scan that fills the region.
+    fn scan(&self) -> Option<&ScanStatus> {
+        self.subscription.as_ref()?.scan.as_ref()
+    }
+
+    /// The last change of an origin that this region lacks, and cannot get from that region's log.
+    fn truncated(&self, origin: Origin) -> u64 {
+        let subscription = self.subscription.as_ref();
+        subscription.map_or(0, |it| it.truncated.get(origin))
+    }
+
+    /// Whether both regions have left the protocol of cluster version 8.
+    fn streams(&self, state: &State) -> bool {
+        self.subscription.is_some() && Feature::Streaming.is_in(state.cluster_version)
     }
 }
 
@@ -228,13 +260,22 @@ pub struct Replicator {
     rules: Rules,
     settings: Settings,
     peers: BTreeMap<RegionId, Peer>,
-    /// For each origin, the last change that this leader has proposed to merge, and when it did.
-    proposed: BTreeMap<Origin, (u64, Time)>,
+    /// The changes that this leader has proposed to merge.
+    proposed: VersionVector,
+    /// The changes of other regions whose senders were told that they are merged.
+    acknowledged: VersionVector,
+    /// The region from which the changes of each origin come.
+    sources: BTreeMap<Origin, RegionId>,
+    scan: Scan,
+    /// Until when statuses say that [a client is waiting](Subscription::is_waiting).
+    waiting_until: Time,
+    legacy: Legacy,
     /// Up to where this leader has proposed to truncate the change logs.
     truncated: VersionVector,
     /// The last change in each log when no truncation of it was under way.
     log_ends: BTreeMap<Origin, u64>,
     kept: KeptChanges,
+    /// The last periodic status, and its time.
     last_status: Option<Status>,
     status_at: Time,
     /// The changes that the other regions had when this leader first heard of them.
@@ -264,6 +305,8 @@ impl Replicator {
         let peer = || Peer {
             heard_at: now,
             agreed_at: now,
+            // Short numbers save bytes, and a collision costs only a repetition.
+            stream: Stream::starting_at(unique_number(term, now) >> 32),
             ..Peer::default()
         };
         Self {
@@ -273,7 +316,12 @@ impl Replicator {
             rules,
             settings,
             peers: others.into_iter().map(|other| (other, peer())).collect(),
-            proposed: BTreeMap::new(),
+            proposed: VersionVector::default(),
+            acknowledged: VersionVector::default(),
+            sources: BTreeMap::new(),
+            scan: Scan::default(),
+            waiting_until: Time(0),
+            legacy: Legacy::default(),
             truncated: VersionVector::default(),
             log_ends: BTreeMap::new(),
             kept: KeptChanges::default(),
@@ -316,28 +364,69 @@ impl Replicator {
         self.update_as_of(state);
         self.retire_regions(moment.wall, state, effects);
         self.give_up_regions(moment, state, effects);
+        self.continue_scan(moment.time, state, effects);
         self.send_status(moment, local, effects);
-        for region in regions {
-            self.send_changes(moment, region, state, effects);
-        }
+        self.update_backlogs(local);
+        self.probe_streams(moment.time, effects);
+        self.run_legacy_timers(moment, state, effects);
         self.collect(moment, local, effects);
         self.truncate_logs(moment.time, state, effects);
-        self.compare(moment.time, local, effects);
+        self.compare(moment, local, effects);
+    }
+
+    /// A command has been applied.
+    pub fn on_reply(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Repaired { .. } => self.on_repaired(),
+            Reply::Ignored
+            | Reply::Scanned {
+                has_reached_end: false,
+                ..
+            } => self.on_merge_dropped(),
+            Reply::Merged { .. }
+            | Reply::Scanned { .. }
+            | Reply::Written(_)
+            | Reply::AllKeysChanged
+            | Reply::Done => {}
+        }
+    }
+
+    /// Updates what is known about the link to each region.
+    pub fn on_links(&mut self, mut link_to: impl FnMut(RegionId) -> LinkState) {
+        for (region, peer) in &mut self.peers {
+            peer.link = link_to(*region);
+        }
+    }
+
+    /// The way to a region's leader is new: it is another node, or another connection. What was under way may be lost.
+    pub(crate) fn on_new_path(&mut self, region: RegionId) {
+        if let Some(peer) = self.peers.get_mut(&region) {
+            peer.is_status_due = true;
+            peer.stream.rewind();
+            peer.legacy.rewind();
+        }
     }
 
     /// A proposed command was rejected.
     pub(crate) fn on_proposal_rejected(&mut self) {
-        self.proposed.clear();
+        self.on_merge_dropped();
+        self.scan.adopting = None;
         self.given_up.clear();
         self.truncated = VersionVector::default();
         self.sweeps.unapplied = 0;
         self.expired = ExpiredValues::default();
         // It may have been a repair, without which the comparison is incomplete.
         self.comparison = None;
+        self.legacy.comparison = None;
     }
 
     /// The other regions.
     pub fn regions(&self) -> impl Iterator<Item = &RegionId> {
         self.peers.keys()
     }
+}
+
+/// A number that no other leader, and this one at no other time, is likely to come near.
+fn unique_number(term: u64, now: Time) -> u64 {
+    xxh3_64_with_seed(&now.0.to_le_bytes(), term)
 }

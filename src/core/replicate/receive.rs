@@ -1,11 +1,13 @@
 //! Handles the messages of other regions. Those with timestamps that are ahead wait for this region's clock.
 
-use crate::compare::DigestData;
 use crate::state::{Command, ReplicationBatch, State};
 use crate::time::micros;
-use crate::{Duration, Origin, RegionId, Time};
+use crate::{Dot, Duration, Origin, Record, RecordKey, RegionId, VersionVector};
 
-use super::{Effect, RegionMessage, ReplicationContext, Replicator};
+use super::{
+    Effect, RegionMessage, ReplicationContext, Replicator, Status, StreamItem, StreamMessage,
+    Subscription,
+};
 
 impl Replicator {
     /// Handles a message from the leader of another region.
@@ -27,26 +29,41 @@ impl Replicator {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
+        // A region that returns must learn what this one wants.
+        peer.is_status_due |= moment.time.since(peer.heard_at) >= self.settings.silence_max;
         peer.heard_at = moment.time;
+
         let latest = latest_timestamp(&message);
         if latest > too_far {
             // The clocks there are or were wrong. The sender repeats pages, and a new comparison begins later.
             peer.refused = Some((moment.time, latest));
-            let is_answer = matches!(message, RegionMessage::DigestResponse(_));
-            self.comparison
-                .take_if(|comparison| is_answer && comparison.peer() == from);
-        } else if matches!(message, RegionMessage::Status(_))
-            || (latest <= limit && peer.early.is_empty())
-        {
+            if let RegionMessage::Stream(refused) = &message {
+                peer.handled = Some(refused.number);
+                peer.is_status_due = true;
+            }
+            if message.page().is_none() {
+                self.comparison.take_if(|it| it.peer() == from);
+                self.legacy.comparison.take_if(|it| it.peer() == from);
+            }
+        } else if message.status().is_some() || (latest <= limit && peer.early.is_empty()) {
             self.handle(moment, from, message, state, effects);
         } else if peer.early.len() < early_max {
             peer.early.push_back((latest, message));
         }
     }
 
-    /// A page was dropped before it was proposed, or could not be merged. It may come again.
+    /// A batch was dropped before it was proposed, or could not be merged. The next status shows its sender that.
     pub(crate) fn on_merge_dropped(&mut self) {
-        self.proposed.clear();
+        self.proposed = VersionVector::default();
+        self.scan.proposed = None;
+        self.legacy.proposed.clear();
+        self.tell_all();
+    }
+
+    /// The last change of an origin that this region has, or is merging.
+    pub(super) fn accepted(&self, origin: Origin, state: &State) -> u64 {
+        let applied = state.coverage.applied.get(origin);
+        applied.max(self.proposed.get(origin))
     }
 
     pub(super) fn handle(
@@ -57,65 +74,114 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
-        let now = moment.time;
         if self.is_given_up(moment, &message, state, effects) {
             return;
         }
-        let Some(peer) = self.peers.get_mut(&from) else {
-            return;
-        };
+
         match message {
-            RegionMessage::Status(mut status) => {
-                let has_more = |own: &Origin| {
-                    status.coverage.applied.get(*own) > state.coverage.applied.get(*own)
-                };
-                // This region has lost some of its own changes, although it has applied the whole log. It must not use
-                // their numbers again.
-                if state.last_applied.term == self.term
-                    && state.origin.as_ref().is_some_and(has_more)
-                {
-                    let origin = state.coverage.new_origin(self.region, moment.wall);
-                    effects.push(Effect::Propose(Command::StartIncarnation { origin }));
-                }
-                if !state.coverage.knows_incarnations_of(&status.coverage) {
-                    let incarnations = status.coverage.incarnations.clone();
-                    effects.push(Effect::Propose(Command::Incarnations(incarnations)));
-                }
-                for (origin, window) in &mut peer.windows {
-                    let applied = status.coverage.applied.get(*origin);
-                    let before = window.pages.len();
-                    window.pages.retain(|(upto, _)| *upto > applied);
-                    if window.pages.len() < before {
-                        window.progress_at = now;
-                    }
-                }
-                if peer.status.is_none() {
-                    self.first_seen.join(&status.coverage.applied);
-                }
-                peer.delay = Duration::from_micros(moment.wall.0.saturating_sub(status.sent_at.0));
-                // The status was sent in the past, whatever the sender's clock shows.
-                status.sent_at = status.sent_at.min(moment.wall);
-                peer.status = Some(status);
-                self.update_as_of(state);
+            RegionMessage::Status(status) => {
+                self.follow_incarnations(moment, &status, state, effects);
+                self.on_status(moment, from, status, None, state);
                 self.send_changes(moment, from, state, effects);
             }
-            RegionMessage::Page(page) => self.propose_page(now, page, state, effects),
-            RegionMessage::Truncated(next) if state.coverage.applied.covers(next) => {}
-            RegionMessage::Truncated(_) => self.begin_comparison(now, from, effects),
-            RegionMessage::DigestRequest(request) => {
-                peer.requested_at = Some(now);
-                effects.push(Effect::ReadAnswer(from, request));
+            RegionMessage::StreamStatus(status, subscription) => {
+                self.follow_incarnations(moment, &status, state, effects);
+                self.on_status(moment, from, status, Some(subscription), state);
             }
-            RegionMessage::DigestResponse(answer) => {
-                if let Some(comparison) = &mut self.comparison
-                    && comparison.peer() == from
-                {
-                    comparison.on_answer(now, answer, effects);
-                    self.end_comparison();
-                }
+            RegionMessage::Stream(message) => self.on_stream(moment, from, message, state, effects),
+            RegionMessage::Page(_)
+            | RegionMessage::Truncated(_)
+            | RegionMessage::DigestRequest(_)
+            | RegionMessage::DigestResponse(_) => {
+                self.on_legacy_message(moment.time, from, message, state, effects)
             }
             // These are about evictions, and change no data.
             RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {}
+        }
+    }
+
+    fn follow_incarnations(
+        &self,
+        moment: ReplicationContext,
+        status: &Status,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
+        // This region has lost some of its own changes, although it has applied the whole log. It must not use their numbers again.
+        let has_more =
+            |own: Origin| status.coverage.applied.get(own) > state.coverage.applied.get(own);
+        if state.last_applied.term == self.term && state.origin.is_some_and(has_more) {
+            let origin = state.coverage.new_origin(self.region, moment.wall);
+            effects.push(Effect::Propose(Command::StartIncarnation { origin }));
+        }
+
+        if !state.coverage.knows_incarnations_of(&status.coverage) {
+            let incarnations = status.coverage.incarnations.clone();
+            effects.push(Effect::Propose(Command::Incarnations(incarnations)));
+        }
+    }
+
+    fn on_status(
+        &mut self,
+        moment: ReplicationContext,
+        from: RegionId,
+        mut status: Status,
+        subscription: Option<Box<Subscription>>,
+        state: &State,
+    ) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        if peer.status.is_none() {
+            self.first_seen.join(&status.coverage.applied);
+        }
+
+        // Answer at once if there is a new origin to subscribe to, or if a client there has begun to wait.
+        let known = peer.status.as_ref().map(|last| &last.coverage.incarnations);
+        let is_waiting =
+            |it: &Option<Box<Subscription>>| it.as_ref().is_some_and(|it| it.is_waiting);
+        peer.is_status_due |= known != Some(&status.coverage.incarnations);
+        peer.is_status_due |= is_waiting(&subscription) && !is_waiting(&peer.subscription);
+
+        peer.delay = Duration::from_micros(moment.wall.0.saturating_sub(status.sent_at.0));
+        // The status was sent in the past, whatever the sender's clock shows.
+        status.sent_at = status.sent_at.min(moment.wall);
+        peer.milestones.on_status(from, &status, state);
+        peer.legacy.on_status(moment.time, &status);
+        peer.status = Some(status);
+        peer.subscription = subscription;
+
+        peer.acknowledge(moment.time);
+        peer.is_status_due |= peer.unsendable(state) != peer.told_truncated;
+        self.update_as_of(state);
+    }
+
+    fn on_stream(
+        &mut self,
+        moment: ReplicationContext,
+        from: RegionId,
+        message: StreamMessage,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+
+        // After a gap, the sender should learn at once what is missing.
+        let last = peer.handled.replace(message.number);
+        peer.is_status_due |= last != message.number.checked_sub(1);
+
+        match message.item {
+            StreamItem::Probe => peer.is_status_due = true,
+            StreamItem::Changes(page, outlines) => {
+                let origin = page.origin;
+                self.propose_changes(page, outlines, state, effects);
+                self.consider_detour(moment, origin, state);
+            }
+            StreamItem::Scan(batch) => self.propose_scan(batch, state, effects),
+            StreamItem::Compare(request) => peer.stream.on_request(request),
+            StreamItem::Compared(answer) => self.on_compared(from, answer, effects),
         }
     }
 
@@ -144,50 +210,43 @@ impl Replicator {
         early.pop_front().map(|(_, message)| message)
     }
 
-    /// Proposes a page, unless it would leave a gap or is already proposed.
-    fn propose_page(
+    /// Proposes a batch, unless it would leave a gap or is already proposed.
+    fn propose_changes(
         &mut self,
-        now: Time,
         page: ReplicationBatch,
+        outlines: Vec<(RecordKey, Record)>,
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
         let origin = page.origin;
-        let applied = state.coverage.applied.get(origin);
-        // A proposal that is not applied after a while was lost or ignored.
-        let proposed = self
-            .proposed
-            .get(&origin)
-            .filter(|(_, at)| now.since(*at) <= self.settings.silence_max / 2);
-        let known = proposed.map_or(applied, |(upto, _)| applied.max(*upto));
-        if page.after > known || page.upto <= known {
+        if !(page.after..page.upto).contains(&self.accepted(origin, state)) {
             return;
         }
-        self.proposed.insert(origin, (page.upto, now));
-        effects.push(Effect::Propose(Command::Merge {
-            page,
-            rules: self.rules,
+
+        let number = page.upto;
+        self.proposed.add(Dot { origin, number });
+        if let Some(writer) = self.peers.get_mut(&origin.region) {
+            writer.milestones.on_changes(&page);
+        }
+
+        let rules = self.rules;
+        effects.push(Effect::Propose(if outlines.is_empty() {
+            Command::Merge { page, rules }
+        } else {
+            Command::MergeAbridged {
+                page,
+                outlines,
+                rules,
+            }
         }));
     }
 }
 
 /// The latest timestamp that a message would bring to this region, in microseconds. 0 if it brings none.
 fn latest_timestamp(message: &RegionMessage) -> u64 {
-    let (records, sender) = match message {
-        RegionMessage::Page(page) => (page.records.as_slice(), &page.sender),
-        RegionMessage::DigestResponse(answer) => match &answer.found {
-            DigestData::Records(records) => (records.as_slice(), &answer.coverage),
-            DigestData::Children(_) | DigestData::Leaves(_) => (&[][..], &answer.coverage),
-        },
-        RegionMessage::Status(_)
-        | RegionMessage::Truncated(_)
-        | RegionMessage::DigestRequest(_)
-        | RegionMessage::IdleRequest { .. }
-        | RegionMessage::IdleResponse { .. } => return 0,
-    };
-    let mut latest = sender.collected_at.micros;
-    for record in records.iter().filter_map(|(_, record)| record.as_ref()) {
+    let mut latest = 0;
+    let sender = message.visit_records(|record| {
         record.for_each_version(|timestamp, _| latest = latest.max(timestamp.micros));
-    }
-    latest
+    });
+    sender.map_or(0, |sender| latest.max(sender.collected_at.micros))
 }

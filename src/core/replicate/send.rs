@@ -1,222 +1,391 @@
-//! Sends statuses and pages of the change logs to other regions.
+//! The stream of one partition to another region. The link pulls it, batch by batch.
+//!
+//! No timer repeats a batch, because a slow link looks like a lossy one to a timer. Instead, each status names the last message that was
+//! handled. A batch before it that the region has not accepted was lost or refused, and only then does the stream go back.
 
-use crate::state::{PageQuery, ReplicationBatch, State};
-use crate::{Dot, Origin, RegionId, Time};
+use std::collections::{BTreeMap, VecDeque};
 
-use super::{Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Status};
+use crate::state::{PageQuery, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery, State};
+use crate::{Dot, Duration, Origin, RegionId, Time, VersionVector};
 
-/// The size of the first page, in bytes. Each further one is as large as all that are in flight, as in TCP's slow start.
-const FIRST_PAGE: usize = 16 << 10;
+use super::outlines::SentEarly;
+use super::{
+    CompareRequest, CompareResponse, Effect, Peer, RegionMessage, Replicator, StreamItem,
+    StreamMessage,
+};
 
-#[derive(Debug, Default)]
-pub(super) struct SendWindow {
-    /// Changes up to this one have been sent.
-    upto: u64,
-    /// The last change and the size of each unacknowledged page.
-    pub(super) pages: Vec<(u64, usize)>,
-    /// The change after this one cannot be sent in a page. Finding that out is slow, so it is not read again.
-    unsendable_after: Option<u64>,
-    /// A page is being read.
-    is_reading: bool,
-    /// When a page was last acknowledged.
-    pub(super) progress_at: Time,
+/// A stream that has been silent for this long, and whose end is not confirmed, sends a probe.
+pub(super) const PROBE_AFTER: Duration = Duration::from_millis(500);
+/// The pause after a second refusal in a row. Its cause, such as a wrong clock, may last long.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// The most requests of anti-entropy that wait for their answer. Further ones are dropped.
+const REQUESTS_MAX: usize = 64;
+
+/// What a stream reads next.
+#[derive(Clone, PartialEq, Debug)]
+pub enum StreamQuery {
+    /// A batch of a change log.
+    Changes(PageQuery),
+    /// A batch of a scan.
+    Scan(ScanQuery),
+    /// The answer to a request, with about this many bytes of records at most.
+    Compare(CompareRequest, usize),
 }
 
-impl SendWindow {
-    /// The size of the unacknowledged pages.
-    fn bytes(&self) -> usize {
-        self.pages.iter().map(|(_, bytes)| bytes).sum()
+/// The result of a [`StreamQuery`].
+#[derive(Clone, PartialEq, Debug)]
+pub enum StreamRead {
+    /// A batch of a change log.
+    Changes(ReplicationBatch),
+    /// The log lacks this change, or it is too large for a batch.
+    Unsendable(Dot),
+    /// A batch of a scan, and the [shares](ScanCursor::share) of the partition at which it begins and ends.
+    Scan(Box<ScanBatch>, [u32; 2]),
+    /// The answer to a request.
+    Compared(CompareResponse),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Stream {
+    /// The numbers of the messages so far.
+    numbers: std::ops::Range<u64>,
+    sent_at: Time,
+    is_reading: bool,
+    /// What was read last. The kinds of work take turns.
+    last_work: Option<Work>,
+    logs: BTreeMap<Origin, LogStream>,
+    scan: InFlight<ScanCursor>,
+    requests: VecDeque<CompareRequest>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Work {
+    Changes(Origin),
+    Scan,
+    Compare,
+}
+
+#[derive(Debug, Default)]
+struct LogStream {
+    in_flight: InFlight<u64>,
+    sent_early: SentEarly,
+    /// This change is too large for a batch. Finding that out is slow, so it is not read again.
+    unsendable: Option<u64>,
+}
+
+/// The batches of a log or scan that are sent, but not merged. `P` is a position in it.
+#[derive(Debug)]
+struct InFlight<P> {
+    /// The number of each message, and the end of its batch.
+    batches: VecDeque<(u64, P)>,
+    /// The region's position at the last refusal.
+    refused_at: Option<P>,
+    /// Set after a second refusal there. One batch at a time is sent, from this time on.
+    paused_until: Option<Time>,
+}
+
+impl<P> Default for InFlight<P> {
+    fn default() -> Self {
+        Self {
+            batches: VecDeque::new(),
+            refused_at: None,
+            paused_until: None,
+        }
+    }
+}
+
+impl<P: Ord + Clone> InFlight<P> {
+    /// Where the next batch begins.
+    fn next(&self, accepted: &P) -> P {
+        let sent = self.batches.back().map_or(accepted, |(_, end)| end);
+        sent.max(accepted).clone()
+    }
+
+    fn has_room(&self, now: Time, batches_max: usize) -> bool {
+        match self.paused_until {
+            Some(until) => now >= until && self.batches.is_empty(),
+            None => self.batches.len() < batches_max,
+        }
+    }
+
+    /// Forgets the batches that are merged. If one was lost or refused, forgets all, and returns true.
+    fn acknowledge(&mut self, now: Time, handled: Option<u64>, merged: &P, accepted: &P) -> bool {
+        self.batches.retain(|(_, end)| end > merged);
+        if self.refused_at.take_if(|at| at != merged).is_some() {
+            self.paused_until = None;
+        }
+
+        let mut batches = self.batches.iter();
+        let is_refused = batches.any(|(number, end)| Some(*number) <= handled && end > accepted);
+        if is_refused {
+            self.batches.clear();
+            if self.refused_at.replace(merged.clone()).is_some() {
+                self.paused_until = Some(now.after(REFUSED_PAUSE));
+            }
+        }
+        is_refused
+    }
+}
+
+impl Stream {
+    pub(super) fn starting_at(number: u64) -> Self {
+        Self {
+            numbers: number..number,
+            ..Self::default()
+        }
+    }
+
+    /// Goes back to what the region has accepted.
+    pub(super) fn rewind(&mut self) {
+        self.logs.clear();
+        self.scan = InFlight::default();
+    }
+
+    pub(super) fn on_request(&mut self, request: CompareRequest) {
+        if self.requests.len() < REQUESTS_MAX {
+            self.requests.push_back(request);
+        }
+    }
+
+    /// Makes an item the next message of the stream.
+    pub(super) fn wrap(&mut self, now: Time, item: StreamItem) -> RegionMessage {
+        let number = self.numbers.end;
+        self.numbers.end += 1;
+        self.sent_at = now;
+        RegionMessage::Stream(StreamMessage { number, item })
+    }
+
+    /// The number of the last message with a batch that is not merged.
+    fn last_in_flight(&self) -> Option<u64> {
+        let logs = self
+            .logs
+            .values()
+            .filter_map(|log| log.in_flight.batches.back());
+        let scan = self.scan.batches.back().map(|(number, _)| *number);
+        logs.map(|(number, _)| *number).chain(scan).max()
+    }
+}
+
+impl Peer {
+    /// Applies the region's last status to the stream.
+    pub(super) fn acknowledge(&mut self, now: Time) {
+        let handled = self.handled_there();
+        let (Some(status), Some(subscription)) = (&self.status, &self.subscription) else {
+            return self.stream.rewind();
+        };
+
+        for (origin, log) in &mut self.stream.logs {
+            let merged = status.coverage.applied.get(*origin);
+            let accepted = merged.max(subscription.merging.get(*origin));
+            if log.in_flight.acknowledge(now, handled, &merged, &accepted) {
+                log.sent_early = SentEarly::default();
+            }
+        }
+
+        match subscription.scan.as_ref().filter(|scan| scan.is_source) {
+            Some(scan) => {
+                _ = self
+                    .stream
+                    .scan
+                    .acknowledge(now, handled, &scan.merged, &scan.accepted)
+            }
+            None => self.stream.scan = InFlight::default(),
+        }
+    }
+
+    /// The changes that the region lacks, and that the logs cannot give it.
+    pub(super) fn unsendable(&self, state: &State) -> VersionVector {
+        let mut unsendable = VersionVector::default();
+        if !self.streams(state) {
+            return unsendable;
+        }
+
+        for (&origin, log) in &state.logs {
+            let sent = self.sent_upto(origin);
+            if sent < log.start || self.is_too_large(origin, sent.saturating_add(1)) {
+                let number = log.start.max(sent.saturating_add(1));
+                unsendable.add(Dot { origin, number });
+            }
+        }
+        unsendable
+    }
+
+    /// The last message of this stream that the region has handled. Its status may still name one of an earlier leader.
+    fn handled_there(&self) -> Option<u64> {
+        let handled = self.subscription.as_ref()?.handled;
+        handled.filter(|number| self.stream.numbers.contains(number))
+    }
+
+    fn sent_upto(&self, origin: Origin) -> u64 {
+        let accepted = self.accepted(origin);
+        let log = self.stream.logs.get(&origin);
+        log.map_or(accepted, |log| log.in_flight.next(&accepted))
+    }
+
+    fn is_too_large(&self, origin: Origin, number: u64) -> bool {
+        let log = self.stream.logs.get(&origin);
+        log.is_some_and(|log| log.unsendable == Some(number))
+    }
+
+    /// Where the next batch of a scan begins, if the region wants one.
+    fn scanned_upto(&self) -> Option<ScanCursor> {
+        let scan = self.scan().filter(|scan| scan.is_source)?;
+        Some(self.stream.scan.next(&scan.accepted))
+    }
+
+    fn next_work(&self, now: Time, batches_max: usize, state: &State) -> Option<Work> {
+        let stream = &self.stream;
+        let has_changes = |origin: &Origin| {
+            let sent = self.sent_upto(*origin);
+            let start = state.logs.get(origin).map_or(0, |log| log.start);
+            let log = stream.logs.get(origin);
+            (start..state.coverage.applied.get(*origin)).contains(&sent)
+                && !self.is_too_large(*origin, sent + 1)
+                && log.is_none_or(|log| log.in_flight.has_room(now, batches_max))
+        };
+        let wanted = self.status.as_ref()?.wants.iter().copied();
+        let changes = wanted.filter(has_changes).map(Work::Changes);
+
+        let has_scan = matches!(self.scanned_upto(), Some(ScanCursor::At(_)))
+            && stream.scan.has_room(now, batches_max);
+        let scan = has_scan.then_some(Work::Scan);
+        let compare = stream.requests.front().map(|_| Work::Compare);
+
+        let all = changes.chain(scan).chain(compare);
+        all.min_by_key(|work| (Some(*work) <= stream.last_work, *work))
+    }
+
+    /// Notes a batch as sent, unless the stream has moved while it was read.
+    fn accept_read(&mut self, read: StreamRead, outline_bytes_min: usize) -> Option<StreamItem> {
+        let number = self.stream.numbers.end;
+        match read {
+            StreamRead::Changes(mut page) => {
+                if !(page.after..page.upto).contains(&self.sent_upto(page.origin)) {
+                    return None;
+                }
+
+                let log = self.stream.logs.entry(page.origin).or_default();
+                log.in_flight.batches.push_back((number, page.upto));
+                let outlines = log.sent_early.abridge(&mut page, outline_bytes_min);
+                self.backlog.on_changes(&page);
+                Some(StreamItem::Changes(page, outlines))
+            }
+            StreamRead::Unsendable(change) => {
+                let log = self.stream.logs.entry(change.origin).or_default();
+                log.unsendable = Some(change.number);
+                self.is_status_due = true;
+                None
+            }
+            StreamRead::Scan(batch, shares) => {
+                if !batch.continues(&self.scanned_upto()?) {
+                    return None;
+                }
+
+                self.stream
+                    .scan
+                    .batches
+                    .push_back((number, batch.to.clone()));
+                self.backlog.on_scan(&batch, shares);
+                Some(StreamItem::Scan(batch))
+            }
+            StreamRead::Compared(answer) => Some(StreamItem::Compared(answer)),
+        }
     }
 }
 
 impl Replicator {
-    /// Handles the result of [`Effect::ReadPage`]; `None` if the next change was truncated, or does not fit into a message.
-    pub fn on_page(
+    /// About how many bytes wait for [`Replicator::pull`]. `None` if it would return nothing.
+    pub(crate) fn demand(&self, now: Time, to: RegionId, state: &State) -> Option<usize> {
+        let Work::Changes(origin) = self.next_work(now, to, state)? else {
+            return Some(usize::MAX);
+        };
+
+        let peer = self.peers.get(&to)?;
+        let changes = state.coverage.applied.get(origin) - peer.sent_upto(origin);
+        Some(usize::try_from(peer.backlog.size_of(changes)).unwrap_or(usize::MAX))
+    }
+
+    /// The link to a region has room for a batch of this size. Returns what to read for it, and to pass to [`Replicator::on_read`].
+    pub fn pull(
         &mut self,
-        moment: ReplicationContext,
+        now: Time,
         to: RegionId,
-        query: PageQuery,
-        page: Option<ReplicationBatch>,
+        bytes_max: usize,
         state: &State,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Some(window) = self
-            .peers
-            .get_mut(&to)
-            .and_then(|peer| peer.windows.get_mut(&query.origin))
-        else {
-            return;
+    ) -> Option<StreamQuery> {
+        let work = self.next_work(now, to, state)?;
+        let bytes_max = bytes_max.min(self.settings.page_bytes_max);
+        let peer = self.peers.get_mut(&to)?;
+
+        let query = match work {
+            Work::Changes(origin) => StreamQuery::Changes(PageQuery {
+                origin,
+                after: peer.sent_upto(origin),
+                bytes_max,
+            }),
+            Work::Scan => {
+                let ScanCursor::At(from) = peer.scanned_upto()? else {
+                    return None;
+                };
+                let has = peer.status.as_ref()?.coverage.applied.clone();
+                StreamQuery::Scan(ScanQuery {
+                    from,
+                    has,
+                    bytes_max,
+                })
+            }
+            // A short answer would cost another round trip.
+            Work::Compare => StreamQuery::Compare(
+                peer.stream.requests.pop_front()?,
+                self.settings.page_bytes_max,
+            ),
         };
-        window.is_reading = false;
-        match page {
-            Some(page) if page.upto > query.after => {
-                window.upto = page.upto;
-                window.pages.push((page.upto, page.size()));
-                effects.push(Effect::Send(to, RegionMessage::Page(page)));
-                self.send_changes(moment, to, state, effects);
-            }
-            Some(_) => {}
-            None => {
-                window.unsendable_after = Some(query.after);
-                effects.push(Effect::Send(to, truncated(query.origin, query.after)));
-            }
-        }
+
+        peer.stream.is_reading = true;
+        peer.stream.last_work = Some(work);
+        Some(query)
     }
 
-    /// How many bytes of changes are on their way to other regions.
-    pub(crate) fn unacknowledged(&self) -> usize {
-        let windows = self.peers.values().flat_map(|peer| peer.windows.values());
-        windows.map(SendWindow::bytes).sum()
-    }
-
-    /// Another region has a new leader. It waits for a status, and has perhaps not got what was sent to the last one.
-    pub(crate) fn on_new_leader(&mut self, region: RegionId) {
-        self.status_at = Time(0);
-        let peer = self.peers.get_mut(&region).into_iter();
-        for window in peer.flat_map(|peer| peer.windows.values_mut()) {
-            window.pages.clear();
-        }
-    }
-
-    pub(super) fn send_status(
+    /// Sends what was read for [`Replicator::pull`].
+    pub fn on_read(
         &mut self,
-        moment: ReplicationContext,
-        local: &LocalState<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        let state = local.state;
-        let (median, now) = (moment.median, moment.time);
-        let last = self.last_status.as_ref();
-        let has_changed = last.is_none_or(|last| {
-            last.closed_timestamp != state.closed_timestamp
-                || last.root != local.root
-                || last.coverage != state.coverage
-        });
-        // Acknowledge merged changes at once, so that the sender's window moves on.
-        let has_merged = last.is_none_or(|last| {
-            let mut changes = state.coverage.applied.iter();
-            changes
-                .any(|dot| dot.origin.region != self.region && !last.coverage.applied.covers(dot))
-        });
-        // All partitions send their idle status at the same times, so that they share messages.
-        let is_over = |interval| now >= self.status_at.next_multiple_of(interval);
-        let is_due = is_over(self.settings.idle_status_every)
-            || (has_changed && (has_merged || is_over(self.settings.status_every)));
-        // A new leader may lack acknowledged writes until it has applied an entry of its own term.
-        if !is_due || state.last_applied.term != self.term {
-            return;
-        }
-        self.status_at = now;
-        let mut status = Status {
-            coverage: state.coverage.clone(),
-            closed_timestamp: state.closed_timestamp,
-            root: local.root,
-            wants: Vec::new(),
-            sent_at: median,
-        };
-        for region in self.peers.keys().copied().collect::<Vec<_>>() {
-            status.wants = self.wants_from(now, region, state);
-            let message = RegionMessage::Status(status.clone());
-            effects.push(Effect::Send(region, message));
-        }
-        self.last_status = Some(status);
-    }
-
-    /// The origins whose changes this region requests from another. Each origin's changes come from its own region, or,
-    /// if that is unreachable, from the region that has most of them.
-    fn wants_from(&self, now: Time, region: RegionId, state: &State) -> Vec<Origin> {
-        let mut origins = state.coverage.applied.clone();
-        for peer in self.peers.values().filter_map(|peer| peer.status.as_ref()) {
-            origins.join(&peer.coverage.applied);
-        }
-        let source = |origin: Origin| {
-            let is_current = state
-                .coverage
-                .incarnations
-                .get(&origin.region)
-                .is_none_or(|current| *current <= origin.incarnation);
-            if is_current && self.is_reachable(now, origin.region) {
-                return Some(origin.region);
-            }
-            let peers = self.peers.iter();
-            let reachable = peers.filter(|(region, _)| self.is_reachable(now, **region));
-            let best = reachable.max_by_key(|(_, peer)| peer.applied(origin));
-            best.map(|(region, _)| *region)
-        };
-        let wanted = origins
-            .iter()
-            .map(|dot| dot.origin)
-            .filter(|origin| state.origin != Some(*origin) && source(*origin) == Some(region));
-        wanted.collect()
-    }
-
-    /// Reads the next page for another region from the change log, if its window is open.
-    pub(super) fn send_changes(
-        &mut self,
-        moment: ReplicationContext,
+        now: Time,
         to: RegionId,
-        state: &State,
+        read: StreamRead,
         effects: &mut Vec<Effect>,
     ) {
         let Some(peer) = self.peers.get_mut(&to) else {
             return;
         };
-        let Some(status) = &peer.status else { return };
-        let pages_max = if moment.is_send_window_full {
-            1
-        } else {
-            self.settings.pages_in_flight_max
-        };
-        let now = moment.time;
-        if now.since(peer.heard_at) >= self.settings.silence_max {
-            // The region is unreachable. It will say what it has when it returns.
-            peer.windows.clear();
-            return;
+
+        peer.stream.is_reading = false;
+        if let Some(item) = peer.accept_read(read, self.settings.outline_bytes_min) {
+            effects.push(Effect::Send(to, peer.stream.wrap(now, item)));
         }
-        // This region's own changes are also sent to a region that has never heard of them.
-        let is_unknown =
-            |own: &Origin| !status.wants.contains(own) && status.coverage.applied.get(*own) == 0;
-        let unknown = state.origin.filter(is_unknown);
-        for origin in status.wants.iter().copied().chain(unknown) {
-            let applied = status.coverage.applied.get(origin);
-            let last = state.coverage.applied.get(origin);
-            if now < peer.catch_up_at && last.saturating_sub(applied) >= self.settings.backlog_min {
-                continue;
-            }
-            let window = peer.windows.entry(origin).or_default();
-            // Without an acknowledgement for a while, the pages were lost.
-            let is_lost = !window.pages.is_empty()
-                && now.since(window.progress_at) > self.settings.silence_max / 2;
-            if window.upto < applied || is_lost {
-                window.pages.clear();
-            }
-            if window.pages.is_empty() {
-                // The region may have fewer changes than before, if it was recovered.
-                window.upto = applied;
-                window.progress_at = now;
-            }
-            if last > window.upto && !window.is_reading && window.pages.len() < pages_max {
-                if window.unsendable_after == Some(window.upto) {
-                    effects.push(Effect::Send(to, truncated(origin, window.upto)));
-                    continue;
-                }
-                window.is_reading = true;
-                let query = PageQuery {
-                    origin,
-                    after: window.upto,
-                    bytes_max: window
-                        .bytes()
-                        .max(FIRST_PAGE)
-                        .min(self.settings.page_bytes_max),
-                };
-                effects.push(Effect::ReadPage(to, query));
+    }
+
+    /// Sends a probe behind the last batch, whose loss no later one would show.
+    pub(super) fn probe_streams(&mut self, now: Time, effects: &mut Vec<Effect>) {
+        for (region, peer) in &mut self.peers {
+            if now.since(peer.stream.sent_at) >= PROBE_AFTER
+                && now.since(peer.heard_at) < self.settings.silence_max
+                && peer.stream.last_in_flight() > peer.handled_there()
+            {
+                let probe = peer.stream.wrap(now, StreamItem::Probe);
+                effects.push(Effect::Send(*region, probe));
             }
         }
     }
-}
 
-/// A message that tells a region to get the change that follows `after` by anti-entropy.
-fn truncated(origin: Origin, after: u64) -> RegionMessage {
-    let number = after + 1;
-    RegionMessage::Truncated(Dot { origin, number })
+    fn next_work(&self, now: Time, to: RegionId, state: &State) -> Option<Work> {
+        let peer = self.peers.get(&to)?;
+        if peer.stream.is_reading
+            || !peer.streams(state)
+            || !self.may_be_reachable(now, to)
+            || state.cache.is_emptying()
+        {
+            return None;
+        }
+        peer.next_work(now, self.settings.pages_in_flight_max, state)
+    }
 }

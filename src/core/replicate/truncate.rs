@@ -2,15 +2,13 @@
 
 use std::collections::VecDeque;
 
-use crate::state::{Command, State};
-use crate::{Dot, Duration, Time, VersionVector};
+use crate::state::{Command, ScanCursor, State};
+use crate::{Coverage, Dot, Duration, Feature, Origin, Time, VersionVector};
 
-use super::{Effect, Peer, Replicator, STEPS_MAX};
+use super::{Effect, Replicator, STEPS_MAX};
 
 /// A change log is truncated once more than this many changes can be dropped.
 const TRUNCATE_CHANGES: u64 = 4_096;
-/// A change log of more than this many bytes is truncated even if fewer changes can be dropped.
-const TRUNCATE_BYTES: u64 = 1 << 20;
 /// The most changes that one command truncates, so that clients' writes need not wait long.
 pub(crate) const TRUNCATE_STEP: u64 = 1_024;
 /// The most bytes that one command truncates, approximately.
@@ -44,13 +42,9 @@ impl KeptChanges {
 impl Replicator {
     /// Truncates the changes that all regions have received. If a change log is too large, truncates more.
     pub(super) fn truncate_logs(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
-        // A region that runs anti-entropy will need the changes that follow.
-        let is_comparing = |peer: &Peer| {
-            let requested_at = peer.requested_at;
-            requested_at.is_some_and(|asked| now.since(asked) < self.settings.silence_max)
-        };
-        let is_any_comparing = self.peers.values().any(is_comparing);
-        let bytes_max = self.settings.log_bytes_max * if is_any_comparing { 2 } else { 1 };
+        let factor = if self.is_being_compared(now) { 2 } else { 1 };
+        let bytes_max = self.settings.log_bytes_max.saturating_mul(factor);
+        let reserve = self.settings.log_reserve_bytes.max(bytes_max);
         let kept = self.settings.changes_kept;
         let outdated = self.kept.update(now, kept, &state.coverage.applied);
         for (&origin, log) in &state.logs {
@@ -62,21 +56,22 @@ impl Replicator {
             let before = self.log_ends.insert(origin, applied).unwrap_or(applied);
             let peers = self.peers.values().map(|peer| peer.applied(origin));
             let all_have = peers.fold(applied, u64::min);
-            let is_replaced = self
-                .comparison
-                .as_ref()
-                .is_some_and(|comparison| comparison.replaces_log(origin, applied));
+            let adopted = self.adoptable(state).map(|it| it.applied.get(origin));
+            let is_replaced = adopted > Some(applied);
+            let half = log.start.midpoint(applied);
             let upto = if is_replaced {
                 applied
+            } else if log.bytes > bytes_max.saturating_add(reserve) {
+                all_have.max(half)
             } else if log.bytes > bytes_max {
-                all_have.max(log.start.midpoint(applied))
+                all_have.max(half.min(self.needed_after(now, origin, state)))
             } else {
                 all_have.min(outdated.get(origin))
             };
             let count = upto.saturating_sub(log.start);
             // Truncate in bulk, because each truncation costs a log entry.
             let is_worth_it = count > TRUNCATE_CHANGES
-                || log.bytes > TRUNCATE_BYTES
+                || log.bytes > self.settings.truncate_bytes_min
                 || is_replaced && count > TRUNCATE_STEP;
             if count == 0 || !is_worth_it {
                 continue;
@@ -95,4 +90,32 @@ impl Replicator {
             }
         }
     }
+
+    /// The change after which the regions that are catching up need a log. Without it, they would begin one scan after the other.
+    fn needed_after(&self, now: Time, origin: Origin, state: &State) -> u64 {
+        if !Feature::Streaming.is_in(state.cluster_version) {
+            return u64::MAX;
+        }
+
+        let peers = self.peers.iter();
+        let present = peers.filter(|(region, _)| self.may_be_reachable(now, **region));
+        let needs = present.map(|(_, peer)| peer.provided(origin));
+        needs.min().unwrap_or(u64::MAX)
+    }
+
+    /// The changes that this region has got outside their logs, and is about to adopt.
+    fn adoptable<'a>(&'a self, state: &'a State) -> Option<&'a Coverage> {
+        match &state.scan {
+            Some(scan) if scan.cursor == ScanCursor::End => Some(&scan.target),
+            Some(_) | None => self.legacy.comparison.as_ref()?.adopting(),
+        }
+    }
+}
+
+/// Whether the logs that an adoption makes useless are short. They are first truncated in steps, because one command could take long.
+pub(super) fn may_adopt(target: &Coverage, state: &State) -> bool {
+    state.logs.iter().all(|(origin, log)| {
+        let applied = state.coverage.applied.get(*origin);
+        applied.saturating_sub(log.start) <= TRUNCATE_STEP || target.applied.get(*origin) <= applied
+    })
 }

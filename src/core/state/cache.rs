@@ -91,10 +91,16 @@ impl StateMachine {
     }
 
     /// Applies [`Command::Empty`](super::Command::Empty).
-    pub(super) fn begin_emptying(&mut self, origin: Origin, sender: &Coverage) -> Reply {
+    pub(super) fn begin_emptying(
+        &mut self,
+        origin: Origin,
+        sender: &Coverage,
+        store: &mut impl Store,
+    ) -> Reply {
         if !self.state.is_given_up_by(sender) {
             return Reply::Done;
         }
+        self.set_scan(None, store);
         self.merge_incarnations(&sender.incarnations);
         self.merge_incarnations(&BTreeMap::from([(origin.region, origin.incarnation)]));
         let old = std::mem::take(&mut self.state);

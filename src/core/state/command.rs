@@ -8,6 +8,8 @@ use crate::growth::Page;
 use crate::request::{Denied, Write, Written};
 use crate::{Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector};
 
+use super::ScanBatch;
+
 /// A command of one log entry.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Command {
@@ -41,8 +43,8 @@ pub enum Command {
         /// The keyspace's rules.
         rules: Rules,
     },
-    /// Anti-entropy with another region is complete: this region now has all changes that the other one had when the
-    /// comparison began.
+    /// A scan is complete, or a comparison up to cluster version 8: this region now has all changes that the other one had at its
+    /// beginning.
     Adopt(Coverage),
     /// Every region has these changes and everything written before them, so their tombstones can be collected.
     Collect {
@@ -83,6 +85,22 @@ pub enum Command {
     },
     /// Rows of this partition's parent. Since cluster version 8.
     Import(Box<Page>),
+    /// Like [`Command::Merge`], without the values that an earlier batch has brought. Since cluster version 9.
+    MergeAbridged {
+        /// The changes, with the other records.
+        page: ReplicationBatch,
+        /// The [outlines](Record::outline) of those records. The batch is ignored if this region lacks one of their versions.
+        outlines: Vec<(RecordKey, Record)>,
+        /// The keyspace's rules.
+        rules: Rules,
+    },
+    /// Records for a region that is behind the change log. Since cluster version 9.
+    Scan {
+        /// The records, and their range.
+        batch: Box<ScanBatch>,
+        /// The keyspace's rules.
+        rules: Rules,
+    },
 }
 
 impl Command {
@@ -91,6 +109,17 @@ impl Command {
         matches!(
             self,
             Self::Collect { .. } | Self::Sweep | Self::TruncateLog { .. } | Self::Journal { .. }
+        )
+    }
+
+    /// Whether the command merges records.
+    pub(crate) fn is_merge(&self) -> bool {
+        matches!(
+            self,
+            Self::Merge { .. }
+                | Self::MergeAbridged { .. }
+                | Self::Scan { .. }
+                | Self::Repair { .. }
         )
     }
 
@@ -104,6 +133,13 @@ impl Command {
                     .sum()
             }
             Self::Merge { page, .. } => page.size(),
+            Self::MergeAbridged { page, outlines, .. } => {
+                let outlines = outlines
+                    .iter()
+                    .map(|(key, outline)| key.size() + outline.size());
+                page.size() + outlines.sum::<usize>()
+            }
+            Self::Scan { batch, .. } => size_of_records(&batch.records),
             Self::Repair { records, .. } => size_of_records(records),
             Self::Import(page) => size_of_records(&page.records),
             Self::StartIncarnation { .. }
@@ -119,7 +155,8 @@ impl Command {
     }
 }
 
-fn size_of_records(records: &[(RecordKey, Option<Record>)]) -> usize {
+/// The approximate size of records in memory, in bytes.
+pub(crate) fn size_of_records(records: &[(RecordKey, Option<Record>)]) -> usize {
     let records = records.iter();
     let sizes =
         records.map(|(key, record)| 64 + key.size() + record.as_ref().map_or(0, Record::size));
@@ -177,7 +214,7 @@ pub enum Reply {
         /// The merged records, in a Redis keyspace.
         changed: Vec<RecordKey>,
     },
-    /// A page would leave a gap, or its sender does not know the current incarnations. It was ignored.
+    /// A batch would leave a gap, leaves out what this region lacks, or its sender does not know the current incarnations. It was ignored.
     Ignored,
     /// A [`Command::Repair`] was applied.
     Repaired {
@@ -185,6 +222,13 @@ pub enum Reply {
         records: usize,
         /// The compared records, in a Redis keyspace.
         changed: Vec<RecordKey>,
+    },
+    /// A [`Command::Scan`] was applied.
+    Scanned {
+        /// The changed records, in a Redis keyspace.
+        changed: Vec<RecordKey>,
+        /// Whether the scan goes on at the end of the batch. If not, the batches that follow do not fit.
+        has_reached_end: bool,
     },
     /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).
     AllKeysChanged,

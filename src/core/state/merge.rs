@@ -51,6 +51,13 @@ struct Merged {
     is_live: bool,
 }
 
+/// Why records come outside the order of a change log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrival {
+    Repair,
+    Scan,
+}
+
 /// The merge of a page, or of records from anti-entropy.
 struct Merging<'a> {
     sender: &'a Coverage,
@@ -92,6 +99,7 @@ impl StateMachine {
     pub(super) fn merge_page(
         &mut self,
         page: &ReplicationBatch,
+        outlines: &[(RecordKey, Record)],
         rules: &Rules,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
@@ -113,6 +121,12 @@ impl StateMachine {
                 changed: Vec::new(),
             });
         }
+        for (key, outline) in outlines {
+            if !self.has_merged(key, outline, sender, store)? {
+                return Ok(Reply::Ignored);
+            }
+        }
+
         let mut merging = Merging::new(sender, rules);
         let mut keys = Vec::with_capacity(records.len());
         let passed = self.passed_expiries(records, store)?;
@@ -133,6 +147,14 @@ impl StateMachine {
                 merging.changed.push(key.clone());
             }
         }
+
+        let outlined = outlines.iter().map(|(key, _)| key.clone());
+        keys.extend(outlined.clone());
+        if self.partition.kind() == KeyspaceKind::Redis {
+            // What has arrived early may become visible only now.
+            merging.changed.extend(outlined);
+        }
+
         // Log the page as a whole, because a region that gets these changes from here needs all of it.
         let entry = ChangeLogEntry {
             after: *after,
@@ -150,19 +172,35 @@ impl StateMachine {
         Ok(Reply::Merged { lost, changed })
     }
 
-    /// Merges records that anti-entropy found to differ.
+    /// Whether merging the record of this outline would change nothing.
+    fn has_merged(
+        &self,
+        key: &RecordKey,
+        outline: &Record,
+        sender: &Coverage,
+        store: &impl Read,
+    ) -> Result<bool, StoreError> {
+        let keyspace = self.partition.records();
+        let coverage = &self.state.coverage;
+        let ours = read_record(keyspace, key, store)?;
+        let merged = merge(ours.clone(), Some(outline.clone()), coverage, sender);
+        let merged = without_cleared(keyspace, key, merged, store)?;
+
+        let collect = |record: Option<Record>| record?.collect(coverage);
+        Ok(collect(ours) == collect(merged) || self.is_dropped(key, store)?)
+    }
+
+    /// Merges the records of anti-entropy or of a scan. Returns the contents of [`Reply::Repaired`].
     pub(super) fn merge_records(
         &mut self,
         records: &[(RecordKey, Option<Record>)],
         sender: &Coverage,
         rules: &Rules,
+        arrival: Arrival,
         store: &mut impl Store,
-    ) -> Result<Reply, StoreError> {
+    ) -> Result<(usize, Vec<RecordKey>), StoreError> {
         if self.is_outdated(sender) {
-            return Ok(Reply::Repaired {
-                records: 0,
-                changed: Vec::new(),
-            });
+            return Ok((0, Vec::new()));
         }
         let (mut repaired, mut changed_keys) = (0, Vec::new());
         let mut merging = Merging::new(sender, rules);
@@ -181,7 +219,9 @@ impl StateMachine {
                     let is_applied = applied.covers(dot);
                     let current = sender.incarnations.get(&dot.origin.region);
                     is_known &= is_applied;
-                    may_arrive |= !is_applied && current == Some(&dot.origin.incarnation);
+                    let will_adopt = arrival == Arrival::Scan && sender.applied.covers(dot);
+                    may_arrive |=
+                        !is_applied && (will_adopt || current == Some(&dot.origin.incarnation));
                 });
             }
             if changed && !may_arrive {
@@ -194,10 +234,7 @@ impl StateMachine {
         self.log_for_readers(changed_keys, store);
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
-        Ok(Reply::Repaired {
-            records: repaired,
-            changed: merging.changed,
-        })
+        Ok((repaired, merging.changed))
     }
 
     /// Merges a record, and raises the floor of its key if it must. `is_last` says that no other record of that key follows.
@@ -308,12 +345,20 @@ impl StateMachine {
         Ok(revived)
     }
 
-    /// Anti-entropy is complete: this region has all changes that the other one had when the comparison began.
+    /// Applies [`Command::Adopt`](super::Command::Adopt).
     pub(super) fn adopt(
         &mut self,
         peer: &Coverage,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
+        if self
+            .state
+            .scan
+            .as_ref()
+            .is_some_and(|it| it.target == *peer)
+        {
+            self.set_scan(None, store);
+        }
         if self.is_outdated(peer) {
             return Ok(());
         }
@@ -331,7 +376,7 @@ impl StateMachine {
     }
 
     /// Whether this region knows an incarnation that the sender does not.
-    fn is_outdated(&self, sender: &Coverage) -> bool {
+    pub(super) fn is_outdated(&self, sender: &Coverage) -> bool {
         !sender.knows_incarnations_of(&self.state.coverage)
     }
 
@@ -482,30 +527,26 @@ impl State {
         let span = names::changes(partition, origin, after, last);
         entries(store, ColumnFamily::Logs, &span, visit)?;
         page.after = first_after.unwrap_or(after);
-        let (mut keys, mut sent) = (BTreeSet::new(), BTreeSet::new());
-        bytes = 0;
+
+        let mut keys = BTreeSet::new();
+        let mut outgoing = Outgoing::new(partition, self.cluster_version);
         for (upto, entry_keys) in log_entries {
             for key in entry_keys {
                 if keys.insert(key.clone()) {
-                    bytes += read_to_send(
-                        partition,
-                        self.cluster_version,
-                        key,
-                        &mut sent,
-                        &mut page.records,
-                        store,
-                    )?;
+                    outgoing.read(key, store)?;
                 }
-                if bytes > PAGE_BYTES_MAX {
-                    // Too large for a message, so the other region has to run anti-entropy.
+                if outgoing.bytes > PAGE_BYTES_MAX {
+                    // Too large for a log entry, so the other region needs a scan.
                     return Ok(None);
                 }
             }
             page.upto = upto;
-            if bytes >= bytes_max {
+            if outgoing.bytes >= bytes_max {
                 break;
             }
         }
+
+        page.records = outgoing.records;
         if page.upto == last && self.origin == Some(origin) {
             page.complete_until = Some(self.closed_timestamp);
         }
@@ -513,42 +554,92 @@ impl State {
     }
 }
 
-/// Adds a record to those for another region, in a partition of this cluster version. Returns how many bytes that adds.
+/// Collects records for another region.
 ///
-/// In a Redis keyspace, an element is preceded by the records that it depends on, unless they were `sent`: the floor, the birth of a
-/// collection, and the value that a sum adds to. They may be from changes that have not arrived.
-pub fn read_to_send(
+/// In a Redis keyspace, an element is preceded by the records that it depends on: the floor, the birth of a collection, and the value
+/// that a sum adds to. They may be from changes that have not arrived.
+#[derive(Debug)]
+pub struct Outgoing {
+    /// The records so far.
+    pub records: Vec<(RecordKey, Option<Record>)>,
+    /// Their approximate size.
+    pub bytes: usize,
     partition: PartitionId,
-    cluster_version: u16,
-    key: RecordKey,
-    sent: &mut BTreeSet<RecordKey>,
-    records: &mut Vec<(RecordKey, Option<Record>)>,
-    store: &(impl Read + ?Sized),
-) -> Result<usize, StoreError> {
-    let first = records.len();
-    if partition.kind() == KeyspaceKind::Redis && Feature::Floors.is_in(cluster_version) {
+    has_dependencies: bool,
+    /// The dependencies that need not be added again.
+    sent: BTreeSet<RecordKey>,
+}
+
+impl Outgoing {
+    /// No records yet, of a partition with this cluster version.
+    pub fn new(partition: PartitionId, cluster_version: u16) -> Self {
+        Self {
+            records: Vec::new(),
+            bytes: 0,
+            partition,
+            has_dependencies: partition.kind() == KeyspaceKind::Redis
+                && Feature::Floors.is_in(cluster_version),
+            sent: BTreeSet::new(),
+        }
+    }
+
+    /// Reads a record, and adds it.
+    pub fn read(&mut self, key: RecordKey, store: &(impl Read + ?Sized)) -> Result<(), StoreError> {
+        self.add_dependencies(&key, store)?;
+        let record = read_record(self.partition.records(), &key, store)?;
+        self.push(key, record);
+        Ok(())
+    }
+
+    /// Adds a record that was found under this stored key.
+    pub(super) fn push_stored(
+        &mut self,
+        name: &[u8],
+        record: Record,
+        store: &impl Read,
+    ) -> Result<(), StoreError> {
+        let Some(key) = RecordKey::of_stored(name) else {
+            return Ok(());
+        };
+
+        self.add_dependencies(&key, store)?;
+        let record = without_cleared(self.partition.records(), &key, Some(record), store)?;
+        self.push(key, record);
+        Ok(())
+    }
+
+    fn add_dependencies(
+        &mut self,
+        key: &RecordKey,
+        store: &(impl Read + ?Sized),
+    ) -> Result<(), StoreError> {
+        if !self.has_dependencies {
+            return Ok(());
+        }
+
         let creation = KeyType::of(&key.element).map(KeyType::creation);
         for element in [Element::Floor].into_iter().chain(creation) {
             let other = RecordKey::new(key.key.clone(), element);
-            if other != key && !sent.contains(&other) {
-                let record = read_record(partition.records(), &other, store)?;
-                records.extend(record.map(|record| (other.clone(), Some(record))));
-                sent.insert(other);
+            let is_needed = other != *key && self.sent.insert(other.clone());
+            if is_needed && let Some(record) = read_record(self.partition.records(), &other, store)?
+            {
+                self.push(other, Some(record));
             }
         }
+
+        if matches!(
+            key.element,
+            Element::Value | Element::Floor | Element::Birth(_)
+        ) {
+            self.sent.insert(key.clone());
+        }
+        Ok(())
     }
-    let record = read_record(partition.records(), &key, store)?;
-    if matches!(
-        key.element,
-        Element::Value | Element::Floor | Element::Birth(_)
-    ) {
-        sent.insert(key.clone());
+
+    fn push(&mut self, key: RecordKey, record: Option<Record>) {
+        self.bytes += key.size() + record.as_ref().map_or(0, Record::size);
+        self.records.push((key, record));
     }
-    records.push((key, record));
-    let added = records.iter().skip(first);
-    Ok(added
-        .map(|(key, it)| key.size() + it.as_ref().map_or(0, Record::size))
-        .sum())
 }
 
 /// The names of all records of a partition.

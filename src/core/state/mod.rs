@@ -26,7 +26,9 @@ mod list;
 mod live;
 mod merge;
 mod names;
+pub mod ranges;
 mod read;
+mod scan;
 mod sweep;
 pub mod tables;
 #[cfg(test)]
@@ -58,6 +60,7 @@ use growth::{Journal, RowKey};
 use heads::{Converted, RecordWriter, Recount};
 use key_names::stored_expiry;
 use live::{live_bytes, stored_live_bytes};
+use merge::Arrival;
 use sweep::{SweptMembers, sweep_cost};
 use tables::{Derivations, RowAudit};
 
@@ -65,6 +68,7 @@ pub use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, is_stream
 pub use cache::CacheState;
 pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
+pub(crate) use command::size_of_records;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use edit::Edit;
 pub use estimate::{Size, estimate_size};
@@ -79,11 +83,12 @@ pub use key_view::{
 };
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
-pub use merge::{LeafRecords, PageQuery, leaf_records, read_to_send};
+pub use merge::{LeafRecords, Outgoing, PageQuery, leaf_records};
 pub use read::{
     FieldValue, LiveValue, MembersPage, MembersQuery, Value, counter, element, fields, load_record,
     members, read_record, size, value,
 };
+pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
 
@@ -112,6 +117,9 @@ pub struct State {
     /// The state of a cache. Like [`State::live`], it is stored apart.
     #[serde(skip)]
     pub cache: CacheState,
+    /// The scan that fills this region, if one has begun. It is stored apart, and only the state machine loads it.
+    #[serde(skip)]
+    pub scan: Option<ScanProgress>,
 }
 
 impl State {
@@ -184,6 +192,7 @@ pub struct StateMachine {
     garbage: GarbageIndexes,
     swept: Option<SweptMembers>,
     progress: SweepProgress,
+    written_bytes: u64,
     derivations: Derivations,
     has_transactions: bool,
     journal: Journal,
@@ -204,7 +213,11 @@ impl StateMachine {
         Ok(Self {
             partition,
             partitions: partition.range(partitions).1,
-            state: State::load(partition, store)?,
+            state: State {
+                scan: ScanProgress::load(partition, store)?,
+                ..State::load(partition, store)?
+            },
+            written_bytes: 0,
             digest: load_digest(partition, &(0..DIGEST_LEAVES), store)?,
             changed_leaves: Vec::new(),
             garbage: GarbageIndexes::load(partition, store)?,
@@ -272,6 +285,11 @@ impl StateMachine {
         self.progress
     }
 
+    /// The approximate size of what clients have written since the partition was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
     /// The state, except the records.
     pub fn state(&self) -> &State {
         &self.state
@@ -318,13 +336,26 @@ impl StateMachine {
                 clock,
                 rules,
                 writes,
-            } => Reply::Written(self.apply_writes(*clock, rules, writes, store)?),
-            Command::Merge { page, rules } => self.merge_page(page, rules, store)?,
+            } => {
+                self.written_bytes += command.size_hint() as u64;
+                Reply::Written(self.apply_writes(*clock, rules, writes, store)?)
+            }
+            Command::Merge { page, rules } => self.merge_page(page, &[], rules, store)?,
+            Command::MergeAbridged {
+                page,
+                outlines,
+                rules,
+            } => self.merge_page(page, outlines, rules, store)?,
+            Command::Scan { batch, rules } => self.merge_scan(batch, rules, store)?,
             Command::Repair {
                 records,
                 sender,
                 rules,
-            } => self.merge_records(records, sender, rules, store)?,
+            } => {
+                let (records, changed) =
+                    self.merge_records(records, sender, rules, Arrival::Repair, store)?;
+                Reply::Repaired { records, changed }
+            }
             Command::Adopt(peer) => {
                 let gaps = Gaps::of(self.partition, &self.state);
                 self.adopt(peer, store)?;
@@ -334,7 +365,7 @@ impl StateMachine {
                     Reply::AllKeysChanged
                 }
             }
-            Command::Empty { origin, sender } => self.begin_emptying(*origin, sender),
+            Command::Empty { origin, sender } => self.begin_emptying(*origin, sender, store),
             Command::Collect { .. } if self.state.cache.is_emptying() => Reply::Done,
             Command::Collect { collected, at } => {
                 self.collect(collected, *at);

@@ -22,6 +22,7 @@ const UNFINISHED_TABLE: u8 = b'U';
 const INDEX: u8 = b'X';
 const LOCAL: u8 = b'N';
 const JOURNAL: u8 = b'J';
+const SCAN: u8 = b'Z';
 const COPY_PROGRESS: u8 = b'Y';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
@@ -55,6 +56,11 @@ pub(super) fn live_size(partition: PartitionId) -> Vec<u8> {
 /// The [`CacheState`](super::CacheState).
 pub(super) fn cache(partition: PartitionId) -> Vec<u8> {
     tagged(CACHE, partition)
+}
+
+/// The [`ScanProgress`](super::ScanProgress).
+pub(super) fn scan(partition: PartitionId) -> Vec<u8> {
+    tagged(SCAN, partition)
 }
 
 /// How far this replica has converted its records to [head rows](super::heads). It is not part of a snapshot.
@@ -266,6 +272,7 @@ pub(super) fn all_meta(partition: PartitionId) -> impl Iterator<Item = Span> {
         LOCAL,
         JOURNAL,
         COPY_PROGRESS,
+        SCAN,
         STATE,
     ];
     tags.into_iter()

@@ -43,6 +43,7 @@ impl Leader {
             garbage_at: self.garbage_at,
             earliest_expiry: None,
             sweeps: self.sweeps,
+            written_bytes: 0,
         };
         let mut effects = Vec::new();
         self.replicator.on_state(moment, &local, &mut effects);

@@ -239,7 +239,7 @@ fn collecting_goes_on_after_a_change_was_lost_for_good() {
     cluster.tick(US);
     for id in [EU, AP] {
         let sent = cluster.in_flight.get_mut(&(US, id)).unwrap();
-        sent.retain(|message| matches!(message, RegionMessage::Status(_)));
+        sent.retain(|message| message.status().is_some());
         while cluster.deliver(US, id) {}
     }
     cluster.remove(US);

@@ -12,6 +12,7 @@ mod new_region;
 mod pages;
 mod recorded;
 mod retries;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -19,10 +20,10 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_consensus::Position;
 
-use crate::compare::{DigestRequest, DigestResponse};
 use crate::node::{Query, QueryAnswer, answer};
 use crate::replicate::{
-    Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Settings,
+    DigestRequest, DigestResponse, Effect, LocalState, RegionMessage, ReplicationContext,
+    Replicator, Settings, StreamRead,
 };
 use crate::state::{expired_values, read_record, value};
 use crate::{
@@ -83,6 +84,8 @@ struct Cluster {
     truncated_max: usize,
     /// How often a change log was read without a page as the result.
     unsendable_reads: usize,
+    /// The encoded size of the messages on each link.
+    sent_bytes: BTreeMap<(RegionId, RegionId), usize>,
 }
 
 fn origin(region: RegionId) -> Origin {
@@ -128,6 +131,7 @@ impl Cluster {
             is_send_window_full: false,
             truncated_max: 0,
             unsendable_reads: 0,
+            sent_bytes: BTreeMap::new(),
         };
         for &id in ids {
             cluster.open(id, ids, Memory::default());
@@ -216,9 +220,9 @@ impl Cluster {
             .apply(region.position, command, &mut region.store)
             .unwrap();
         region.machine.save(&mut region.store);
+        region.replicator.on_reply(&reply);
         if let Reply::Repaired { records, .. } = reply {
             self.repaired_records += records;
-            self.region(id).replicator.on_repaired();
         }
         if truncates {
             let truncated = before - self.log_entries(id);
@@ -315,11 +319,12 @@ impl Cluster {
     fn run_effects(&mut self, id: RegionId, effects: Vec<Effect>) {
         let now = self.present(id);
         let mut queue = VecDeque::from(effects);
-        while let Some(effect) = queue.pop_front() {
+        while let Some(effect) = queue.pop_front().or_else(|| self.pull(id)) {
             let mut more = Vec::new();
             match effect {
                 Effect::Send(_, message) if (self.drops)(&message) => {}
                 Effect::Send(to, message) => {
+                    *self.sent_bytes.entry((id, to)).or_default() += crate::codec::size(&message);
                     self.in_flight
                         .entry((id, to))
                         .or_default()
@@ -343,6 +348,14 @@ impl Cluster {
                     let found = self.answer(id, request);
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(found)));
                 }
+                Effect::Summarize(scopes) => {
+                    let region = self.region(id);
+                    let found = answer(PARTITION, 1, Query::Summaries(scopes), &region.store);
+                    let QueryAnswer::Summaries(found) = found else {
+                        panic!("{found:?}");
+                    };
+                    region.replicator.on_summaries(now.time, found, &mut more);
+                }
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let region = self.region(id);
@@ -361,6 +374,27 @@ impl Cluster {
             }
             queue.extend(more);
         }
+    }
+
+    /// Reads the next message of any stream, as a link without a limit would.
+    fn pull(&mut self, id: RegionId) -> Option<Effect> {
+        let now = Time(self.now);
+        let region = self.regions.get_mut(&id)?;
+        let others: Vec<RegionId> = region.replicator.regions().copied().collect();
+        let mut effects = Vec::new();
+        others.into_iter().find_map(|to| {
+            let query = region
+                .replicator
+                .pull(now, to, usize::MAX, region.machine.state())?;
+            let found = answer(PARTITION, 1, Query::Stream(query), &region.store);
+            let QueryAnswer::Stream(read) = found else {
+                panic!("{found:?}");
+            };
+
+            self.unsendable_reads += usize::from(matches!(read, StreamRead::Unsendable(_)));
+            region.replicator.on_read(now, to, read, &mut effects);
+            effects.pop()
+        })
     }
 
     fn answer(&mut self, id: RegionId, request: DigestRequest) -> DigestResponse {
@@ -382,6 +416,7 @@ impl Cluster {
             garbage_at: region.machine.garbage_at(),
             earliest_expiry: region.machine.earliest_expiry(),
             sweeps: region.machine.sweep_progress(),
+            written_bytes: region.machine.written_bytes(),
         };
         region.replicator.on_state(now, &local, &mut effects);
         self.run_effects(id, effects);

@@ -193,11 +193,8 @@ async fn earlier_release_that_refuses_the_direction_is_waited_for() {
 
 async fn open_lanes(connection: &Connection) -> Vec<quinn::SendStream> {
     let mut streams = Vec::new();
-    // Earlier releases have no lane for published messages.
-    for lane in Lane::ALL
-        .into_iter()
-        .filter(|lane| *lane != Lane::Published)
-    {
+    // Earlier releases have fewer lanes.
+    for lane in Lane::ALL.into_iter().filter(|lane| lane.is_open_at(1)) {
         let mut stream = connection.open_uni().await.unwrap();
         stream.write_all(&[lane as u8]).await.unwrap();
         streams.push(stream);

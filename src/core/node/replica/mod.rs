@@ -592,6 +592,7 @@ impl Replica {
         if !self.region_waits.is_empty() {
             self.check_region_waits(step);
         }
+        self.offer_to_links(step);
         self.drop_needless_snapshot(step);
         self.evaluate(step);
         let Some(raft) = &mut self.raft else {
@@ -762,13 +763,8 @@ impl Replica {
     pub(super) fn must_wait(&self, command: &Command) -> bool {
         let is_overfull = self.evictions.must_merges_wait(self.applied.state.live);
         (self.evaluations.must_merges_wait() || is_overfull)
-            && matches!(
-                command,
-                Command::Merge { .. }
-                    | Command::Repair { .. }
-                    | Command::Raise { .. }
-                    | Command::Empty { .. }
-            )
+            && (command.is_merge()
+                || matches!(command, Command::Raise { .. } | Command::Empty { .. }))
     }
 
     /// Answers the reads that ReadIndex has confirmed.
@@ -870,6 +866,9 @@ impl Replica {
     pub(super) fn maintain(&mut self, step: &mut StepContext<'_>) {
         if self.leader().is_some() {
             self.leaderless_since = step.clocks.time;
+        }
+        if let Some(replicator) = &mut self.replicator {
+            replicator.on_links(|region| step.services.links.state(region));
         }
         self.advance(step);
         self.leave(step);

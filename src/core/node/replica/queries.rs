@@ -12,6 +12,7 @@ use crate::{PageQuery, PartitionId, RegionId, Wall};
 #[derive(Debug)]
 pub(super) enum QueryPurpose {
     Client(Box<Pending>),
+    Stream(RegionId),
     SendPage(RegionId, PageQuery),
     AnswerRegion(RegionId),
     Compare,
@@ -35,11 +36,18 @@ impl Queries {
         }
     }
 
-    pub(super) fn send(&mut self, purpose: QueryPurpose, query: Query, step: &mut StepContext<'_>) {
+    /// Returns the number of the query.
+    pub(super) fn send(
+        &mut self,
+        purpose: QueryPurpose,
+        query: Query,
+        step: &mut StepContext<'_>,
+    ) -> u64 {
         let number = step.services.next_number();
         self.purposes.insert(number, purpose);
         let query = Output::Query(number, self.partition, query);
         step.services.outputs.push(query);
+        number
     }
 
     pub(super) fn on_answer(&mut self, number: u64) -> Option<QueryPurpose> {

@@ -134,6 +134,7 @@ impl Writes {
                 | Reply::Merged { .. }
                 | Reply::Ignored
                 | Reply::Repaired { .. }
+                | Reply::Scanned { .. }
                 | Reply::AllKeysChanged
                 | Reply::Done => applied.replaced.extend(writes.into_iter().flatten()),
             }

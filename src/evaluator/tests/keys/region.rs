@@ -224,18 +224,12 @@ impl Region {
 
     /// Takes over another region's copy of a record, or its absence.
     pub(crate) fn repair_record(&mut self, other: &Self, key: RecordKey) -> Reply {
-        let (state, mut records) = (other.machine.state(), Vec::new());
-        sterna_core::state::read_to_send(
-            self.partition,
-            state.cluster_version,
-            key,
-            &mut [].into(),
-            &mut records,
-            &other.records(),
-        )
-        .unwrap();
+        let state = other.machine.state();
+        let mut outgoing = sterna_core::state::Outgoing::new(self.partition, state.cluster_version);
+        outgoing.read(key, &other.records()).unwrap();
+
         self.apply(&Command::Repair {
-            records,
+            records: outgoing.records,
             sender: state.coverage.clone(),
             rules: RULES,
         })

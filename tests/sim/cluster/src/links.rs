@@ -48,13 +48,17 @@ impl Lane {
             | Message::Forward(_)
             | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
+            Message::Link(_) if message.is_feedback() => Self::Status,
+            Message::Link(_) => Self::Changes,
             Message::Region { message, .. } => match **message {
-                RegionMessage::Status(_) if Feature::Streaming.is_in(cluster_version) => {
+                RegionMessage::StreamStatus(..) if Feature::Streaming.is_in(cluster_version) => {
                     Self::Status
                 }
-                RegionMessage::Status(_) | RegionMessage::Page(_) | RegionMessage::Truncated(_) => {
-                    Self::Changes
-                }
+                RegionMessage::StreamStatus(..)
+                | RegionMessage::Stream(_)
+                | RegionMessage::Status(_)
+                | RegionMessage::Page(_)
+                | RegionMessage::Truncated(_) => Self::Changes,
                 RegionMessage::DigestRequest(_) | RegionMessage::DigestResponse(_) => Self::Bulk,
                 RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {
                     Self::Requests

@@ -211,7 +211,7 @@ const RULES: &[Rule] = &[
     rule(
         "8: a record travels with its floor and birth",
         "core/state/merge.rs",
-        "other != key && !sent.contains(&other)",
+        "other != *key && self.sent.insert(other.clone())",
         "false",
     ),
     rule(
@@ -301,8 +301,8 @@ const RULES: &[Rule] = &[
     rule(
         "tables: merges ignore the items of dropped tables",
         "core/state/merge.rs",
-        "self.is_dropped(key, store)?",
-        "false",
+        "if self.is_dropped(key, store)?",
+        "if false",
     ),
     rule(
         "tables: leaders repair definitions",

@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 
 use fastrand::Rng;
 use sterna_consensus::Position;
-use sterna_core::compare::{DigestData, DigestRequest, DigestResponse};
-use sterna_core::node::encode;
+use sterna_core::node::{Query, QueryAnswer, answer, encode};
 use sterna_core::replicate::{
-    Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Settings,
+    DigestData, DigestRequest, DigestResponse, Effect, LinkLoad, LinkState, LocalState,
+    RegionMessage, ReplicationContext, Replicator, Settings,
 };
 use sterna_core::state::{
-    HEAD_BYTES_MAX, Records, expired_values, leaf_records, read_record, read_to_send,
+    HEAD_BYTES_MAX, Outgoing, Records, expired_values, leaf_records, read_record,
 };
 use sterna_core::{
     ColumnFamily, Command, Duration, KeyspaceId, Memory, Origin, PartitionId, Read, Record,
@@ -56,6 +56,8 @@ pub(crate) struct Network {
     pub(crate) cuts: BTreeSet<(RegionId, RegionId)>,
     /// Whether messages are lost and repeated.
     pub(crate) is_lossy: bool,
+    /// If not, streams and scans must bring everything. Anti-entropy would otherwise hide what they miss.
+    pub(crate) may_need_repairs: bool,
     settings: Settings,
     output: Output,
 }
@@ -64,6 +66,8 @@ pub(crate) struct Network {
 pub(crate) fn settings() -> Settings {
     Settings {
         log_bytes_max: 600,
+        log_reserve_bytes: 0,
+        outline_bytes_min: 0,
         page_bytes_max: 60,
         pages_in_flight_max: 3,
         compare_every: Duration::from_secs(3),
@@ -98,6 +102,7 @@ impl Network {
             messages: Vec::new(),
             cuts: BTreeSet::new(),
             is_lossy: true,
+            may_need_repairs: true,
             settings,
             output,
         };
@@ -225,10 +230,14 @@ impl Network {
         let reply = region.machine.apply(at, &command, &mut region.store);
         let reply = reply.map_err(text)?;
         region.machine.save(&mut region.store);
-        if let Reply::Repaired { .. } = reply {
-            region.replicator.on_repaired();
-        }
+        region.replicator.on_reply(&reply);
         self.trace(|| format!("{} applies {command:?}: {reply:?}", id.0));
+        if !self.may_need_repairs && has_repaired(&command, &reply) {
+            return Err(format!(
+                "{} had the changes, but not their records: {command:?}",
+                id.0
+            ));
+        }
         self.record(id, at, &command)?;
         self.tick(id)?;
         Ok(Some(reply))
@@ -252,7 +261,20 @@ impl Network {
         self.carry_out(id, effects)
     }
 
+    /// Carries out effects, and then lets the links pull what they can.
     fn carry_out(&mut self, id: RegionId, effects: Vec<Effect>) -> SimResult {
+        self.run_effects(id, effects)?;
+
+        let now = Time(self.now);
+        for to in self.ids() {
+            while let Some(effects) = self.region(id)?.pull(now, to)? {
+                self.run_effects(id, effects)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn run_effects(&mut self, id: RegionId, effects: Vec<Effect>) -> SimResult {
         let now = self.time_at(id)?;
         let mut todo = VecDeque::from(effects);
         while let Some(effect) = todo.pop_front() {
@@ -282,6 +304,15 @@ impl Network {
                 Effect::ReadAnswer(to, request) => {
                     let answer = self.region(id)?.answer(request)?;
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(answer)));
+                }
+                Effect::Summarize(scopes) => {
+                    let region = self.region(id)?;
+                    let found =
+                        answer(region.partition, 1, Query::Summaries(scopes), &region.store);
+                    let QueryAnswer::Summaries(found) = found else {
+                        return Err(format!("{found:?}"));
+                    };
+                    region.replicator.on_summaries(now.time, found, &mut more);
                 }
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
@@ -369,6 +400,24 @@ impl Network {
     }
 }
 
+/// Whether anti-entropy has found a record that should have been there. Two forms of one clear may differ without that.
+fn has_repaired(command: &Command, reply: &Reply) -> bool {
+    let (
+        Command::Repair { records, .. },
+        Reply::Repaired {
+            records: repaired, ..
+        },
+    ) = (command, reply)
+    else {
+        return false;
+    };
+
+    let clears = records
+        .iter()
+        .filter(|(_, it)| matches!(it, Some(Record::Clear(_))));
+    *repaired > clears.count()
+}
+
 /// An error as the reason why a run failed.
 pub(crate) fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -396,6 +445,7 @@ fn local(machine: &StateMachine) -> LocalState<'_> {
         garbage_at: machine.garbage_at(),
         earliest_expiry: machine.earliest_expiry(),
         sweeps: machine.sweep_progress(),
+        written_bytes: machine.written_bytes(),
     }
 }
 
@@ -439,8 +489,36 @@ impl Region {
     }
 
     fn on_state(&mut self, now: ReplicationContext, effects: &mut Vec<Effect>) {
+        // The links change every few seconds, so that scans switch their sources, and detours come and go.
+        self.replicator.on_links(|to| {
+            let mut rng =
+                Rng::with_seed(now.time.0 >> 22 ^ u64::from(self.id.0 << 24 | to.0 << 16));
+            let loads = [LinkLoad::Spare, LinkLoad::Full(rng.u64(..100))];
+            LinkState {
+                round_trip: Some(Duration::from_millis(rng.u64(..300))),
+                load: rng.choice(loads).unwrap_or_default(),
+            }
+        });
         self.replicator
             .on_state(now, &local(&self.machine), effects);
+    }
+
+    /// Reads the next message for a region, if there is one.
+    fn pull(&mut self, now: Time, to: RegionId) -> SimResult<Option<Vec<Effect>>> {
+        let Some(query) = self
+            .replicator
+            .pull(now, to, usize::MAX, self.machine.state())
+        else {
+            return Ok(None);
+        };
+        let found = answer(self.partition, 1, Query::Stream(query), &self.store);
+        let QueryAnswer::Stream(read) = found else {
+            return Err(format!("{found:?}"));
+        };
+
+        let mut effects = Vec::new();
+        self.replicator.on_read(now, to, read, &mut effects);
+        Ok(Some(effects))
     }
 
     fn answer(&self, request: DigestRequest) -> SimResult<DigestResponse> {
@@ -457,13 +535,12 @@ impl Region {
                 DigestData::Leaves(records.map_err(text)?)
             }
             DigestRequest::Records(keys) => {
-                let (mut records, mut sent) = (Vec::new(), BTreeSet::new());
-                let version = self.machine.state().cluster_version;
+                let mut outgoing =
+                    Outgoing::new(self.partition, self.machine.state().cluster_version);
                 for key in keys.iter().cloned() {
-                    read_to_send(self.partition, version, key, &mut sent, &mut records, store)
-                        .map_err(text)?;
+                    outgoing.read(key, store).map_err(text)?;
                 }
-                DigestData::Records(records)
+                DigestData::Records(outgoing.records)
             }
         };
         Ok(DigestResponse {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use sterna_core::replicate::Settings;
 use sterna_core::state::{counter, element, value};
 use sterna_core::{
     CLUSTER_VERSION, Command, Deletion, Dot, Element, IdempotencyKey, KeyChange, Memory,
@@ -66,7 +67,17 @@ impl Simulation {
         let mut rng = Rng::with_seed(seed);
         let count = rng.u32(2..=4);
         let may_lose_majority = rng.u8(0..4) == 0;
-        let mut network = Network::new(rng, PARTITION, count, settings(), output)?;
+
+        // Short logs lead to scans.
+        let log_bytes_max = if rng.bool() { rng.u64(..600) } else { 1 << 20 };
+        let settings = Settings {
+            log_bytes_max,
+            truncate_bytes_min: log_bytes_max,
+            ..settings()
+        };
+
+        let mut network = Network::new(rng, PARTITION, count, settings, output)?;
+        network.may_need_repairs = may_lose_majority || seed % 2 == 0;
         for region in &mut network.regions {
             region.skew = network.rng.i64(-200_000..=200_000);
             if seed % 2 == 1 {

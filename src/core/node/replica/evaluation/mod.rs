@@ -562,7 +562,10 @@ impl Evaluations {
         state: &State,
         step: &mut StepContext<'_>,
     ) {
-        if let Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } = reply {
+        if let Reply::Merged { changed, .. }
+        | Reply::Repaired { changed, .. }
+        | Reply::Scanned { changed, .. } = reply
+        {
             self.on_changed(changed, step);
         } else if *reply == Reply::AllKeysChanged {
             self.changed = None;

@@ -3,6 +3,7 @@
 
 pub(super) mod change_times;
 pub(super) mod readiness;
+mod streams;
 pub(super) mod waits;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use crate::node::services::StepContext;
 use crate::replicate::{Completeness, Effect, RegionMessage, ReplicationContext, Replicator};
 use crate::request::{Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply, State};
-use crate::{NodeId, RegionId, Time, Timestamp, VersionVector};
+use crate::{Feature, NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
 use super::queries::QueryPurpose;
@@ -138,6 +139,7 @@ impl Replica {
         let Some(replicator) = &mut self.replicator else {
             return;
         };
+        replicator.on_reply(reply);
         match reply {
             Reply::Merged { lost, .. } => {
                 for (winner, count) in lost {
@@ -145,14 +147,16 @@ impl Replica {
                 }
             }
             Reply::Repaired { records, .. } => {
-                replicator.on_repaired();
                 if let Some(region) = replicator.comparing_with() {
                     let region = step.services.view.regions.entry(region).or_default();
                     region.repaired += *records as u64;
                 }
             }
-            Reply::Ignored => replicator.on_merge_dropped(),
-            Reply::Written(_) | Reply::AllKeysChanged | Reply::Done => {}
+            Reply::Ignored
+            | Reply::Scanned { .. }
+            | Reply::Written(_)
+            | Reply::AllKeysChanged
+            | Reply::Done => {}
         }
     }
 
@@ -189,8 +193,11 @@ impl Replica {
         };
         // A follower here may have forwarded the message.
         let replicas = step.layout().replicas(self.partition, region);
-        if replicas.contains(&from) && self.region_leaders.insert(region, from) != Some(from) {
-            replicator.on_new_leader(region);
+        // What a leader has queued still arrives after its successor's first status.
+        let is_from_leader =
+            replicas.contains(&from) && !matches!(message, RegionMessage::Stream(_));
+        if is_from_leader && self.region_leaders.insert(region, from) != Some(from) {
+            replicator.on_new_path(region);
         }
         match message {
             RegionMessage::IdleRequest { id, tokens } => {
@@ -202,17 +209,24 @@ impl Replica {
                 return self.evictions.on_response(region, id, &idle_ms);
             }
             RegionMessage::Status(_)
+            | RegionMessage::StreamStatus(..)
+            | RegionMessage::Stream(_)
             | RegionMessage::Page(_)
             | RegionMessage::Truncated(_)
             | RegionMessage::DigestRequest(_)
             | RegionMessage::DigestResponse(_) => {}
         }
         let moment = moment(step);
-        if let (RegionMessage::Page(page), Some(delay)) = (&message, replicator.delay(region)) {
+        if let (Some(page), Some(delay)) = (message.page(), replicator.delay(region)) {
             let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
             self.change_times
                 .on_arrived(moment.time, page, delay, state, stages);
         }
+        if let RegionMessage::Page(page) = &message {
+            let total = step.services.links.total(region, self.partition.keyspace);
+            total.received_bytes += page.size() as u64;
+        }
+
         let mut effects = Vec::new();
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
         self.run_effects(effects, step);
@@ -222,16 +236,21 @@ impl Replica {
         for effect in effects {
             match effect {
                 Effect::Send(region, message) => self.send_to_region(region, message, step),
-                Effect::Propose(merge @ Command::Merge { .. }) => {
+                Effect::Propose(
+                    merge @ (Command::Merge { .. }
+                    | Command::MergeAbridged { .. }
+                    | Command::Scan { .. }),
+                ) => {
                     if !step.services.merges.push(self.partition, merge)
                         && let Some(replicator) = &mut self.replicator
                     {
                         replicator.on_merge_dropped();
                     }
                 }
-                // These commands may have to wait for an evaluation round.
+                // Repairs take turns with merges, and both commands may have to wait for an evaluation round.
                 Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
-                    if self.partition.is_evaluated() =>
+                    if self.partition.is_evaluated()
+                        || Feature::Streaming.is_in(self.applied.state.cluster_version) =>
                 {
                     if !step.services.merges.push(self.partition, repair)
                         && let Some(replicator) = &mut self.replicator
@@ -254,6 +273,10 @@ impl Replica {
                     let query = Query::Compare(request);
                     self.queries.send(QueryPurpose::Compare, query, step);
                 }
+                Effect::Summarize(scopes) => {
+                    self.queries
+                        .send(QueryPurpose::Compare, Query::Summaries(scopes), step);
+                }
                 Effect::GivenUp(region) => step.report(Report::GivenUp(self.partition, region)),
                 Effect::ReadExpired(query) => {
                     let query = Query::Expired(query);
@@ -271,10 +294,18 @@ impl Replica {
     ) {
         if let RegionMessage::Page(page) = &message {
             step.services.unacknowledged += page.size();
+            let total = step.services.links.total(region, self.partition.keyspace);
+            total.sent_bytes += page.size() as u64;
+        }
+        if let Some(page) = message.page() {
             let stages = &mut step.services.view.stages;
             self.change_times
                 .on_sent(step.clocks.time, region, page, stages);
         }
+        if let RegionMessage::Stream(message) = message {
+            return self.push_to_link(region, message, step);
+        }
+
         let layout = step.layout();
         let replicas = layout.replicas(self.partition, region);
         let wrap = |message| Message::Region {
@@ -284,7 +315,7 @@ impl Replica {
         };
         if let Some(&leader) = self.region_leaders.get(&region) {
             step.send(leader, wrap(message));
-        } else if matches!(message, RegionMessage::Status(_)) {
+        } else if message.status().is_some() {
             // A leader learns who leads here only from a message that nobody has forwarded. Then it answers at once.
             for &to in replicas {
                 step.send(to, wrap(message.clone()));
@@ -317,7 +348,7 @@ impl Replica {
         if let Some((before, position)) = before.zip(proposed).filter(|_| command.is_cleanup()) {
             self.evaluations.on_cleanup_proposed(before, position);
         }
-        if proposed.is_some() && matches!(command, Command::Merge { .. } | Command::Repair { .. }) {
+        if proposed.is_some() && command.is_merge() {
             self.evaluations.on_merge_proposed();
         }
         if proposed.is_none()
@@ -346,6 +377,12 @@ impl Replica {
             (QueryPurpose::Client(pending), _, _) => {
                 pending.fail(Unavailable::Damaged, &mut step.services.outputs);
             }
+            (QueryPurpose::Stream(region), QueryAnswer::Stream(read), Some(replicator)) => {
+                replicator.on_read(step.clocks.time, region, read, &mut effects);
+            }
+            (QueryPurpose::Compare, QueryAnswer::Summaries(summaries), Some(replicator)) => {
+                replicator.on_summaries(step.clocks.time, summaries, &mut effects);
+            }
             (QueryPurpose::SendPage(region, query), QueryAnswer::Page(page), Some(replicator)) => {
                 let moment = moment(step);
                 replicator.on_page(moment, region, query, page, state, &mut effects);
@@ -369,7 +406,8 @@ impl Replica {
             (QueryPurpose::Candidates, _, _) => self.evictions.on_page_failed(step.clocks.time),
             // The replica no longer leads, or its data is damaged.
             (
-                QueryPurpose::SendPage(..)
+                QueryPurpose::Stream(_)
+                | QueryPurpose::SendPage(..)
                 | QueryPurpose::AnswerRegion(_)
                 | QueryPurpose::Compare
                 | QueryPurpose::Expired,
@@ -403,7 +441,7 @@ impl Replica {
         if let Some(replicator) = &mut self.replicator
             && self.region_waits.has_outgoing()
         {
-            replicator.end_catch_up_delay();
+            replicator.on_client_waiting(step.clocks.time);
         }
         let (replicator, outputs) = (self.replicator.as_ref(), &mut step.services.outputs);
         self.region_waits

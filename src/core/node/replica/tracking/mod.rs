@@ -40,7 +40,9 @@ impl Replica {
             return;
         };
         let changed = match reply {
-            Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } => {
+            Reply::Merged { changed, .. }
+            | Reply::Repaired { changed, .. }
+            | Reply::Scanned { changed, .. } => {
                 Changed::of(changed.iter().map(|record| &record.key), None)
             }
             Reply::AllKeysChanged => Changed::All,

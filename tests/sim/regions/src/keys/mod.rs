@@ -69,10 +69,16 @@ fn run_life(seed: u64, output: Output) -> SimResult {
         .choice([Eviction::AllKeys, Eviction::Volatile])
         .filter(|_| is_cache);
     let may_forget = eviction == Some(Eviction::AllKeys) && plan != Plan::Serial && rng.bool();
+    // Short logs lead to scans, and to new full backups.
+    let log_bytes_max = if rng.u8(0..3) == 0 {
+        rng.u64(..300)
+    } else {
+        1 << 20
+    };
     let settings = Settings {
         garbage_bytes_max: may_forget.then(|| rng.u64(..2_000)),
-        // Short logs lead to anti-entropy, and to new full backups.
-        log_bytes_max: if rng.u8(0..3) == 0 { 300 } else { 1 << 20 },
+        log_bytes_max,
+        truncate_bytes_min: log_bytes_max,
         ..settings()
     };
     let mut commands = Commands::new(&mut rng);

@@ -350,7 +350,9 @@ impl Regions {
             }
         }
         match reply {
-            Reply::Merged { changed, .. } | Reply::Repaired { changed, .. } => {
+            Reply::Merged { changed, .. }
+            | Reply::Repaired { changed, .. }
+            | Reply::Scanned { changed, .. } => {
                 if let Some(known) = &mut self.leader(id)?.changed {
                     known.extend(changed);
                 }

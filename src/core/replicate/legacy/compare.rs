@@ -1,4 +1,4 @@
-//! Anti-entropy: finds the records that differ from another region's copy, and repairs them.
+//! Anti-entropy up to cluster version 8: finds the records that differ from another region's copy, and repairs them.
 //!
 //! The leader of one region *pulls* from another. It compares the digest trees level by level, then the hashes of the records in
 //! the leaves that differ. It fetches the records that differ, and merges them through its own Raft log. At the end it has
@@ -11,16 +11,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{DIGEST_FANOUT, DIGEST_LEVELS, DigestNode};
-use crate::replicate::{Effect, RegionMessage, TRUNCATE_STEP};
-use crate::state::{ChangeLog, Command, LeafRecords, Rules, State};
-use crate::{Coverage, Duration, Origin, Record, RecordKey, RegionId, Time, Token};
+use crate::replicate::truncate::may_adopt;
+use crate::replicate::{Effect, RegionMessage};
+use crate::state::{Command, LeafRecords, Rules, State};
+use crate::{Coverage, Record, RecordKey, RegionId, Time, Token};
 
 /// A request with this many bytes of keys gets no further ones.
 const REQUEST_BYTES: usize = 256 << 10;
-/// A request without an answer is repeated after this time.
-const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// The comparison is given up after this many repetitions.
-const RETRIES_MAX: u32 = 5;
 
 /// A request about a partition's records.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -56,32 +53,32 @@ pub enum DigestData {
     Children(Vec<Vec<u128>>),
     /// The keys and hashes of records.
     Leaves(LeafRecords),
-    /// Records, after those that they [need](crate::state::read_to_send). `None` for one that does not exist.
+    /// Records, after those that they [need](crate::state::Outgoing). `None` for one that does not exist.
     Records(Vec<(RecordKey, Option<Record>)>),
 }
 
 /// A running comparison with one region.
 #[derive(Debug)]
 pub(crate) struct Comparison {
-    peer: RegionId,
+    pub(super) peer: RegionId,
     rules: Rules,
     /// What the other region knew when the comparison began.
     peer_coverage: Option<Coverage>,
     /// Requests to send later.
     todo: Vec<DigestRequest>,
     /// The outstanding request. `None` while a repair is on its way through the Raft log.
-    request: Option<DigestRequest>,
+    pub(super) request: Option<DigestRequest>,
     /// The last repair has been applied. Requests wait for that, so that clients' writes do not queue behind many repairs.
-    is_repaired: bool,
-    theirs: Option<DigestData>,
+    pub(super) is_repaired: bool,
+    pub(super) theirs: Option<DigestData>,
     ours: Option<DigestData>,
-    sent_at: Time,
-    retries: u32,
-    stage: Stage,
+    pub(super) sent_at: Time,
+    pub(super) retries: u32,
+    pub(super) stage: Stage,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Stage {
+pub(super) enum Stage {
     Comparing,
     /// This region has everything that the other one had at the beginning, and can adopt its version vector.
     Adopting,
@@ -126,45 +123,17 @@ impl Comparison {
         self.is_repaired = true;
     }
 
-    pub(crate) fn on_tick(&mut self, now: Time, effects: &mut Vec<Effect>) {
-        let Some(request) = &self.request else {
-            if self.is_repaired && self.stage == Stage::Comparing {
-                self.ask_next(now, effects);
-            }
-            return;
-        };
-        if now.since(self.sent_at) < RETRY_AFTER {
-            return;
-        }
-        self.sent_at = now;
-        self.retries += 1;
-        if self.retries > RETRIES_MAX {
-            self.stage = Stage::Done;
-        }
-        if self.theirs.is_none() {
-            let message = RegionMessage::DigestRequest(request.clone());
-            effects.push(Effect::Send(self.peer, message));
+    /// The changes that this region is about to adopt.
+    pub(crate) fn adopting(&self) -> Option<&Coverage> {
+        match self.stage {
+            Stage::Adopting => self.peer_coverage.as_ref(),
+            Stage::Comparing | Stage::Done => None,
         }
     }
 
-    /// Whether this region will skip changes of an origin, so that its change log up to `applied` is useless.
-    pub(crate) fn replaces_log(&self, origin: Origin, applied: u64) -> bool {
-        let peer = self
-            .peer_coverage
-            .as_ref()
-            .filter(|_| self.stage == Stage::Adopting);
-        peer.is_some_and(|peer| peer.applied.get(origin) > applied)
-    }
-
-    /// Finishes by adopting the other region's version vector. The change logs that this makes obsolete are first truncated in steps,
-    /// because a single command could take long.
+    /// Finishes by adopting the other region's version vector.
     pub(crate) fn adopt(&mut self, state: &State, effects: &mut Vec<Effect>) {
-        let is_truncated = |(origin, log): (&Origin, &ChangeLog)| {
-            let applied = state.coverage.applied.get(*origin);
-            applied.saturating_sub(log.start) <= TRUNCATE_STEP
-                || !self.replaces_log(*origin, applied)
-        };
-        if self.stage == Stage::Adopting && state.logs.iter().all(is_truncated) {
+        if self.adopting().is_some_and(|peer| may_adopt(peer, state)) {
             self.stage = Stage::Done;
             let peer = self.peer_coverage.take();
             effects.extend(peer.map(|peer| Effect::Propose(Command::Adopt(peer))));
@@ -229,7 +198,7 @@ impl Comparison {
         }
     }
 
-    fn ask_next(&mut self, now: Time, effects: &mut Vec<Effect>) {
+    pub(super) fn ask_next(&mut self, now: Time, effects: &mut Vec<Effect>) {
         if self.stage != Stage::Comparing {
             return;
         }

@@ -1,0 +1,161 @@
+//! The sender for one node of another region: a queue for each keyspace, and the partitions that have something for it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::replicate::{StreamItem, StreamMessage};
+use crate::{Duration, KeyspaceId, PartitionId, Time};
+
+use super::segment::Segment;
+use super::window::Window;
+use super::{LinkMessage, Receipt};
+
+/// The limits of a segment, and of a batch. Between them, it is an eighth of the window.
+const SEGMENT_BYTES_MIN: usize = 8 << 10;
+const SEGMENT_BYTES_MAX: usize = 256 << 10;
+/// The most batches of a keyspace that are read at once. Each may turn out to have a large value.
+const READS_MAX: usize = 16;
+/// The most messages in the queue of a keyspace. Only those that are not pulled can reach this.
+const QUEUED_MAX: usize = 4_096;
+/// A sender that waits for a receipt asks for one after this time, because that or the request may have been lost.
+const PROBE_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(super) struct Sender {
+    pub(super) window: Window,
+    /// Only the keyspaces that have work.
+    flows: BTreeMap<KeyspaceId, Flow>,
+    /// The keyspaces that the node cannot merge fast enough.
+    paused: BTreeSet<KeyspaceId>,
+    sent_at: Time,
+    /// What a cap lets the node send at once.
+    pub(super) burst_bytes: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Flow {
+    /// The partitions that have something to read, in the order of their turns.
+    ready: VecDeque<PartitionId>,
+    ready_set: BTreeSet<PartitionId>,
+    /// The queries that are being answered, with the bytes that they are expected to bring.
+    reads: BTreeMap<u64, usize>,
+    /// What is read, with its size.
+    queue: VecDeque<(Segment, usize)>,
+    queued_bytes: usize,
+    /// When this flow last had a turn, counted in segments of the link.
+    served: u64,
+}
+
+impl Sender {
+    pub(super) fn segment_bytes(&self) -> usize {
+        let bytes = (self.window.bytes() / 8).min(self.burst_bytes.unwrap_or(u64::MAX) / 4);
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+    }
+
+    pub(super) fn offer(&mut self, partition: PartitionId) {
+        let flow = self.flows.entry(partition.keyspace).or_default();
+        if flow.ready_set.insert(partition) {
+            flow.ready.push_back(partition);
+        }
+    }
+
+    /// Lets partitions read until each keyspace has two segments at hand. `read` gets the size of a batch, and returns the number of its
+    /// query and the bytes that wait in the partition.
+    pub(super) fn pull(
+        &mut self,
+        mut read: impl FnMut(PartitionId, usize) -> Option<(u64, usize)>,
+    ) {
+        let bytes_max = self.segment_bytes();
+        for flow in self.flows.values_mut() {
+            while flow.reads.len() < READS_MAX
+                && flow.queued_bytes + flow.reads.values().sum::<usize>() < 2 * bytes_max
+                && let Some(partition) = flow.ready.pop_front()
+            {
+                flow.ready_set.remove(&partition);
+                if let Some((query, waiting)) = read(partition, bytes_max) {
+                    flow.reads.insert(query, waiting.min(bytes_max));
+                }
+            }
+        }
+
+        self.flows
+            .retain(|_, flow| !flow.reads.is_empty() || !flow.queue.is_empty());
+    }
+
+    pub(super) fn on_answered(&mut self, keyspace: KeyspaceId, query: u64) {
+        if let Some(flow) = self.flows.get_mut(&keyspace) {
+            flow.reads.remove(&query);
+        }
+    }
+
+    pub(super) fn push(&mut self, partition: PartitionId, message: StreamMessage) {
+        let whole_bytes_max = 2 * self.segment_bytes();
+        let flow = self.flows.entry(partition.keyspace).or_default();
+
+        // A message that still waits here will show a loss as well as a probe.
+        let is_needless = matches!(message.item, StreamItem::Probe)
+            && flow.queue.iter().any(|(it, _)| it.partition == partition);
+        if is_needless || flow.queue.len() >= QUEUED_MAX {
+            return;
+        }
+
+        let (segment, size) = Segment::new(partition, message, whole_bytes_max);
+        flow.queued_bytes += size;
+        flow.queue.push_back((segment, size));
+    }
+
+    /// The keyspaces that could send a segment now, each with its last turn.
+    pub(super) fn sendable(&self) -> impl Iterator<Item = (KeyspaceId, u64)> {
+        self.flows.iter().filter_map(|(keyspace, flow)| {
+            let may_send =
+                !flow.queue.is_empty() && self.window.has_room() && !self.paused.contains(keyspace);
+            may_send.then_some((*keyspace, flow.served))
+        })
+    }
+
+    /// The next segment of a keyspace, and its size.
+    pub(super) fn pop(
+        &mut self,
+        now: Time,
+        keyspace: KeyspaceId,
+        turn: u64,
+    ) -> Option<(LinkMessage, u64)> {
+        let bytes_max = self.segment_bytes();
+        let flow = self.flows.get_mut(&keyspace)?;
+        let (first, left) = flow.queue.front_mut()?;
+        let (segment, size) = match first.split_to(bytes_max) {
+            Some(part) => {
+                *left -= bytes_max;
+                (part, bytes_max)
+            }
+            None => flow.queue.pop_front()?,
+        };
+        flow.queued_bytes -= size;
+        flow.served = turn;
+
+        let receipt = self.window.on_sent(now, size as u64);
+        if receipt.is_some() {
+            self.sent_at = now;
+        }
+        Some((LinkMessage::Segment(segment, receipt), size as u64))
+    }
+
+    pub(super) fn on_receipt(&mut self, now: Time, receipt: Receipt) {
+        self.window.on_receipt(now, receipt.number);
+        self.paused = receipt.paused;
+    }
+
+    /// Returns a probe if one is due. The first one measures the round trip.
+    pub(super) fn on_tick(&mut self, now: Time) -> Option<LinkMessage> {
+        self.window.on_tick(now);
+
+        let is_waiting = self.window.awaits_receipt()
+            || self.window.round_trip().is_none()
+            || !self.paused.is_empty();
+        if !is_waiting || now.since(self.sent_at) < PROBE_AFTER {
+            return None;
+        }
+        self.sent_at = now;
+        Some(LinkMessage::Probe(self.window.request_receipt(now)))
+    }
+}

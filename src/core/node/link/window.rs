@@ -1,0 +1,251 @@
+//! How many bytes may be on their way to one node.
+//!
+//! QUIC takes whatever it is given, and what waits there can no longer be overtaken or left out. So the window is what the link
+//! delivers in a round trip and a short queue. Each receipt measures that rate: the bytes that were in flight, over the time they took.
+
+use std::collections::VecDeque;
+
+use crate::{Duration, Time};
+
+/// The window of a new or idle link: QUIC's initial congestion window.
+const INITIAL_BYTES: u64 = 256 << 10;
+const BYTES_MIN: u64 = 16 << 10;
+/// Enough for 1.7 Gbit/s with a round trip of 150 ms. The send queue of the network must hold it.
+const BYTES_MAX: u64 = 32 << 20;
+/// How long bytes may wait beyond the round trip. On long links it is more, so that QUIC can repair a loss meanwhile.
+const QUEUE_MIN: Duration = Duration::from_millis(250);
+/// A receipt is requested after this many bytes, so that small writes cost none.
+const RECEIPT_BYTES: u64 = 4 << 10;
+/// The most requests for a receipt that are remembered.
+const REQUESTS_MAX: usize = 8_192;
+/// A window that is not used halves in this time, because the link may have changed.
+const HALF_LIFE: Duration = Duration::from_secs(10);
+/// How long the rate of a full link is remembered.
+const RATE_KEPT: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Window {
+    bytes: u64,
+    /// When a measurement last needed half of the window, or it was halved.
+    used_at: Time,
+    /// The bytes so far. They number the receipts.
+    sent: u64,
+    received: u64,
+    requests: VecDeque<Request>,
+    /// The round trip without a queue.
+    round_trip: Option<Duration>,
+    round: Round,
+    /// The bytes per second of the link when it was last full, and that time.
+    full: Option<(u64, Time)>,
+}
+
+/// A request for a receipt.
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    upto: u64,
+    in_flight: u64,
+    at: Time,
+}
+
+/// The best measurements in the time that a window should take. Losses delay some receipts, but only a queue delays all.
+#[derive(Debug)]
+struct Round {
+    /// It ends with the first receipt after this time.
+    end: Time,
+    latency_min: Duration,
+    rate_max: u64,
+}
+
+impl Round {
+    fn until(end: Time) -> Self {
+        Self {
+            end,
+            latency_min: Duration::MAX,
+            rate_max: 0,
+        }
+    }
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            bytes: INITIAL_BYTES,
+            used_at: Time(0),
+            sent: 0,
+            received: 0,
+            requests: VecDeque::new(),
+            round_trip: None,
+            round: Round::until(Time(0)),
+            full: None,
+        }
+    }
+}
+
+impl Window {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.sent - self.received < self.bytes
+    }
+
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
+    /// The bytes per second, if the link has been full lately.
+    pub(super) fn full_rate(&self) -> Option<u64> {
+        self.full.map(|(rate, _)| rate)
+    }
+
+    pub(super) fn awaits_receipt(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// Counts a segment. Returns the number of its receipt, if it should get one.
+    pub(super) fn on_sent(&mut self, now: Time, bytes: u64) -> Option<u64> {
+        self.sent += bytes;
+        let requested = self.requests.back().map_or(self.received, |it| it.upto);
+        (self.sent - requested >= RECEIPT_BYTES).then(|| self.request_receipt(now))
+    }
+
+    pub(super) fn request_receipt(&mut self, now: Time) -> u64 {
+        if self.requests.len() >= REQUESTS_MAX {
+            self.requests.pop_front();
+        }
+
+        // The request counts, so that each has its own number.
+        self.sent += 1;
+        self.requests.push_back(Request {
+            upto: self.sent,
+            in_flight: self.sent - self.received,
+            at: now,
+        });
+        self.sent
+    }
+
+    /// All bytes up to this number have arrived, or never will.
+    pub(super) fn on_receipt(&mut self, now: Time, upto: u64) {
+        let found = self.requests.binary_search_by_key(&upto, |it| it.upto).ok();
+        let Some(request) = found.and_then(|last| self.requests.drain(..=last).next_back()) else {
+            return;
+        };
+        self.received = upto;
+
+        let latency = now.since(request.at).max(Duration::from_micros(1));
+        let round_trip = self.round_trip.map_or(latency, |known| known.min(latency));
+        self.round_trip = Some(round_trip);
+
+        let rate = per_second(request.in_flight, latency);
+        self.round.latency_min = self.round.latency_min.min(latency);
+        self.round.rate_max = self.round.rate_max.max(rate);
+
+        let wanted = bytes_in(rate, round_trip + queue(round_trip));
+        if wanted >= self.bytes / 2 {
+            self.used_at = now;
+        }
+        self.bytes = wanted.clamp(self.bytes, BYTES_MAX);
+
+        if now >= self.round.end {
+            self.end_round(now, round_trip);
+        }
+    }
+
+    pub(super) fn on_tick(&mut self, now: Time) {
+        self.full.take_if(|(_, at)| now.since(*at) > RATE_KEPT);
+
+        if now.since(self.used_at) >= HALF_LIFE && !self.awaits_receipt() {
+            self.bytes = INITIAL_BYTES.max(self.bytes / 2);
+            self.used_at = now;
+        }
+    }
+
+    fn end_round(&mut self, now: Time, round_trip: Duration) {
+        let next = Round::until(now.after(round_trip + queue(round_trip)));
+        let round = std::mem::replace(&mut self.round, next);
+        let waited = round.latency_min.saturating_sub(round_trip);
+        if waited < queue(round_trip) / 2 {
+            return;
+        }
+
+        // So few bytes make no queue of their own: the path has become longer.
+        let in_flight = bytes_in(round.rate_max, round.latency_min);
+        if in_flight <= 2 * BYTES_MIN {
+            self.round_trip = Some(round.latency_min);
+        }
+        if in_flight >= self.bytes / 2 {
+            self.full = Some((round.rate_max, now));
+        }
+
+        // One pause of a process must not close the window of a good link.
+        let wanted = bytes_in(round.rate_max, round_trip + queue(round_trip));
+        let lowest = (self.bytes / 2).clamp(BYTES_MIN, INITIAL_BYTES);
+        self.bytes = wanted.clamp(lowest, BYTES_MAX);
+    }
+}
+
+fn queue(round_trip: Duration) -> Duration {
+    QUEUE_MIN.max(round_trip * 3 / 2)
+}
+
+pub(super) fn per_second(bytes: u64, time: Duration) -> u64 {
+    let rate = u128::from(bytes) * 1_000_000 / time.as_micros().max(1);
+    u64::try_from(rate).unwrap_or(u64::MAX)
+}
+
+pub(super) fn bytes_in(bytes_per_second: u64, time: Duration) -> u64 {
+    let bytes = u128::from(bytes_per_second) * time.as_micros() / 1_000_000;
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Keeps the window full for a minute. Returns the share of the link that the last ten seconds have used, and their longest wait.
+    fn fill(window: &mut Window, now: &mut u64, rate: u64, round_trip_ms: u64) -> (u64, u64) {
+        let end = *now + 60_000_000;
+        let mut receipts = VecDeque::new();
+        let mut free_at = *now;
+        let mut bytes = 0;
+        let mut wait_max = 0;
+        loop {
+            while *now < end && window.has_room() {
+                let segment = (window.bytes() / 8).clamp(8 << 10, 256 << 10);
+                let number = window.on_sent(Time(*now), segment).unwrap();
+                free_at = free_at.max(*now) + segment * 1_000_000 / rate;
+                receipts.push_back((free_at + round_trip_ms * 1_000, number));
+                if *now > end - 10_000_000 {
+                    bytes += segment;
+                    wait_max = wait_max.max(free_at - *now);
+                }
+            }
+
+            let Some((at, number)) = receipts.pop_front() else {
+                return (bytes * 10 / rate, wait_max / 1_000);
+            };
+            *now = at;
+            window.on_receipt(Time(at), number);
+        }
+    }
+
+    #[test]
+    fn the_window_follows_the_rate_and_the_length_of_the_link() {
+        let mut window = Window::default();
+        let mut now = 0;
+        for (mbit, round_trip_ms) in [
+            (100, 20),
+            (5, 20),
+            (1_000, 150),
+            (20, 150),
+            (20, 600),
+            (1, 50),
+        ] {
+            let (percent, wait_ms) = fill(&mut window, &mut now, mbit * 125_000, round_trip_ms);
+            let case = format!("{mbit} Mbit/s, {round_trip_ms} ms: {percent} %, {wait_ms} ms");
+            assert!(percent >= 90, "{case}");
+            assert!(wait_ms <= 500.max(2 * round_trip_ms), "{case}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Connects the streams of a partition to the [links](crate::node::link) of its node.
+
+use crate::node::query::Query;
+use crate::node::replica::Replica;
+use crate::node::replica::queries::QueryPurpose;
+use crate::node::services::StepContext;
+use crate::replicate::{Replicator, StreamMessage};
+use crate::{NodeId, RegionId};
+
+/// While the leader of a region is not known, its replicas forward a stream in turns of this many seconds. One of them may be cut off.
+const FORWARDER_SECONDS: u64 = 5;
+
+impl Replica {
+    /// Sends the statuses that should not wait for a tick, and tells the links for which regions there is something to read.
+    pub(in crate::node::replica) fn offer_to_links(&mut self, step: &mut StepContext<'_>) {
+        if self.replicator().is_some_and(Replicator::has_status_due) {
+            self.replicate(step);
+        }
+
+        let Some(replicator) = &self.replicator else {
+            return;
+        };
+        for &region in replicator.regions() {
+            if replicator
+                .demand(step.clocks.time, region, &self.applied.state)
+                .is_some()
+                && let Some(to) = self.stream_target(region, step)
+            {
+                step.services.links.offer(region, to, self.partition);
+            }
+        }
+    }
+
+    /// Reads the next batch for a region. Returns the number of the query, and about how many bytes wait.
+    pub(in crate::node) fn pull(
+        &mut self,
+        region: RegionId,
+        bytes_max: usize,
+        step: &mut StepContext<'_>,
+    ) -> Option<(u64, usize)> {
+        let replicator = self.replicator.as_mut()?;
+        let state = &self.applied.state;
+        let waiting = replicator.demand(step.clocks.time, region, state)?;
+        let query = replicator.pull(step.clocks.time, region, bytes_max, state)?;
+
+        let number = self
+            .queries
+            .send(QueryPurpose::Stream(region), Query::Stream(query), step);
+        Some((number, waiting))
+    }
+
+    /// What was under way to this node on an earlier connection is lost.
+    pub(in crate::node) fn on_new_connection(&mut self, node: NodeId) {
+        let mut leaders = self.region_leaders.iter();
+        if let Some((region, _)) = leaders.find(|(_, leader)| **leader == node)
+            && let Some(replicator) = &mut self.replicator
+        {
+            replicator.on_new_path(*region);
+        }
+    }
+
+    pub(super) fn push_to_link(
+        &self,
+        region: RegionId,
+        message: StreamMessage,
+        step: &mut StepContext<'_>,
+    ) {
+        if let Some(to) = self.stream_target(region, step) {
+            step.services
+                .links
+                .push(region, to, self.partition, message);
+        }
+    }
+
+    /// The leader in a region, or else a replica that can forward to it.
+    fn stream_target(&self, region: RegionId, step: &StepContext<'_>) -> Option<NodeId> {
+        if let Some(leader) = self.region_leaders.get(&region) {
+            return Some(*leader);
+        }
+
+        let mut replicas = step.layout().replicas(self.partition, region).to_vec();
+        replicas.retain(|node| step.context.connected.contains(node));
+        let turn = usize::try_from(step.clocks.time.0 / 1_000_000 / FORWARDER_SECONDS).ok()?;
+        replicas.get(turn.checked_rem(replicas.len())?).copied()
+    }
+}

@@ -1,0 +1,130 @@
+//! Estimates how many bytes another region has yet to get. Change logs have no values, so they do not tell.
+
+use crate::state::{ReplicationBatch, ScanBatch, State, size_of_records};
+use crate::{Origin, RegionId};
+
+use super::{LocalState, Peer, Replicator};
+
+/// The size of a change until a batch has shown it.
+const CHANGE_BYTES: u64 = 256;
+/// The average size of a change is that of about this many bytes of the last batches.
+const SAMPLE_BYTES: u64 = 16 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// This region's last change and its written bytes, at the last update.
+    seen: Option<Amount>,
+    /// What clients have written under this leader, and the region lacks.
+    written: Amount,
+    /// The changes in the last batches.
+    sent: Amount,
+    /// The batches of the scan. Their units are shares of the partition.
+    scanned: Amount,
+    /// The shares of the partition that the scan has yet to read.
+    unscanned: u32,
+}
+
+/// A number of units, and their size.
+#[derive(Clone, Copy, Debug, Default)]
+struct Amount {
+    units: u64,
+    bytes: u64,
+}
+
+impl Amount {
+    /// The size of so many average units. `None` if there are none to go by.
+    fn size_of(self, units: u64) -> Option<u64> {
+        let bytes = (u128::from(self.bytes) * u128::from(units)).checked_div(self.units.into())?;
+        u64::try_from(bytes).ok()
+    }
+
+    fn shrink_to(&mut self, units: u64) {
+        let units = units.min(self.units);
+        self.bytes = self.size_of(units).unwrap_or(0);
+        self.units = units;
+    }
+}
+
+impl Backlog {
+    /// The size of the last changes.
+    pub(super) fn size_of(&self, changes: u64) -> u64 {
+        let known = changes.min(self.written.units);
+        let older = changes - known;
+
+        let known_bytes = self.written.size_of(known).unwrap_or(0);
+        let older_bytes = self
+            .sent
+            .size_of(older)
+            .unwrap_or(older.saturating_mul(CHANGE_BYTES));
+        known_bytes.saturating_add(older_bytes)
+    }
+
+    pub(super) fn on_changes(&mut self, page: &ReplicationBatch) {
+        if self.sent.bytes > SAMPLE_BYTES {
+            self.sent.shrink_to(self.sent.units / 2);
+        }
+        self.sent.units += page.upto - page.after;
+        self.sent.bytes += page.size() as u64;
+    }
+
+    pub(super) fn on_scan(&mut self, batch: &ScanBatch, [from, to]: [u32; 2]) {
+        if from == 0 {
+            self.scanned = Amount::default();
+        }
+        self.scanned.units += u64::from(to.saturating_sub(from));
+        self.scanned.bytes += size_of_records(&batch.records) as u64;
+        self.unscanned = u32::MAX - to;
+    }
+}
+
+impl Peer {
+    /// How many changes of an origin the region needs from its log.
+    fn lacks(&self, origin: Origin, state: &State) -> u64 {
+        let has = match self.status {
+            Some(_) => self.provided(origin),
+            // Usually all regions have the changes that were truncated.
+            None => state.logs.get(&origin).map_or(0, |log| log.start),
+        };
+        state.coverage.applied.get(origin).saturating_sub(has)
+    }
+}
+
+impl Replicator {
+    /// About how many bytes a region has yet to get: this region's changes, and the rest of a scan from here.
+    pub(crate) fn backlog_bytes(&self, region: RegionId, state: &State) -> u64 {
+        let (Some(peer), Some(origin)) = (self.peers.get(&region), state.origin) else {
+            return 0;
+        };
+
+        let backlog = &peer.backlog;
+        let mut bytes = backlog.size_of(peer.lacks(origin, state));
+        if peer.scan().is_some_and(|scan| scan.is_source) {
+            let rest = backlog.scanned.size_of(backlog.unscanned.into());
+            bytes = bytes.saturating_add(rest.unwrap_or(0));
+        }
+        bytes
+    }
+
+    pub(super) fn update_backlogs(&mut self, local: &LocalState<'_>) {
+        let Some(origin) = local.state.origin else {
+            return;
+        };
+        let total = Amount {
+            units: local.state.coverage.applied.get(origin),
+            bytes: local.written_bytes,
+        };
+
+        for peer in self.peers.values_mut() {
+            let lacking = peer.lacks(origin, local.state);
+            let before = peer.backlog.seen.replace(total).unwrap_or(total);
+            let added = total.units.saturating_sub(before.units);
+
+            let written = &mut peer.backlog.written;
+            written.shrink_to(lacking.saturating_sub(added));
+            if added > 0 {
+                written.units += added;
+                written.bytes += total.bytes.saturating_sub(before.bytes);
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! One run of anti-entropy: narrows a difference between two regions down to its records, and repairs them here.
+//!
+//! [`crate::state::ranges`] reads the store on both sides. Many requests are under way at once, so the round trips follow the depth of the
+//! search, and hardly its width. A comparison adopts no changes, so it may be given up at any time.
+
+use std::collections::VecDeque;
+
+use crate::state::ranges::{Finding, OwnSummary, Scope, Summaries, Summary};
+use crate::{DigestNode, Record, RecordKey, RegionId, Time};
+
+use super::CompareRequest;
+use super::send::PROBE_AFTER;
+
+/// The most scopes in a request.
+const SCOPES_MAX: usize = 256;
+/// The most requests whose answers are not merged yet.
+const REQUESTS_MAX: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Comparison {
+    peer: RegionId,
+    /// The scopes that may differ. The last ones go first, which keeps the list short.
+    todo: Vec<Scope>,
+    is_summarizing: bool,
+    /// The ids of the requests so far.
+    ids: std::ops::Range<u64>,
+    unanswered: VecDeque<(u64, Vec<OwnSummary>)>,
+    asked_at: Time,
+    unapplied_repairs: usize,
+}
+
+impl Comparison {
+    /// The ids must differ from those of earlier comparisons, whose answers may still arrive.
+    pub(super) fn new(now: Time, peer: RegionId, first_id: u64) -> Self {
+        Self {
+            peer,
+            todo: vec![Scope::Node(DigestNode { level: 0, index: 0 })],
+            is_summarizing: false,
+            ids: first_id..first_id,
+            unanswered: VecDeque::new(),
+            asked_at: now,
+            unapplied_repairs: 0,
+        }
+    }
+
+    pub(super) fn peer(&self) -> RegionId {
+        self.peer
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.todo.is_empty() && !self.is_summarizing && self.open_requests() == 0
+    }
+
+    /// The scopes to summarise for the next request, if there is room for one.
+    pub(super) fn next_scopes(&mut self) -> Option<Vec<Scope>> {
+        if self.is_summarizing || self.todo.is_empty() || self.open_requests() >= REQUESTS_MAX {
+            return None;
+        }
+
+        self.is_summarizing = true;
+        Some(
+            self.todo
+                .split_off(self.todo.len().saturating_sub(SCOPES_MAX)),
+        )
+    }
+
+    pub(super) fn on_summaries(&mut self, now: Time, summaries: Summaries) -> CompareRequest {
+        self.is_summarizing = false;
+        self.todo.extend(summaries.left);
+
+        let sent = summaries.done.iter().map(|own| own.summary.clone());
+        let request = self.request(now, sent.collect());
+        self.unanswered.push_back((request.id, summaries.done));
+        request
+    }
+
+    /// An empty request, if answers are outstanding. Its answer shows whether they were lost.
+    pub(super) fn probe(&mut self, now: Time) -> Option<CompareRequest> {
+        let is_due = !self.unanswered.is_empty() && now.since(self.asked_at) >= PROBE_AFTER;
+        is_due.then(|| self.request(now, Vec::new()))
+    }
+
+    /// Returns the other region's records that differ. If there are any, [`Comparison::on_repaired`] must follow.
+    pub(super) fn on_answer(
+        &mut self,
+        id: u64,
+        mut findings: Vec<Finding>,
+    ) -> Vec<(RecordKey, Option<Record>)> {
+        let mut repairs = Vec::new();
+        if !self.ids.contains(&id) {
+            return repairs;
+        }
+
+        // Answers come in order, so those to earlier requests were lost.
+        let ended = self.unanswered.partition_point(|(asked, _)| *asked <= id);
+        for (asked, summaries) in self.unanswered.drain(..ended).collect::<Vec<_>>() {
+            let answered = if asked == id { findings.len() } else { 0 };
+            let mut findings = findings.drain(..answered);
+            for own in summaries {
+                match findings.next() {
+                    Some(finding) => repairs.extend(self.on_finding(own, finding)),
+                    None => self.todo.push(own.summary.scope()),
+                }
+            }
+        }
+
+        self.unapplied_repairs += usize::from(!repairs.is_empty());
+        repairs
+    }
+
+    pub(super) fn on_repaired(&mut self) {
+        self.unapplied_repairs = self.unapplied_repairs.saturating_sub(1);
+    }
+
+    fn on_finding(
+        &mut self,
+        own: OwnSummary,
+        finding: Finding,
+    ) -> Vec<(RecordKey, Option<Record>)> {
+        let Summary::Records(mut span, _) = own.summary else {
+            self.todo.extend(finding.differing(own.summary.parts()));
+            return Vec::new();
+        };
+        if let Some(rest) = &finding.rest {
+            self.todo.push(Scope::Range(span.clone().starting_at(rest)));
+            span = span.before(rest);
+        }
+
+        // The other region lacks the records that it has neither confirmed nor sent.
+        let unconfirmed = finding
+            .differing(own.names)
+            .filter(|name| span.contains(name));
+        let mut records = finding.records;
+        for key in unconfirmed.filter_map(|name| RecordKey::of_stored(&name)) {
+            if records.iter().all(|(sent, _)| *sent != key) {
+                records.push((key, None));
+            }
+        }
+        records
+    }
+
+    fn request(&mut self, now: Time, summaries: Vec<Summary>) -> CompareRequest {
+        let id = self.ids.end;
+        self.ids.end += 1;
+        self.asked_at = now;
+        CompareRequest { id, summaries }
+    }
+
+    fn open_requests(&self) -> usize {
+        self.unanswered.len() + self.unapplied_repairs
+    }
+}

@@ -1,0 +1,208 @@
+//! The messages between the leaders of one partition in two regions.
+
+use serde::{Deserialize, Serialize};
+
+use crate::state::ranges::{Finding, Summary};
+use crate::state::{ReplicationBatch, ScanBatch, ScanCursor};
+use crate::{Coverage, Dot, Origin, Record, RecordKey, Timestamp, Token, VersionVector, Wall};
+
+use super::{DigestData, DigestRequest, DigestResponse};
+
+/// What a leader reports to the leaders of other regions.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// The changes that the sender's region has.
+    pub coverage: Coverage,
+    /// Every later change of the sender's region gets a greater timestamp, like CockroachDB's closed timestamp.
+    pub closed_timestamp: Timestamp,
+    /// The root of the digest over all records.
+    pub root: u128,
+    /// The sender subscribes to changes of these origins.
+    pub wants: Vec<Origin>,
+    /// The median of the clocks of the sender's region.
+    pub sent_at: Wall,
+}
+
+/// A message between the leaders of one partition in two regions.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum RegionMessage {
+    /// The sender's state.
+    Status(Status),
+    /// Changes.
+    Page(ReplicationBatch),
+    /// The sender has truncated this change from its log, or cannot fit it into a message. If the receiver lacks it, it has to run
+    /// anti-entropy.
+    Truncated(Dot),
+    /// A request of anti-entropy.
+    DigestRequest(DigestRequest),
+    /// The answer to a [`RegionMessage::DigestRequest`].
+    DigestResponse(DigestResponse),
+    /// Asks when the receiver's clients last used some keys that the sender may evict. Since cluster version 7.
+    IdleRequest {
+        /// The sender's number for the request.
+        id: u64,
+        /// The tokens, in the order in which the sender has read them.
+        tokens: Vec<Token>,
+    },
+    /// The answer to a [`RegionMessage::IdleRequest`]. Since cluster version 7.
+    IdleResponse {
+        /// The receiver's number for the request.
+        id: u64,
+        /// For each token, the milliseconds since its last use. `u32::MAX` if none is known.
+        idle_ms: Vec<u32>,
+    },
+    /// Replaces [`RegionMessage::Status`]. It may overtake the stream. Since cluster version 9.
+    StreamStatus(Status, Box<Subscription>),
+    /// Replaces the other messages about records. Since cluster version 9.
+    Stream(StreamMessage),
+}
+
+/// What a status says about the streams between two regions.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Subscription {
+    /// The number of the last [`StreamMessage`] that the sender has handled.
+    pub handled: Option<u64>,
+    /// Changes that it has accepted, but not merged yet.
+    pub merging: VersionVector,
+    /// The scan that fills the sender's region.
+    pub scan: Option<ScanStatus>,
+    /// Changes that the receiver lacks, and that the sender cannot send from its logs.
+    pub truncated: VersionVector,
+    /// The link from the sender to the receiver.
+    pub load: LinkLoad,
+    /// A client of the sender waits until the receiver has some changes. So it wants to hear of each merge at once.
+    pub is_waiting: bool,
+}
+
+/// The state of a scan, as the region that it fills reports it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ScanStatus {
+    /// Whether the receiver shall send the batches.
+    pub is_source: bool,
+    /// How far batches are merged.
+    pub merged: ScanCursor,
+    /// How far they are accepted.
+    pub accepted: ScanCursor,
+    /// The changes that the scan will bring. The logs must keep those that follow.
+    pub target: VersionVector,
+}
+
+/// What limits a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum LinkLoad {
+    /// It has not been full lately.
+    #[default]
+    Spare,
+    /// It has been full at this many bytes per second.
+    Full(u64),
+    /// An operator has set a cap.
+    Capped,
+}
+
+/// A message in the stream from one leader to another.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct StreamMessage {
+    /// It rises with each message. It only serves to notice losses: the items are safe in any order, and any number of times.
+    pub number: u64,
+    /// The content.
+    pub item: StreamItem,
+}
+
+/// The content of a [`StreamMessage`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum StreamItem {
+    /// Asks for a status. That shows whether the messages before it have arrived.
+    Probe,
+    /// Changes from a log, and the [outlines](Record::outline) of their records that an earlier batch has brought.
+    Changes(ReplicationBatch, Vec<(RecordKey, Record)>),
+    /// Records for a region that is behind the log.
+    Scan(Box<ScanBatch>),
+    /// A request of anti-entropy.
+    Compare(CompareRequest),
+    /// Its answer.
+    Compared(CompareResponse),
+}
+
+/// Asks where the receiver's records differ from these summaries. Requests are answered in order.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct CompareRequest {
+    /// It comes back with the answer.
+    pub id: u64,
+    /// What the sender has.
+    pub summaries: Vec<Summary>,
+}
+
+/// The answer to a [`CompareRequest`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct CompareResponse {
+    /// That of the request.
+    pub id: u64,
+    /// One for each of the first summaries.
+    pub findings: Vec<Finding>,
+    /// The changes that the sender has.
+    pub sender: Coverage,
+}
+
+impl RegionMessage {
+    /// The status, if this is one.
+    pub fn status(&self) -> Option<&Status> {
+        if let Self::Status(status) | Self::StreamStatus(status, _) = self {
+            return Some(status);
+        }
+        None
+    }
+
+    /// The changes, if this has some from a log.
+    pub fn page(&self) -> Option<&ReplicationBatch> {
+        if let Self::Page(page)
+        | Self::Stream(StreamMessage {
+            item: StreamItem::Changes(page, _),
+            ..
+        }) = self
+        {
+            return Some(page);
+        }
+        None
+    }
+
+    /// If this may bring records: visits them, and returns what their sender has.
+    pub(super) fn visit_records(&self, mut visit: impl FnMut(&Record)) -> Option<&Coverage> {
+        let mut visit_all = |records: &[(RecordKey, Option<Record>)]| {
+            records.iter().flat_map(|(_, it)| it).for_each(&mut visit);
+        };
+
+        match self {
+            Self::Page(page) => {
+                visit_all(&page.records);
+                Some(&page.sender)
+            }
+            Self::DigestResponse(answer) => {
+                if let DigestData::Records(records) = &answer.found {
+                    visit_all(records);
+                }
+                Some(&answer.coverage)
+            }
+            Self::Stream(message) => match &message.item {
+                StreamItem::Changes(page, _) => {
+                    visit_all(&page.records);
+                    Some(&page.sender)
+                }
+                StreamItem::Scan(batch) => {
+                    visit_all(&batch.records);
+                    Some(&batch.sender)
+                }
+                StreamItem::Compared(answer) => {
+                    answer.findings.iter().for_each(|it| visit_all(&it.records));
+                    Some(&answer.sender)
+                }
+                StreamItem::Probe | StreamItem::Compare(_) => None,
+            },
+            Self::Status(_)
+            | Self::StreamStatus(..)
+            | Self::Truncated(_)
+            | Self::DigestRequest(_)
+            | Self::IdleRequest { .. }
+            | Self::IdleResponse { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Has this region filled by a [scan](crate::state::ScanBatch) while it is behind a change log: chooses the source, proposes the batches,
+//! and adopts their changes at the end.
+
+use crate::state::{Command, ScanBatch, ScanCursor, State};
+use crate::{Coverage, Dot, Duration, Origin, RegionId, Time};
+
+use super::truncate::may_adopt;
+use super::{Effect, ReplicationContext, Replicator, ScanStatus};
+
+/// What the leader knows about the scan, beside its [stored progress](State::scan).
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    /// `None` unless a scan is needed, and a region can send it.
+    source: Option<RegionId>,
+    /// The end of the last batch that was proposed.
+    pub(super) proposed: Option<ScanCursor>,
+    /// The changes whose adoption was proposed.
+    pub(super) adopting: Option<Coverage>,
+    /// The last cursor of which the source was told.
+    acknowledged: Option<ScanCursor>,
+}
+
+impl Replicator {
+    /// The region that fills this one.
+    pub fn scan_source(&self) -> Option<RegionId> {
+        self.scan.source
+    }
+
+    pub(super) fn continue_scan(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
+        let source = self.choose_scan_source(now, state);
+        if source != self.scan.source {
+            self.scan.source = source;
+            self.tell_all();
+        }
+
+        let merged = state.scan.as_ref().map(|scan| scan.cursor.clone());
+        if merged != self.scan.acknowledged {
+            self.scan.acknowledged = merged;
+            if let Some(peer) = source.and_then(|source| self.peers.get_mut(&source)) {
+                peer.is_status_due = true;
+            }
+        }
+
+        let Some(scan) = state
+            .scan
+            .as_ref()
+            .filter(|it| it.cursor == ScanCursor::End)
+        else {
+            self.scan.adopting = None;
+            return;
+        };
+        self.scan.proposed = None;
+        if self.scan.adopting.as_ref() != Some(&scan.target) && may_adopt(&scan.target, state) {
+            self.scan.adopting = Some(scan.target.clone());
+            effects.push(Effect::Propose(Command::Adopt(scan.target.clone())));
+        }
+    }
+
+    /// Proposes a batch, unless it would leave a gap or is already proposed. One of an earlier source is as good as any.
+    pub(super) fn propose_scan(
+        &mut self,
+        batch: Box<ScanBatch>,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.scan.source.is_some() && batch.continues(&self.accepted_cursor(state)) {
+            self.scan.proposed = Some(batch.to.clone());
+            let rules = self.rules;
+            effects.push(Effect::Propose(Command::Scan { batch, rules }));
+        }
+    }
+
+    pub(super) fn scan_status(&self, to: RegionId, state: &State) -> Option<ScanStatus> {
+        let source = self.scan.source?;
+        let target = state.scan.as_ref().map(|scan| scan.target.applied.clone());
+        Some(ScanStatus {
+            is_source: source == to,
+            merged: state.scan_cursor(),
+            accepted: self.accepted_cursor(state),
+            target: target.unwrap_or_default(),
+        })
+    }
+
+    /// Whether the scan will bring the backlog of an origin, so that its log would send it twice. Changes that are current keep coming.
+    pub(super) fn is_left_to_scan(
+        &self,
+        moment: ReplicationContext,
+        origin: Origin,
+        state: &State,
+    ) -> bool {
+        let (Some(scan), Some(_)) = (&state.scan, self.scan.source) else {
+            return false;
+        };
+
+        let backlog = scan
+            .target
+            .applied
+            .get(origin)
+            .saturating_sub(self.accepted(origin, state));
+        backlog >= self.settings.backlog_min && self.is_behind(moment, origin.region)
+    }
+
+    fn accepted_cursor(&self, state: &State) -> ScanCursor {
+        let proposed = self.scan.proposed.clone().unwrap_or(ScanCursor::START);
+        proposed.max(state.scan_cursor())
+    }
+
+    /// The nearest region that has the changes which the logs no longer have.
+    fn choose_scan_source(&self, now: Time, state: &State) -> Option<RegionId> {
+        let missing = self.sources.iter().filter_map(|(&origin, source)| {
+            let number = self.peers.get(source)?.truncated(origin);
+            (number > self.accepted(origin, state)).then_some(Dot { origin, number })
+        });
+        let missing: Vec<Dot> = missing.collect();
+        if missing.is_empty() {
+            return None;
+        }
+
+        let candidates = self.peers.iter().filter_map(|(&region, peer)| {
+            let has = |dot: &Dot| peer.applied(dot.origin) >= dot.number;
+            if !peer.streams(state) || !self.is_reachable(now, region) || !missing.iter().any(has) {
+                return None;
+            }
+
+            // A source that lacks a part of the target lowers it. The current one may be ahead of its last status.
+            let is_current = self.scan.source == Some(region);
+            let mut target = state.scan.iter().flat_map(|it| it.target.applied.iter());
+            let lowers_target =
+                !is_current && target.any(|dot| !has(&dot) && !state.coverage.applied.covers(dot));
+            let lacking = missing.iter().filter(|dot| !has(dot)).count();
+
+            // A switch repeats what is in flight, so it must be worth it.
+            let round_trip = peer.link.round_trip.unwrap_or(Duration::MAX);
+            let distance = if is_current {
+                round_trip / 2
+            } else {
+                round_trip
+            };
+            Some((lowers_target, lacking, distance, region))
+        });
+        candidates.min().map(|(.., region)| region)
+    }
+}

@@ -1,0 +1,198 @@
+//! Chooses the region from which the changes of each origin come.
+//!
+//! That is their own region. If it is unreachable, another one relays them. If its link is too slow, they take a detour.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::state::State;
+use crate::{Duration, Origin, RegionId, Time};
+
+use super::{LinkLoad, Peer, ReplicationContext, Replicator};
+
+/// A detour that works lasts at least this long. Only a new try shows whether the direct link has recovered.
+const DETOUR_MIN: Duration = Duration::from_secs(10);
+/// A detour begins through a region that has this percentage of the missing changes.
+const LEAD_TO_BEGIN: u64 = 75;
+/// It ends if that region has less than this.
+const LEAD_TO_KEEP: u64 = 25;
+
+/// The changes of a reachable region come through another.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Detour {
+    via: RegionId,
+    since: Time,
+}
+
+impl Peer {
+    /// The link from the region to this one. That of an older release is left alone, like one with a cap.
+    fn inbound_load(&self) -> LinkLoad {
+        let subscription = self.subscription.as_ref();
+        subscription.map_or(LinkLoad::Capped, |it| it.load)
+    }
+}
+
+impl Replicator {
+    /// The origins whose changes this region requests from another.
+    pub(super) fn wants_from(
+        &self,
+        moment: ReplicationContext,
+        region: RegionId,
+        state: &State,
+    ) -> Vec<Origin> {
+        let served = self.sources.iter().filter(|(_, source)| **source == region);
+        let origins = served.map(|(origin, _)| *origin);
+        origins
+            .filter(|origin| !self.is_left_to_scan(moment, *origin, state))
+            .collect()
+    }
+
+    pub(super) fn choose_sources(&mut self, moment: ReplicationContext, state: &State) {
+        let mut origins = BTreeSet::new();
+        for (&region, peer) in &self.peers {
+            let Some(status) = &peer.status else { continue };
+            origins.extend(status.coverage.applied.iter().map(|dot| dot.origin));
+
+            // The first change of a region should not wait for a subscription.
+            let current = status.coverage.incarnations.get(&region);
+            origins.extend(current.map(|&incarnation| Origin {
+                region,
+                incarnation,
+            }));
+        }
+        origins.retain(|origin| state.origin != Some(*origin));
+
+        let mut sources = BTreeMap::new();
+        for origin in origins {
+            let source = if self.is_direct(moment.time, origin, state) {
+                Some(
+                    self.continue_detour(moment, origin, state)
+                        .unwrap_or(origin.region),
+                )
+            } else {
+                self.relay(moment.time, origin, state)
+            };
+            sources.extend(source.map(|source| (origin, source)));
+        }
+
+        if sources != self.sources {
+            self.sources = sources;
+            self.tell_all();
+        }
+    }
+
+    /// Begins a detour if that promises to be much faster. Call it when a batch has arrived, so that no large one is given up halfway.
+    pub(super) fn consider_detour(
+        &mut self,
+        moment: ReplicationContext,
+        origin: Origin,
+        state: &State,
+    ) {
+        let Some(direct) = self.peers.get(&origin.region) else {
+            return;
+        };
+        let LinkLoad::Full(direct_rate) = direct.inbound_load() else {
+            return;
+        };
+        let missing = direct
+            .applied(origin)
+            .saturating_sub(self.accepted(origin, state));
+        if direct.detour.is_some()
+            || missing < self.settings.backlog_min
+            || !self.is_direct(moment.time, origin, state)
+            || !self.is_behind(moment, origin.region)
+        {
+            return;
+        }
+
+        let candidates = self.peers.iter().filter(|(region, peer)| {
+            let is_faster = match peer.inbound_load() {
+                LinkLoad::Spare => true,
+                LinkLoad::Full(rate) => rate / 2 > direct_rate,
+                LinkLoad::Capped => false,
+            };
+            is_faster
+                && self.is_reachable(moment.time, **region)
+                && self.lead(peer, origin, state) >= LEAD_TO_BEGIN
+        });
+        let nearest =
+            candidates.min_by_key(|(_, peer)| peer.link.round_trip.unwrap_or(Duration::MAX));
+
+        if let Some((&via, _)) = nearest
+            && let Some(direct) = self.peers.get_mut(&origin.region)
+        {
+            let since = moment.time;
+            direct.detour = Some(Detour { via, since });
+            direct.is_status_due = true;
+        }
+    }
+
+    /// The region of a detour that is still of use. Ends any other.
+    fn continue_detour(
+        &mut self,
+        moment: ReplicationContext,
+        origin: Origin,
+        state: &State,
+    ) -> Option<RegionId> {
+        let direct = self.peers.get(&origin.region)?;
+        let detour = direct.detour?;
+        let via = self.peers.get(&detour.via)?;
+
+        let is_fast = match (direct.inbound_load(), via.inbound_load()) {
+            (LinkLoad::Capped, _) | (_, LinkLoad::Capped) => false,
+            (LinkLoad::Full(direct), LinkLoad::Full(via)) => via >= direct / 2,
+            (LinkLoad::Spare, _) | (_, LinkLoad::Spare) => true,
+        };
+        let is_needed = if self.is_behind(moment, origin.region) {
+            self.lead(via, origin, state) >= LEAD_TO_KEEP
+        } else {
+            moment.time.since(detour.since) < DETOUR_MIN
+        };
+        if is_fast && is_needed && self.is_reachable(moment.time, detour.via) {
+            return Some(detour.via);
+        }
+
+        self.peers.get_mut(&origin.region)?.detour = None;
+        None
+    }
+
+    /// The percentage of the missing changes of an origin that a region can send from its log.
+    fn lead(&self, peer: &Peer, origin: Origin, state: &State) -> u64 {
+        if peer.truncated(origin) > self.accepted(origin, state) {
+            return 0;
+        }
+
+        let ahead = |peer: &Peer| {
+            peer.applied(origin)
+                .saturating_sub(state.coverage.applied.get(origin))
+        };
+        let missing = self.peers.get(&origin.region).map_or(0, ahead);
+        ahead(peer).saturating_mul(100) / missing.max(1)
+    }
+
+    /// Whether an origin is the current one of a reachable region.
+    fn is_direct(&self, now: Time, origin: Origin, state: &State) -> bool {
+        let current = state.coverage.incarnations.get(&origin.region);
+        current.is_none_or(|current| *current <= origin.incarnation)
+            && self.is_reachable(now, origin.region)
+    }
+
+    /// The region that has most changes of an origin. The last one stays while it has any to give, because a switch repeats what is in flight.
+    fn relay(&self, now: Time, origin: Origin, state: &State) -> Option<RegionId> {
+        let applied = state.coverage.applied.get(origin);
+        let last = self.sources.get(&origin);
+
+        let peers = self.peers.iter();
+        let reachable = peers.filter(|(region, _)| self.is_reachable(now, **region));
+        let best = reachable.max_by_key(|(region, peer)| {
+            let has_more = peer.applied(origin) > applied;
+            let has_log = peer.truncated(origin) <= applied;
+            (
+                has_more,
+                has_log,
+                last == Some(region),
+                peer.applied(origin),
+            )
+        });
+        best.map(|(region, _)| *region)
+    }
+}

@@ -1,0 +1,142 @@
+//! Tells the other regions what this one has, and what it wants from each.
+
+use crate::state::State;
+use crate::{Feature, RegionId, Time};
+
+use super::{
+    Effect, LocalState, Peer, RegionMessage, ReplicationContext, Replicator, Status, Subscription,
+};
+
+impl Replicator {
+    /// Whether [`Replicator::on_state`] would send a status that should not wait.
+    pub(crate) fn has_status_due(&self) -> bool {
+        self.peers.values().any(|peer| peer.is_status_due)
+    }
+
+    /// A client waits until other regions have some changes.
+    pub(crate) fn on_client_waiting(&mut self, now: Time) {
+        self.end_catch_up_delay();
+
+        if now >= self.waiting_until {
+            self.tell_all();
+        }
+        self.waiting_until = now.after(self.settings.idle_status_every);
+    }
+
+    /// Sends the next status to all regions without waiting for the interval.
+    pub(super) fn tell_all(&mut self) {
+        for peer in self.peers.values_mut() {
+            peer.is_status_due = true;
+        }
+    }
+
+    pub(super) fn send_status(
+        &mut self,
+        moment: ReplicationContext,
+        local: &LocalState<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        // A new leader may lack acknowledged writes until it has applied an entry of its own term.
+        let state = local.state;
+        if state.last_applied.term != self.term {
+            return;
+        }
+
+        self.acknowledge_merges(state);
+        let is_periodic = self.is_interval_over(moment.time, local);
+        if !is_periodic && !self.has_status_due() {
+            return;
+        }
+
+        self.choose_sources(moment, state);
+        let status = Status {
+            coverage: state.coverage.clone(),
+            closed_timestamp: state.closed_timestamp,
+            root: local.root,
+            wants: Vec::new(),
+            sent_at: moment.median,
+        };
+        for (&region, peer) in &self.peers {
+            if is_periodic || peer.is_status_due {
+                let status = Status {
+                    wants: self.wants_from(moment, region, state),
+                    ..status.clone()
+                };
+                let message = match self.subscription(moment.time, region, peer, state) {
+                    Some(subscription) => {
+                        RegionMessage::StreamStatus(status, Box::new(subscription))
+                    }
+                    None => RegionMessage::Status(status),
+                };
+                effects.push(Effect::Send(region, message));
+            }
+        }
+
+        for peer in self.peers.values_mut() {
+            if std::mem::take(&mut peer.is_status_due) || is_periodic {
+                peer.told_truncated = peer.unsendable(state);
+            }
+        }
+        if is_periodic {
+            self.status_at = moment.time;
+            self.last_status = Some(status);
+        }
+    }
+
+    /// All partitions send their periodic statuses at the same times, so that they share packets.
+    fn is_interval_over(&self, now: Time, local: &LocalState<'_>) -> bool {
+        let Some(last) = &self.last_status else {
+            return true;
+        };
+
+        let is_over = |interval| now >= self.status_at.next_multiple_of(interval);
+        let has_changed = || {
+            last.closed_timestamp != local.state.closed_timestamp
+                || last.root != local.root
+                || last.coverage != local.state.coverage
+        };
+        is_over(self.settings.idle_status_every)
+            || is_over(self.settings.status_every) && has_changed()
+    }
+
+    /// Only the sender of merged changes, and regions with a waiting client, hear of them at once. To all regions, the statuses for a fast
+    /// link could fill a slow one.
+    fn acknowledge_merges(&mut self, state: &State) {
+        for dot in state.coverage.applied.iter() {
+            if Some(dot.origin) == state.origin || self.acknowledged.covers(dot) {
+                continue;
+            }
+
+            self.acknowledged.add(dot);
+            let source = self.sources.get(&dot.origin);
+            for (region, peer) in &mut self.peers {
+                let may_be_waiting = peer.subscription.as_ref().is_none_or(|it| it.is_waiting);
+                peer.is_status_due |= may_be_waiting || source == Some(region);
+            }
+        }
+    }
+
+    /// `None` up to cluster version 8.
+    fn subscription(
+        &self,
+        now: Time,
+        region: RegionId,
+        peer: &Peer,
+        state: &State,
+    ) -> Option<Subscription> {
+        if !Feature::Streaming.is_in(state.cluster_version) {
+            return None;
+        }
+
+        let proposed = self.proposed.iter();
+        let merging = proposed.filter(|dot| !state.coverage.applied.covers(*dot));
+        Some(Subscription {
+            handled: peer.handled,
+            merging: merging.collect(),
+            scan: self.scan_status(region, state),
+            truncated: peer.unsendable(state),
+            load: peer.link.load,
+            is_waiting: now < self.waiting_until,
+        })
+    }
+}

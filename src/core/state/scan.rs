@@ -1,0 +1,246 @@
+//! The scan that fills a region which is behind the change log. Since cluster version 9.
+//!
+//! The source reads its records in stored order, and leaves out those that the region has. Each batch says: "in this range, you now have
+//! all changes of my version vector". The receiver stores how far the ranges reach, and which changes all of them include. So neither
+//! side needs a snapshot, and any leader can go on with any source.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::element::split_stored;
+use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
+use crate::{Coverage, PartitionId, Read, Record, RecordKey, VersionVector};
+
+use super::merge::{Arrival, Outgoing, partition_span};
+use super::walk::{Next, token_of, walk};
+use super::{Reply, Rules, State, StateMachine, names};
+
+/// A batch ends after this [`read_cost`], even if it has found nothing to send. That takes a reader thread about 10 ms.
+const READ_COST_MAX: usize = 16_384;
+/// The most records of this region, beside those of a batch, that one command examines.
+const UNLISTED_MAX: usize = 4_096;
+
+/// How far a scan has got.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum ScanCursor {
+    /// All records before this stored key are done.
+    At(Bytes),
+    /// All records are done.
+    End,
+}
+
+impl ScanCursor {
+    /// No record is done.
+    pub const START: Self = Self::At(Bytes::new());
+
+    /// The share of the records that are done, in one of `partitions` equal ranges of tokens. All of them are `u32::MAX`.
+    pub(crate) fn share(&self, partitions: u16) -> u32 {
+        let Self::At(name) = self else {
+            return u32::MAX;
+        };
+        let within_partition = token_of(name).0.wrapping_mul(partitions.into());
+        u32::try_from(within_partition >> 32).unwrap_or(u32::MAX)
+    }
+}
+
+/// The stored state of a scan, in the region that it fills.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ScanProgress {
+    /// The records before the cursor have these changes. The region adopts them at the end.
+    pub target: Coverage,
+    /// Where the scan goes on.
+    pub cursor: ScanCursor,
+}
+
+impl ScanProgress {
+    pub(super) fn load(
+        partition: PartitionId,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Option<Self>, StoreError> {
+        load(store, ColumnFamily::Meta, &names::scan(partition))
+    }
+}
+
+/// A request for the next batch of a scan.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScanQuery {
+    /// The stored key at which the batch begins.
+    pub from: Bytes,
+    /// The changes that the other region has.
+    pub has: VersionVector,
+    /// The batch ends with the key that reaches this size.
+    pub bytes_max: usize,
+}
+
+/// The records in a range of stored keys.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ScanBatch {
+    /// The beginning of the range.
+    pub from: ScanCursor,
+    /// Its end.
+    pub to: ScanCursor,
+    /// Records that have only these changes are left out.
+    pub skipped: VersionVector,
+    /// The other records.
+    pub records: Vec<(RecordKey, Option<Record>)>,
+    /// The changes that the sender has.
+    pub sender: Coverage,
+}
+
+impl ScanBatch {
+    /// Whether it takes a scan beyond this cursor, without a gap.
+    pub(crate) fn continues(&self, cursor: &ScanCursor) -> bool {
+        self.from <= *cursor && *cursor < self.to
+    }
+}
+
+/// The work of reading a record, in small records.
+pub(super) fn read_cost(name: &[u8], stored: &[u8]) -> usize {
+    1 + (name.len() + stored.len()) / 1_024
+}
+
+impl State {
+    /// Reads a batch of a scan, in a partition of `partitions`.
+    pub fn scan_batch(
+        &self,
+        partition: PartitionId,
+        partitions: u16,
+        query: ScanQuery,
+        store: &impl Read,
+    ) -> Result<ScanBatch, StoreError> {
+        // A region that has missed a collection can recognise a deleted record only by its absence, so it needs all others.
+        let skipped = if query.has.includes(&self.coverage.collected) {
+            query.has
+        } else {
+            VersionVector::default()
+        };
+
+        let mut outgoing = Outgoing::new(partition, self.cluster_version);
+        let mut to = ScanCursor::End;
+        let mut cost = 0;
+        let mut last_key = Vec::new();
+        walk(
+            partition,
+            partitions,
+            &query.from,
+            store,
+            |name, stored, _| {
+                // A small key stays in one batch, so that clients see it whole.
+                let key = split_stored(name).map_or(name, |(key, _)| key);
+                let slack = if key == last_key { 2 } else { 1 };
+                if outgoing.bytes > query.bytes_max * slack || cost >= READ_COST_MAX * slack {
+                    to = ScanCursor::At(Bytes::copy_from_slice(name));
+                    return Ok(Next::Stop);
+                }
+                key.clone_into(&mut last_key);
+                cost += read_cost(name, stored);
+
+                // Merged clears keep only one of their dots, so nobody can tell whether the region has all of them.
+                let record: Record = decode_value(ColumnFamily::Records, name, stored)?;
+                if matches!(record, Record::Clear(_)) || !record.is_within(&skipped) {
+                    outgoing.push_stored(name, record, store)?;
+                }
+                Ok(Next::Record)
+            },
+        )?;
+
+        Ok(ScanBatch {
+            from: ScanCursor::At(query.from),
+            to,
+            skipped,
+            records: outgoing.records,
+            sender: self.coverage.clone(),
+        })
+    }
+
+    /// Where the next batch of a scan must begin.
+    pub(crate) fn scan_cursor(&self) -> ScanCursor {
+        let scan = self.scan.as_ref();
+        scan.map_or(ScanCursor::START, |scan| scan.cursor.clone())
+    }
+}
+
+impl StateMachine {
+    /// Applies [`Command::Scan`](super::Command::Scan).
+    pub(super) fn merge_scan(
+        &mut self,
+        batch: &ScanBatch,
+        rules: &Rules,
+        store: &mut impl Store,
+    ) -> Result<Reply, StoreError> {
+        let sender = &batch.sender;
+        if !batch.continues(&self.state.scan_cursor())
+            || !self.state.coverage.applied.includes(&batch.skipped)
+            || self.is_outdated(sender)
+        {
+            return Ok(Reply::Ignored);
+        }
+
+        let mut records = batch.records.clone();
+        let mut cursor = batch.to.clone();
+        if !self.state.coverage.applied.includes(&sender.collected) {
+            cursor = self.add_unlisted(batch, &mut records, store)?;
+        }
+        let (_, changed) = self.merge_records(&records, sender, rules, Arrival::Scan, store)?;
+
+        let mut target = sender.clone();
+        if let Some(scan) = &self.state.scan {
+            target.applied = target.applied.meet(&scan.target.applied);
+        }
+
+        // The rest of an old scan, or of one whose sources have little in common, may bring no change. Then a new one must begin.
+        let is_useful = !self.state.coverage.applied.includes(&target.applied);
+        let has_reached_end = is_useful && cursor == batch.to;
+        self.set_scan(is_useful.then_some(ScanProgress { target, cursor }), store);
+
+        Ok(Reply::Scanned {
+            changed,
+            has_reached_end,
+        })
+    }
+
+    /// Adds the records that only this region has in the range of a batch, so that the merge decides whether the sender has deleted them.
+    /// Returns how far it got.
+    fn add_unlisted(
+        &self,
+        batch: &ScanBatch,
+        records: &mut Vec<(RecordKey, Option<Record>)>,
+        store: &impl Read,
+    ) -> Result<ScanCursor, StoreError> {
+        let mut span = partition_span(self.partition, self.partitions);
+        if let ScanCursor::At(from) = self.state.scan_cursor() {
+            span = span.starting_at(&from);
+        }
+        if let ScanCursor::At(to) = &batch.to {
+            span = span.before(to);
+        }
+
+        let listed: BTreeSet<&RecordKey> = batch.records.iter().map(|(key, _)| key).collect();
+        let mut reached = batch.to.clone();
+        store.range(ColumnFamily::Records, &span, &mut |name, _| {
+            if records.len() >= batch.records.len() + UNLISTED_MAX {
+                reached = ScanCursor::At(Bytes::copy_from_slice(name));
+                return ControlFlow::Break(());
+            }
+
+            let unlisted = RecordKey::of_stored(name).filter(|key| !listed.contains(key));
+            records.extend(unlisted.map(|key| (key, None)));
+            ControlFlow::Continue(())
+        })?;
+        Ok(reached)
+    }
+
+    /// Stores the state of the scan, or ends it.
+    pub(super) fn set_scan(&mut self, scan: Option<ScanProgress>, store: &mut impl Store) {
+        let name = names::scan(self.partition);
+        match &scan {
+            Some(scan) => save(store, ColumnFamily::Meta, name, scan),
+            None if self.state.scan.is_some() => store.set(ColumnFamily::Meta, name, None),
+            None => {}
+        }
+        self.state.scan = scan;
+    }
+}

@@ -1,0 +1,406 @@
+//! Streams, scans and comparisons of ranges, as of cluster version 9.
+
+use super::*;
+use crate::Duration;
+use crate::replicate::{LinkLoad, LinkState, StreamItem, StreamMessage};
+use crate::state::ScanCursor;
+
+fn upgraded(ids: &[RegionId]) -> Cluster {
+    let mut cluster = Cluster::new(ids, LWW);
+    for &id in ids {
+        cluster.apply(id, &UPGRADE);
+    }
+    cluster.run(1);
+    cluster
+}
+
+fn sized(bytes: usize) -> WriteOp {
+    WriteOp::Put {
+        value: vec![7; bytes].into(),
+        context: None,
+    }
+}
+
+fn is_changes(message: &RegionMessage) -> bool {
+    message.page().is_some()
+}
+
+impl Cluster {
+    fn fill(&mut self, id: RegionId, keys: impl Iterator<Item = u32>, bytes: usize) {
+        let write = |key: u32| Write::new(format!("key-{key}").into(), sized(bytes));
+        self.write_all(id, keys.map(write).collect());
+    }
+
+    /// Cuts a region off while something happens. Counts bytes from the end of the cut on.
+    fn while_away(&mut self, away: RegionId, happen: impl FnOnce(&mut Self)) {
+        let links = self
+            .regions
+            .keys()
+            .flat_map(|id| [(*id, away), (away, *id)]);
+        let links: Vec<_> = links.collect();
+        self.blocked.extend(&links);
+        self.run(4);
+
+        happen(self);
+        self.run(1);
+
+        for (from, to) in links {
+            self.heal(from, to);
+        }
+        self.sent_bytes.clear();
+    }
+
+    /// Lets all regions that can get the changes of US, and then drops them from the logs.
+    fn truncate_logs(&mut self) {
+        self.run(1);
+        for id in Vec::from_iter(self.regions.keys().copied()) {
+            self.apply(
+                id,
+                &Command::TruncateLog {
+                    origin: origin(US),
+                    upto: u64::MAX,
+                },
+            );
+        }
+    }
+
+    /// Delivers what is in flight, and nothing that this causes.
+    fn hop(&mut self) {
+        self.now += 75_000;
+        for id in Vec::from_iter(self.regions.keys().copied()) {
+            self.tick(id);
+        }
+
+        let counts = self
+            .in_flight
+            .iter()
+            .map(|(link, sent)| (*link, sent.len()));
+        for ((from, to), count) in counts.collect::<Vec<_>>() {
+            for _ in 0..count {
+                self.deliver(from, to);
+            }
+        }
+    }
+
+    /// Returns the round trips that it took.
+    fn hop_until(&mut self, is_done: impl Fn(&Self) -> bool) -> usize {
+        let hops = (0..1_000_usize).find(|_| {
+            self.hop();
+            is_done(self)
+        });
+        hops.expect("an end").div_ceil(2)
+    }
+
+    fn all_sent_bytes(&self) -> usize {
+        self.sent_bytes.values().sum()
+    }
+
+    /// Lets EU believe that it has all changes, as if it had lost the records of the last ones. Returns the cost of the repair.
+    fn repair_after(&mut self, happen: impl FnOnce(&mut Self)) -> (usize, usize) {
+        // Only one of the two regions compares.
+        self.settings.compare_every = Duration::from_hours(1);
+        self.elect(US);
+        self.while_away(EU, happen);
+        self.apply(EU, &Command::Adopt(self.state(US).coverage.clone()));
+        self.hop_until(|it| it.regions[&EU].replicator.comparing_with().is_some());
+
+        self.sent_bytes.clear();
+        let round_trips = self.hop_until(Self::has_converged);
+        println!(
+            "{} bytes in {round_trips} round trips",
+            self.all_sent_bytes()
+        );
+        (self.all_sent_bytes(), round_trips)
+    }
+}
+
+#[test]
+fn a_batch_on_a_slow_link_is_sent_once() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.cut(US, EU);
+    cluster.write(US, "k", sized(500_000));
+    cluster.run(30);
+    cluster.release(US, EU);
+    cluster.run(1);
+
+    assert!(cluster.has_converged());
+    assert!(cluster.all_sent_bytes() < 550_000);
+}
+
+#[test]
+fn a_lost_last_batch_is_noticed() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.drops = is_changes;
+    cluster.write(US, "k", put("v"));
+    cluster.tick(US);
+
+    cluster.drops = |_| false;
+    cluster.run(1);
+    assert_eq!(cluster.values(EU, "k"), ["v"]);
+}
+
+#[test]
+fn a_refused_backlog_does_not_fill_the_link() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.region(US).skew = 20_000_000;
+    for key in 0..10 {
+        cluster.fill(US, key..=key, 300_000);
+    }
+    cluster.run(5);
+
+    cluster.sent_bytes.clear();
+    cluster.run(10);
+    assert!(cluster.all_sent_bytes() < 11 * 300_000);
+    cluster.run(10);
+    assert!(cluster.has_converged());
+}
+
+#[test]
+fn a_record_that_changes_often_in_a_cut_travels_once_also_through_a_relay() {
+    let mut cluster = upgraded(&[US, EU, AP]);
+    cluster.cut(US, AP);
+    cluster.cut(AP, US);
+    cluster.while_away(EU, |cluster| {
+        for key in 0..300 {
+            cluster.write(US, "large", sized(300_000));
+            cluster.fill(US, key..=key, 10);
+        }
+    });
+    cluster.run(3);
+
+    assert!(cluster.has_converged());
+    for link in [(US, EU), (EU, AP)] {
+        assert!(
+            cluster.sent_bytes[&link] < 400_000,
+            "{:?}",
+            cluster.sent_bytes
+        );
+    }
+}
+
+#[test]
+fn an_outline_of_a_missing_version_is_refused() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.write(US, "k", put("v"));
+    cluster.tick(US);
+
+    let mut sent = cluster.in_flight[&(US, EU)].iter();
+    let mut page = sent.find_map(RegionMessage::page).unwrap().clone();
+    let (key, record) = page.records.remove(0);
+    let outlines = vec![(key, record.unwrap().outline().unwrap())];
+    let merge = Command::MergeAbridged {
+        page,
+        outlines,
+        rules: LWW,
+    };
+    assert_eq!(cluster.apply(EU, &merge), Reply::Ignored);
+}
+
+#[test]
+fn a_scan_sends_only_what_the_region_lacks() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.fill(US, 0..20_000, 100);
+    cluster.run(1);
+    cluster.while_away(EU, |cluster| {
+        cluster.fill(US, (0..20_000).step_by(100), 100);
+        cluster.write(US, "key-1", DELETE);
+        cluster.truncate_logs();
+    });
+
+    cluster.hop_until(|it| it.regions[&EU].replicator.scan_source().is_some());
+    assert!(cluster.hop_until(Cluster::has_converged) <= 2);
+    assert!(cluster.all_sent_bytes() < 200 * 200);
+}
+
+/// EU is halfway through a scan of 2 MB from AP, which is nearer than US.
+fn half_scanned() -> Cluster {
+    let mut cluster = upgraded(&[US, EU, AP]);
+    cluster.settings.page_bytes_max = 20_000;
+    cluster.settings.pages_in_flight_max = 2;
+    cluster.elect(US);
+    cluster.elect(AP);
+    cluster.region(EU).replicator.on_links(|to| LinkState {
+        round_trip: Some(Duration::from_millis(if to == AP { 20 } else { 200 })),
+        load: LinkLoad::Spare,
+    });
+
+    cluster.while_away(EU, |cluster| {
+        cluster.fill(US, 0..2_000, 1_000);
+        cluster.truncate_logs();
+    });
+    cluster.hop_until(|it| it.state(EU).scan_cursor().share(1) > u32::MAX / 2);
+    assert!(cluster.sent_bytes[&(US, EU)] < 100_000);
+    cluster
+}
+
+#[test]
+fn a_scan_goes_on_after_a_restart_and_with_another_source() {
+    let mut cluster = half_scanned();
+    cluster.remove(AP);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert!(cluster.all_sent_bytes() < 2_400_000);
+    assert_eq!(cluster.state(EU).scan, None);
+}
+
+#[test]
+fn changes_behind_the_cursor_come_from_the_log_which_waits_for_the_scan() {
+    let mut cluster = half_scanned();
+    cluster.settings.log_bytes_max = 100;
+    cluster.settings.truncate_bytes_min = 0;
+    cluster.elect(US);
+    cluster.fill(US, 0..2_000, 10);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert_eq!((cluster.adoptions, cluster.repaired_records), (1, 0));
+}
+
+#[test]
+fn a_scan_with_a_gap_is_ignored() {
+    let mut cluster = half_scanned();
+    let batch = Box::new(crate::state::ScanBatch {
+        from: ScanCursor::At(vec![255].into()),
+        to: ScanCursor::End,
+        skipped: crate::VersionVector::default(),
+        records: Vec::new(),
+        sender: cluster.state(US).coverage.clone(),
+    });
+    assert_eq!(
+        cluster.apply(EU, &Command::Scan { batch, rules: LWW }),
+        Reply::Ignored
+    );
+}
+
+/// There are more of them than one command examines.
+#[test]
+fn a_scan_deletes_records_whose_tombstones_are_collected() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.fill(US, 0..10_000, 10);
+    cluster.run(1);
+    let old_disk = cluster.region(EU).store.clone();
+
+    let delete = |key| Write::new(format!("key-{key}").into(), DELETE);
+    cluster.write_all(US, (1..10_000).map(delete).collect());
+    cluster.run(20);
+    cluster.truncate_logs();
+    assert_eq!(
+        cluster.stored_sizes(US, ColumnFamily::Records, b"").len(),
+        1
+    );
+
+    cluster.open(EU, &[US, EU], old_disk);
+    cluster.run(5);
+    assert!(cluster.has_converged());
+    assert_eq!(
+        cluster.stored_sizes(EU, ColumnFamily::Records, b"").len(),
+        1
+    );
+}
+
+#[test]
+fn a_change_that_is_too_large_for_a_batch_comes_by_a_scan() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.fill(US, 0..180, 100_000);
+    cluster.write(US, "later", put("v"));
+    cluster.run(2);
+
+    assert!(cluster.has_converged());
+    assert_eq!((cluster.adoptions, cluster.unsendable_reads), (1, 1));
+}
+
+/// `STERNA_KEYS` sets the size.
+#[test]
+fn digests_find_one_key_in_a_hundred() {
+    let keys = std::env::var("STERNA_KEYS").map_or(50_000, |it| it.parse().unwrap());
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.fill(US, 0..keys, 32);
+    cluster.run(3);
+
+    let (bytes, round_trips) = cluster.repair_after(|it| it.fill(US, (0..keys).step_by(100), 32));
+    assert!(bytes <= 30_000 + 400 * keys as usize / 100);
+    assert!(round_trips <= 20);
+}
+
+#[test]
+fn digests_find_one_member_of_a_large_set() {
+    let mut cluster = upgraded(&[US, EU]);
+    let members = (0..100_000).map(|number| format!("member-{number}").into());
+    cluster.write(US, "set", add_members(members.collect()));
+    cluster.run(3);
+
+    let (bytes, round_trips) = cluster.repair_after(|it| {
+        it.write(US, "set", add_members(vec!["member-5555x".into()]));
+    });
+    assert!(bytes <= 30_000);
+    assert!(round_trips <= 20);
+}
+
+#[test]
+fn a_comparison_goes_on_after_lost_answers() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.write(US, "k", put("v"));
+    cluster.run(1);
+    cluster.lose_record(EU, &record_key("k", Element::Value));
+    cluster.drops = |it| {
+        matches!(
+            it,
+            RegionMessage::Stream(StreamMessage {
+                item: StreamItem::Compared(_),
+                ..
+            })
+        )
+    };
+    cluster.run(15);
+
+    cluster.drops = |_| false;
+    cluster.run(1);
+    assert_eq!(cluster.values(EU, "k"), ["v"]);
+    assert_eq!(cluster.repaired_records, 1);
+}
+
+#[test]
+fn a_backlog_takes_a_detour_around_a_full_link_but_not_around_a_cap() {
+    for (load, takes_detour) in [(LinkLoad::Full(1_000), true), (LinkLoad::Capped, false)] {
+        let mut cluster = upgraded(&[US, EU, AP]);
+        cluster.settings.page_bytes_max = 1;
+        cluster.settings.pages_in_flight_max = 1;
+        cluster.elect(US);
+        let round_trip = None;
+        cluster
+            .region(US)
+            .replicator
+            .on_links(|_| LinkState { round_trip, load });
+        cluster.while_away(EU, |it| (0..200).for_each(|key| it.fill(US, key..=key, 10)));
+
+        let round_trips = cluster.hop_until(Cluster::has_converged);
+        assert_eq!(round_trips < 50, takes_detour, "{load:?}: {round_trips}");
+    }
+}
+
+#[test]
+fn the_lag_falls_while_the_backlog_of_a_cut_drains() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.settings.page_bytes_max = 1;
+    cluster.settings.pages_in_flight_max = 1;
+    cluster.elect(US);
+    let mut written_at = Vec::new();
+    cluster.while_away(EU, |cluster| {
+        for key in 0..60 {
+            cluster.fill(US, key..=key, 10);
+            written_at.push(cluster.now);
+            cluster.run(1);
+        }
+    });
+
+    cluster.hop_until(|it| it.state(EU).coverage.applied.get(origin(US)) == 50);
+    let real = Duration::from_micros(cluster.now - written_at[50]);
+    let shown = cluster.regions[&EU]
+        .replicator
+        .lag(cluster.present(EU), US, Wall(0));
+    assert!(
+        shown.unwrap().abs_diff(real) < real / 10,
+        "{shown:?}, {real:?}"
+    );
+}
