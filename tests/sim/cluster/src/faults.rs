@@ -193,6 +193,28 @@ impl Simulation {
         }
     }
 
+    /// Restarts the last old nodes with the new release, and raises the cluster version. No topology changes during a growth.
+    pub(crate) fn finish_upgrade(&mut self) -> SimResult {
+        if self.layout.cluster_version == CLUSTER_VERSION || self.layout.growth.is_some() {
+            return Ok(());
+        }
+
+        for id in self.nodes() {
+            let machine = self.machine(id)?;
+            let known = std::mem::replace(&mut machine.cluster_version, CLUSTER_VERSION);
+            if known < CLUSTER_VERSION && machine.process.is_some() {
+                self.crash(id)?;
+                self.start_after(id, SECOND);
+            }
+        }
+
+        self.trace(|| "the cluster version rises".to_owned());
+        self.layout.cluster_version = CLUSTER_VERSION;
+        self.announce_layout();
+        self.count("raised levels");
+        Ok(())
+    }
+
     /// Nodes can't reach others for a while.
     pub(crate) fn cut_off(&mut self, nodes: &[NodeId], others: &[NodeId]) {
         let until = self.now + self.rng.u64(0..LONGEST);
@@ -314,9 +336,7 @@ impl Simulation {
                 if present.all(|one| {
                     one.cluster_version == CLUSTER_VERSION || self.regions.is_absent(one.region)
                 }) {
-                    self.layout.cluster_version = CLUSTER_VERSION;
-                    self.announce_layout();
-                    self.count("raised levels");
+                    self.finish_upgrade()?;
                 }
                 "other releases"
             }

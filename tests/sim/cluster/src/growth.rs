@@ -2,6 +2,7 @@
 //! that is aborted begins again.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use fastrand::Rng;
 use sterna_core::growth::{CLOSED_MAX, Copier, Decision, Growth, GrowthRequest, Step};
@@ -12,7 +13,7 @@ use sterna_core::{
 };
 use sterna_test_support::history::SimResult;
 
-use crate::layout::{CACHE, KEYSPACE, TABLES, TASKS, partition_count, partitions_of};
+use crate::layout::{CACHE, KEYSPACE, QUEUES, TABLES, TASKS, partition_count, partitions_of};
 use crate::simulation::{BEGIN, MILLISECOND, SECOND, Simulation};
 
 /// The requests of clients have lower numbers.
@@ -47,11 +48,15 @@ pub(crate) struct Growths {
 }
 
 impl Growths {
-    pub(crate) fn draw(layout: &Layout, rng: &mut Rng) -> Self {
-        let choices =
-            [KEYSPACE, TASKS, CACHE, TABLES, TABLES].map(|it| (it, partition_count(layout, it)));
+    /// Chooses any keyspace that can grow, or else none but `only`.
+    pub(crate) fn draw(layout: &Layout, only: Option<KeyspaceId>, rng: &mut Rng) -> Self {
+        let choices = [
+            KEYSPACE, TASKS, QUEUES, QUEUES, CACHE, TABLES, TABLES, TABLES,
+        ]
+        .map(|it| (it, partition_count(layout, it)));
         let possible = choices
             .iter()
+            .filter(|(it, _)| only.is_none_or(|only| only == *it))
             .filter(|(it, count)| layout.keyspaces.contains_key(it) && count.is_power_of_two());
         let goal = rng.choice(Vec::from_iter(possible)).map(|&(it, count)| {
             (
@@ -149,6 +154,17 @@ impl Simulation {
         )
     }
 
+    /// The numbers that clients have for the keys in one of `count` partitions.
+    pub(crate) fn final_numbers(
+        &self,
+        first_id: KeyspaceId,
+        number: u16,
+        count: u16,
+    ) -> Range<u16> {
+        let children = self.final_count(first_id) / count;
+        number * children..(number + 1) * children
+    }
+
     /// Addresses a client's request to the partitions that its node knows.
     pub(crate) fn addressed(&mut self, node: NodeId, mut request: Request) -> SimResult<Request> {
         let count = self.final_count(request.keyspace);
@@ -180,13 +196,15 @@ impl Simulation {
         {
             self.send_for_growth(at, old, None)?;
         }
-        let layout = self.machine(node)?.layout.clone();
+        let known = self.machine(node)?.layout.growth;
         self.growths
             .jobs
-            .retain(|(at, _), job| *at != node || Some(job.growth) == layout.growth);
-        let Some(growth) = layout.growth else {
+            .retain(|(at, _), job| *at != node || Some(job.growth) == known);
+        let Some(growth) = known else {
             return Ok(());
         };
+
+        let layout = self.machine(node)?.layout.clone();
         let leaders = self.view_of(node).unwrap_or_default().leaders;
         let led = partitions_of(&layout, growth.source)
             .into_iter()
@@ -372,6 +390,15 @@ impl Simulation {
                 "aborted growths"
             }
         };
+        if matches!(decision, Some(Decision::Close)) {
+            if growth.source == CACHE && !self.is_within_limit() {
+                self.count("closings of overfull caches");
+            }
+            if growth.source == TABLES && self.has_transactions() {
+                self.count("closings during transactions");
+            }
+        }
+
         self.growths.stage_at = self.now;
         self.trace(|| format!("{what}: {growth:?}"));
         self.count(what);

@@ -144,7 +144,24 @@ pub(crate) struct Process {
     /// When the current sync has started.
     pub(crate) log_busy_since: Option<u64>,
     pub(crate) is_disk_slow: bool,
+    /// The partitions that this process has ever led, and whether it did at its last tick.
+    pub(crate) leaderships: BTreeMap<PartitionId, bool>,
     pub(crate) transfers: BTreeMap<(PartitionId, NodeId), Transfer>,
+}
+
+impl Process {
+    /// Notes what the node leads. Returns whether it has regained a leadership since the last call.
+    pub(crate) fn update_leaderships(&mut self) -> bool {
+        let mut has_regained = false;
+        for (partition, _) in self.node.digests() {
+            if self.node.leads(partition) {
+                has_regained |= self.leaderships.insert(partition, true) == Some(false);
+            } else if let Some(leads) = self.leaderships.get_mut(&partition) {
+                *leads = false;
+            }
+        }
+        has_regained
+    }
 }
 
 /// A machine and its faults.

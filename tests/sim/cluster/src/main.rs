@@ -4,6 +4,7 @@ mod cache;
 mod claims;
 mod clients;
 mod connections;
+mod expiry;
 mod faults;
 mod growth;
 mod layout;
@@ -11,10 +12,13 @@ mod links;
 mod machine;
 mod mutants;
 mod regions;
+mod seed;
 mod simulation;
 mod strong;
 mod tables;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod wan;
 
 use std::collections::BTreeMap;
@@ -24,7 +28,7 @@ use clap::{Parser, ValueEnum};
 use sterna_core::CLUSTER_VERSION;
 use sterna_test_support::mutation;
 
-use simulation::Seed;
+use seed::Seed;
 use wan::Scenario;
 
 #[global_allocator]
@@ -34,12 +38,12 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// are cut, messages are lost. Clients send requests all the time. In each region, what they see must be linearizable.
 /// When all faults have ended, every request must succeed, and all replicas of all regions must become equal.
 ///
-/// In every sixth seed the keyspaces are strong. Then what clients see must be linearizable over all regions, also if a
-/// region never returns. In every fourth seed they have their own numbers of partitions, and Redis keys go by slots.
+/// Each seed draws its features independently. In a sixth of the seeds, the keyspaces are strong. Then what clients see must be linearizable over all regions, also if a
+/// region never returns. In a quarter they have their own numbers of partitions, and Redis keys go by slots.
 ///
 /// Half of the seeds have Redis connections, whose replies must be true: nothing is done twice, late or by half. In half, the
 /// evaluator treats nearly all keys as large. A fifth of the seeds have tables, whose clients retry as an SDK does. In a fifth, a
-/// keyspace gets more partitions.
+/// keyspace gets more partitions. In half, keys and items expire. In a third, links have a rate. Half begin at an earlier cluster version.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -65,6 +69,12 @@ struct Arguments {
     /// Let a keyspace grow in all seeds.
     #[arg(long)]
     growth: bool,
+    /// Let keys and items expire in all seeds that have connections or tables.
+    #[arg(long)]
+    expiry: bool,
+    /// Give the links between regions a rate and a queue in all seeds.
+    #[arg(long)]
+    rates: bool,
     /// Check progress and cost instead: nodes with the limits of a server replicate over links that have a rate and a queue. Runs the named
     /// scenarios with the first seed and prints their figures. Without a name, each seed draws links, bursts and faults.
     #[arg(long, value_name = "NAME", num_args = 0.., group = "on_wan")]
@@ -72,9 +82,10 @@ struct Arguments {
     /// Run all scenarios of --wan.
     #[arg(long, group = "on_wan")]
     wan_scenarios: bool,
-    /// The cluster version for --wan. Up to 8, regions repeat their messages by timers, and most scenarios fail.
-    #[arg(long, requires = "on_wan", default_value_t = CLUSTER_VERSION, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLUSTER_VERSION)))]
-    cluster_version: u16,
+    /// Begin at this cluster version, unless a seed's features need a later one. With --wan, the default is the newest: up to 8, regions
+    /// repeat their messages by timers, and the scenarios fail.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLUSTER_VERSION)))]
+    cluster_version: Option<u16>,
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
@@ -97,6 +108,8 @@ fn main() -> ExitCode {
         connections,
         tables,
         growth,
+        expiry,
+        rates,
         wan,
         wan_scenarios,
         cluster_version,
@@ -109,7 +122,7 @@ fn main() -> ExitCode {
     }
     let run = wan::Run {
         seed: from,
-        cluster_version,
+        cluster_version: cluster_version.unwrap_or(CLUSTER_VERSION),
         is_traced: trace,
     };
     match wan.as_deref() {
@@ -122,19 +135,16 @@ fn main() -> ExitCode {
     let (mut failed, mut all) = (0, BTreeMap::new());
     let mut recorded = record.then(BTreeMap::new);
     for seed in from..from + seeds {
-        let mut drawn = Seed::new(seed, strong);
-        if partitions {
-            drawn = drawn.with_own_partitions();
-        }
-        if connections {
-            drawn = drawn.with_connections();
-        }
-        if tables {
-            drawn = drawn.with_tables();
-        }
-        if growth {
-            drawn = drawn.with_growth();
-        }
+        let mut drawn = Seed::draw(seed);
+        drawn.is_strong |= strong;
+        drawn.has_own_partitions |= partitions;
+        drawn.has_connections |= connections;
+        drawn.has_tables |= tables;
+        drawn.grows |= growth;
+        drawn.has_expiry |= expiry;
+        drawn.has_rates |= rates;
+        drawn.lowest_version = cluster_version.unwrap_or(drawn.lowest_version);
+
         match simulation::run_seed(drawn, trace, &mut recorded) {
             Ok(outcomes) => {
                 for (what, count) in outcomes {
@@ -143,7 +153,7 @@ fn main() -> ExitCode {
             }
             Err(why) => {
                 failed += 1;
-                println!("seed {seed}: {why}");
+                println!("seed {seed}: {why}\n  {drawn:?}");
             }
         }
     }
@@ -186,103 +196,5 @@ fn exit_code(failed: u64) -> ExitCode {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_rule_stands_once_in_the_source() {
-        assert_eq!(mutation::outdated(&mutants::MUTANTS), [""; 0]);
-    }
-
-    #[test]
-    fn fixed_seeds_hold() {
-        let mut all = BTreeMap::new();
-        // A leader that was elected again repeated writes in the last two.
-        let usual = (0..40)
-            .chain([133, 139, 1163])
-            .map(|seed| Seed::new(seed, false));
-        // A planned change of the leader interrupted a trim.
-        let trims = [
-            Seed::new(710_303, false),
-            Seed::new(720_079, false).with_connections(),
-        ];
-        let strong = (100..170).map(|seed| Seed::new(seed, true));
-        let tables = (80..83).map(|seed| Seed::new(seed, false));
-        // In the last, the aborts of refused transactions kept a closed partition busy.
-        let busy = Seed::new(1188, true)
-            .with_own_partitions()
-            .with_tables()
-            .with_growth();
-        // A cache closed while it was above its limit.
-        let overfull = Seed::new(75, false).with_growth();
-        let growths = [72, 73, 76, 96]
-            .map(|seed| Seed::new(seed, false))
-            .into_iter()
-            .chain([busy, overfull]);
-        for seed in usual
-            .chain(trims)
-            .chain(strong)
-            .chain(tables)
-            .chain(growths)
-        {
-            match simulation::run_seed(seed, false, &mut None) {
-                Ok(counts) => {
-                    for (what, count) in counts {
-                        *all.entry(what).or_insert(0) += count;
-                    }
-                }
-                Err(why) => panic!("{seed:?}: {why}"),
-            }
-        }
-        // Every kind of event must have happened.
-        for what in [
-            "broken connections",
-            "bursts of loss",
-            "busy leaders",
-            "crashes",
-            "delivered items",
-            "inspected transactions",
-            "stalled links",
-            "unknown commands",
-            "wake-ups",
-            "crashes of a region",
-            "cut links",
-            "denied",
-            "evaluated in further partitions",
-            "evicted",
-            "failed table conditions",
-            "followed claims",
-            "frozen processes",
-            "full disks",
-            "hanging disks",
-            "interrupted conversions",
-            "locks",
-            "lost regions",
-            "moved partitions",
-            "regions added",
-            "regions cut off",
-            "raised levels",
-            "regions removed",
-            "regions without stores",
-            "replaced",
-            "retried table writes",
-            "snapshots",
-            "stopped nodes",
-            "switches",
-            "table reads",
-            "unknown",
-            "wiped disks",
-            "wrong clocks",
-            "wrong clocks of a region",
-        ] {
-            assert!(
-                all.get(what).is_some_and(|count| *count > 1),
-                "{what}: {all:?}"
-            );
-        }
     }
 }

@@ -16,7 +16,7 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
 use sterna_core::{
-    CLUSTER_VERSION, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Time, Wall,
+    CLUSTER_VERSION, Feature, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Time, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 use sterna_test_support::history::SimResult;
@@ -25,10 +25,11 @@ use crate::clients::Clients;
 use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
 use crate::growth::Growths;
-use crate::layout::{QUEUES, TASKS, draw_layout, partitions};
-use crate::links::{Envelope, Lane, LinkState, Links};
+use crate::layout::{QUEUES, TASKS, draw_layout, partitions, partitions_of};
+use crate::links::{Envelope, Lane, LinkState, Links, Shape};
 use crate::machine::{Machine, Process, Transfer};
 use crate::regions::RegionChanges;
+use crate::seed::Seed;
 use crate::strong::Strong;
 use crate::tables::{self, Tables};
 
@@ -89,6 +90,8 @@ pub(crate) struct Simulation {
     pub(crate) growths: Growths,
     /// The evaluators treat nearly all keys as large.
     is_tiny: bool,
+    /// See [`Seed::has_expiry`].
+    pub(crate) has_expiry: bool,
     /// If the keyspaces of the clients are strong.
     pub(crate) strong: Option<Strong>,
     /// Digests by group, partition and log index. They must be equal on all replicas.
@@ -110,61 +113,6 @@ struct Script {
 /// Encoded messages in hexadecimal, by their first bytes, which say what kind of message it is.
 pub(crate) type Recorded = BTreeMap<Vec<u8>, String>;
 
-/// What a run depends on.
-#[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Seed {
-    number: u64,
-    is_strong: bool,
-    /// The keyspaces have the option `partitions`.
-    has_own_partitions: bool,
-    has_connections: bool,
-    has_tables: bool,
-    grows: bool,
-}
-
-impl Seed {
-    pub(crate) fn new(number: u64, is_strong: bool) -> Self {
-        Self {
-            number,
-            is_strong: is_strong || first_version(number) == CLUSTER_VERSION,
-            // Every fourth seed. A third of them is strong.
-            has_own_partitions: matches!(number % 12, 3 | 4 | 10),
-            has_connections: number % 24 >= 12,
-            has_tables: number % 100 >= 80,
-            grows: matches!(number % 100, 70..80 | 90..),
-        }
-    }
-
-    pub(crate) fn with_connections(self) -> Self {
-        Self {
-            has_connections: true,
-            ..self
-        }
-    }
-
-    pub(crate) fn with_growth(self) -> Self {
-        Self {
-            grows: true,
-            ..self
-        }
-    }
-
-    pub(crate) fn with_tables(self) -> Self {
-        Self {
-            has_tables: true,
-            ..self
-        }
-    }
-
-    pub(crate) fn with_own_partitions(self) -> Self {
-        Self {
-            has_own_partitions: true,
-            ..self
-        }
-    }
-}
-
 /// Runs one seed: first with faults, then without.
 pub(crate) fn run_seed(
     seed: Seed,
@@ -174,8 +122,20 @@ pub(crate) fn run_seed(
     let mut simulation = Simulation::new(seed, is_traced);
     simulation.recorded = recorded.take();
     // Elections between regions take twice as long.
-    simulation.run(if seed.is_strong { 10 } else { 5 } * SECOND)?;
+    let duration = if seed.is_strong { 10 } else { 5 } * SECOND;
+    let upgrade_after = simulation.rng.u64(..duration);
+    // In the other runs, it is left to the faults whether an upgrade ends.
+    let upgrades = simulation.rng.u8(..3) > 0;
+
+    simulation.run(upgrade_after)?;
+    if upgrades {
+        simulation.finish_upgrade()?;
+    }
+    simulation.run(duration - upgrade_after)?;
     if seed.grows && simulation.switches_within(15 * SECOND)? {
+        if upgrades {
+            simulation.finish_upgrade()?;
+        }
         simulation.run(2 * SECOND)?;
     }
     // Faults that have begun end by themselves.
@@ -194,36 +154,21 @@ pub(crate) fn run_seed(
     simulation.clients.stop();
     simulation.connections.pause(true);
     simulation.wait_until_equal()?;
+    if seed.has_expiry {
+        simulation.check_expiry()?;
+    }
+    simulation.check_feeds()?;
     simulation.wait_for_true_claims()?;
     simulation.run_scenario()?;
     *recorded = simulation.recorded;
     Ok(simulation.counts)
 }
 
-/// The cluster version with which the cluster of a seed begins. Earlier releases have left clusters at 1, 4, 6 and 7.
-fn first_version(seed: u64) -> u16 {
-    match seed % 6 {
-        0 => 4,
-        2 | 4 => 6,
-        5 => 7,
-        3 => CLUSTER_VERSION,
-        _ => 1,
-    }
-}
-
 impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
         let mut layout = Layout {
-            cluster_version: if seed.has_own_partitions
-                || seed.has_connections
-                || seed.has_tables
-                || seed.grows
-            {
-                CLUSTER_VERSION
-            } else {
-                first_version(seed.number)
-            },
+            cluster_version: seed.first_version(),
             ..draw_layout(&mut rng, seed.has_own_partitions)
         };
         if seed.has_connections {
@@ -239,6 +184,7 @@ impl Simulation {
         let mut simulation = Self::with_layout(layout, rng);
         simulation.strong = strong;
         simulation.is_traced = is_traced;
+        simulation.has_expiry = seed.has_expiry;
         simulation.is_tiny = simulation.rng.bool();
         simulation.faults = Faults::draw(&mut simulation.rng);
         for machine in simulation.machines.values_mut() {
@@ -252,9 +198,33 @@ impl Simulation {
             simulation.open_connections();
         }
         if seed.grows {
-            simulation.growths = Growths::draw(&simulation.layout, &mut simulation.rng);
+            simulation.growths =
+                Growths::draw(&simulation.layout, seed.growing, &mut simulation.rng);
+        }
+        if seed.has_rates {
+            simulation.draw_rates();
         }
         simulation
+    }
+
+    /// Gives the links rates that suffice for the clients, but at which a backlog queues. Raft needs more than replication does.
+    fn draw_rates(&mut self) {
+        for (one, other) in self.region_pairs() {
+            let (lowest, delay) = match &self.strong {
+                Some(strong) => (500_000, strong.delay((one, other))),
+                None => (60_000, self.rng.u64(10..60) * MILLISECOND),
+            };
+            let bytes_per_second = lowest << self.rng.u8(..3);
+            self.links.set_shape(
+                one,
+                other,
+                Shape {
+                    bytes_per_second,
+                    delay,
+                },
+            );
+            self.count("links with a rate");
+        }
     }
 
     /// A cluster without random clients and faults.
@@ -289,6 +259,7 @@ impl Simulation {
             tables: Tables::default(),
             growths: Growths::default(),
             is_tiny: false,
+            has_expiry: false,
             strong: None,
             states: BTreeMap::new(),
             is_traced: false,
@@ -468,7 +439,7 @@ impl Simulation {
                 let layout = Box::new(machine.layout.clone());
                 self.input(id, Input::Layout(layout))?;
                 self.cut_off_leaving_region(id);
-                Ok(())
+                self.track_keys(id)
             }
             Event::Write => self.write(id),
             Event::LogSynced(writes) => {
@@ -546,7 +517,7 @@ impl Simulation {
                     self.schedule_within(500, id, Event::Answer(number, partition, query));
                 }
                 Output::Evaluate(number, partition, mut batch) => {
-                    if self.is_tiny && partition.keyspace == QUEUES {
+                    if self.is_tiny && self.has_queues(partition) {
                         batch.effects_bytes_max = TINY_EFFECTS_BYTES_MAX;
                     }
                     let took = self.rng.u64(0..=500) + self.evaluation_delay(partition, &batch);
@@ -566,6 +537,9 @@ impl Simulation {
                 Output::Reply(request, outcome) if self.tables.has_request(id, request) => {
                     self.tables.on_reply(id, request, outcome);
                     self.schedule_within(100, id, Event::Tables);
+                }
+                Output::Reply(request, outcome) if self.tables.has_feed_request(request) => {
+                    self.on_feed_reply(request, outcome);
                 }
                 Output::Reply(request, outcome) if Growths::has_request(request) => {
                     self.growths.on_reply(request, outcome);
@@ -900,6 +874,7 @@ impl Simulation {
             log_queue: Vec::new(),
             log_busy_since: None,
             is_disk_slow: false,
+            leaderships: BTreeMap::new(),
             transfers: BTreeMap::new(),
         });
         self.trace(|| format!("{} starts", id.0));
@@ -907,7 +882,7 @@ impl Simulation {
         let may_be_late = self
             .machines
             .values()
-            .all(|it| it.layout.cluster_version == CLUSTER_VERSION);
+            .all(|it| Feature::Fences.is_in(it.layout.cluster_version));
         self.queue.retain(|_, (_, event)| {
             !matches!(&**event, Event::Input(Input::Message(from, message))
                 if *from == id && !(may_be_late && Lane::of(message, CLUSTER_VERSION) == Lane::Requests))
@@ -983,6 +958,12 @@ impl Simulation {
 
     /// Stops a node in an orderly way, and restarts it.
     pub(crate) fn stop_after(&mut self, id: NodeId, max: u64) -> SimResult {
+        let queues = partitions_of(&self.layout, QUEUES);
+        let leads_queues = |process: &mut Process| queues.iter().any(|it| process.node.leads(*it));
+        if self.connections.are_trimming() && self.process(id).is_some_and(leads_queues) {
+            self.count("stopped leaders during trims");
+        }
+
         self.schedule_within(max, id, Event::Stop);
         self.input(id, Input::Stopping)
     }
@@ -1069,6 +1050,10 @@ impl Simulation {
             .flatten()
             .any(|since| now > since + SLOW);
         let has_changed = std::mem::replace(&mut process.is_disk_slow, is_slow) != is_slow;
+        if process.update_leaderships() {
+            self.count("leaders elected again");
+        }
+
         let at = Time(now).after(TICK).0 + self.rng.u64(0..MILLISECOND);
         self.schedule(at, id, Event::Tick);
         if has_changed {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use sterna_core::node::{Keyspace, Layout};
 use sterna_core::{
-    CLUSTER_VERSION, Condition, Duration, KeyspaceId, NodeId, Operation, PartitionId, RegionId,
-    Timestamp, Write, WriteOp,
+    Condition, Duration, KeyspaceId, NodeId, Operation, PartitionId, RegionId, Timestamp, Write,
+    WriteOp,
 };
 use sterna_test_support::history::{SimResult, Span};
 
@@ -63,7 +63,6 @@ fn members(layout: &mut Layout) -> impl Iterator<Item = &mut Vec<NodeId>> {
 impl Strong {
     /// Makes the keyspaces of a layout strong, in most of its regions.
     pub(crate) fn draw(layout: &mut Layout, rng: &mut Rng) -> Self {
-        layout.cluster_version = CLUSTER_VERSION;
         let all: BTreeSet<RegionId> = layout.nodes.values().copied().collect();
         let mut order = Vec::from_iter(all.iter().copied());
         rng.shuffle(&mut order);

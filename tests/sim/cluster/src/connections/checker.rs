@@ -6,6 +6,7 @@ use sterna_core::evaluation::Reply;
 use sterna_test_support::history::SimResult;
 
 use super::commands::{Command, Semantics};
+use super::leases::Lease;
 
 /// What clients know of a queue.
 #[derive(Default)]
@@ -21,6 +22,7 @@ pub(super) struct Checker {
     /// The possible values of each register, by connection and partition. After a read, no earlier write may take effect.
     registers: BTreeMap<(usize, u16), BTreeSet<Option<i64>>>,
     queues: BTreeMap<String, Queue>,
+    pub(super) leases: BTreeMap<String, Lease>,
     /// The members of sorted sets that a disk has shown with their second score.
     raised: BTreeSet<i64>,
 }
@@ -105,6 +107,16 @@ impl Checker {
                 if let Some(item) = number(reply) {
                     self.take(queue, item)?;
                     return Ok("delivered items");
+                }
+            }
+            Semantics::Lease(key, op) => {
+                let lease = self.leases.entry(key.clone()).or_default();
+                if is_unknown {
+                    lease.on_unknown(*op);
+                } else {
+                    lease
+                        .on_done(*op, number(reply))
+                        .map_err(|why| format!("{command:?}: {why}"))?;
                 }
             }
             Semantics::Cache(_) | Semantics::Trim | Semantics::Other => {}

@@ -5,9 +5,11 @@ use std::fmt;
 use bytes::Bytes;
 use sterna_core::evaluation::Statement;
 
-use crate::layout::{QUEUES, partition_count};
+use crate::layout::QUEUES;
 use crate::simulation::Simulation;
 use crate::tasks;
+
+use super::leases::{self, LeaseOp};
 
 /// Trims a list to one item, and stores the new length.
 const TRIM: &str =
@@ -30,6 +32,7 @@ pub(super) enum Semantics {
     Get(u16),
     Push(String, u64),
     Pop(String),
+    Lease(String, LeaseOp),
     /// Reads the key that clients cache in a partition.
     Cache(u16),
     /// Trims a list. May be refused as too large.
@@ -94,7 +97,7 @@ pub(super) fn trimmed_keys(partition: u16, count: u16, connection: usize) -> [St
 
 impl Simulation {
     pub(super) fn draw_pipeline(&mut self, connection: usize) -> Vec<Command> {
-        let count = partition_count(&self.layout, QUEUES);
+        let count = self.final_count(QUEUES);
         let state = self.connections.all.get(connection);
         let last = state.and_then(|it| it.last_reply.as_ref());
         if last.is_some_and(|reply| reply.is_error("UNKNOWN")) {
@@ -156,7 +159,7 @@ impl Simulation {
     /// The key of a consumer's queue. Only one Raft group pops from each queue.
     fn queue(&self, consumer: usize, partition: u16) -> String {
         let name = format!("jobs:{}", self.group_of_connection(consumer).0);
-        key(partition, partition_count(&self.layout, QUEUES), &name)
+        key(partition, self.final_count(QUEUES), &name)
     }
 
     fn draw_pop(&mut self, connection: usize, partition: u16) -> Command {
@@ -175,6 +178,11 @@ impl Simulation {
         let [register, cached] = ["register", "cached"].map(|name| key(partition, count, name));
         let unique = self.connections.next_number();
         let value = unique.cast_signed() * 1000;
+        if self.has_expiry && self.rng.u8(..4) == 0 {
+            let lease = key(partition, count, &format!("lease:{connection}"));
+            return leases::draw(&mut self.rng, lease, value);
+        }
+
         let private = |text: String, semantics| Command::new(&text, semantics).private(connection);
         match self.rng.u8(0..14) {
             0..2 => private(

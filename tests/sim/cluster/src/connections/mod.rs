@@ -2,6 +2,7 @@
 
 mod checker;
 mod commands;
+mod leases;
 mod scenarios;
 mod store;
 
@@ -9,7 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use sterna_core::evaluation::{Access, CommandBatch, Reply};
 use sterna_core::node::{Changed, Input, Invalidation, RequestId};
-use sterna_core::{NodeId, Outcome, RegionId, Request, Session, WhenBehind};
+use sterna_core::{
+    NodeId, Outcome, PartitionId, Refusal, RegionId, Request, Session, Unavailable, WhenBehind,
+};
 use sterna_dispatch::{
     Action, Attempt, Call, DispatchContext, Dispatcher, Failure, FailureKind, Port, RETRY_DELAY,
     Scripts, Slots, TIMEOUT, replies_of,
@@ -100,6 +103,12 @@ impl Connections {
         open.all(|it| it.pipeline.is_empty())
     }
 
+    /// Whether a trim is unanswered.
+    pub(crate) fn are_trimming(&self) -> bool {
+        let mut next = self.all.iter().filter_map(|it| it.pipeline.front());
+        next.any(|command| matches!(command.semantics, Semantics::Trim))
+    }
+
     pub(crate) fn expect_success(&mut self) {
         self.is_healthy = true;
     }
@@ -135,10 +144,26 @@ impl Simulation {
         for &number in &local {
             self.drive_within(100 * MILLISECOND, node, number);
         }
-        if local.is_empty() {
+        self.track_keys(node)
+    }
+
+    /// Tells a node the keyspace whose keys its connections cache. A growth changes its id.
+    pub(crate) fn track_keys(&mut self, node: NodeId) -> SimResult {
+        if !self
+            .connections
+            .all
+            .iter()
+            .any(|it| it.node == node.0 && it.is_random)
+        {
             return Ok(());
         }
-        self.input(node, Input::Tracked([QUEUES].into()))
+        let keyspace = self.machine(node)?.layout.current_id(QUEUES);
+        self.input(node, Input::Tracked([keyspace].into()))
+    }
+
+    /// Whether a partition serves connections, or did so before a growth.
+    pub(crate) fn has_queues(&self, partition: PartitionId) -> bool {
+        [QUEUES, self.layout.current_id(QUEUES)].contains(&partition.keyspace)
     }
 
     /// Resets the connections of a node whose process has ended. Their unanswered commands have unknown outcomes.
@@ -198,7 +223,10 @@ impl Simulation {
         let node = NodeId(self.connections.get(number)?.node);
         let present = self.present(node);
         let cluster_version = self.machine(node)?.layout.cluster_version;
-        let first = partitions_of(&self.layout, QUEUES).first().copied();
+        let first = partitions_of(&self.machine(node)?.layout, QUEUES)
+            .first()
+            .copied();
+        let slots = Slots::new(first, Port::Standalone, 0);
         let Connections {
             all,
             scripts,
@@ -233,8 +261,10 @@ impl Simulation {
                 may_wait: false,
                 statements: statements.collect(),
             };
-            Call::new(batch, Slots::new(first, Port::Standalone, 0), None)
+            Call::new(batch, slots, None)
         });
+        call.follow(slots);
+
         // Some clients of random connections leave while they wait.
         let next = connection.pipeline.front();
         connection.is_disconnected |= connection.is_random
@@ -271,15 +301,23 @@ impl Simulation {
 
     fn send_attempt(&mut self, node: NodeId, number: usize, attempt: Attempt) -> SimResult {
         let event = self.connections.next_number();
-        let connection = self.connections.get(number)?;
-        connection.last_attempt.insert(attempt.partition, event);
+        let layout = &self.machine(node)?.layout;
+        let keyspace = layout.current_id(QUEUES);
+        let count = partition_count(layout, QUEUES);
+        for child in self.final_numbers(QUEUES, attempt.partition, count) {
+            self.connections
+                .get(number)?
+                .last_attempt
+                .insert(child, event);
+        }
+
         let id = RequestId(FIRST_REQUEST + event);
         let attempts = &mut self.connections.attempts;
         attempts.insert(id, (number, attempt.partition));
         let arrived = self.present(node).time;
         let request = Box::new(Request {
             region: None,
-            keyspace: QUEUES,
+            keyspace,
             operation: attempt.operation,
             consistency: None,
             session: Session::default(),
@@ -298,8 +336,16 @@ impl Simulation {
     }
 
     /// Passes the outcome of an attempt to its dispatcher.
-    pub(crate) fn on_attempt_ended(&mut self, node: NodeId, id: RequestId, outcome: Outcome) {
+    pub(crate) fn on_attempt_ended(&mut self, node: NodeId, id: RequestId, mut outcome: Outcome) {
         self.trace(|| format!("{} answers {id:?}: {outcome:?}", node.0));
+        // Nodes that have switched no longer know the old keyspace.
+        if outcome == Outcome::Refused(Refusal::NoKeyspace) && self.growths.concern(QUEUES) {
+            outcome = Outcome::Unavailable(Unavailable::Growing);
+        }
+        if outcome == Outcome::Unavailable(Unavailable::Growing) {
+            self.count("attempts during a switch");
+        }
+
         let connections = &mut self.connections;
         let Some((number, partition)) = connections.attempts.remove(&id) else {
             return;
@@ -368,7 +414,7 @@ impl Simulation {
             return;
         };
         let event = self.connections.next_number();
-        let count = partition_count(&self.layout, QUEUES);
+        let count = self.final_count(QUEUES);
         for partition in 0..count {
             let cached = commands::key(partition, count, "cached");
             if keys.iter().any(|key| *key == cached) {

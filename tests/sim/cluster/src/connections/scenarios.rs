@@ -35,7 +35,7 @@ impl Simulation {
     /// How much longer than usual the evaluator takes for a round, in microseconds.
     pub(crate) fn evaluation_delay(&mut self, partition: PartitionId, round: &EvalRound) -> u64 {
         let blocks = |task: &Task| matches!(task, Task::Commands { since: Some(_), .. });
-        if partition.keyspace != QUEUES {
+        if !self.has_queues(partition) {
             0
         } else if round.tasks.iter().any(blocks) {
             std::mem::take(&mut self.connections.slow_script)

@@ -25,18 +25,21 @@ impl Simulation {
             let StoreOp::Apply(partition, first, entries) = op else {
                 continue;
             };
+            if !self.has_queues(*partition) {
+                continue;
+            }
+
             let last = (group, *partition, first + entries.len() as u64 - 1);
             // Skip entries that another replica has already applied. A new region merges transactions key by key.
             let later = self.states.range(last..).next();
             let is_known = later.is_some_and(|(it, _)| (it.0, it.1) == (group, *partition));
-            if partition.keyspace != QUEUES || is_known || self.regions.has_added_any {
+            if is_known || self.regions.has_added_any {
                 continue;
             }
-            let (number, count) = partition.place(1);
             let local =
                 (0..super::RANDOM_COUNT).filter(|it| self.group_of_connection(*it) == group);
             for connection in local {
-                let keys = trimmed_keys(number, count, connection);
+                let keys = self.trimmed_keys_in(*partition, connection).concat();
                 let has_key = |payload: &Payload| {
                     let Payload::Command(bytes) = payload else {
                         return false;
@@ -59,8 +62,27 @@ impl Simulation {
         connection: usize,
         partition: PartitionId,
     ) -> SimResult {
-        let (index, count) = partition.place(1);
-        let [list, length, scores] = trimmed_keys(index, count, connection);
+        let all = self.trimmed_keys_in(partition, connection);
+        all.iter()
+            .try_for_each(|keys| self.check_trimmed_keys(node, partition, keys))
+    }
+
+    /// A parent has the keys of all its children.
+    fn trimmed_keys_in(&self, partition: PartitionId, connection: usize) -> Vec<[String; 3]> {
+        let (number, count) = partition.place(1);
+        let children = self.final_numbers(QUEUES, number, count);
+        children
+            .map(|child| trimmed_keys(child, self.final_count(QUEUES), connection))
+            .collect()
+    }
+
+    fn check_trimmed_keys(
+        &mut self,
+        node: NodeId,
+        partition: PartitionId,
+        keys: &[String; 3],
+    ) -> SimResult {
+        let [list, length, scores] = keys;
         let text = format!(
             "LLEN {list}|GET {length}|ZRANGEBYSCORE {scores} 1 1|ZRANGEBYSCORE {scores} 2 2"
         );
@@ -80,22 +102,44 @@ impl Simulation {
     /// Checks what is left in the queues when all regions are equal.
     pub(crate) fn check_queues(&mut self) -> SimResult {
         for key in self.connections.checker.queues() {
-            let all = partitions_of(&self.layout, QUEUES);
-            let count = u16::try_from(all.len()).unwrap_or(1);
-            let partition = all.get(usize::from(Slot::of(key.as_bytes()).partition(count)));
-            let partition = *partition.ok_or("a queue without a partition")?;
-            let node = self
-                .holder(partition)
-                .ok_or("no replica has a queue")?
-                .layout
-                .me;
-            let found = self.inspect(node, partition, &format!("LRANGE {key} 0 -1|PING"))?;
+            let found = self.inspect_key(&key, &format!("LRANGE {key} 0 -1"))?;
             let Some(Reply::Array(left)) = found.first() else {
                 return Err(format!("{key} has {found:?}"));
             };
             self.connections.checker.check_queue(&key, left)?;
         }
         Ok(())
+    }
+
+    /// Checks the leases when all regions are equal, and all short times to live have passed.
+    pub(crate) fn check_leases(&mut self) -> SimResult {
+        for (key, lease) in std::mem::take(&mut self.connections.checker.leases) {
+            let replies = self.inspect_key(&key, &format!("GET {key}"))?;
+            let found = replies.first().and_then(number);
+            lease
+                .check_end(found)
+                .map_err(|why| format!("{key}: {why}"))?;
+            self.count(if found.is_some() {
+                "renewed leases"
+            } else {
+                "ended leases"
+            });
+        }
+        Ok(())
+    }
+
+    /// Reads a key from any of its replicas.
+    fn inspect_key(&mut self, key: &str, command: &str) -> SimResult<Vec<Reply>> {
+        let all = partitions_of(&self.layout, QUEUES);
+        let count = u16::try_from(all.len()).unwrap_or(1);
+        let partition = all.get(usize::from(Slot::of(key.as_bytes()).partition(count)));
+        let partition = *partition.ok_or("a key without a partition")?;
+        let node = self
+            .holder(partition)
+            .ok_or("no replica has a key")?
+            .layout
+            .me;
+        self.inspect(node, partition, &format!("{command}|PING"))
     }
 
     /// The replies to a transaction that only reads.

@@ -1,8 +1,11 @@
 //! Clients of tables. The real coordinator serves them, and they retry as an SDK does: on any node, and also while their previous
 //! attempt still runs. What they ask and must see is in [`sterna_test_support::bank`].
 
+mod feed;
+mod work;
+
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::ControlFlow;
 
 use fastrand::Rng;
@@ -12,12 +15,15 @@ use sterna_core::{
     Read, RegionId, Request, Session, Span, Time, WhenBehind,
 };
 use sterna_tables::{Attempt, Error, ErrorKind, Freshness};
-use sterna_test_support::bank::{Answer, Ledger, Work};
+use sterna_test_support::bank::{self, Answer, Ledger};
 use sterna_test_support::history::SimResult;
 use sterna_test_support::tables::{self, Call, Keyspace, Responder};
 
 use crate::layout::{KEYSPACE, TABLES, partition_count, partitions_of};
 use crate::simulation::{BEGIN, SECOND, Simulation};
+
+use feed::Reader;
+use work::Work;
 
 /// The requests of other clients have lower numbers.
 const FIRST_REQUEST: u64 = 1 << 50;
@@ -43,9 +49,22 @@ pub(crate) struct Tables {
     last_call: u64,
     last_request: u64,
     ledger: Ledger,
+    /// The expiry of each acknowledged session, by its call.
+    sessions: BTreeMap<u64, u64>,
+    readers: BTreeMap<PartitionId, Reader>,
+    feed_requests: BTreeMap<RequestId, PartitionId>,
 }
 
 impl Tables {
+    fn next_request(&mut self) -> RequestId {
+        self.last_request += 1;
+        RequestId(FIRST_REQUEST + self.last_request)
+    }
+
+    pub(crate) fn has_feed_request(&self, id: RequestId) -> bool {
+        self.feed_requests.contains_key(&id)
+    }
+
     pub(crate) fn has_request(&self, node: NodeId, id: RequestId) -> bool {
         self.requests.contains_key(&(node, id))
     }
@@ -85,11 +104,12 @@ pub(crate) fn add_keyspace(layout: &mut Layout, rng: &mut Rng) {
 
 /// A hash of what the replicas of a partition for tables must share, but their digest lacks: derived rows, and responses.
 pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<u128> {
+    if partition.kind() != KeyspaceKind::Tables {
+        return Ok(0);
+    }
+
     let mut hasher = DefaultHasher::new();
-    for tag in b"ADEINTUX"
-        .iter()
-        .filter(|_| partition.kind() == KeyspaceKind::Tables)
-    {
+    for tag in b"ADEINTUX" {
         let prefix = [
             &[*tag][..],
             &partition.keyspace.0.to_be_bytes(),
@@ -100,7 +120,8 @@ pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<
             ColumnFamily::Meta,
             &Span::prefix(&prefix),
             &mut |name, value| {
-                (name, value).hash(&mut hasher);
+                // A stored value begins with a checksum over its name and its content, unless it is empty.
+                hasher.write(value.get(..8).unwrap_or(name));
                 ControlFlow::Continue(())
             },
         );
@@ -112,6 +133,10 @@ pub(crate) fn hash_rows(partition: PartitionId, store: &impl Read) -> SimResult<
 impl Simulation {
     /// Gives a node a new call, or the retry of one that has failed or is slow.
     pub(crate) fn call_tables(&mut self, node: NodeId, must_succeed: bool) -> SimResult {
+        if self.rng.u8(..3) == 0 {
+            self.poll_feed(node)?;
+        }
+
         let (group, (id, keyspace)) = (self.group_of(self.region_of(node)), self.tables_at(node)?);
         let Tables {
             clients,
@@ -129,9 +154,14 @@ impl Simulation {
             .filter(|_| self.rng.bool())
             .map_or(*last_call + 1, |(number, _)| *number);
         let client = clients.entry(number).or_insert_with(|| {
-            let work = Work::draw(&mut self.rng);
             *last_call = number;
-            ledger.on_call(number, group, &work);
+            let work = if self.has_expiry && self.rng.u8(..3) == 0 {
+                Work::draw_transient(&mut self.rng, self.now)
+            } else {
+                let work = bank::Work::draw(&mut self.rng);
+                ledger.on_call(number, group, &work);
+                Work::Bank(work)
+            };
             let must_succeed = must_succeed && self.regions.are_complete();
             Client {
                 group,
@@ -179,6 +209,10 @@ impl Simulation {
 
     /// Now and then, a node ends overdue transactions. That is call 0, which has no client.
     pub(crate) fn recover_transactions(&mut self, node: NodeId) -> SimResult {
+        if self.tables.last_call == 0 {
+            return Ok(());
+        }
+
         let open = self.with_transactions(node);
         if open.is_empty()
             || self.tables.attempts.contains_key(&(node, 0, 0))
@@ -249,8 +283,7 @@ impl Simulation {
         keyspace: KeyspaceId,
         request: tables::Request,
     ) -> SimResult {
-        self.tables.last_request += 1;
-        let id = RequestId(FIRST_REQUEST + self.tables.last_request);
+        let id = self.tables.next_request();
         self.tables.requests.insert((node, id), request.responder);
         let request = Box::new(Request {
             region: request.region,
@@ -285,7 +318,10 @@ impl Simulation {
         result: Result<Answer, Error>,
     ) -> SimResult {
         let Tables {
-            clients, ledger, ..
+            clients,
+            ledger,
+            sessions,
+            ..
         } = &mut self.tables;
         // A client listens only to its last attempt.
         let Some(client) = clients.get(&number).filter(|it| it.attempts == attempt) else {
@@ -296,8 +332,12 @@ impl Simulation {
                 ledger.check(client.group, client.began, &accounts)?;
                 "table reads"
             }
+            Ok(Answer::Done) if matches!(client.work, Work::DropScratch) => "dropped tables",
             Ok(Answer::Done) => "table definitions",
             Ok(Answer::Booked) => {
+                if let Work::PutSession(expiry) = client.work {
+                    sessions.insert(number, expiry);
+                }
                 ledger.on_booked(number, self.now);
                 if attempt > 1 {
                     "retried table writes"
@@ -310,6 +350,7 @@ impl Simulation {
                 "failed table conditions"
             }
             Err(error) if error.kind == ErrorKind::TransactionInProgress => return Ok(()),
+            Err(error) if client.work.has_met_drop(&error) => "calls for dropped tables",
             Err(error) if client.must_succeed || error.kind.status() < 500 => {
                 return Err(format!("{:?} fails: {error}", client.work));
             }

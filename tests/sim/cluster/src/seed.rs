@@ -1,0 +1,65 @@
+//! The features of a run. Each is drawn independently of the others, so that all combinations occur.
+
+use fastrand::Rng;
+use sterna_core::{CLUSTER_VERSION, KeyspaceId};
+
+/// The cluster versions at which earlier releases have left clusters.
+const RELEASED_VERSIONS: [u16; 5] = [1, 4, 6, 7, 8];
+/// The first cluster version that has all kinds of keyspaces, and true replies to connections.
+const FULL_VERSION: u16 = 8;
+
+/// What a run depends on.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(crate) struct Seed {
+    pub(crate) number: u64,
+    pub(crate) is_strong: bool,
+    /// The keyspaces have the option `partitions`.
+    pub(crate) has_own_partitions: bool,
+    pub(crate) has_connections: bool,
+    pub(crate) has_tables: bool,
+    /// Some keys of connections and items of tables expire, and a table is dropped again and again.
+    pub(crate) has_expiry: bool,
+    pub(crate) grows: bool,
+    /// No other keyspace may grow.
+    pub(crate) growing: Option<KeyspaceId>,
+    /// The links between regions have a rate and a queue.
+    pub(crate) has_rates: bool,
+    /// The cluster begins at this version, unless its keyspaces or clients need a later one.
+    pub(crate) lowest_version: u16,
+}
+
+impl Seed {
+    pub(crate) fn draw(number: u64) -> Self {
+        // The run draws from `number` itself, and its layout must not depend on these choices.
+        let mut rng = Rng::with_seed(!number);
+        let released = rng.choice(RELEASED_VERSIONS).unwrap_or(FULL_VERSION);
+        let mut one_in = |count: u8| rng.u8(..count) == 0;
+        Self {
+            number,
+            is_strong: one_in(6),
+            has_own_partitions: one_in(4),
+            has_connections: one_in(2),
+            has_tables: one_in(5),
+            has_expiry: one_in(2),
+            grows: one_in(5),
+            growing: None,
+            has_rates: one_in(3),
+            lowest_version: if one_in(2) { CLUSTER_VERSION } else { released },
+        }
+    }
+
+    /// The cluster version with which the cluster begins.
+    pub(crate) fn first_version(self) -> u16 {
+        if self.is_strong
+            || self.has_own_partitions
+            || self.has_connections
+            || self.has_tables
+            || self.grows
+        {
+            self.lowest_version.max(FULL_VERSION)
+        } else {
+            self.lowest_version
+        }
+    }
+}

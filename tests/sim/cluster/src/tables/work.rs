@@ -1,0 +1,132 @@
+//! What clients of tables ask for. Beside the accounts, they use a table whose items expire, and one that they drop again and again.
+
+use fastrand::Rng;
+use sterna_core::RegionId;
+use sterna_core::evaluation::COMMAND_MICROS_MAX;
+use sterna_core::state::tables::{definition, item};
+use sterna_core::tables::{ActionKind, ActionResult};
+use sterna_tables::{Coordinator, Error, ErrorKind, Item};
+use sterna_test_support::bank::{self, Answer};
+use sterna_test_support::history::SimResult;
+use sterna_test_support::tables::{action, description, key, number};
+
+use crate::layout::{TABLES, partitions_of};
+use crate::simulation::{SECOND, Simulation};
+
+const SESSIONS: &str = "sessions";
+const SCRATCH: &str = "scratch";
+const EXPIRY_ATTRIBUTE: &str = "t";
+/// A time that no clock of a run reaches, in seconds.
+const DISTANT: u64 = 100_000_000;
+
+#[derive(Clone, Debug)]
+pub(super) enum Work {
+    Bank(bank::Work),
+    /// Puts a new item that expires at this second.
+    PutSession(u64),
+    PutScratch,
+    DropScratch,
+}
+
+impl Work {
+    /// Work on the two tables that have no accounts.
+    pub(super) fn draw_transient(rng: &mut Rng, now: u64) -> Self {
+        match rng.u8(..10) {
+            // Several regions delete an item long after its time. These are due within seconds all the same.
+            0..4 => Self::PutSession((now - COMMAND_MICROS_MAX) / SECOND + 2 - rng.u64(..10)),
+            4..6 => Self::PutSession(DISTANT),
+            6..9 => Self::PutScratch,
+            _ => Self::DropScratch,
+        }
+    }
+
+    pub(super) async fn run(
+        &self,
+        coordinator: &Coordinator<'_>,
+        group: RegionId,
+        call: u64,
+    ) -> Result<Answer, Error> {
+        match self {
+            Self::Bank(work) => work.run(coordinator, group, call).await,
+            Self::PutSession(expiry) => put(coordinator, SESSIONS, call, *expiry).await,
+            Self::PutScratch => put(coordinator, SCRATCH, call, DISTANT).await,
+            Self::DropScratch => {
+                coordinator.drop_table(SCRATCH, |_| Ok(())).await?;
+                Ok(Answer::Done)
+            }
+        }
+    }
+
+    /// Whether another client's drop explains an error.
+    pub(super) fn has_met_drop(&self, error: &Error) -> bool {
+        matches!(self, Self::PutScratch | Self::DropScratch)
+            && matches!(
+                error.kind,
+                ErrorKind::ResourceNotFound | ErrorKind::ResourceInUse
+            )
+    }
+}
+
+/// Creates the table instead, if there is none.
+async fn put(
+    coordinator: &Coordinator<'_>,
+    name: &str,
+    call: u64,
+    expiry: u64,
+) -> Result<Answer, Error> {
+    let table = match coordinator.table(name).await {
+        Err(error) if error.kind == ErrorKind::ResourceNotFound => {
+            let mut expiring = description();
+            expiring.time_to_live = Some(EXPIRY_ATTRIBUTE.to_owned());
+            coordinator.define(name, &|_| Ok(expiring.clone())).await?;
+            return Ok(Answer::Done);
+        }
+        found => found?,
+    };
+
+    let mut item = key_of(call);
+    item.insert(EXPIRY_ATTRIBUTE.to_owned(), number(expiry));
+    let put = action(&table, &item, ActionKind::Put(item.encode()), String::new())?;
+    match coordinator.write(vec![put], None).await?.as_slice() {
+        [ActionResult::Done { .. }] => Ok(Answer::Booked),
+        results => Err(Error::validation(format!("a put ends with {results:?}"))),
+    }
+}
+
+fn key_of(call: u64) -> Item {
+    key(call.cast_signed(), 0)
+}
+
+impl Simulation {
+    /// Checks, after the last sweep, that exactly those acknowledged sessions are stored whose time has not come.
+    pub(crate) fn check_sessions(&mut self) -> SimResult {
+        for (call, expiry) in std::mem::take(&mut self.tables.sessions) {
+            match (self.has_session(call)?, expiry == DISTANT) {
+                (true, true) => self.count("kept items"),
+                (false, false) => self.count("expired items"),
+                (true, false) => return Err(format!("the item of call {call} does not expire")),
+                (false, true) => return Err(format!("the item of call {call} is lost")),
+            }
+        }
+        Ok(())
+    }
+
+    fn has_session(&self, call: u64) -> SimResult<bool> {
+        let key = description()
+            .key
+            .of_item(&key_of(call))
+            .map_err(|error| format!("{error:?}"))?;
+        for partition in partitions_of(&self.layout, TABLES) {
+            let disk = &self
+                .holder(partition)
+                .ok_or("no replica has the tables")?
+                .disk;
+            let stored = definition(partition, SESSIONS, disk)
+                .and_then(|it| item(partition, &key.record(&it.table), disk));
+            if stored.map_err(|error| error.to_string())?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
