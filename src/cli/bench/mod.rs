@@ -177,6 +177,7 @@ impl BenchArgs {
             uses_leaders: self.leaders,
             rate: self.rate,
             growth: 0.0,
+            rate_changes: Vec::new(),
             has_series: false,
             until: self
                 .count
@@ -188,6 +189,7 @@ impl BenchArgs {
                 path,
                 run: Clock::wall().0,
             }),
+            journal: None,
         })
     }
 

@@ -1,21 +1,25 @@
 //! Experiments: a topology, load, and events. `docs/reference/lab-files.md` describes the files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::catch_up::{CatchUpOptions, Watcher};
 use super::load::Load;
 use super::round_trips::GLOBAL;
-use crate::cli::bench::load::Plan;
+use super::topology_file::{with_limits, without_regions};
+use crate::cli::bench::load::{Plan, RateChange};
 use crate::cli::topology::file::read_topology;
 use crate::cli::{CommandError, Result};
-use crate::placement::Topology;
+use crate::placement::{Region, Topology};
 
 /// The experiments of `benches/experiments`, by name.
 #[rustfmt::skip]
-pub(super) const BUILT_IN: [(&str, &str); 10] = [
+pub(super) const BUILT_IN: [(&str, &str); 13] = [
     ("steady", include_str!("../../../benches/experiments/steady.toml")),
     ("region-cut", include_str!("../../../benches/experiments/region-cut.toml")),
     ("packet-loss", include_str!("../../../benches/experiments/packet-loss.toml")),
@@ -26,17 +30,35 @@ pub(super) const BUILT_IN: [(&str, &str); 10] = [
     ("saturation", include_str!("../../../benches/experiments/saturation.toml")),
     ("churn", include_str!("../../../benches/experiments/churn.toml")),
     ("strong", include_str!("../../../benches/experiments/strong.toml")),
+    ("burst", include_str!("../../../benches/experiments/burst.toml")),
+    ("long-cut", include_str!("../../../benches/experiments/long-cut.toml")),
+    ("new-region", include_str!("../../../benches/experiments/new-region.toml")),
 ];
 
 /// The topologies that an experiment can name.
-const TOPOLOGIES: [(&str, &str); 3] = [
+const TOPOLOGIES: [(&str, &str); 6] = [
     ("local", include_str!("../../../regions/local.toml")),
     (
         "one-region",
         include_str!("../../../regions/one-region.toml"),
     ),
     ("global", GLOBAL),
+    (
+        "thin-link",
+        include_str!("../../../benches/experiments/topologies/thin-link.toml"),
+    ),
+    (
+        "wide-link",
+        include_str!("../../../benches/experiments/topologies/wide-link.toml"),
+    ),
+    (
+        "near-and-far",
+        include_str!("../../../benches/experiments/topologies/near-and-far.toml"),
+    ),
 ];
+
+/// The possible numbers of requests per second.
+const RATES: RangeInclusive<f64> = 0.001..=1e6;
 
 /// A rate that replaces those of the file.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +74,7 @@ impl std::str::FromStr for Rate {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.parse() {
-            Ok(rate) if (0.001..=1e6).contains(&rate) => Ok(Self::PerSecond(rate)),
+            Ok(rate) if RATES.contains(&rate) => Ok(Self::PerSecond(rate)),
             _ if text == "max" => Ok(Self::Highest),
             _ => Err("give a number from 0.001 to 1000000, or `max`"),
         }
@@ -73,6 +95,10 @@ pub(super) struct Experiment {
     /// Whether to check that disk use, memory and latency stay flat.
     #[serde(default)]
     pub(super) trends: bool,
+    /// These replace the limits of the topology.
+    #[serde(default)]
+    limits: toml::Table,
+    pub(super) catch_up: Option<CatchUpOptions>,
     pub(super) load: Vec<Load>,
     #[serde(default)]
     pub(super) event: Vec<Event>,
@@ -100,6 +126,10 @@ pub(super) enum Action {
     Kill(String),
     /// Restart a killed node, or the killed nodes of a region.
     Start(String),
+    /// Add a region of the topology to the cluster, which starts without it.
+    Join(String),
+    /// Change the requests per second of all loads.
+    Rate(f64),
 }
 
 fn five() -> u64 {
@@ -107,7 +137,7 @@ fn five() -> u64 {
 }
 
 impl Action {
-    /// The regions of a link, and the change to send to all nodes. `None` if it concerns a process.
+    /// The regions of a link, and the change to send to all nodes. `None` if it concerns no link.
     pub(super) fn link_change(&self) -> Option<(&str, &str, Value)> {
         let (regions, change) = match self {
             Self::Cut(regions) => (regions.as_slice(), json!({"cut": true})),
@@ -121,7 +151,7 @@ impl Action {
                 change.remove("between");
                 return Some((a.as_str()?, b.as_str()?, json!(change)));
             }
-            Self::Kill(_) | Self::Start(_) => return None,
+            Self::Kill(_) | Self::Start(_) | Self::Join(_) | Self::Rate(_) => return None,
         };
         let other = regions.get(1).map_or("*", String::as_str);
         Some((regions.first()?, other, change))
@@ -136,6 +166,8 @@ impl std::fmt::Display for Action {
             Self::Link(fields) => write!(f, "link {}", json!(fields)),
             Self::Kill(node) => write!(f, "kill {node}"),
             Self::Start(node) => write!(f, "start {node}"),
+            Self::Join(region) => write!(f, "join {region}"),
+            Self::Rate(rate) => write!(f, "rate {rate}"),
         }
     }
 }
@@ -152,6 +184,15 @@ pub(super) fn nodes_named(topology: &Topology, name: &str) -> Result<Vec<String>
         ))
     })?;
     Ok(region.nodes.iter().map(|node| node.name.clone()).collect())
+}
+
+pub(super) fn region_named<'a>(topology: &'a Topology, name: &str) -> Result<&'a Region> {
+    let found = topology.regions.iter().find(|region| region.name == name);
+    found.ok_or_else(|| {
+        CommandError::usage(format!(
+            "the topology has no region `{name}`: correct the experiment"
+        ))
+    })
 }
 
 impl Experiment {
@@ -177,6 +218,8 @@ impl Experiment {
     }
 
     pub(super) fn set_rate(&mut self, rate: Rate) {
+        self.event
+            .retain(|event| !matches!(event.action, Action::Rate(_)));
         for load in &mut self.load {
             load.rate_end = None;
             load.rate = match rate {
@@ -188,10 +231,22 @@ impl Experiment {
 
     pub(super) fn topology_text(&self) -> Result<String> {
         let built_in = TOPOLOGIES.iter().find(|(name, _)| *name == self.topology);
-        match built_in {
-            Some((_, text)) => Ok((*text).to_owned()),
-            None => read_topology(Path::new(&self.topology)),
+        let text = match built_in {
+            Some((_, text)) => (*text).to_owned(),
+            None => read_topology(Path::new(&self.topology))?,
+        };
+        with_limits(&text, &self.limits)
+    }
+
+    /// The regions without which the cluster starts.
+    pub(super) fn joining_regions(&self) -> BTreeSet<String> {
+        let mut regions = BTreeSet::new();
+        for event in &self.event {
+            if let Action::Join(region) = &event.action {
+                regions.insert(region.clone());
+            }
         }
+        regions
     }
 
     /// Finds mistakes before a cluster starts.
@@ -203,20 +258,63 @@ impl Experiment {
                 tracing::warn!("the run ends before the event `{action}`");
             } else if let Action::Kill(name) | Action::Start(name) = action {
                 nodes_named(topology, name)?;
+            } else if let Action::Join(name) = action {
+                region_named(topology, name)?;
+            } else if let Action::Rate(rate) = action {
+                self.check_rate_event(*rate)?;
             } else if !link.is_some_and(|(a, b, _)| is_region(a) && is_region(b)) {
                 let problem = format!("{action}: name regions that the topology has");
                 return Err(CommandError::usage(problem));
             }
         }
-        self.plans(topology).map(drop)
+
+        let at_start = without_regions(&self.topology_text()?, &self.joining_regions())?;
+        Topology::parse("the topology without the regions that join", &at_start)?;
+
+        let mut plans = self.plans(topology)?;
+        if let Some(options) = &self.catch_up {
+            Watcher::attach(options, topology, &mut plans)?;
+        }
+        Ok(())
+    }
+
+    fn check_rate_event(&self, rate: f64) -> Result<()> {
+        let is_steady = |load: &Load| load.rate.is_some() && load.rate_end.is_none();
+        let remedy = if !RATES.contains(&rate) {
+            "give a number from 0.001 to 1000000"
+        } else if !self.load.iter().all(is_steady) {
+            "give each load a `rate`, and no `rate_end`"
+        } else {
+            return Ok(());
+        };
+        Err(CommandError::usage(format!(
+            "event `rate = {rate}`: {remedy}"
+        )))
     }
 
     /// One plan for each load of the experiment.
     pub(super) fn plans(&self, topology: &Topology) -> Result<Vec<Plan>> {
-        self.load
-            .iter()
-            .map(|load| load.plan(topology, self.warmup_s, self.duration_s))
-            .collect()
+        let plan = |load: &Load| {
+            Ok(Plan {
+                rate_changes: self.rate_changes(),
+                ..load.plan(topology, self.warmup_s, self.duration_s)?
+            })
+        };
+        self.load.iter().map(plan).collect()
+    }
+
+    fn rate_changes(&self) -> Vec<RateChange> {
+        let mut changes = Vec::new();
+        for event in &self.event {
+            if let Action::Rate(rate) = event.action
+                && event.at_s <= self.duration_s
+            {
+                let at = Duration::from_secs(self.warmup_s + event.at_s);
+                changes.push(RateChange { at, rate });
+            }
+        }
+        changes.sort_by_key(|change| change.at);
+        changes
     }
 }
 
@@ -256,6 +354,44 @@ mod tests {
         assert_eq!(nodes_named(&topology, "eu-west").unwrap().len(), 3);
         assert_eq!(nodes_named(&topology, "eu-west-2").unwrap(), ["eu-west-2"]);
         assert!(nodes_named(&topology, "mars").is_err());
+    }
+
+    #[test]
+    fn a_cluster_starts_with_the_given_limits_and_without_the_region_that_joins() {
+        let (_, experiment) = Experiment::load("new-region").unwrap();
+        let text = experiment.topology_text().unwrap();
+        let text = without_regions(&text, &experiment.joining_regions()).unwrap();
+
+        let topology = Topology::parse("start", &text).unwrap();
+        assert_eq!(topology.regions.len(), 2);
+        assert_eq!(topology.links.len(), 1);
+        assert_eq!(topology.limits.log_bytes_max, 64 << 10);
+    }
+
+    #[test]
+    fn wrong_rates_joins_and_catch_ups_are_explained() {
+        let head = "title = ''\ntopology = 'thin-link'\nduration_s = 9";
+        for (line, words) in [
+            ("event = [{ at_s = 1, rate = 0 }]", "from 0.001"),
+            ("event = [{ at_s = 1, rate = 5 }]", "each load a `rate`"),
+            ("event = [{ at_s = 1, join = 'mars' }]", "no region `mars`"),
+            (
+                "event = [{ at_s = 1, join = 'us-east' }, { at_s = 2, join = 'ap-northeast' }]",
+                "without the regions that join",
+            ),
+            ("catch_up = { region = 'mars', since_s = 1 }", "`mars`"),
+            (
+                "catch_up = { region = 'us-east', since_s = 1 }",
+                "let each load write",
+            ),
+        ] {
+            let text = format!("{head}\n{line}\nload = [{{ workload = 'read' }}]");
+            let experiment: Experiment = toml::from_str(&text).unwrap();
+            let topology = Topology::parse("file", &experiment.topology_text().unwrap()).unwrap();
+
+            let error = experiment.check(&topology).unwrap_err();
+            assert!(error.to_string().contains(words), "{error}");
+        }
     }
 
     #[test]

@@ -105,6 +105,7 @@ impl Load {
             growth: rise.map_or(0.0, |(end, start)| {
                 (end - start).max(0.0) / (warmup_s + duration_s) as f64
             }),
+            rate_changes: Vec::new(),
             has_series: true,
             until: Until::Elapsed(Duration::from_secs(duration_s)),
             warmup: Duration::from_secs(warmup_s),
@@ -115,6 +116,7 @@ impl Load {
                 one_way: one_way.collect(),
             }),
             ack_log: None,
+            journal: None,
         })
     }
 

@@ -1,5 +1,6 @@
 //! `sterna lab`: starts a local cluster, measures it, and draws the results.
 
+mod catch_up;
 mod experiment;
 mod load;
 mod page;
@@ -10,8 +11,10 @@ mod round_trips;
 mod run;
 mod sampler;
 mod stages;
+mod topology_file;
 mod trends;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -28,7 +31,7 @@ use crate::placement::{Topology, units};
 use experiment::{BUILT_IN, Experiment, Rate};
 use plan::PlanArgs;
 use processes::Processes;
-use result::{FORMAT, Results};
+use result::{CatchUp, FORMAT, Results};
 use round_trips::RoundTripArgs;
 
 /// Measure your regions, or run experiments, on a cluster of their own.
@@ -39,6 +42,7 @@ use round_trips::RoundTripArgs;
 #[command(after_help = "Examples:
   sterna lab plan us-east-1 eu-west-1 ap-southeast-1
   sterna lab run region-cut
+  sterna lab run burst                            (how a region catches up)
   sterna lab run steady --rtt us-east,eu-west=120 --repeat 3
   sterna lab compare lab/steady-1 lab/steady-2
   sterna lab report lab/steady-1 lab/steady-2     (both in one page)")]
@@ -136,7 +140,8 @@ impl RunArgs {
             // Such as `steady-1`, so that two runs can be told apart.
             let name = dir.file_name().unwrap_or_default().to_string_lossy();
             writeln!(out, "{name}: {}", experiment.title)?;
-            let processes = self.cluster.start(&dir, &topology, out).await?;
+            let absent = experiment.joining_regions();
+            let processes = self.cluster.start(&dir, &topology, absent, out).await?;
             let results = run::run(&name, &experiment, processes).await?;
             save(&dir.join("result.json"), &results)?;
             summary(&results, out)?;
@@ -149,14 +154,20 @@ impl RunArgs {
 }
 
 impl ClusterArgs {
-    async fn start(&self, dir: &Path, topology: &str, out: &mut dyn Write) -> Result<Processes> {
+    async fn start(
+        &self,
+        dir: &Path,
+        topology: &str,
+        absent_regions: BTreeSet<String>,
+        out: &mut dyn Write,
+    ) -> Result<Processes> {
         writeln!(
             out,
             "starting the cluster; its logs are in {}",
             dir.display()
         )?;
         out.flush()?;
-        Processes::start(dir, topology, self.port_offset).await
+        Processes::start(dir, topology, self.port_offset, absent_regions).await
     }
 }
 
@@ -261,10 +272,35 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<()> {
             rows,
         )?;
     }
+    if let Some(catch_up) = &results.catch_up {
+        catch_up_summary(catch_up, out)?;
+    }
     for warning in &results.warnings {
         writeln!(out, "warning: {warning}")?;
     }
     Ok(())
+}
+
+fn catch_up_summary(catch_up: &CatchUp, out: &mut dyn Write) -> Result<()> {
+    let level = match catch_up.level_after_s {
+        Some(seconds) => format!("{seconds} s from second {}", catch_up.since_s),
+        None => "NOT level".to_owned(),
+    };
+    let row = vec![
+        catch_up.region.clone(),
+        level,
+        format!("{:.1} s", catch_up.lag_max_s),
+        or_dash(catch_up.bytes_for_one.map(|it| format!("{it:.2}"))),
+    ];
+
+    let headers = [
+        "catching up",
+        "time to level",
+        ">longest lag",
+        ">bytes sent for one",
+    ];
+    writeln!(out)?;
+    write(out, &headers, [row])
 }
 
 /// Prints the numbers of two runs and their ratios.
@@ -311,6 +347,17 @@ fn compare(a: &Results, b: &Results, out: &mut dyn Write) -> Result<()> {
                 a as f64 / 1e3,
                 b as f64 / 1e3,
             );
+        }
+    }
+    if let Some(one) = &a.catch_up
+        && let Some(other) = &b.catch_up
+    {
+        if let Some((a, b)) = one.level_after_s.zip(other.level_after_s) {
+            add("time to level, s".to_owned(), a as f64, b as f64);
+        }
+        add("longest lag, s".to_owned(), one.lag_max_s, other.lag_max_s);
+        if let Some((a, b)) = one.bytes_for_one.zip(other.bytes_for_one) {
+            add("bytes sent for one".to_owned(), a, b);
         }
     }
     write(out, &["", ">first", ">second", ">ratio"], rows)

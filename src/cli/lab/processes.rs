@@ -1,6 +1,6 @@
 //! The cluster of an experiment: each node is a process, so that it can be killed and its CPU time measured.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use sterna_client::Client;
 use sterna_core::Duration;
 use tokio::time::Instant;
 
+use super::topology_file::without_regions;
 use crate::cli::{CommandError, Result};
 use crate::placement::Topology;
 
@@ -22,7 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The running nodes. They are killed when this is dropped.
 pub(super) struct Processes {
+    /// Includes the regions that have not joined yet.
     pub(super) topology: Topology,
+    topology_text: String,
+    absent_regions: BTreeSet<String>,
+    /// The `sterna topology apply` of each region that has joined.
+    joins: Vec<Child>,
     dir: PathBuf,
     pub(super) running: BTreeMap<String, Child>,
 }
@@ -82,8 +88,13 @@ fn run(dir: &Path, arguments: &[&str]) -> Result<()> {
 }
 
 impl Processes {
-    /// Starts all nodes, with their files in `dir`, and waits until they are ready.
-    pub(super) async fn start(dir: &Path, text: &str, port_offset: Option<u16>) -> Result<Self> {
+    /// Starts all nodes except those of absent regions, with their files in `dir`, and waits until they are ready.
+    pub(super) async fn start(
+        dir: &Path,
+        text: &str,
+        port_offset: Option<u16>,
+        absent_regions: BTreeSet<String>,
+    ) -> Result<Self> {
         let text = with_free_ports(text, port_offset)?;
         let file = dir.join("topology.toml");
         fs::write(&file, &text).map_err(CommandError::file("write", &file))?;
@@ -94,19 +105,18 @@ impl Processes {
         run(dir, &[&node[..], &["--topology", "topology.toml"]].concat())?;
         let mut processes = Self {
             topology,
+            topology_text: text,
+            absent_regions,
+            joins: Vec::new(),
             dir: dir.to_owned(),
             running: BTreeMap::new(),
         };
-        let names: Vec<String> = processes
-            .topology
-            .nodes()
-            .map(|node| node.name.clone())
-            .collect();
-        for name in &names {
-            processes.start_node(name)?;
+        let present = processes.write_topology()?;
+        for node in present.nodes() {
+            processes.start_node(&node.name)?;
         }
         let began = Instant::now();
-        for node in processes.topology.nodes() {
+        for node in present.nodes() {
             let client = Client::new(&node.http)?;
             while !client.status().await.is_ok_and(|status| status.ready) {
                 let ended = processes
@@ -127,25 +137,73 @@ impl Processes {
     }
 
     pub(super) fn start_node(&mut self, name: &str) -> Result<()> {
-        let log = self.dir.join(format!("{name}.log"));
+        let data = format!("data/{name}");
+        let node = ["serve", "--emulate-links", "--node", name, "--data", &data];
+        let files = ["--topology", "topology.toml", "--certs", "certs"];
+        let child = self.spawn(name, &[&node[..], &files].concat())?;
+        self.running.insert(name.to_owned(), child);
+        Ok(())
+    }
+
+    /// Begins to add a region to the cluster's topology. The caller starts its nodes.
+    pub(super) fn join(&mut self, region: &str) -> Result<()> {
+        self.absent_regions.remove(region);
+        let present = self.write_topology()?;
+
+        let member = present
+            .nodes()
+            .find(|node| self.running.contains_key(&node.name));
+        let member = member.ok_or_else(|| {
+            CommandError::usage(format!(
+                "{region} cannot join, because no node runs: start one first"
+            ))
+        })?;
+        let endpoint = format!("--endpoint=http://{}", member.http);
+        let arguments = ["topology", "apply", "topology.toml", "--yes", &endpoint];
+        let child = self.spawn("join", &arguments)?;
+        self.joins.push(child);
+        Ok(())
+    }
+
+    /// Fails if the cluster has refused a region.
+    pub(super) fn check_joins(&mut self) -> Result<()> {
+        for child in &mut self.joins {
+            if let Ok(Some(status)) = child.try_wait()
+                && !status.success()
+            {
+                return Err(CommandError::Stopped(format!(
+                    "a region could not join: see {}",
+                    self.dir.join("join.log").display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the topology of the regions that are present, and returns it.
+    fn write_topology(&self) -> Result<Topology> {
+        let text = without_regions(&self.topology_text, &self.absent_regions)?;
+        let file = self.dir.join("topology.toml");
+        fs::write(&file, &text).map_err(CommandError::file("write", &file))?;
+        Ok(Topology::parse("topology.toml", &text)?)
+    }
+
+    /// Starts a command of this program in the cluster's directory, and appends its output to a log.
+    fn spawn(&self, log_name: &str, arguments: &[&str]) -> Result<Child> {
+        let log = self.dir.join(format!("{log_name}.log"));
         let opened = File::options().create(true).append(true).open(&log);
         let open = opened.map_err(CommandError::file("open", &log))?;
         let copy = open.try_clone().map_err(CommandError::file("open", &log))?;
+
         let program = std::env::current_exe().map_err(CommandError::Runtime)?;
-        let child = Command::new(&program)
-            .args(["serve", "--emulate-links", "--node", name, "--topology"])
-            .arg(self.dir.join("topology.toml"))
-            .arg("--data")
-            .arg(self.data().join(name))
-            .arg("--certs")
-            .arg(self.dir.join("certs"))
+        Command::new(&program)
+            .current_dir(&self.dir)
+            .args(arguments)
             .stdin(Stdio::null())
             .stdout(open)
             .stderr(copy)
             .spawn()
-            .map_err(CommandError::file("start", &program))?;
-        self.running.insert(name.to_owned(), child);
-        Ok(())
+            .map_err(CommandError::file("start", &program))
     }
 
     pub(super) fn kill(&mut self, name: &str) {
@@ -169,10 +227,10 @@ impl Processes {
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        for child in self.running.values_mut() {
+        for child in self.running.values_mut().chain(&mut self.joins) {
             _ = child.kill();
         }
-        for child in self.running.values_mut() {
+        for child in self.running.values_mut().chain(&mut self.joins) {
             _ = child.wait();
         }
         // Keep only logs and results.

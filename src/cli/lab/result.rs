@@ -1,5 +1,7 @@
 //! The results of an experiment, as they are stored. `docs/reference/lab-files.md` describes them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use sterna_wire::StageTotals;
 
@@ -48,6 +50,41 @@ pub(super) struct Results {
     /// Empty in the files of earlier releases.
     #[serde(default)]
     pub(super) stages: Vec<StagePoint>,
+    /// `None` unless the experiment asks for it.
+    pub(super) catch_up: Option<CatchUp>,
+}
+
+/// How a region has caught up with the writes of the others.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CatchUp {
+    pub(super) region: String,
+    pub(super) since_s: u64,
+    /// Counts from `since_s`. `None` if the region stayed behind.
+    pub(super) level_after_s: Option<u64>,
+    pub(super) lag_max_s: f64,
+    /// Bytes on the links to the region for each byte that became visible. `None` if none did.
+    pub(super) bytes_for_one: Option<f64>,
+    pub(super) points: Vec<CatchUpPoint>,
+}
+
+/// A sample of a catch-up. Bytes are totals since the warm-up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CatchUpPoint {
+    pub(super) second: u64,
+    /// The age of the oldest write that the region does not show.
+    pub(super) lag_s: f64,
+    pub(super) written_bytes: u64,
+    pub(super) visible_bytes: u64,
+    /// By the sending region.
+    pub(super) links: BTreeMap<String, InboundLink>,
+}
+
+/// A link to the region that catches up.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct InboundLink {
+    pub(super) bytes: u64,
+    /// 0 during a cut. `None` if the link has no limit, or no sender has answered.
+    pub(super) limit_mbit: Option<f64>,
 }
 
 /// Whether a quantity stays flat during a run.

@@ -11,6 +11,7 @@ use sterna_core::Duration;
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
+use super::catch_up::Watcher;
 use super::experiment::{Action, Experiment, nodes_named};
 use super::processes::Processes;
 use super::result::{EventPoint, FORMAT, Results};
@@ -27,7 +28,11 @@ pub(super) async fn run(
 ) -> Result<Results> {
     let topology = processes.topology.clone();
     let client = processes.client()?;
-    let plans = experiment.plans(&topology)?;
+    let mut plans = experiment.plans(&topology)?;
+    let watcher = match &experiment.catch_up {
+        Some(options) => Some(Watcher::attach(options, &topology, &mut plans)?),
+        None => None,
+    };
     let runs = plans.iter().map(|plan| load::run(plan, pending()));
     let load = try_join_all(runs);
     let began = Instant::now() + Duration::from_secs(experiment.warmup_s);
@@ -53,6 +58,7 @@ pub(super) async fn run(
                 });
                 apply_action(&event.action, &mut processes, &client).await?;
             }
+            processes.check_joins()?;
             let running = processes.running.iter();
             let ids = running
                 .map(|(name, child)| (name.clone(), child.id()))
@@ -63,7 +69,15 @@ pub(super) async fn run(
         }
         Ok::<_, CommandError>(())
     };
-    let (reports, ()) = tokio::try_join!(load, watched)?;
+    let catch_up = Box::pin(async {
+        let Some(watcher) = watcher else {
+            return Ok(None);
+        };
+        Ok(Some(
+            watcher.run(&client, began, experiment.duration_s).await,
+        ))
+    });
+    let (reports, (), catch_up) = tokio::try_join!(load, watched, catch_up)?;
     bar.finish_and_clear();
     let machine = sampler.machine();
     let mut results = Results {
@@ -94,6 +108,7 @@ pub(super) async fn run(
         written_bytes: 0,
         trends: Vec::new(),
         stages: sampler.stages,
+        catch_up,
         machine,
     };
     for ((load, plan), mut report) in experiment.load.iter().zip(&plans).zip(reports) {
@@ -123,13 +138,13 @@ async fn apply_action(action: &Action, processes: &mut Processes, client: &Clien
                 processes.kill(&node);
             }
         }
-        Action::Start(name) => {
-            for node in nodes_named(&processes.topology, name)? {
-                if !processes.running.contains_key(&node) {
-                    processes.start_node(&node)?;
-                }
-            }
+        Action::Start(name) => start_nodes(processes, name)?,
+        Action::Join(region) => {
+            processes.join(region)?;
+            start_nodes(processes, region)?;
         }
+        // The plans of the loads have their rates.
+        Action::Rate(_) => {}
         Action::Cut(_) | Action::Heal(_) | Action::Link(_) => {
             let Some((a, b, change)) = action.link_change() else {
                 return Err(CommandError::usage(format!("{action}: name two regions")));
@@ -146,6 +161,16 @@ async fn apply_action(action: &Action, processes: &mut Processes, client: &Clien
                 let client = client.at(&node.http);
                 _ = client.post_json::<Value>(&path, &change).await;
             }
+        }
+    }
+    Ok(())
+}
+
+/// Starts a node, or the nodes of a region, unless they run.
+fn start_nodes(processes: &mut Processes, name: &str) -> Result<()> {
+    for node in nodes_named(&processes.topology, name)? {
+        if !processes.running.contains_key(&node) {
+            processes.start_node(&node)?;
         }
     }
     Ok(())

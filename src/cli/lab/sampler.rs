@@ -15,6 +15,8 @@ use super::result::{LinkPoint, Machine, MeasuredLink, NodePoint, StagePoint};
 use super::round_trips::links;
 use crate::placement::{Region, Topology};
 
+/// The time that a node has for its status, so that a sample takes less than its second.
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 /// Clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;
 /// Bytes of a page of memory.
@@ -84,7 +86,7 @@ pub(super) struct Sampler {
     pub(super) stages: Vec<StagePoint>,
 }
 
-fn region_of<'a>(topology: &'a Topology, node: &str) -> Option<&'a Region> {
+pub(super) fn region_of<'a>(topology: &'a Topology, node: &str) -> Option<&'a Region> {
     topology.region_of(topology.node_named(node)?.id)
 }
 
@@ -107,10 +109,7 @@ impl Sampler {
 
     pub(super) async fn statuses(&self) -> Vec<Status> {
         let nodes = self.topology.nodes();
-        let client = self
-            .client
-            .clone()
-            .with_timeout(Some(Duration::from_millis(200)));
+        let client = self.client.clone().with_timeout(Some(STATUS_TIMEOUT));
         let requests = nodes.map(async |node| client.at(&node.http).status().await);
         join_all(requests).await.into_iter().flatten().collect()
     }

@@ -57,3 +57,23 @@ test("a repeated experiment shows what ran, what was done, and its spread", asyn
   assert.match(text, /^<b>Mine.*1024 bytes.*all_regions.*50 requests a second.*Redis GET and SET.*medians of 2 runs.* s, after heal us/s);
   assert.ok((await page.locator(".edge").count()) > 0);
 });
+
+test("a region that joins after a burst shows its lag, and its useful bytes beside the limit of its link", async () => {
+  writeFileSync(join(cwd, "join.toml"), `title = "Join"\ntopology = "near-and-far"\nwarmup_s = 0\nduration_s = 12
+    catch_up = { region = "eu-central", since_s = 2 }
+    event = [{ at_s = 1, rate = 1 }, { at_s = 2, join = "eu-central" }]
+    load = [{ workload = "write", regions = ["eu-west"], rate = 20, value_bytes = 20000 }]`);
+  const rtt = "--rtt ap-northeast,eu-west=20 --rtt ap-northeast,eu-central=30";
+  const { text, data } = await lab(`run join.toml ${rtt}`, "join-1", "result.json");
+
+  const { points, lag_max_s: lag, bytes_for_one: cost } = data.catch_up;
+  const last = points.at(-1);
+  assert.equal(points[0].visible_bytes, 0);
+  assert.ok(lag > 1, `${lag}`);
+  // 20 writes are due in the first second, and one in each of the others.
+  assert.ok(last.visible_bytes > 0 && last.visible_bytes <= last.written_bytes && last.written_bytes <= 32 * 20000, JSON.stringify(last));
+  // Random values do not compress.
+  assert.ok(cost > 0.9, `${cost}`);
+  assert.ok(points.some((point) => point.links["eu-west"].limit_mbit === 100));
+  assert.match(text, /time to level.*bytes sent for one.*eu-central.*limit from eu-west.*on the link from eu-west.*useful/s);
+});

@@ -12,7 +12,15 @@ use tokio::time::Instant;
 /// How often the thread checks whether it should stop.
 const SLEEP_MAX: Duration = Duration::from_millis(50);
 
-/// The requests of one region, at a fixed rate.
+/// A new rate of an open loop.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) struct RateChange {
+    /// The time since the start, including the warm-up.
+    pub(crate) at: Duration,
+    pub(crate) rate: f64,
+}
+
+/// The requests of one region, at a given rate.
 #[derive(Debug)]
 pub(super) struct Arrivals {
     start: Instant,
@@ -20,6 +28,7 @@ pub(super) struct Arrivals {
     rate: f64,
     /// By how much the rate rises each second.
     growth: f64,
+    changes: Vec<RateChange>,
     /// One permit for each request that is due and not taken.
     due: Semaphore,
     taken: AtomicU64,
@@ -32,10 +41,16 @@ impl Arrivals {
             start,
             rate,
             growth,
+            changes: Vec::new(),
             due: Semaphore::new(0),
             taken: AtomicU64::new(0),
             released: AtomicU64::new(0),
         }
+    }
+
+    pub(super) fn with_changes(mut self, changes: &[RateChange]) -> Self {
+        self.changes = changes.to_vec();
+        self
     }
 
     /// Waits for the next request, and returns when it was due; `None` at the end of the run.
@@ -61,9 +76,27 @@ impl Arrivals {
         let seconds = if growth > 0.0 {
             ((rate * rate + 2.0 * growth * index).sqrt() - rate) / growth
         } else {
-            index / rate
+            self.seconds_with_changes(index)
         };
         self.start + Duration::from_secs_f64(seconds)
+    }
+
+    /// The time in which this number of requests is due, if the rate changes in steps.
+    fn seconds_with_changes(&self, mut requests: f64) -> f64 {
+        let mut since = 0.0;
+        let mut rate = self.rate;
+        for change in &self.changes {
+            let until = change.at.as_secs_f64();
+            let due_in_step = (until - since) * rate;
+            if requests < due_in_step {
+                break;
+            }
+
+            requests -= due_in_step;
+            since = until;
+            rate = change.rate;
+        }
+        since + requests / rate
     }
 
     /// Releases the requests that are due at `now`, and returns when the next one is.
@@ -120,6 +153,19 @@ mod tests {
         arrivals.close();
         assert_eq!(arrivals.next().await, None);
         assert_eq!(arrivals.unsent(), 5);
+    }
+
+    #[tokio::test]
+    async fn a_rate_changes_at_the_given_times() {
+        let change = |second, rate| RateChange {
+            at: Duration::from_secs(second),
+            rate,
+        };
+        let changes = [change(2, 100.0), change(3, 1.0)];
+        let arrivals = Arrivals::new(Instant::now(), 10.0, 0.0).with_changes(&changes);
+
+        let due_ms = |index| (arrivals.instant(index) - arrivals.start).as_millis();
+        assert_eq!([10, 20, 70, 122].map(due_ms), [1_000, 2_000, 2_500, 5_000]);
     }
 
     #[tokio::test]

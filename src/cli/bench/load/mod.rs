@@ -8,6 +8,7 @@
 
 mod ack_log;
 mod arrivals;
+mod backlog;
 mod connection;
 mod lag;
 mod leaders;
@@ -20,6 +21,7 @@ pub(crate) mod workload;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use sterna_client::internal::Access;
@@ -28,6 +30,8 @@ use sterna_core::Consistency;
 use workload::Spec;
 
 pub(crate) use ack_log::{AckedWrite, read_ack_log};
+pub(crate) use arrivals::RateChange;
+pub(crate) use backlog::{Backlog, Journal};
 pub(crate) use report::{LagSummary, OpSummary, Point, Quantiles, Report};
 pub(crate) use run::run;
 
@@ -53,6 +57,8 @@ pub(crate) struct Plan {
     pub(crate) rate: Option<f64>,
     /// By how much the rate rises each second.
     pub(crate) growth: f64,
+    /// Later rates, in the order of their times. Only for a rate without `growth`.
+    pub(crate) rate_changes: Vec<RateChange>,
     /// Whether to report each second, and each sample of the replication lag.
     pub(crate) has_series: bool,
     pub(crate) until: Until,
@@ -64,6 +70,8 @@ pub(crate) struct Plan {
     pub(crate) lag: Option<LagPlan>,
     /// Where to log acknowledged writes. Then each key has a single writer.
     pub(crate) ack_log: Option<AckLogPlan>,
+    /// Gets the acknowledged HTTP writes after the warm-up.
+    pub(crate) journal: Option<Arc<Journal>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

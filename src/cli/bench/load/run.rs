@@ -69,9 +69,10 @@ pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Res
                 path: format!("/v1/kv/{}/{prefix}", escape(&plan.keyspace)),
                 key_prefix: plan.key_prefix.clone(),
                 leaders: leaders.remove(&nodes.region),
-                arrivals: plan
-                    .rate
-                    .map(|rate| Arc::new(Arrivals::new(start, rate, plan.growth))),
+                arrivals: plan.rate.map(|rate| {
+                    let arrivals = Arrivals::new(start, rate, plan.growth);
+                    Arc::new(arrivals.with_changes(&plan.rate_changes))
+                }),
                 measure_from,
                 end,
                 left: match plan.until {
@@ -84,6 +85,7 @@ pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Res
                 seconds: plan.has_series.then(Mutex::default),
                 sampler: samplers.remove(&nodes.region),
                 ack_log: log.clone(),
+                journal: plan.journal.clone(),
                 unlogged: AtomicU64::new(0),
                 region: nodes.region.clone(),
             })

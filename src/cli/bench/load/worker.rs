@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::ack_log::{AckLog, AckedWrite};
 use super::arrivals::Arrivals;
+use super::backlog::{Journal, JournalEntry};
 use super::connection::{Connection, Outcome};
 use super::lag::{Sample, Sampler};
 use super::leaders::Leaders;
@@ -42,6 +43,7 @@ pub(super) struct RegionRun {
     pub(super) ack_log: Option<(Arc<AckLog>, u64)>,
     /// Acknowledged writes that could not be logged.
     pub(super) unlogged: AtomicU64,
+    pub(super) journal: Option<Arc<Journal>>,
 }
 
 pub(super) struct Worker {
@@ -191,6 +193,20 @@ impl Worker {
             (Outcome::Unknown(_) | Outcome::Failed(_), _) => return,
         };
         let region = &self.region;
+        if let Some(journal) = &region.journal
+            && let Some(timestamp) = timestamp
+            && request.kind != Kind::Read
+            && acked >= region.measure_from
+        {
+            let write = JournalEntry {
+                uri: request.uri.clone(),
+                timestamp,
+                acked,
+                bytes: request.body.len() as u64,
+            };
+            journal.add(&region.region, write);
+        }
+
         match (request.purpose, &region.ack_log, &region.sampler) {
             (Purpose::Logged { .. }, Some((log, _)), _) => {
                 let key = format!("{}{}", region.key_prefix, request.name);

@@ -4,7 +4,7 @@ import uPlot from "uplot";
 import { add, main, median, short, unique } from "./elements.js";
 
 /** @typedef {{second: number, what: string}} RunEvent */
-/** @typedef {{label: string, points: number[][], colour: string, isDashed: boolean}} Line */
+/** @typedef {{label: string, points: number[][], colour: string, isDashed: boolean, isLimit?: boolean}} Line */
 /** @typedef {{label: string, text: (value: number) => string, splits?: number[]}} Axis */
 
 /** @type {(name: string) => string} */
@@ -27,6 +27,7 @@ const eventLines = (plot, events) => {
   ctx.setLineDash([4, 4]);
   events.forEach((event, index) => {
     const x = plot.valToPos(event.second, "x", true);
+    if (x < bbox.left) return;
     ctx.beginPath();
     ctx.moveTo(x, bbox.top);
     ctx.lineTo(x, bbox.top + bbox.height);
@@ -40,9 +41,9 @@ const eventLines = (plot, events) => {
 
 /**
  * Where a line has several points with the same x, it follows their median, in a band from the lowest to the highest.
- * @type {(lines: Line[], options: {unit: string, x?: Axis, isLog?: boolean, events?: RunEvent[]}) => void}
+ * @type {(lines: Line[], options: {unit: string, x?: Axis, isLog?: boolean, yMax?: number, events?: RunEvent[]}) => void}
  */
-export const plot = (lines, { unit, x = TIME, isLog = false, events = [] }) => {
+export const plot = (lines, { unit, x = TIME, isLog = false, yMax = Infinity, events = [] }) => {
   lines = lines.filter(line => line.points.length > 0);
   if (!lines.length) {
     add(main, "p", "There is no data.", "soft");
@@ -64,7 +65,7 @@ export const plot = (lines, { unit, x = TIME, isLog = false, events = [] }) => {
     padding: [10, 30, 0, 0],
     scales: {
       x: { time: false, range: (_, low, high) => [x.splits?.at(0) ?? low, x.splits?.at(-1) ?? high] },
-      y: isLog ? { distr: 3 } : { range: (_, low, high) => [Math.min(0, low), (high || 1) * 1.05] },
+      y: isLog ? { distr: 3 } : { range: (_, low, high) => [Math.min(0, low), Math.min(high || 1, yMax) * 1.05] },
     },
     axes: [
       { ...axis, label: x.label, ...x.splits && { splits: x.splits }, values: (_, ticks) => ticks.map(x.text) },
@@ -75,7 +76,8 @@ export const plot = (lines, { unit, x = TIME, isLog = false, events = [] }) => {
       ...lines.map(/** @returns {uPlot.Series} */ line => ({
         label: line.label,
         stroke: line.colour,
-        width: 1.6,
+        width: line.isLimit ? 5 : 1.6,
+        ...line.isLimit && { stroke: `${line.colour}50`, paths: uPlot.paths.stepped?.({ align: 1 }) },
         dash: line.isDashed ? [6, 4] : undefined,
         spanGaps: true,
         points: { show: false },

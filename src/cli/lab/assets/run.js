@@ -8,6 +8,8 @@ import { COLOURS, plot } from "./plot.js";
  * @typedef {Record<"region" | "kind", string>} Source
  * @typedef {Record<"from" | "to", string>} Pair
  * @typedef {{second: number, region: string, totals: Record<string, {count: number, micros: number}>}} StagePoint
+ * @typedef {Record<"second" | "lag_s" | "written_bytes" | "visible_bytes", number>
+ *   & {links: Record<string, {bytes: number, limit_mbit: number | null}>}} CatchUpPoint
  * @typedef {Record<"name" | "title" | "began" | "version", string> & Record<"loads" | "regions" | "warnings", string[]> & {
  *   seconds: number, conflicts: number, written_bytes: number,
  *   machine: import("./elements.js").Machine, events: import("./plot.js").RunEvent[], stages: StagePoint[],
@@ -20,6 +22,8 @@ import { COLOURS, plot } from "./plot.js";
  *   nodes: ({node: string} & Record<"second" | "processors" | "memory_bytes" | "disk_bytes", number>)[],
  *   round_trips: {a: string, b: string, wanted_ms: number, measured_ms: number}[],
  *   trends: {what: string, early?: number, late?: number, is_level: boolean}[],
+ *   catch_up: null | {region: string, since_s: number, level_after_s: number | null, lag_max_s: number,
+ *     bytes_for_one: number | null, points: CatchUpPoint[]},
  * }} Run
  */
 
@@ -71,6 +75,48 @@ runTable(["", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "err
 if (runs.some(run => run.trends.length)) {
   runTable(["median", "second sixth", "last sixth", "level"], runs.flatMap((run, index) => run.trends.map(trend =>
     [runName(index) + trend.what, trend.early ?? "–", trend.late ?? "–", trend.is_level ? "yes" : "no"])));
+}
+
+/** @type {(label: string, colour: string, draw: (points: CatchUpPoint[]) => number[][]) => import("./plot.js").Line[]} */
+const catchUpLines = (label, colour, draw) => byName([label], run => draw(run.catch_up?.points ?? [])).map(line => ({ ...line, colour }));
+
+/** @typedef {(total: (point: CatchUpPoint) => number) => (points: CatchUpPoint[]) => number[][]} ByteScale */
+
+/** @type {ByteScale} */
+const asMegabytes = total => points => points.map(point => [point.second, total(point) / 1e6]);
+
+/** @type {ByteScale} */
+const asMbitPerSecond = total => points => points.slice(1).map((point, at) => {
+  const before = points[at];
+  return [point.second, 8 * (total(point) - total(before)) / (point.second - before.second) / 1e6];
+});
+
+if (runs.some(run => run.catch_up)) {
+  const [usefulColour, writtenColour, ...linkColours] = COLOURS;
+  const sources = unique(runs.flatMap(run => Object.keys(run.catch_up?.points.at(-1)?.links ?? {})))
+    .map((name, at) => ({ name, colour: linkColours[2 * at % linkColours.length] }));
+  const byteLines = (/** @type {ByteScale} */ scale) => [
+    ...catchUpLines("written", writtenColour, scale(point => point.written_bytes)),
+    ...sources.flatMap(({ name, colour }) => catchUpLines(`on the link from ${name}`, colour, scale(point => point.links[name]?.bytes ?? 0))),
+    ...catchUpLines("useful", usefulColour, scale(point => point.visible_bytes)),
+  ];
+  const limits = sources.flatMap(({ name, colour }) => catchUpLines(`limit from ${name}`, colour, points => points.flatMap(point => {
+    const mbit = point.links[name]?.limit_mbit;
+    return typeof mbit === "number" ? [[point.second, mbit]] : [];
+  }))).map(line => ({ ...line, isLimit: true }));
+
+  section("Catching up", "Lag is the age of the oldest acknowledged write that the region does not show. Below a second, the region is level.");
+  runTable(["", "time to level s", "from second", "longest lag s", "bytes sent for one"], runs.flatMap(({ catch_up: result }, index) => result
+    ? [[runName(index) + result.region, result.level_after_s ?? "not level", result.since_s, result.lag_max_s, result.bytes_for_one ?? "–"]]
+    : []));
+  plot(catchUpLines("lag", usefulColour, points => points.map(point => [point.second, point.lag_s])), { unit: "s", events });
+
+  section("Useful bytes", "The values that became visible in the region, beside all messages that arrived on its links: first as rates, "
+    + "and then as totals. A new region shows its data only when it has all of it.");
+  // That peak would flatten all other lines.
+  const highestLimit = Math.max(0, ...limits.flatMap(line => line.points.map(([, mbit]) => mbit)));
+  plot([...limits, ...byteLines(asMbitPerSecond)], { unit: "Mbit/s", yMax: 2.5 * highestLimit || Infinity, events });
+  plot(byteLines(asMegabytes), { unit: "MB", events });
 }
 
 const BEFORE_REPLY = STAGES.slice(0, 6);
@@ -214,7 +260,9 @@ if (runs.some(run => run.events.length)) {
     for (let second = start; second < Math.floor(end) - 1; second++) after.push(total(second));
     const bad = after.findLastIndex(count => count < before * 0.9);
     const recovered = bad === after.length - 1 ? "not" : bad + 1;
-    return [`${runName(index)}${start} s: ${event.what}`, before, Math.min(...after), recovered];
+    // A lower rate is nothing to recover from.
+    const isRateChange = event.what.startsWith("rate ");
+    return [`${runName(index)}${start} s: ${event.what}`, before, Math.min(...after), isRateChange ? "–" : recovered];
   })));
 }
 

@@ -82,7 +82,8 @@ impl PlanArgs {
         }
         let dir = new_directory(&self.cluster.out, "plan")?;
         let began = Utc(Clock::wall()).to_string();
-        let processes = self.cluster.start(&dir, &topology, out).await?;
+        let absent = BTreeSet::new();
+        let processes = self.cluster.start(&dir, &topology, absent, out).await?;
         let client = processes.client()?;
         let probes = Probes::prepare(&client, &network, &processes.topology).await?;
         let sampler = Sampler::new(&processes.topology, client, processes.data());
