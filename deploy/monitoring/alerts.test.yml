@@ -433,3 +433,24 @@ tests:
             exp_annotations:
               summary: The continuous backup is more than five minutes behind.
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/backup.md#a-follower-is-behind
+
+  - name: writes outrun a link, unlike one that is cut, drains a burst, or has more in flight
+    interval: 1m
+    input_series:
+      - {series: 'sterna_replication_backlog_bytes{from="us",to="eu",keyspace="k"}', values: 0+6000x20}
+      - {series: 'sterna_replication_sent_bytes_total{from="us",to="eu",keyspace="k"}', values: 0+6000x20}
+      - {series: 'sterna_replication_backlog_bytes{from="us",to="cut",keyspace="k"}', values: 0+6000x20}
+      - {series: 'sterna_replication_sent_bytes_total{from="us",to="cut",keyspace="k"}', values: 0+6000x3 18000x16}
+      - {series: 'sterna_replication_backlog_bytes{from="us",to="draining",keyspace="k"}', values: 0 900000-6000x19}
+      - {series: 'sterna_replication_sent_bytes_total{from="us",to="draining",keyspace="k"}', values: 0+6000x20}
+      - {series: 'sterna_replication_backlog_bytes{from="us",to="healthy",keyspace="k"}', values: 0+10x20}
+      - {series: 'sterna_replication_sent_bytes_total{from="us",to="healthy",keyspace="k"}', values: 0+6000x20}
+    alert_rule_test:
+      - {alertname: SternaWritesOutrunLink, eval_time: 5m}
+      - alertname: SternaWritesOutrunLink
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {from: us, to: eu, severity: warning}
+            exp_annotations:
+              summary: Writes in us outrun the link to eu.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#writes-outrun-a-link

@@ -160,6 +160,18 @@ groups:
           summary: "{{ $labels.to }} is more than 5 seconds behind {{ $labels.from }}."
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-lags
 
+      - alert: SternaWritesOutrunLink
+        # The backlog is more than five seconds of sending, and grows. A link that sends nothing is cut, which has its own alert.
+        expr: >-
+          sum by (sterna_cluster, from, to) (sterna_replication_backlog_bytes)
+          > 5 * (sum by (sterna_cluster, from, to) (rate(sterna_replication_sent_bytes_total[3m])) > 0)
+          and sum by (sterna_cluster, from, to) (deriv(sterna_replication_backlog_bytes[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes in {{ $labels.from }} outrun the link to {{ $labels.to }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#writes-outrun-a-link
+
       - alert: SternaReplicasDiffer
         expr: sum by (sterna_cluster, region, from) (increase(sterna_antientropy_repaired_records_total[1h])) > 0
         labels: {severity: warning}

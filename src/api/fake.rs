@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use sterna_core::evaluation::Evaluate;
 use sterna_core::node::{
-    self, Applier, ClockReading, DiskId, Input, Node, NodeConfig, Output, ProcessId, Publication,
-    RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
+    self, Applier, ClockReading, DiskId, FlowView, Input, Node, NodeConfig, Output, ProcessId,
+    Publication, RegionView, RequestId, SettledReport, StoreOp, Topic, TopicKind, View,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::Size;
@@ -298,13 +298,21 @@ impl NodeHandle for Arc<Fake> {
             keyspace: KeyspaceId::of("default"),
             index: 0,
         };
+        let flow = FlowView {
+            lag: Some(Duration::from_millis(41)),
+            backlog: 5,
+            backlog_bytes: 500,
+            sent_bytes: 70,
+            received_bytes: 80,
+            scans: 1,
+        };
         let eu = RegionView {
             lag: Some(Duration::from_millis(41)),
             backlog: 5,
             repaired: 2,
             is_reachable: false,
             complete_until: BTreeMap::from([(partition, Wall(1_764_000_000_123_456))]),
-            keyspaces: BTreeMap::new(),
+            keyspaces: BTreeMap::from([(partition.keyspace, flow)]),
         };
         Arc::new(View {
             partitions: 8,
@@ -437,6 +445,7 @@ impl NodeHandle for Arc<Fake> {
                 revision.advance_growth(stage, decision, entry)?
             }
             MetadataChange::AbortGrowth(began, why) => revision.abort_growth(began, why, entry)?,
+            MetadataChange::Cap(change) => revision.change_cap(&change, entry)?,
             MetadataChange::Move => Revision::clone(&revision),
             MetadataChange::ReplaceToken(name, pair) => {
                 revision.replace_token(&name, *pair, entry)?
@@ -495,6 +504,7 @@ fn topology(limits: Limits) -> Topology {
         capacity: None,
         ttl: None,
         conflicts_kept: None,
+        priority: None,
     };
     Topology {
         cluster: "test".to_owned(),
@@ -517,6 +527,7 @@ fn topology(limits: Limits) -> Topology {
             },
         ],
         links: Vec::new(),
+        caps: BTreeMap::new(),
         limits,
     }
 }

@@ -32,6 +32,7 @@ use crate::cli::init::InitArgs;
 use crate::cli::lab::LabArgs;
 use crate::cli::serve::ServeArgs;
 use crate::cli::topology::TopologyArgs;
+use crate::cli::topology::cap::CapArgs;
 use crate::cli::topology::keyspace::KeyspaceCommandArgs;
 use crate::cli::watch::WatchArgs;
 use crate::cli::{Exit, Result, manual};
@@ -59,6 +60,7 @@ pub(super) enum Command {
     Wait(WaitArgs),
     Status(StatusArgs),
     Regions(RegionsArgs),
+    Cap(CapArgs),
     Link(LinkArgs),
     Verify(VerifyArgs),
     Scrub(ScrubArgs),
@@ -98,7 +100,7 @@ const GROUPS: [(&str, &str); 6] = [
     ("Copy data", "import export backup restore"),
     (
         "Operate",
-        "status regions verify scrub keyspace token topology upgrade",
+        "status regions verify scrub keyspace cap token topology upgrade",
     ),
     ("Experiment", "link bench lab"),
     ("Other", "completions"),
@@ -137,6 +139,7 @@ impl Command {
             Self::Wait(args) => Box::pin(args.run(out)),
             Self::Status(args) => Box::pin(args.run(out)),
             Self::Regions(args) => Box::pin(args.run(out)),
+            Self::Cap(args) => Box::pin(args.run(out)),
             Self::Link(args) => Box::pin(args.run(out)),
             Self::Verify(args) => Box::pin(args.run(out)),
             Self::Scrub(args) => Box::pin(args.run(out)),

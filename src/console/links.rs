@@ -5,7 +5,8 @@ use serde::Serialize;
 use crate::metrics::float;
 use crate::placement::{Region, Topology};
 
-use super::recorder::{per_second, rounded};
+use super::flow::Flow;
+use super::recorder::rounded;
 use super::survey::Survey;
 
 /// A connected link counts as one-way after this much silence. Shorter silence also occurs around a cut.
@@ -34,17 +35,6 @@ pub(super) enum LinkState {
     Unknown,
 }
 
-/// One direction of a link.
-#[derive(Serialize)]
-pub(super) struct Flow {
-    pub(super) lag_ms: Option<u64>,
-    backlog: Option<u64>,
-    bytes_per_second: Option<f64>,
-    /// Whether the sender's messages reach the receiver.
-    #[serde(skip)]
-    pub(super) is_heard: Option<bool>,
-}
-
 /// A link for each pair of regions.
 pub(super) fn links<'a>(topology: &'a Topology, survey: &Survey) -> Vec<Link<'a>> {
     let regions = &topology.regions;
@@ -53,10 +43,11 @@ pub(super) fn links<'a>(topology: &'a Topology, survey: &Survey) -> Vec<Link<'a>
         .enumerate()
         .flat_map(|(index, a)| regions.iter().skip(index + 1).map(move |b| (a, b)));
     let link = |(a, b): (&'a Region, &'a Region)| {
-        let (a_to_b, b_to_a) = (flow(survey, a, b), flow(survey, b, a));
+        let a_to_b = Flow::new(topology, survey, a, b);
+        let b_to_a = Flow::new(topology, survey, b, a);
         let is_one_way = |silent: &Flow, other: &Flow| {
             silent.is_heard == Some(false)
-                && silent.lag_ms > Some(ONE_WAY_AFTER_MS)
+                && silent.total.lag_ms > Some(ONE_WAY_AFTER_MS)
                 && other.is_heard == Some(true)
         };
         let state = match is_connected(survey, a, b) {
@@ -92,28 +83,6 @@ pub(super) fn links<'a>(topology: &'a Topology, survey: &Survey) -> Vec<Link<'a>
         }
     };
     pairs.map(link).collect()
-}
-
-fn flow(survey: &Survey, from: &Region, to: &Region) -> Flow {
-    let received = survey
-        .reports(to)
-        .filter_map(|report| report.region(from.id));
-    let sending = survey
-        .reports(from)
-        .filter_map(|report| report.region(to.id));
-    let sent = survey
-        .reports(from)
-        .flat_map(|report| &report.sent)
-        .filter(|(region, _)| *region == to.id);
-    Flow {
-        lag_ms: received.clone().filter_map(|it| it.lag_ms).max(),
-        backlog: sending.map(|it| it.backlog).reduce(u64::saturating_add),
-        bytes_per_second: sent
-            .map(|(_, bytes)| *bytes)
-            .reduce(u64::saturating_add)
-            .map(per_second),
-        is_heard: received.map(|it| it.is_heard).max(),
-    }
 }
 
 /// Whether each region that answers has a connection to the other. `None` if neither answers.

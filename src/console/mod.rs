@@ -6,6 +6,7 @@ mod access;
 mod cluster;
 mod files;
 mod findings;
+mod flow;
 mod history;
 pub(crate) mod inspect;
 mod keyspaces;
@@ -31,6 +32,7 @@ use survey::Survey;
 
 pub(crate) use access::access;
 pub(crate) use files::FILES;
+pub(crate) use flow::{Flow, Progress, Trend};
 pub(crate) use history::history;
 pub(crate) use keyspaces::{growth_plan, keyspaces};
 pub(crate) use overview::{RedisActivity, overview};

@@ -10,10 +10,10 @@ use sterna_wire::StageTotals;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, NodeHandle, millis};
-use crate::metrics::{Traffic, float, processor_time};
+use crate::metrics::{STEP_SECONDS, Traffic, float, processor_time};
 
 /// The sampling interval, called a step as in Prometheus. On every node, steps end at multiples of it.
-pub(super) const STEP_MS: u64 = 5000;
+pub(super) const STEP_MS: u64 = STEP_SECONDS * 1000;
 /// The number of steps in a history.
 pub(super) const STEPS: u64 = 180;
 
@@ -171,6 +171,7 @@ pub(super) async fn record_all<N: NodeHandle>(mut api: Api<N>, recorder: &Record
         sleep(Duration::from_millis(wait_ms)).await;
         api = api.refreshed().unwrap_or(api);
         recorder.record(&api, end);
+        api.metrics.backlogs.sample(&node.view());
         api.metrics.busiest.on_tick(Instant::now());
         api.metrics.redis.sample_rates(Instant::now());
     }
@@ -178,7 +179,7 @@ pub(super) async fn record_all<N: NodeHandle>(mut api: Api<N>, recorder: &Record
 
 /// Converts a count per step into a rate.
 pub(super) fn per_second(count: u64) -> f64 {
-    float(count) / float(STEP_MS / 1000)
+    float(count) / float(STEP_SECONDS)
 }
 
 /// Rounds to two decimals. Further digits are noise, and would make up most of a response.

@@ -1,14 +1,16 @@
 //! What a node tells another about itself. A later release may only add fields that have a default.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sterna_core::node::{METADATA, RegionView};
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, RegionId};
 use sterna_wire::{Blob, StageTotals};
 use tokio::time::Instant;
 
 use crate::api::{Api, NodeHandle, SlowCommand, micros, millis};
-use crate::metrics::{CacheStats, resident_bytes};
+use crate::metrics::{Backlog, CacheStats, resident_bytes};
 use crate::placement::Keyspace;
 
 use super::recorder::{Recorder, Sample};
@@ -17,6 +19,8 @@ use super::recorder::{Recorder, Sample};
 const BUSIEST_REPORTED: usize = 30;
 /// How many slow commands a node reports for all keyspaces together. Each has up to 4 KiB of arguments.
 const SLOW_REPORTED: usize = 20;
+/// How many keyspaces a node reports one by one for each region, so that the report fits into a message.
+const FLOWS_REPORTED: usize = 100;
 
 /// The answer to [`Question::Report`](super::questions::Question::Report).
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -73,6 +77,22 @@ pub(super) struct RegionReport {
     pub(super) lag_ms: Option<u64>,
     /// Changes that the region has not acknowledged.
     pub(super) backlog: u64,
+    /// `None` from a node of an earlier release.
+    #[serde(default)]
+    pub(super) keyspaces: Option<Vec<(KeyspaceId, FlowReport)>>,
+}
+
+/// The replication of one keyspace with another region.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FlowReport {
+    /// How far the node is behind the region.
+    pub(super) lag_ms: Option<u64>,
+    /// The node's partitions that the region fills by a scan.
+    pub(super) scans: usize,
+    /// What the region has yet to get from the node.
+    #[serde(skip_serializing_if = "Backlog::is_idle")]
+    pub(super) backlog: Backlog,
 }
 
 /// What a node knows about a keyspace.
@@ -135,6 +155,7 @@ impl Report {
             is_heard: other.is_reachable,
             lag_ms: other.lag.map(millis),
             backlog: other.backlog,
+            keyspaces: Some(flow_reports(api, *region, other)),
         });
         let strong_leading = view.leaders.iter().filter(|(partition, leader)| {
             let keyspace = api.topology.keyspace(partition.keyspace);
@@ -162,6 +183,39 @@ impl Report {
     pub(super) fn region(&self, region: RegionId) -> Option<&RegionReport> {
         self.regions.iter().find(|known| known.region == region)
     }
+}
+
+fn flow_reports<N: NodeHandle>(
+    api: &Api<N>,
+    region: RegionId,
+    view: &RegionView,
+) -> Vec<(KeyspaceId, FlowReport)> {
+    let reports = view.keyspaces.iter().map(|(keyspace, flow)| {
+        let report = FlowReport {
+            lag_ms: flow.lag.map(millis),
+            scans: flow.scans,
+            backlog: api.metrics.backlogs.backlog(region, *keyspace, flow),
+        };
+        (*keyspace, report)
+    });
+    limited(reports.collect())
+}
+
+/// Keeps the busiest flows, and adds the others up under [`METADATA`], which counts only in the total of a link.
+fn limited(mut flows: Vec<(KeyspaceId, FlowReport)>) -> Vec<(KeyspaceId, FlowReport)> {
+    if flows.len() <= FLOWS_REPORTED {
+        return flows;
+    }
+    flows.sort_by_key(|(_, it)| Reverse((it.scans, it.backlog.bytes, it.backlog.sent, it.lag_ms)));
+
+    let rest = flows.split_off(FLOWS_REPORTED);
+    let sum = FlowReport {
+        lag_ms: rest.iter().filter_map(|(_, it)| it.lag_ms).max(),
+        scans: rest.iter().map(|(_, it)| it.scans).sum(),
+        backlog: rest.iter().map(|(_, it)| it.backlog).sum(),
+    };
+    flows.push((METADATA, sum));
+    flows
 }
 
 /// The report of this node on each keyspace.
@@ -197,4 +251,24 @@ pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<Keyspac
         }
     };
     api.topology.keyspaces.iter().map(of_keyspace).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyspaces_beyond_the_limit_count_in_the_total() {
+        let flows = (1..=200).map(|number| {
+            let mut flow = FlowReport::default();
+            flow.backlog.bytes = u64::from(number);
+            (KeyspaceId(number), flow)
+        });
+        let reported = limited(flows.collect());
+        assert_eq!(reported.len(), FLOWS_REPORTED + 1);
+        assert_eq!(reported[0].0, KeyspaceId(200));
+
+        let total: Backlog = reported.iter().map(|(_, it)| it.backlog).sum();
+        assert_eq!(total.bytes, 20_100);
+    }
 }

@@ -13,7 +13,7 @@ use sterna_core::{Collection, Listed};
 use crate::api::{Caller, ErrorKind, NodeHandle, Privilege};
 use crate::console;
 
-use super::admin::{keyspaces, status, tokens, topology};
+use super::admin::{caps, keyspaces, status, tokens, topology};
 use super::console::{compare, edit, search};
 use super::data::{batch, changes, conflicts, list, wait};
 use super::dev;
@@ -68,6 +68,8 @@ pub(super) enum Endpoint {
     CreateKeyspace,
     SetKeyspace,
     DropKeyspace,
+    SetCap,
+    RemoveCap,
     Grow,
     AbortGrowth,
     Tokens,
@@ -111,9 +113,10 @@ const COUNTER: &str = "/v1/counter/{keyspace}/{key}";
 const SET: &str = "/v1/set/{keyspace}/{key}";
 const KEYSPACE: &str = "/v1/keyspaces/{keyspace}";
 const GROWTH: &str = "/v1/keyspaces/{keyspace}/growth";
+const CAP: &str = "/v1/caps/{from}/{to}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 62] = [
+pub(super) const ROUTES: [Route; 64] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -163,6 +166,8 @@ pub(super) const ROUTES: [Route; 62] = [
     route(Verb::Post, "/v1/keyspaces", Endpoint::CreateKeyspace),
     route(Verb::Post, KEYSPACE, Endpoint::SetKeyspace),
     route(Verb::Delete, KEYSPACE, Endpoint::DropKeyspace),
+    route(Verb::Post, CAP, Endpoint::SetCap),
+    route(Verb::Delete, CAP, Endpoint::RemoveCap),
     route(Verb::Get, "/v1/tokens", Endpoint::Tokens),
     route(Verb::Post, "/v1/tokens", Endpoint::CreateToken),
     route(Verb::Delete, "/v1/tokens/{token}", Endpoint::RevokeToken),
@@ -242,6 +247,8 @@ impl Endpoint {
             | Self::CreateKeyspace
             | Self::SetKeyspace
             | Self::DropKeyspace
+            | Self::SetCap
+            | Self::RemoveCap
             | Self::Grow
             | Self::AbortGrowth
             | Self::Tokens
@@ -355,6 +362,12 @@ impl Route {
             Endpoint::CreateKeyspace => keyspaces::create(api, caller, body).await,
             Endpoint::SetKeyspace => keyspaces::set(api, caller, name, body).await,
             Endpoint::DropKeyspace => keyspaces::remove(api, caller, name).await,
+            Endpoint::SetCap => {
+                caps::set(api, caller, ["{from}", "{to}"].map(parameter), body).await
+            }
+            Endpoint::RemoveCap => {
+                caps::remove(api, caller, ["{from}", "{to}"].map(parameter)).await
+            }
             Endpoint::Grow => keyspaces::grow(http, caller, name, body).await,
             Endpoint::AbortGrowth => keyspaces::abort_growth(api, caller, name).await,
             Endpoint::ChangeTopology => topology::change(api, caller, body).await,

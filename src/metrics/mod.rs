@@ -5,8 +5,10 @@
 
 mod busiest;
 mod cache;
+mod catch_up;
 mod commands;
 mod errors;
+mod flows;
 mod stages;
 mod throughput;
 mod traffic;
@@ -28,6 +30,7 @@ use crate::placement::{Keyspace, Topology};
 
 pub(crate) use busiest::BusiestKeys;
 pub(crate) use cache::CacheStats;
+pub(crate) use catch_up::{Backlog, BacklogRecorder, CatchUp, STEP_SECONDS};
 pub(crate) use commands::{Lookups, RedisStats};
 pub(crate) use errors::{FAILURES, ROUTINE};
 pub(crate) use traffic::Traffic;
@@ -118,6 +121,7 @@ pub(crate) struct Metrics {
     /// The latency of Redis pipelines with a write or a script.
     pub(crate) redis_writes: Histogram,
     pub(crate) busiest: BusiestKeys,
+    pub(crate) backlogs: BacklogRecorder,
 }
 
 /// The state of a node at the time of a scrape.
@@ -193,6 +197,7 @@ impl Metrics {
             redis_reads: redis_reads?,
             redis_writes: redis_writes?,
             busiest: BusiestKeys::new(Instant::now()),
+            backlogs: BacklogRecorder::default(),
         })
     }
 
@@ -223,6 +228,7 @@ impl Metrics {
         scrape.node(data);
         scrape.topology(data);
         scrape.regions(data);
+        scrape.flows(data, &self.backlogs);
         scrape.peers(data);
         scrape.keyspaces(data);
         scrape.caches(data, &self.redis);

@@ -16,8 +16,8 @@ use sterna_core::{
 use tokio::time::Instant;
 
 use crate::placement::{
-    ALL_REGIONS, AccessToken, ChangeEntry, ChangeError, KeyspaceChange, METADATA_KEY, Revision,
-    Topology, TopologyError,
+    ALL_REGIONS, AccessToken, CapChange, ChangeEntry, ChangeError, KeyspaceChange, METADATA_KEY,
+    Revision, Topology, TopologyError,
 };
 
 use super::handle::Handle;
@@ -57,6 +57,8 @@ pub enum MetadataChange {
     },
     /// Creates, changes or drops the keyspace with this name.
     Keyspace(String, KeyspaceChange),
+    /// Sets or removes the cap of a link.
+    Cap(CapChange),
     /// Begins to give the keyspace with this name this many partitions.
     Grow(String, u16),
     /// Ends this stage of a growth.
@@ -81,6 +83,7 @@ impl MetadataChange {
                 Some(*epoch)
             }
             Self::Keyspace(..)
+            | Self::Cap(_)
             | Self::Grow(..)
             | Self::AdvanceGrowth(..)
             | Self::AbortGrowth(..)
@@ -281,6 +284,7 @@ impl Handle {
             change,
             MetadataChange::Topology { .. }
                 | MetadataChange::Keyspace(..)
+                | MetadataChange::Cap(CapChange { cap: Some(_), .. })
                 | MetadataChange::CreateToken(..)
                 | MetadataChange::ReplaceToken(..)
         );
@@ -305,6 +309,13 @@ impl Handle {
             MetadataChange::AbortGrowth(began, why) => current.abort_growth(began, why, entry)?,
             MetadataChange::Keyspace(name, change) => {
                 let next = current.change_keyspace(&name, change, entry)?;
+                if next.epoch == current.epoch {
+                    return Ok(current);
+                }
+                next
+            }
+            MetadataChange::Cap(change) => {
+                let next = current.change_cap(&change, entry)?;
                 if next.epoch == current.epoch {
                     return Ok(current);
                 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use sterna_core::{Duration, Eviction, FIRST_CLUSTER_VERSION, NodeId, PartitionId, RegionId};
 
-use super::{Keyspace, Placement, Topology, layout};
+use super::{Cap, CapChange, Keyspace, Placement, Topology, layout};
 
 /// One event loop drives all replicas of a node, so each one delays the requests of all keyspaces a little.
 const NODE_REPLICAS_MAX: usize = 5_000;
@@ -298,6 +298,11 @@ impl Topology {
                                 old.splits_transactions.to_string(),
                                 keyspace.splits_transactions.to_string(),
                             ),
+                            (
+                                "priority",
+                                old.priority_name().to_owned(),
+                                keyspace.priority_name().to_owned(),
+                            ),
                             ("time to live", seconds(old.ttl), seconds(keyspace.ttl)),
                             (
                                 "time to keep conflicts",
@@ -328,6 +333,17 @@ impl Topology {
             {
                 lines.push(format!("emulate the link {} - {}", a.name, b.name));
             }
+        }
+        for CapChange { from, to, cap } in self.changed_caps(next) {
+            let old = self.cap(RegionId::of(&from), RegionId::of(&to));
+            lines.extend(describe(
+                &format!("change the cap from {from} to {to}"),
+                [(
+                    "Mbit/s",
+                    or_none(old.map(Cap::mbit)),
+                    or_none(cap.map(Cap::mbit)),
+                )],
+            ));
         }
         if self.limits != next.limits || self.has_value_limit != next.has_value_limit {
             lines.push("change limits, for nodes that restart".to_owned());

@@ -33,6 +33,12 @@ pub(super) fn without_options_above(
     {
         *bytes = limit.min(*bytes);
     }
+    if !Feature::TrafficPolicy.is_in(cluster_version) {
+        file.remove("cap");
+        for keyspace in tables(&mut file, "keyspace") {
+            keyspace.remove("priority");
+        }
+    }
     if !Feature::Generations.is_in(cluster_version)
         && let Some(Value::Array(keyspaces)) = file.get_mut("keyspace")
     {

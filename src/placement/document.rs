@@ -8,7 +8,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, Value};
 
 use super::{TopologyError, units};
 
-/// The text of a valid topology file, with its keyspaces open for changes.
+/// The text of a valid topology file, with its keyspaces and caps open for changes.
 pub(super) struct Document {
     rest: DocumentMut,
     keyspaces: Vec<Table>,
@@ -55,6 +55,32 @@ impl Document {
             (Some(table), None) => drop(table.remove(option)),
             (None, _) => {}
         }
+    }
+
+    /// Sets the cap from one region to another, or removes it.
+    pub(super) fn set_cap(&mut self, from: &str, to: &str, mbit: Option<f64>) {
+        let ends = [("from", from), ("to", to)];
+        let has_ends = |cap: &Table| {
+            ends.iter()
+                .all(|(end, name)| cap.get(end).and_then(Item::as_str) == Some(*name))
+        };
+        let mut caps = self
+            .rest
+            .remove("cap")
+            .and_then(|item| item.into_array_of_tables().ok())
+            .unwrap_or_default();
+
+        if let Some(mbit) = mbit {
+            if !caps.iter().any(has_ends) {
+                caps.push(Table::from_iter(ends));
+            }
+            for cap in caps.iter_mut().filter(|cap| has_ends(cap)) {
+                *cap.entry("mbit").or_insert(Item::None) = toml_edit::value(mbit);
+            }
+        } else {
+            caps.retain(|cap| !has_ends(cap));
+        }
+        self.rest.insert("cap", caps.into());
     }
 
     /// Exchanges the places of two keyspaces.

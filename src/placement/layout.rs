@@ -36,7 +36,7 @@ pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId)
             .map(|it| (it.id, it.first_id))
             .collect(),
         stranded: BTreeMap::new(),
-        traffic: sterna_core::TrafficPolicy::default(),
+        traffic: topology.traffic_policy(region),
         limits: RequestLimits {
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,

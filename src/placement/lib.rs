@@ -24,6 +24,7 @@ mod strong;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod traffic;
 pub mod units;
 
 pub use access::{AccessToken, Permission};
@@ -40,3 +41,4 @@ pub use topology::{
     ALL_REGIONS, Keyspace, Link, LinkShape, Listen, MergePolicy, NodeDescriptor, Region, Topology,
     TopologyError,
 };
+pub use traffic::{Cap, CapChange};

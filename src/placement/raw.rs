@@ -18,6 +18,8 @@ pub(super) struct RawTopology {
     pub(super) keyspace: Vec<Spanned<RawKeyspace>>,
     #[serde(default)]
     pub(super) link: Vec<Spanned<RawLink>>,
+    #[serde(default)]
+    pub(super) cap: Vec<RawCap>,
 }
 
 /// `[limits]`.
@@ -88,6 +90,7 @@ pub(super) struct RawKeyspace {
     pub(super) eviction: Option<Spanned<String>>,
     pub(super) ttl_s: Option<Spanned<i64>>,
     pub(super) conflicts_kept_s: Option<Spanned<i64>>,
+    pub(super) priority: Option<Spanned<String>>,
 }
 
 /// `[[link]]`.
@@ -100,4 +103,13 @@ pub(super) struct RawLink {
     pub(super) loss: Option<Spanned<f64>>,
     pub(super) reorder: Option<Spanned<f64>>,
     pub(super) bandwidth_mbit: Option<Spanned<f64>>,
+}
+
+/// `[[cap]]`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table")]
+pub(super) struct RawCap {
+    pub(super) from: Spanned<String>,
+    pub(super) to: Spanned<String>,
+    pub(super) mbit: Spanned<f64>,
 }

@@ -334,8 +334,8 @@ impl Revision {
         if next.cluster_version() > self.cluster_version {
             return Err(ChangeError::Impossible(format!(
                 "{file} needs cluster version {} (Redis clients need 4; strong keyspaces, `partitions` of a keyspace, `redis_cluster`, \
-                 values above 4 MiB and locations need 7; tables and `region_peer` need 8), but the cluster version is {}, so that \
-                 nodes of earlier releases can take part: type `sterna upgrade finish` first",
+                 values above 4 MiB and locations need 7; tables and `region_peer` need 8; caps and priorities need 9), but the cluster \
+                 version is {}, so that nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.cluster_version(),
                 self.cluster_version
             )));
@@ -352,6 +352,10 @@ impl Revision {
         let changes = before.describe_change(&next);
         if changes.is_empty() {
             return Err(ChangeError::Same);
+        }
+        if before.differs_only_in_traffic(&next) {
+            let revision = self.with_traffic(text, &before, &next)?;
+            return Ok(revision.with_entry(ChangeEntry { changes, ..entry }));
         }
         self.check_no_growth()?;
         let mut unfinished = self.unfinished.clone();

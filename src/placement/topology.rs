@@ -1,15 +1,17 @@
-//! The checked content of a topology file: cluster, regions, nodes, keyspaces, links, limits.
+//! The checked content of a topology file: cluster, regions, nodes, keyspaces, links, caps, limits.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use sterna_core::growth::Growth;
 use sterna_core::{
     Capacity, Consistency, Duration, FIRST_CLUSTER_VERSION, Feature, KeyspaceId, KeyspaceKind,
-    Limits, NodeId, PartitionId, RegionId,
+    Limits, NodeId, PartitionId, Priority, RegionId,
 };
 
 use super::location::{Location, usual_location};
+use super::traffic::Cap;
 
 /// The name of [`RegionId::ALL`].
 pub const ALL_REGIONS: &str = "*";
@@ -27,6 +29,8 @@ pub struct Topology {
     pub keyspaces: Vec<Keyspace>,
     /// Links between pairs of regions, in the order of the file.
     pub links: Vec<Link>,
+    /// The caps of replication, by the sending and the receiving region.
+    pub caps: BTreeMap<(RegionId, RegionId), Cap>,
     /// Limits, with defaults for those that are not in the file.
     pub limits: Limits,
     /// Whether the file has `value_bytes_max`. The default depends on the cluster version.
@@ -192,6 +196,8 @@ pub struct Keyspace {
     pub ttl: Option<Duration>,
     /// How long versions are kept that lost to a concurrent write. `None` means that they are only counted.
     pub conflicts_kept: Option<Duration>,
+    /// Its share of a full link, if the file sets one.
+    pub priority: Option<Priority>,
 }
 
 impl Keyspace {
@@ -296,6 +302,9 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
+        if !self.caps.is_empty() || self.keyspaces.iter().any(|it| it.priority.is_some()) {
+            return Feature::TrafficPolicy.cluster_version();
+        }
         if self
             .keyspaces
             .iter()

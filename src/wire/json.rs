@@ -388,6 +388,8 @@ pub struct KeyspaceSettings {
     pub eviction: Option<String>,
     pub ttl_s: Option<u64>,
     pub conflicts_kept_s: Option<u64>,
+    /// `None` for a strong keyspace. Earlier releases omit it.
+    pub priority: Option<String>,
     /// Whether it is the default keyspace of Redis clients.
     pub default: bool,
     /// The tokens that name it, or lead Redis clients to it.

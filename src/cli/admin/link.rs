@@ -119,7 +119,7 @@ impl LinkArgs {
 async fn links(client: &Client) -> Result<Vec<LinkState>> {
     client.links().await?.ok_or_else(|| {
         CommandError::usage(
-            "this cluster's links are real: only those of a `sterna dev` cluster can be changed",
+            "this cluster's links are real: only those of a `sterna dev` cluster can be changed. To limit replication, use `sterna cap`",
         )
     })
 }

@@ -1,6 +1,7 @@
 //! The commands that inspect and administer a running cluster.
 
 pub(super) mod link;
+mod replication;
 pub(super) mod scrub;
 pub(super) mod status;
 pub(super) mod token;

@@ -11,6 +11,7 @@ use sterna_client::Client;
 use sterna_client::internal::JsonReply;
 use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 
+use super::replication::{self, Link};
 use super::upgrade::reminder;
 use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};
 use crate::cli::options::NodeArgs;
@@ -19,6 +20,9 @@ use crate::cli::{Exit, Result};
 use crate::console::RedisActivity;
 
 /// Show the cluster as one node sees it; exit code 1 if that node is not ready.
+///
+/// The last table shows the replication over the links of the node's region, and over any other that is behind: of all keyspaces (*),
+/// and of each busy one. The time left is how long the backlog lasts at its present pace. See docs/monitoring.md.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
@@ -51,11 +55,13 @@ pub(crate) struct RegionsArgs {
     json: bool,
 }
 
-/// The part of `GET /v1/cluster` that says what clients see at all nodes.
+/// The part of `GET /v1/cluster` that says what clients see at all nodes, and how the regions replicate.
 #[derive(Default, Deserialize)]
 struct Overview {
     findings: Vec<Finding>,
     regions: Vec<RegionActivity>,
+    #[serde(default)]
+    links: Vec<Link>,
     /// Why the overview is missing.
     #[serde(skip)]
     problem: Option<String>,
@@ -79,8 +85,13 @@ impl StatusArgs {
         let client = self.node.client()?;
         if self.json {
             let mut status: JsonReply<Value> = client.get_json("/v1/status").await?;
+            let overview = Overview::read(&client).await;
             if let Some(Value::Array(warnings)) = status.body.get_mut("warnings") {
-                warnings.extend(Overview::read(&client).await.warnings().map(Value::from));
+                warnings.extend(overview.warnings().map(Value::from));
+            }
+            if let Value::Object(fields) = &mut status.body {
+                let directions = replication::directions(&overview.links);
+                fields.insert("replication".to_owned(), json!(directions));
             }
             writeln!(out, "{}", status.body)?;
             let is_ready = status.body.get("ready") == Some(&Value::Bool(true));
@@ -150,6 +161,7 @@ impl StatusArgs {
                 ]
             }),
         )?;
+        replication::print(out, &overview.links, &status.region)?;
         Ok(Exit::success_if(status.ready))
     }
 }
@@ -171,13 +183,14 @@ impl Overview {
 
     /// The findings that the status of one node does not show.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        const KINDS: [&str; 6] = [
+        const KINDS: [&str; 7] = [
             "keyspace_full",
             "keyspace_nearly_full",
             "requests_fail",
             "redis_errors",
             "no_majority",
             "disk_low",
+            "link_outrun",
         ];
         let shown = self
             .findings

@@ -35,6 +35,7 @@ const PATH: &str = "/v1/keyspaces";
   sterna keyspace create locks --redis --strong
   sterna keyspace create shop --tables
   sterna keyspace set sessions --max-size 20GB --ttl 1d
+  sterna keyspace set imports --priority low
   sterna keyspace grow shop --partitions 16
   sterna keyspace drop sessions")]
 pub(crate) struct KeyspaceCommandArgs {
@@ -136,6 +137,9 @@ struct Settings {
     /// For HTTP keyspaces: how long to keep values that lost to concurrent ones, such as 7d, or `none`
     #[arg(long, value_name = "TIME", value_parser = |text: &str| or_none(text, units::seconds))]
     keep_conflicts: Option<Value>,
+    /// Its share of a full link between regions. Each level gets four times as much as the one below [default: normal]
+    #[arg(long, value_name = "LEVEL", value_parser = ["low", "normal", "high"])]
+    priority: Option<String>,
     /// Make it the keyspace of Redis clients that have no token, and of new tokens that name no keyspace
     #[arg(long)]
     default: bool,
@@ -164,7 +168,13 @@ impl Settings {
             .eviction
             .as_deref()
             .or(self.evict.then_some("allkeys-lru"));
+        // The default removes the option, so that earlier releases can read the topology.
+        let priority = self.priority.as_deref().map(|level| match level {
+            "normal" => Value::Null,
+            other => other.into(),
+        });
         given([
+            ("priority", priority),
             ("max_bytes", self.max_size.clone()),
             ("eviction", eviction.map(Value::from)),
             ("ttl_s", self.ttl.clone()),
@@ -185,7 +195,8 @@ impl Settings {
 }
 
 /// The options of the file that the cluster's errors name, and their flags.
-const FLAGS: [(&str, &str); 10] = [
+const FLAGS: [(&str, &str); 11] = [
+    ("`priority`", "--priority"),
     ("`merge = \"redis\"`", "--redis"),
     ("`strong = true`", "--strong"),
     ("`replication = 1`", "--replication 1"),
@@ -324,6 +335,11 @@ async fn follow(
     writeln!(out, "{}", pending.changes.join("\n"))?;
     for line in old.consequences(new) {
         writeln!(out, "note: {line}")?;
+    }
+    // A priority moves no data, so it need not wait for an earlier change that a full link holds up.
+    if old.differs_only_in_traffic(new) {
+        writeln!(out, "done")?;
+        return Ok(Exit::Success);
     }
     let (was, is) = (old.keyspace_named(name), new.keyspace_named(name));
     let moves_data = was

@@ -1,5 +1,6 @@
 //! `sterna topology`: checks and draws topology files, and changes the topology of a running cluster.
 
+pub(super) mod cap;
 mod change;
 pub(super) mod current;
 pub(super) mod file;

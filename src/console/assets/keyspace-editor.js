@@ -10,6 +10,7 @@ export const POLICIES = { redis: "Redis types", lww: "Last writer wins", sibling
 const EVICTIONS = { noeviction: "Refuse writes", "allkeys-lru": "Evict any keys", "volatile-lru": "Evict keys that expire" };
 const TABLE_LEVELS = { eventual: "eventual", regional: "regional" };
 const LEVELS = { ...TABLE_LEVELS, all_regions: "all_regions" };
+const PRIORITIES = { low: "Low", normal: "Normal", high: "High" };
 const SIZES = { GB: 1e9, GiB: 2 ** 30, MB: 1e6, MiB: 2 ** 20, kB: 1e3, B: 1 };
 const TIMES = { d: 86400, h: 3600, m: 60, s: 1 };
 
@@ -27,6 +28,7 @@ export function editKeyspace(cluster, old) {
     ttl_s: withUnit(old?.ttl_s, TIMES),
     consistency: old?.consistency ?? "regional",
     replication: String(old?.replication ?? ""),
+    priority: old?.priority ?? "normal",
     partitions: "",
   };
   const changes = (/** @type {FormData} */ data) => {
@@ -58,6 +60,7 @@ export function editKeyspace(cluster, old) {
       input("Replicas in a region", "replication", shown.replication, { type: "number", min: 1, placeholder: "Default" }),
       merge !== "tables" && input("Default time to live", "ttl_s", shown.ttl_s, { placeholder: "None (e.g. 30d)" }),
       merge !== "redis" && !isStrong && select("Consistency", "consistency", merge === "tables" ? TABLE_LEVELS : LEVELS, shown.consistency),
+      !isStrong && all.length > 1 && select("Priority on a full link", "priority", PRIORITIES, shown.priority),
       merge === "redis" && input("Size limit", "max_bytes", shown.max_bytes, { placeholder: "None (e.g. 10GB)" }),
       hasLimit && select("When full", "eviction", EVICTIONS, shown.eviction),
       !old && h("p.muted", null, "Name, Kind and Strong cannot change later, and Partitions can only grow.", merge === "redis" && !cluster.regions.some(({ nodes }) => nodes.some((node) => node.redis)) && " No node serves Redis clients yet."),

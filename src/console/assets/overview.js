@@ -9,6 +9,7 @@ import { mapCard } from "./map-card.js";
 import { isCrowded } from "./map.js";
 import { progress } from "./progress.js";
 import { redisClients } from "./redis-clients.js";
+import { catchingUp } from "./replication.js";
 import { writeStages } from "./stages.js";
 import { card, findingList, heading, icon, isAlarming, readyNodes, scrolling, stats } from "./widgets.js";
 
@@ -23,6 +24,7 @@ export function overview({ cluster, access, isStale }) {
     figures(cluster),
     h("div.beside-map", null, mapCard(cluster, access), status(cluster, isStale)),
     ...progress(cluster),
+    catchingUp(cluster.links),
     // A crowded map cannot show all lags.
     isCrowded(cluster) && lags(cluster),
     allHistories(cluster),

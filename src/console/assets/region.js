@@ -1,9 +1,10 @@
-// One region: its nodes, the stages of its writes, and its history.
+// One region: its nodes, its replication, the stages of its writes, and its history.
 
 import { h } from "./dom.js";
 import { UNKNOWN, bytes, count, duration, rate, relative, sum } from "./format.js";
 import { regionHistory } from "./history.js";
 import { redisClients } from "./redis-clients.js";
+import { replicationOf } from "./replication.js";
 import { writeStages } from "./stages.js";
 import { REGION_STATES, badge, card, findingList, heading, icon, readyNodes, stats, table } from "./widgets.js";
 
@@ -44,6 +45,7 @@ export function region({ cluster, path }) {
     ]),
     findings.length > 0 && card("Needs attention", null, findingList(findings)),
     card("Nodes", null, table(`Nodes of ${name}`, COLUMNS, shown.nodes.map((node) => nodeRow(node, cluster.at_ms)))),
+    replicationOf(cluster.links, name),
     redisClients([shown]),
     writeStages([shown]),
     regionHistory(name),

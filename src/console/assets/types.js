@@ -58,7 +58,17 @@
  * @property {Figure} cpu_cores
  * @property {Figure} certificate_expires_at_ms
  *
- * @typedef {{lag_ms: Figure, backlog: Figure, bytes_per_second: Figure}} Flow
+ * @typedef {object} Progress
+ * @property {Figure} lag_ms
+ * @property {Figure} backlog
+ * @property {Figure} backlog_bytes
+ * @property {Figure} record_bytes_per_second
+ * @property {Figure} scans
+ * @property {"caught_up" | "shrinking" | "not_shrinking" | null} trend
+ * @property {Figure} catch_up_ms
+ *
+ * @typedef {Progress & {name: string, priority: string}} KeyspaceFlow
+ * @typedef {Progress & {bytes_per_second: Figure, cap_mbit: Figure, keyspaces?: KeyspaceFlow[]}} Flow
  * @typedef {object} Link
  * @property {string} a
  * @property {string} b
@@ -98,7 +108,7 @@
  * @typedef {{at_ms: number, by: string, changes: string[]}} Change
  * @typedef {{hash: string, permissions: string[], keyspace: string | null, other_keyspaces?: string[], default_keyspace?: string, prefix: string | null}} Rights
  * @typedef {Rights & {expires_ms: Figure, requests_per_second: Figure, bytes_per_second: Figure}} Token
- * @typedef {Pick<Keyspace, "name" | "merge" | "strong" | "consistency" | "replication" | "max_bytes" | "eviction"> & {regions: string[], ttl_s: Figure, default: boolean, tokens: string[]}} Settings
+ * @typedef {Pick<Keyspace, "name" | "merge" | "strong" | "consistency" | "replication" | "max_bytes" | "eviction"> & {regions: string[], ttl_s: Figure, priority: string | null, default: boolean, tokens: string[]}} Settings
  *
  * @typedef {{key: Bytes, type: string}} ListedKey
  *

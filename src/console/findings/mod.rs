@@ -1,6 +1,7 @@
 //! Explains what is wrong with the cluster, and what to do. Each root cause is reported once, without its consequences.
 
 mod clients;
+mod lag;
 mod strong;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -267,23 +268,23 @@ fn of_link(link: &Link<'_>) -> Vec<Finding> {
         return vec![Finding::new(severity, "link_cut", summary, advice).in_regions([a, b])];
     }
     let flows = [(a, b, &link.a_to_b), (b, a, &link.b_to_a)].into_iter();
+    // Scripts watch for `region_behind`, so its cause does not replace it.
+    let outrun = flows
+        .clone()
+        .filter(|(.., flow)| flow.is_outrun && flow.total.lag_ms > Some(LAG_MAX_MS))
+        .map(|(from, to, flow)| lag::of_outrun_link(from, to, flow).in_regions([a, b]));
     let late = flows.filter_map(|(from, to, flow)| {
-        let seconds = flow.lag_ms.filter(|lag| *lag > LAG_MAX_MS)? / 1000;
+        let seconds = flow.total.lag_ms.filter(|lag| *lag > LAG_MAX_MS)? / 1000;
         let finding = if link.state == LinkState::OneWay && flow.is_heard == Some(false) {
             let summary = format!("Region {from} hears {to}, but {to} has not heard {from} for {seconds} s.");
             let advice = format!("Check the network from {from} to {to} for loss and congestion, and the clocks of both regions.");
             Finding::new(Critical, "link_one_way", summary, advice)
         } else {
-            let summary = format!("Region {to} is {seconds} s behind {from}.");
-            let advice = format!(
-                "Reads in {to} miss newer writes of {from}. After an outage it catches up by itself. If the lag keeps growing, the link or \
-                 the disks in {to} are too slow for the writes."
-            );
-            Finding::new(Warning, "region_behind", summary, advice)
+            lag::of_late_region(from, to, flow, seconds)
         };
         Some(finding.in_regions([a, b]))
     });
-    late.collect()
+    outrun.chain(late).collect()
 }
 
 /// One finding for each topic about which nodes warn.

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 
+use crate::metrics::Backlog;
 use crate::node::{NoAnswer, PeerAnswer};
 use crate::placement::{Placement, Revision};
 
 use super::super::links::links;
 use super::super::recorder::Sample;
-use super::super::report::{RegionReport, Report};
+use super::super::report::{FlowReport, RegionReport, Report};
 use super::super::survey::Survey;
 use super::{Cluster, findings};
 
@@ -59,6 +60,7 @@ fn with_cluster<T>(
             is_heard: true,
             lag_ms: Some(80),
             backlog: 0,
+            keyspaces: Some(Vec::new()),
         });
         report.regions = regions.collect();
         Ok(report)
@@ -104,6 +106,67 @@ fn set_lag(answers: &mut Answers, is_heard: bool) {
             (seen.lag_ms, seen.is_heard) = (Some(12_300), is_heard);
         }
     }
+}
+
+/// Gives each node of us-east a backlog for eu-west, with this history.
+fn set_backlog(answers: &mut Answers, history: [u64; 7]) {
+    set_lag(answers, true);
+    for other in reports(answers, "us").flat_map(|report| &mut report.regions) {
+        if other.region == RegionId::of("eu-west") {
+            let backlog = Backlog {
+                changes: 1,
+                bytes: history[0],
+                history,
+                sent: [100; 7],
+            };
+            let flow = FlowReport {
+                backlog,
+                ..FlowReport::default()
+            };
+            other.keyspaces = Some(vec![(KeyspaceId::of("default"), flow)]);
+        }
+    }
+}
+
+#[test]
+fn writes_that_outrun_a_link_are_named() {
+    assert_eq!(
+        found(|answers| set_backlog(answers, [900, 800, 700, 600, 500, 400, 300])),
+        [
+            "Warning link_outrun: Writes in us-east outrun the link to eu-west.",
+            "Warning region_behind: Region eu-west is 12 s behind us-east."
+        ]
+    );
+}
+
+#[test]
+fn a_region_that_catches_up_has_a_time_left_for_the_backlog_of_all_senders() {
+    let change = |answers: &mut Answers| set_backlog(answers, [700, 800, 900, 0, 0, 0, 0]);
+    with_cluster(CLUSTER_VERSION, change, |cluster| {
+        let links = links(cluster.topology, cluster.survey);
+        assert_eq!(
+            links[0].a_to_b.keyspaces[0].progress.backlog_bytes,
+            Some(2100)
+        );
+        assert!(links[0].b_to_a.keyspaces.is_empty());
+
+        let found = findings(cluster, &links);
+        assert!(found[0].advice.ends_with("in 35 seconds."), "{found:?}");
+    });
+}
+
+#[test]
+fn a_sender_of_an_earlier_release_leaves_the_time_unknown() {
+    let change = |answers: &mut Answers| {
+        for other in reports(answers, "us-east-2").flat_map(|report| &mut report.regions) {
+            other.keyspaces = None;
+        }
+    };
+    with_cluster(CLUSTER_VERSION - 1, change, |cluster| {
+        let links = links(cluster.topology, cluster.survey);
+        assert_eq!(links[0].a_to_b.total.catch_up_ms, None);
+        assert_eq!(links[0].b_to_a.total.catch_up_ms, Some(0));
+    });
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sterna_wire::json::{KeyspaceList, KeyspaceSettings};
 
-use super::topology::answer;
+use super::topology::apply;
 use crate::api::{Api, Caller, NodeHandle};
 use crate::console::growth_plan;
 use crate::http::http_api::HttpApi;
@@ -45,6 +45,7 @@ pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
             eviction: keyspace.capacity.map(|it| it.eviction.to_string()),
             ttl_s: keyspace.ttl.map(|it| it.as_secs()),
             conflicts_kept_s: keyspace.conflicts_kept.map(|it| it.as_secs()),
+            priority: (!keyspace.is_strong).then(|| keyspace.priority_name().to_owned()),
             default: topology.default_keyspace() == Some(keyspace),
             tokens: tokens.map(|(name, _)| name.clone()).collect(),
         }
@@ -175,14 +176,4 @@ async fn change<N: NodeHandle>(
         MetadataChange::Keyspace(name.to_owned(), change),
     )
     .await
-}
-
-async fn apply<N: NodeHandle>(
-    api: &Api<N>,
-    caller: &Caller,
-    change: MetadataChange,
-) -> Result<Response, Problem> {
-    let by = caller.name().unwrap_or("somebody").to_owned();
-    let revision = api.node.change_metadata(change, by, false).await?;
-    Ok(answer(api, caller, &revision))
 }

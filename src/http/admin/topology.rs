@@ -49,12 +49,19 @@ pub(crate) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Respon
     json(&state)
 }
 
-/// The answer to a change.
-pub(super) fn answer<N: NodeHandle>(
+/// Makes the change of a command, which applies to any epoch.
+pub(super) async fn apply<N: NodeHandle>(
     api: &Api<N>,
     caller: &Caller,
-    revision: &Revision,
-) -> Response {
+    change: MetadataChange,
+) -> Result<Response, Problem> {
+    let by = caller.name().unwrap_or("somebody").to_owned();
+    let revision = api.node.change_metadata(change, by, false).await?;
+    Ok(answer(api, caller, &revision))
+}
+
+/// The answer to a change.
+fn answer<N: NodeHandle>(api: &Api<N>, caller: &Caller, revision: &Revision) -> Response {
     json(&state(api, caller, revision, None))
 }
 

@@ -49,6 +49,7 @@ fn privilege(route: &Route) -> Privilege {
         | "/v1/keyspaces"
         | "/v1/keyspaces/{keyspace}"
         | "/v1/keyspaces/{keyspace}/growth"
+        | "/v1/caps/{from}/{to}"
         | "/v1/tokens"
         | "/v1/tokens/{token}"
         | "/v1/scrub"

@@ -193,6 +193,7 @@ async fn every_route_is_reached() {
             .replace("{keyspace}", "default")
             .replace("{key}", "k")
             .replace("{region}", "eu")
+            .replace("{from}/{to}", "us-east/eu-west")
             .replace("{node}", "eu-1")
             .replace("{token}", "shop");
         let method = name(route.verb).to_ascii_uppercase();
@@ -208,6 +209,7 @@ async fn every_route_is_reached() {
             "/v1/keyspaces" if method == "POST" => b"{\"name\":\"more\"}",
             "/v1/keyspaces/{keyspace}" if method == "POST" => b"{\"ttl_s\":\"1h\"}",
             "/v1/keyspaces/{keyspace}/growth" if method == "POST" => b"{\"partitions\":64}",
+            "/v1/caps/{from}/{to}" if method == "POST" => b"{\"mbit\":5}",
             "/v1/tokens" if method == "POST" => {
                 b"{\"name\":\"shop\",\"token\":{\"hash\":\"\",\"permissions\":[\"read\"]}}"
             }

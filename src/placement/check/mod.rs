@@ -4,6 +4,7 @@ mod fields;
 mod limits;
 mod partitions;
 mod strong;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,12 +40,14 @@ impl Topology {
         let regions = regions(&source, &raw.region)?;
         let keyspaces = keyspaces(&source, &raw.keyspace, &regions)?;
         let links = links(&source, &raw.link, &regions)?;
+        let caps = traffic::caps(&source, &raw.cap, &regions)?;
         Ok(Self {
             cluster,
             partitions,
             regions,
             keyspaces,
             links,
+            caps,
             limits,
             has_value_limit: raw.limits.value_bytes_max.is_some(),
             drains_zones: true,
@@ -261,6 +264,7 @@ fn keyspaces(
             capacity: partitions::capacity(source, raw, own_partitions)?,
             ttl: seconds(source, "ttl_s", raw.ttl_s.as_ref())?,
             conflicts_kept: seconds(source, "conflicts_kept_s", raw.conflicts_kept_s.as_ref())?,
+            priority: traffic::priority(source, raw)?,
         };
         partitions::check_ids(source, &mut ids, &keyspace, &raw.name)?;
         if let Some(other) = keyspaces.iter().find(|it| it.first_id == keyspace.first_id) {

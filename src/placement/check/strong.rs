@@ -26,6 +26,11 @@ pub(super) fn is_strong(source: &Source<'_>, raw: &RawKeyspace) -> Result<bool, 
             kept.span(),
             "a strong keyspace has no conflicts: leave `conflicts_kept_s` out",
         )
+    } else if let Some(priority) = &raw.priority {
+        (
+            priority.span(),
+            "the writes of a strong keyspace always go before those of others: leave `priority` out",
+        )
     } else if raw
         .regions
         .as_ref()

@@ -12,6 +12,7 @@ use sterna_core::Feature;
 use toml_edit::{Array, Value};
 
 use super::document::{Document, without_units};
+use super::traffic::BY_CAP_COMMAND;
 use super::{
     ChangeEntry, ChangeError, DroppedKeyspace, Keyspace, MergePolicy, Revision, Topology,
     TopologyError,
@@ -37,9 +38,9 @@ pub enum KeyspaceChange {
 }
 
 impl ChangeEntry {
-    /// Whether `sterna keyspace` made the change. The operators' topology files may then lack it.
+    /// Whether `sterna keyspace` or `sterna cap` made the change. The operators' topology files may then lack it.
     pub fn is_by_command(&self) -> bool {
-        self.by.ends_with(BY_COMMAND)
+        self.by.ends_with(BY_COMMAND) || self.by.ends_with(BY_CAP_COMMAND)
     }
 }
 
@@ -171,7 +172,15 @@ impl Revision {
         entry.by += BY_COMMAND;
         let before = Topology::parse("topology", &self.text)?;
         let text = self.edited(&before, name, change);
-        match text.and_then(|text| self.change_to("the keyspace", text, entry)) {
+        self.after_command(text.and_then(|text| self.change_to("the keyspace", text, entry)))
+    }
+
+    /// Adapts the result of a change to a command, which may be repeated, and has no file.
+    pub(super) fn after_command(
+        &self,
+        result: Result<Self, ChangeError>,
+    ) -> Result<Self, ChangeError> {
+        match result {
             Err(ChangeError::Same) => Ok(self.clone()),
             // The user has no file, so a line number would not help.
             Err(ChangeError::Invalid(error)) => Err(ChangeError::Impossible(error.message)),

@@ -125,6 +125,19 @@ describe("a development cluster below the path of a proxy", () => {
     assert.deepEqual([max_bytes, ttl_s], [20000, 3600]);
   });
 
+  scenario("a keyspace gets a priority, and a region shows the cap of its link", async () => {
+    await cluster.run("cap", "set", "us-east", "moon", "--mbit", "50");
+    await show(page, "Regions");
+    await row("Replication", /us-east → moon.*cap 50 Mbit/).waitFor();
+    await isAccessible("replication");
+
+    await show(page, "Keyspaces");
+    await press("Change jobs");
+    await field("Priority").selectOption("high");
+    await confirm("Save");
+    assert.equal((await settings("jobs")).priority, "high");
+  });
+
   scenario("a strong keyspace is led from the chosen region", async () => {
     await press("New keyspace");
     await field("Name").fill("locks");

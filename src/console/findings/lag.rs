@@ -1,0 +1,45 @@
+//! Findings about a region that is behind another, although their link works.
+
+use indicatif::HumanDuration;
+use sterna_core::Duration;
+
+use super::Finding;
+use super::Severity::Warning;
+use crate::console::flow::Flow;
+
+pub(super) fn of_outrun_link(from: &str, to: &str, flow: &Flow) -> Finding {
+    let summary = format!("Writes in {from} outrun the link to {to}.");
+
+    let largest = flow
+        .keyspaces
+        .iter()
+        .max_by_key(|it| it.progress.backlog_bytes);
+    let cause = largest.map_or_else(String::new, |it| {
+        format!(", and keyspace {} has the largest part", it.name)
+    });
+    let remedy = match flow.cap_mbit {
+        Some(mbit) => format!("raise the cap of {mbit} Mbit/s with `sterna cap set`"),
+        None => format!("check the bandwidth of the link and the disks in {to}"),
+    };
+    let advice = format!(
+        "The backlog keeps growing{cause}. Write less, or {remedy}. `sterna keyspace set NAME --priority high` gives a keyspace a \
+         larger share of the link."
+    );
+    Finding::new(Warning, "link_outrun", summary, advice)
+}
+
+pub(super) fn of_late_region(from: &str, to: &str, flow: &Flow, lag_s: u64) -> Finding {
+    let summary = format!("Region {to} is {lag_s} s behind {from}.");
+
+    let outlook = match flow.total.catch_up_ms {
+        Some(ms @ 1..) => {
+            let time = HumanDuration(Duration::from_millis(ms));
+            format!("At its present pace, it catches up in {time}.")
+        }
+        Some(0) | None => format!(
+            "After an outage it catches up by itself. If the lag keeps growing, the link or the disks in {to} are too slow for the writes."
+        ),
+    };
+    let advice = format!("Reads in {to} miss newer writes of {from}. {outlook}");
+    Finding::new(Warning, "region_behind", summary, advice)
+}
