@@ -20,6 +20,7 @@ Command = Sequence[bytes]
 VALUE_BYTES = 25_000
 PIPELINE_MAX = 500
 PIPELINE_BYTES = 1_000_000
+READS_MAX = 50  # in a pipeline, if the node may have to load large values from its disk
 POLL_S = 0.02
 LEVEL_LAG_S = 1.0
 # Each value begins with a rising number, by which a reader recognises it or a later one.
@@ -126,7 +127,11 @@ class Writer:
     def missing_bytes(self, region: str) -> int:
         """Reads all acknowledged writes in a region."""
         connection = Connection(self.cluster, region, self.keyspace)
-        return sum(write.size for write in self.writes[:] if not all(connection.shows([write])))
+        missing = 0
+        for start in range(0, len(self.writes), READS_MAX):
+            batch = self.writes[start : start + READS_MAX]
+            missing += sum(write.size for write, is_shown in zip(batch, connection.shows(batch), strict=True) if not is_shown)
+        return missing
 
     def _write_batch(self, names: list[bytes], size: int) -> None:
         version = next(VERSIONS).to_bytes(VERSION_BYTES)
