@@ -14,8 +14,9 @@ use sterna_core::state::{
     HEAD_BYTES_MAX, Outgoing, Records, expired_values, leaf_records, read_record,
 };
 use sterna_core::{
-    ColumnFamily, Command, Duration, KeyspaceId, Memory, Origin, PartitionId, Read, Record,
-    RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time, Timestamp, VersionVector, Wall,
+    ColumnFamily, Command, Dot, Duration, Element, KeyspaceId, Memory, Origin, PartitionId, Read,
+    Record, RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time, Timestamp, Version,
+    VersionVector, Wall,
 };
 
 /// `Err` says why a run failed.
@@ -227,12 +228,14 @@ impl Network {
             .machine
             .limit_heads(HEAD_BYTES_MAX >> (3 * (id.0 - 1)));
         region.machine.convert(1, &mut region.store).map_err(text)?;
+        let before = region.lasting_writes(&command)?;
         let reply = region.machine.apply(at, &command, &mut region.store);
         let reply = reply.map_err(text)?;
         region.machine.save(&mut region.store);
         region.replicator.on_reply(&reply);
+        let has_repaired = region.lasting_writes(&command)? != before;
         self.trace(|| format!("{} applies {command:?}: {reply:?}", id.0));
-        if !self.may_need_repairs && has_repaired(&command, &reply) {
+        if has_repaired && !self.may_need_repairs {
             return Err(format!(
                 "{} had the changes, but not their records: {command:?}",
                 id.0
@@ -400,24 +403,6 @@ impl Network {
     }
 }
 
-/// Whether anti-entropy has found a record that should have been there. Two forms of one clear may differ without that.
-fn has_repaired(command: &Command, reply: &Reply) -> bool {
-    let (
-        Command::Repair { records, .. },
-        Reply::Repaired {
-            records: repaired, ..
-        },
-    ) = (command, reply)
-    else {
-        return false;
-    };
-
-    let clears = records
-        .iter()
-        .filter(|(_, it)| matches!(it, Some(Record::Clear(_))));
-    *repaired > clears.count()
-}
-
 /// An error as the reason why a run failed.
 pub(crate) fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -468,6 +453,44 @@ impl Region {
         let is_lost = |record: &Record| !record.is_within(applied);
         let mut keys = records.chunk_by(|one, next| one.0.key == next.0.key);
         keys.all(|records| records.iter().flat_map(|(_, it)| it).any(is_lost))
+    }
+
+    /// The writes in the records of a repair that brings no new change. Writes that expire are left out: each region removes them by itself.
+    fn lasting_writes(&self, command: &Command) -> SimResult<Vec<Dot>> {
+        let Command::Repair {
+            records: repaired,
+            sender,
+            ..
+        } = command
+        else {
+            return Ok(Vec::new());
+        };
+        let applied = &self.machine.state().coverage.applied;
+        let mut theirs = repaired.iter().flat_map(|(_, record)| record);
+        if !applied.includes(&sender.applied) || !theirs.all(|it| it.is_within(applied)) {
+            return Ok(Vec::new());
+        }
+
+        let lasting = |it: &Version| it.is_live(Wall(u64::MAX)).then_some(it.dot);
+        let mut writes = Vec::new();
+        for (key, _) in repaired
+            .iter()
+            .filter(|(key, _)| key.element != Element::Expiry)
+        {
+            match load_record(&records(self.partition, &self.store)?, key)? {
+                Some(Record::Latest(version)) => writes.extend(lasting(&version)),
+                Some(Record::Siblings(it)) => writes.extend(it.versions.iter().filter_map(lasting)),
+                Some(Record::Counter(sums)) => {
+                    let counted = sums.iter().filter(|sum| !sum.is_reset());
+                    writes.extend(counted.map(|sum| Dot {
+                        number: sum.last,
+                        ..sum.began
+                    }));
+                }
+                Some(Record::Clear(_) | Record::Conflict(_) | Record::Expired(_)) | None => {}
+            }
+        }
+        Ok(writes)
     }
 
     fn next_position(&self) -> Position {

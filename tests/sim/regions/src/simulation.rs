@@ -77,7 +77,7 @@ impl Simulation {
         };
 
         let mut network = Network::new(rng, PARTITION, count, settings, output)?;
-        network.may_need_repairs = may_lose_majority || seed % 2 == 0;
+        network.may_need_repairs = may_lose_majority || seed.is_multiple_of(2);
         for region in &mut network.regions {
             region.skew = network.rng.i64(-200_000..=200_000);
             if seed % 2 == 1 {
