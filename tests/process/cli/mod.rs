@@ -12,6 +12,7 @@ mod keyspaces;
 mod monitoring;
 mod playground;
 mod topology_changes;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
