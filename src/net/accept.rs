@@ -251,7 +251,8 @@ impl Acceptor {
     ) -> Result<(), AcceptError> {
         let mut config = ServerConfig::with_crypto(self.tls.server());
         config.transport_config(Arc::new(transport(distance, self.config.idle_timeout)));
-        config.migration(false);
+        // A NAT may give the peer a new port. QUIC follows only packets with the keys of the handshake, and validates the new address.
+        config.migration(distance == Distance::Remote);
         let timeout = self.config.handshake_timeout;
         let connection = tokio::time::timeout(timeout, incoming.accept_with(Arc::new(config))?)
             .await

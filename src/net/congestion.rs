@@ -1,84 +1,360 @@
 //! Congestion control of connections between regions.
+//!
+//! CUBIC takes every lost packet for congestion, and sends only 1 Mbit/s over a link with 150 ms and 1 % loss. quinn's BBR ignores
+//! loss, and loses half of its packets on a narrow link. No fixed threshold separates the two cases, but an experiment does: congestion
+//! ends when the senders slow down, and random loss does not.
+//!
+//! So after a round trip with a standing queue or unusual loss, the window shrinks to less than the path has delivered, as in
+//! TCP Westwood. The loss and the delay that remain belong to the path, and are tolerated from then on. The window then grows as in BIC:
+//! slowly near the size at which it met congestion, and quickly far from it.
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
+use quinn::congestion::{Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
-/// Loss of up to 1 / `TOLERATED_SHARE` of the bytes does not count as congestion.
-const TOLERATED_SHARE: u64 = 20;
-/// Added to the recently acknowledged bytes, because one lost packet out of a few means nothing.
-const SAMPLE_BYTES_MIN: u64 = 64 << 10;
+/// The window of a new connection, in bytes.
+pub(super) const INITIAL_WINDOW: u32 = 256 << 10;
+/// The unit in which this module counts, in bytes: about one full packet.
+const PACKET_BYTES: f64 = 1452.0;
+/// The smallest window, in packets. With fewer, only timeouts would detect a loss.
+const WINDOW_MIN: f64 = 4.0;
+/// The window grows to at most this multiple of what a round trip carries, because nothing shows that the path can take more.
+const HEADROOM: f64 = 4.0;
+/// How much of the size of a round is remembered one round later.
+const RECENT_DECAY: f64 = 0.9;
+/// After a standing queue, the window is this share of what the path holds, so that the queue drains.
+const BACKOFF_AFTER_QUEUE: f64 = 0.85;
+/// The same after loss. quinn sends a window in 0.8 round trips, and even that pace must not fill a shallow buffer.
+const BACKOFF_AFTER_LOSS: f64 = 0.7;
+/// After loss, growth slows down at this share of what was in flight, before the buffer overflows again.
+const PLATEAU_AFTER_LOSS: f64 = 0.9;
+/// If every packet of a round trip waits this long, the path is congested. Longer than usual jitter and delayed acknowledgements.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
+/// A packet that is delayed by less has met no queue.
+const QUEUE_DELAY_MIN: Duration = Duration::from_millis(4);
+/// Delay that outlasts this many backoffs in a row comes from a longer route or from other traffic.
+const BACKOFFS_MAX: u32 = 3;
+/// The share of packets that may be lost in addition to the random loss.
+const LOSS_MARGIN: f64 = 0.015;
+/// Beyond this share, loss never counts as random.
+const RANDOM_LOSS_MAX: f64 = 0.25;
+/// The same for loss that other connections may have caused.
+const DOUBTFUL_LOSS_MAX: f64 = 0.04;
+/// The estimate of random loss covers about this many packets.
+const LOSS_HISTORY: f64 = 400.0;
+/// With this many packets in a round trip, all connections on a link notice its congestion, and back off together.
+const LARGE_ROUND: f64 = 32.0;
+/// Packets that a round trip may lose, even at random. quinn closes a connection if a stream has more than 1,024 gaps.
+const LOST_MAX: f64 = 300.0;
 
 /// Creates the congestion control of a connection between regions.
 #[derive(Debug)]
-pub(super) struct RemoteCongestion(pub(super) Arc<CubicConfig>);
+pub(super) struct RemoteCongestion;
 
 impl ControllerFactory for RemoteCongestion {
-    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
-        Box::new(TolerantCubic {
-            cubic: Cubic::new(Arc::clone(&self.0), now, mtu),
-            acknowledged: 0,
-            lost: 0,
+    fn build(self: Arc<Self>, now: Instant, _mtu: u16) -> Box<dyn Controller> {
+        Box::new(RemoteController {
+            window: packets(INITIAL_WINDOW.into()),
+            surplus: 0.0,
+            in_flight: 0.0,
+            plateau: None,
+            backoff: None,
+            base_rtt: Duration::MAX,
+            queue_delay: Duration::ZERO,
+            acknowledged_at: now,
+            measured_from: now,
+            round: Round::default(),
+            recent_sent: 0.0,
+            loss: LossModel::default(),
         })
     }
 }
 
-/// CUBIC that tolerates random loss.
-///
-/// Plain CUBIC takes every lost packet for congestion, and sends only 1 Mbit/s over a link with 150 ms and 1 % loss. quinn's BBR uses
-/// such links well, but its window grows far beyond what a narrow link can hold, and half of all packets are lost there.
+/// The state of one connection. All amounts are in packets.
 #[derive(Clone, Debug)]
-struct TolerantCubic {
-    cubic: Cubic,
-    /// Bytes that have arrived recently.
-    acknowledged: u64,
-    /// Bytes that were lost recently.
-    lost: u64,
+struct RemoteController {
+    window: f64,
+    /// What may still be in flight beyond the window. After a backoff it falls gradually, because quinn sends not even acknowledgements
+    /// while data waits for the window: two nodes that shrank theirs at once would wait for each other.
+    surplus: f64,
+    in_flight: f64,
+    /// The window near which the path was last congested. `None` in slow start.
+    plateau: Option<f64>,
+    /// The backoff whose effect the current round measures.
+    backoff: Option<Backoff>,
+    /// The round-trip time without a queue.
+    base_rtt: Duration,
+    /// By how much the last acknowledged packet exceeded `base_rtt`.
+    queue_delay: Duration,
+    acknowledged_at: Instant,
+    /// Packets that were sent earlier are ignored, because they precede the last backoff or outage.
+    measured_from: Instant,
+    round: Round,
+    /// The most packets in a recent round. A single round may be short, because the sender paused or acknowledgements were lost.
+    recent_sent: f64,
+    loss: LossModel,
 }
 
-impl Controller for TolerantCubic {
+/// Backoffs in a row, and the state to restore if they prove needless.
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    count: u32,
+    window: f64,
+    plateau: Option<f64>,
+    /// The round that caused the first one.
+    cause: Round,
+}
+
+/// What became of the packets of one round trip.
+#[derive(Clone, Copy, Debug, Default)]
+struct Round {
+    /// The time of the first acknowledgement. The round ends when a packet that was sent later is acknowledged.
+    began_at: Option<Instant>,
+    rtt_min: Option<Duration>,
+    delivered: f64,
+    lost: f64,
+    /// The part of `lost` whose neighbours met no queue.
+    lost_without_queue: f64,
+    /// Whether a router has reported congestion (ECN).
+    is_marked: bool,
+}
+
+impl Round {
+    fn sent(&self) -> f64 {
+        self.delivered + self.lost
+    }
+}
+
+/// Tells the random loss of a path from congestion.
+#[derive(Clone, Debug, Default)]
+struct LossModel {
+    /// Recent packets that were sent just after a backoff, or in a small round.
+    sent: f64,
+    /// How many of them were lost at random.
+    lost: f64,
+    /// The cumulative sum of losses beyond the tolerated share. It reveals congestion even if each round has only a few packets.
+    excess: f64,
+}
+
+impl LossModel {
+    fn random_share(&self) -> f64 {
+        (self.lost / self.sent.max(LARGE_ROUND)).min(RANDOM_LOSS_MAX)
+    }
+
+    /// Whether to learn even without a backoff. With only a few packets after each one, it would take minutes.
+    fn needs_samples(&self, round: &Round) -> bool {
+        round.sent() < LARGE_ROUND && self.random_share() < DOUBTFUL_LOSS_MAX
+    }
+
+    fn learn(&mut self, round: &Round) {
+        // Loss beside delay may be random, too, because jitter looks like a queue. But a small connection backs off alone, and
+        // others may keep the queue full meanwhile. Without a limit, each would learn to tolerate what the others cause.
+        let lost = if round.delivered < LARGE_ROUND {
+            let room = DOUBTFUL_LOSS_MAX * (self.sent + round.delivered) - self.lost;
+            round.lost.min(room).max(round.lost_without_queue)
+        } else {
+            round.lost
+        };
+
+        let sent = round.delivered + lost;
+        let kept = LOSS_HISTORY / (LOSS_HISTORY + sent);
+        self.sent = self.sent * kept + sent;
+        self.lost = self.lost * kept + lost;
+    }
+
+    fn add(&mut self, round: &Round) {
+        self.excess = (self.excess + self.excess_of(round)).max(0.0);
+    }
+
+    fn excess_of(&self, round: &Round) -> f64 {
+        round.lost - round.sent() * (self.random_share() + LOSS_MARGIN)
+    }
+
+    /// The excess that chance explains: two packets, and three standard deviations of the random loss.
+    fn excess_max(&self, round: &Round) -> f64 {
+        2.0 + 3.0 * (round.sent() * self.random_share()).sqrt()
+    }
+}
+
+impl RemoteController {
+    fn end_round(&mut self, now: Instant) {
+        let round = std::mem::take(&mut self.round);
+        self.recent_sent = round.sent().max(self.recent_sent * RECENT_DECAY);
+        if self.backoff.is_some() || self.loss.needs_samples(&round) {
+            self.loss.learn(&round);
+        }
+
+        if self.backoff.is_some_and(|it| it.count >= BACKOFFS_MAX) && self.has_queue(&round) {
+            self.base_rtt = round.rtt_min.unwrap_or(self.base_rtt);
+        }
+
+        // A few small messages cause no congestion, and must not cost the next burst its window.
+        if round.sent() >= WINDOW_MIN / 2.0 {
+            self.loss.add(&round);
+            if self.is_congested(&round, self.loss.excess) {
+                self.back_off(now, &round);
+                return;
+            }
+        }
+
+        if let Some(backoff) = self.backoff.take()
+            && self.was_needless(&backoff)
+        {
+            self.window = backoff.window;
+            self.plateau = backoff.plateau;
+        }
+    }
+
+    fn has_queue(&self, round: &Round) -> bool {
+        let rtt = round.rtt_min.unwrap_or_default();
+        rtt.saturating_sub(self.base_rtt) > QUEUE_DELAY_MAX
+    }
+
+    fn is_congested(&self, round: &Round, excess_loss: f64) -> bool {
+        round.is_marked
+            || self.has_queue(round)
+            || round.lost > LOST_MAX
+            || excess_loss > self.loss.excess_max(round)
+    }
+
+    /// Whether the cause of a backoff is normal for the path, by what is known now.
+    fn was_needless(&self, backoff: &Backoff) -> bool {
+        let cause = &backoff.cause;
+        cause.delivered >= LARGE_ROUND && !self.is_congested(cause, self.loss.excess_of(cause))
+    }
+
+    fn back_off(&mut self, now: Instant, round: &Round) {
+        let backoff = self.backoff.get_or_insert(Backoff {
+            count: 0,
+            window: self.window,
+            plateau: self.plateau,
+            cause: *round,
+        });
+        backoff.count += 1;
+
+        // The delivery rate times the base round-trip time, plus room for the packets that will be lost at random.
+        let rtt = round.rtt_min.unwrap_or(self.base_rtt);
+        let unqueued_share = self.base_rtt.div_duration_f64(rtt).max(0.5);
+        let capacity = round.delivered * unqueued_share / (1.0 - self.loss.random_share());
+
+        let plateau = self.window.min(self.recent_sent) * unqueued_share;
+        let share = if self.has_queue(round) {
+            self.plateau = Some(plateau);
+            BACKOFF_AFTER_QUEUE
+        } else {
+            self.plateau = Some(plateau * PLATEAU_AFTER_LOSS);
+            BACKOFF_AFTER_LOSS
+        };
+
+        self.window = (self.window.min(capacity) * share).max(WINDOW_MIN);
+        self.surplus = (self.in_flight - self.window).max(0.0);
+        self.measured_from = now;
+        self.loss.excess = 0.0;
+    }
+
+    fn may_grow(&self) -> bool {
+        let used = self.recent_sent.max(self.round.sent());
+        self.backoff.is_none()
+            && self.queue_delay <= QUEUE_DELAY_MAX
+            && self.round.lost <= LOST_MAX
+            && self.window < HEADROOM * used
+    }
+
+    /// By how much the window grows in a round trip.
+    fn growth(&self) -> f64 {
+        let Some(plateau) = self.plateau else {
+            return self.window;
+        };
+
+        // The constant part lets small connections catch up with large ones.
+        let slowest = 0.25 + self.window / 64.0;
+        let distance = (self.window - plateau).abs();
+        (distance / 2.0).clamp(slowest, self.window)
+    }
+}
+
+impl Controller for RemoteController {
     fn on_ack(
         &mut self,
         now: Instant,
         sent: Instant,
         bytes: u64,
         app_limited: bool,
-        rtt: &RttEstimator,
+        estimator: &RttEstimator,
     ) {
-        self.acknowledged += bytes;
-        if self.acknowledged > 2 * self.window() {
-            self.acknowledged /= 2;
-            self.lost /= 2;
+        // A congested path still delivers something. What a silent one has lost says nothing about its capacity.
+        if now - self.acknowledged_at > 2 * estimator.get() + QUEUE_DELAY_MAX {
+            self.measured_from = now.checked_sub(estimator.get()).unwrap_or(now).max(sent);
+            self.round = Round::default();
         }
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.acknowledged_at = now;
+
+        let rtt = now - sent;
+        self.base_rtt = self.base_rtt.min(rtt);
+        self.queue_delay = rtt - self.base_rtt;
+
+        if self.surplus > 0.0 {
+            self.surplus = (self.surplus - packets(bytes) / 2.0).max(0.0);
+            self.measured_from = now;
+        }
+
+        if self.round.began_at.is_some_and(|began_at| sent >= began_at) {
+            self.end_round(now);
+        }
+        if sent < self.measured_from {
+            return;
+        }
+
+        self.round.began_at.get_or_insert(now);
+        self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |min| min.min(rtt)));
+        self.round.delivered += packets(bytes);
+        if !app_limited && self.may_grow() {
+            self.window += self.growth() * packets(bytes) / self.window;
+        }
+    }
+
+    fn on_end_acks(
+        &mut self,
+        _now: Instant,
+        in_flight: u64,
+        _app_limited: bool,
+        _largest: Option<u64>,
+    ) {
+        self.in_flight = packets(in_flight);
     }
 
     fn on_congestion_event(
         &mut self,
-        now: Instant,
+        _now: Instant,
         sent: Instant,
-        is_persistent_congestion: bool,
+        _is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
-        self.lost += lost_bytes;
-        let tolerated = (self.acknowledged + SAMPLE_BYTES_MIN) / TOLERATED_SHARE;
-        // Without lost bytes, routers have marked packets because their queues grow.
-        if lost_bytes == 0 || is_persistent_congestion || self.lost > tolerated {
-            self.lost = 0;
-            self.cubic
-                .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+        self.surplus = (self.surplus - packets(lost_bytes)).max(0.0);
+        if sent < self.measured_from {
+            return;
+        }
+
+        self.round.is_marked |= lost_bytes == 0;
+        self.round.lost += packets(lost_bytes);
+        if self.queue_delay < QUEUE_DELAY_MIN {
+            self.round.lost_without_queue += packets(lost_bytes);
         }
     }
 
-    fn on_mtu_update(&mut self, new_mtu: u16) {
-        self.cubic.on_mtu_update(new_mtu);
-    }
+    // No datagram between regions is longer than `PACKET_BYTES`, so the smallest window always holds several.
+    fn on_mtu_update(&mut self, _new_mtu: u16) {}
 
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "the window is positive, and fractions of a byte do not matter"
+    )]
     fn window(&self) -> u64 {
-        self.cubic.window()
+        ((self.window + self.surplus) * PACKET_BYTES) as u64
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -86,10 +362,14 @@ impl Controller for TolerantCubic {
     }
 
     fn initial_window(&self) -> u64 {
-        self.cubic.initial_window()
+        INITIAL_WINDOW.into()
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
         self
     }
+}
+
+fn packets(bytes: u64) -> f64 {
+    bytes as f64 / PACKET_BYTES
 }

@@ -4,6 +4,7 @@
 //! other one only if there has been none for [`DIAL_AFTER`]. So normally one connection is opened. If both dial at the same time, both
 //! keep the same connection: see [`Origin::replaces`].
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -17,8 +18,9 @@ use sterna_core::{Duration, NodeId};
 
 use super::connection::{ConnectionEnd, EventSender, PeerConnection, PeerError};
 use super::dial::{DialError, Dialer};
+use super::silence::Silence;
 use super::tls::{NOT_IN_TOPOLOGY, TrustedPeers, VersionError};
-use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED};
+use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
 
 /// The node with the larger id dials after this time without a connection. On most links, the other node has connected by then.
 const DIAL_AFTER: Duration = Duration::from_millis(500);
@@ -68,15 +70,12 @@ impl Connector {
                 },
             };
             let current = self.origin(&established);
+            let connection = established.connection.clone();
             let newer = async {
-                while let Some(established) = connections.recv().await {
-                    let is_open = established.connection.close_reason().is_none();
-                    if is_open && self.origin(&established).replaces(&current) {
-                        return established;
-                    }
-                    established.close();
+                tokio::select! {
+                    Some(newer) = self.replacement(&current, &mut connections) => newer,
+                    never = self.dial_when_silent(connection) => match never {},
                 }
-                std::future::pending().await
             };
             match established.run(peer, &self.events, newer).await {
                 ConnectionEnd::Stopped => return,
@@ -90,6 +89,49 @@ impl Connector {
                     self.log(&mut outage, &error.to_string());
                 }
             }
+        }
+    }
+
+    /// Waits for a connection that replaces the current one, and closes all others.
+    async fn replacement(
+        &self,
+        current: &Origin,
+        connections: &mut mpsc::Receiver<PeerConnection>,
+    ) -> Option<PeerConnection> {
+        loop {
+            let established = connections.recv().await?;
+            let is_open = established.connection.close_reason().is_none();
+            if is_open && self.origin(&established).replaces(current) {
+                return Some(established);
+            }
+            established.close();
+        }
+    }
+
+    /// Dials once whenever an accepted connection from another region falls silent.
+    ///
+    /// QUIC follows only the dialing node to a new address. If a NAT gives the accepting node a new port, it needs a new connection.
+    async fn dial_when_silent(self: &Arc<Self>, current: Connection) -> Infallible {
+        let peer = &self.dialer.peer;
+        if !peer.is_remote || current.side().is_client() {
+            return std::future::pending().await;
+        }
+
+        let keep_alive = Distance::Remote.keep_alive(self.dialer.config.idle_timeout);
+        loop {
+            let silence = Silence::wait_for(&current, keep_alive).await;
+
+            // Without a prompt answer, the link is cut. The current connection may survive that, and then loses no message.
+            let began_at = Instant::now();
+            let dialed = tokio::time::timeout(silence.answer_timeout(), self.dialer.connect());
+            if let Ok(Ok(connection)) = dialed.await
+                && silence.lasts()
+                && let Err(error) = self.open_in_task(connection, began_at).await
+            {
+                tracing::debug!(node = peer.own_name, peer = peer.name, %error, "cannot replace a silent connection");
+            }
+
+            silence.ended().await;
         }
     }
 
@@ -119,7 +161,15 @@ impl Connector {
     async fn attempt(self: &Arc<Self>) -> Result<(), AttemptError> {
         let began_at = Instant::now();
         let connection = self.dialer.connect().await?;
-        // From now on the peer may use the connection. So a separate task opens the lanes, even if the peer's own attempt succeeds first.
+        self.open_in_task(connection, began_at).await
+    }
+
+    /// The peer may already use the connection. So a separate task opens the lanes, even if the peer's own attempt succeeds first.
+    async fn open_in_task(
+        self: &Arc<Self>,
+        connection: Connection,
+        began_at: Instant,
+    ) -> Result<(), AttemptError> {
         let this = Arc::clone(self);
         let opening = self.tasks.spawn(async move {
             let stop = &this.dialer.peer.stop;
@@ -201,7 +251,7 @@ impl Origin {
     ///
     /// - Of two connections that one node dialed, the later one stays, because a node dials only after losing its connection.
     /// - If both nodes dialed at the same time, the connection of the smaller id stays.
-    /// - The larger node (by id) sees an incoming connection open before the smaller node does, and dials only without one. So if
+    /// - The larger node (by id) sees an incoming connection open before the smaller node does, and dials only without a working one. So if
     ///   it began to dial after the current connection was open, it has lost that connection, for example in a restart.
     fn replaces(&self, current: &Self) -> bool {
         match (self.is_from_smaller, current.is_from_smaller) {

@@ -23,6 +23,7 @@ mod liveness;
 mod network;
 mod peer;
 mod probe;
+mod silence;
 mod tls;
 mod transport;
 pub mod wan;

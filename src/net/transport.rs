@@ -15,21 +15,23 @@ use socket2::{Domain, Protocol, Socket, Type};
 use sterna_core::Duration;
 
 use super::Identity;
-use super::congestion::RemoteCongestion;
+use super::congestion::{INITIAL_WINDOW, RemoteCongestion};
 use super::lane::Lane;
 
-/// The flow control window of a lane, in bytes. Enough for 55 MB/s with a round-trip time of 150 ms.
-const STREAM_WINDOW: u32 = 8 << 20;
+/// The flow control window of a lane within a region, in bytes.
+const REGION_STREAM_WINDOW: u32 = 8 << 20;
+/// The same between regions: enough for 220 MB/s with a round-trip time of 150 ms. Only unacknowledged or unread data takes memory.
+const REMOTE_STREAM_WINDOW: u32 = 32 << 20;
 #[expect(clippy::cast_possible_truncation, reason = "there are only a few")]
 const LANES: u32 = Lane::ALL.len() as u32;
-/// The flow control window of a connection, in bytes. It covers all lanes, so that a full lane does not block the others.
-const CONNECTION_WINDOW: u32 = STREAM_WINDOW * LANES;
 /// The UDP socket buffers, in bytes. They must hold the bursts of fast links with high latency.
 const SOCKET_BUFFER: usize = 4 << 20;
 /// Longest datagram within a region. QUIC passes up to ten datagrams at once to the kernel, which accepts 64 KiB.
 const REGION_DATAGRAM_MAX: u16 = 6500;
 /// Keep-alives per idle timeout. QUIC soon retransmits a lost one.
 const KEEP_ALIVES_PER_IDLE: u32 = 3;
+/// The same between regions, where keep-alives also reveal that a NAT has changed a port.
+const REMOTE_KEEP_ALIVES_PER_IDLE: u32 = 6;
 
 /// Close codes. The other side logs the reason that is sent with them.
 pub(super) const CLOSE_STOPPING: VarInt = VarInt::from_u32(0);
@@ -59,20 +61,38 @@ impl Distance {
             Self::SameRegion
         }
     }
+
+    /// After this time without traffic, a connection sends a keep-alive.
+    pub(super) fn keep_alive(self, idle_timeout: Duration) -> Duration {
+        match self {
+            Self::SameMachine | Self::SameRegion => idle_timeout / KEEP_ALIVES_PER_IDLE,
+            Self::Remote => idle_timeout / REMOTE_KEEP_ALIVES_PER_IDLE,
+        }
+    }
+
+    fn stream_window(self) -> u32 {
+        match self {
+            Self::SameMachine | Self::SameRegion => REGION_STREAM_WINDOW,
+            Self::Remote => REMOTE_STREAM_WINDOW,
+        }
+    }
 }
 
 /// The settings for a connection.
 pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> TransportConfig {
+    // It covers all lanes, so that a full lane does not block the others.
+    let connection_window = distance.stream_window() * LANES;
+
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .max_concurrent_uni_streams(VarInt::from_u32(LANES))
         .datagram_receive_buffer_size(None)
-        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
-        .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
-        .send_window(u64::from(CONNECTION_WINDOW))
+        .stream_receive_window(VarInt::from_u32(distance.stream_window()))
+        .receive_window(VarInt::from_u32(connection_window))
+        .send_window(u64::from(connection_window))
         .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
-        .keep_alive_interval(Some(idle_timeout / KEEP_ALIVES_PER_IDLE));
+        .keep_alive_interval(Some(distance.keep_alive(idle_timeout)));
     let mut discovery = MtuDiscoveryConfig::default();
     match distance {
         Distance::SameMachine => {
@@ -95,7 +115,7 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
             config
                 .initial_rtt(Duration::from_millis(150))
                 .mtu_discovery_config(Some(discovery))
-                .congestion_controller_factory(Arc::new(RemoteCongestion(cubic())));
+                .congestion_controller_factory(Arc::new(RemoteCongestion));
         }
     }
     config
@@ -111,7 +131,7 @@ fn region_acknowledgements() -> Option<AckFrequencyConfig> {
 
 fn cubic() -> Arc<CubicConfig> {
     let mut cubic = CubicConfig::default();
-    cubic.initial_window(256 << 10);
+    cubic.initial_window(INITIAL_WINDOW.into());
     Arc::new(cubic)
 }
 

@@ -16,6 +16,7 @@ use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::net::wan::Wan;
+use crate::net::wan::simulated::SimulatedSocket;
 use crate::net::{
     Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem, bind, direct, make_ca,
     make_node,
@@ -168,7 +169,7 @@ impl Cluster {
     }
 
     /// Sockets in memory for the first two nodes, joined by the link between their regions.
-    pub(crate) fn simulated_sockets(&self, wan: &Wan) -> [Arc<dyn AsyncUdpSocket>; 2] {
+    pub(crate) fn simulated_sockets(&self, wan: &Wan) -> [Arc<SimulatedSocket>; 2] {
         let ends = [0, 1].map(|index| &self.members[index]);
         wan.simulated_sockets(ends.map(|it| (it.address, RegionId::of(&it.region))))
     }

@@ -6,5 +6,8 @@ mod connecting;
 pub(crate) mod harness;
 mod hostile;
 mod killed_node;
+mod load;
+mod path_changes;
 mod refusals;
+mod throughput;
 mod traffic;

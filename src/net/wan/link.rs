@@ -16,6 +16,8 @@ const HEADER_BYTES: usize = 28;
 pub(super) struct Link {
     shape: LinkShape,
     pub(super) is_cut: bool,
+    /// Replaces [`BUFFER`].
+    pub(super) buffer: Option<Duration>,
     up: Direction,
     down: Direction,
     datagrams: u64,
@@ -72,7 +74,8 @@ impl Link {
         self.datagrams += 1;
         let direction = if is_up { &mut self.up } else { &mut self.down };
         let is_lost = self.is_cut || happens(self.shape.loss, rng);
-        let due = if is_lost {
+        let is_full = direction.backlog(now) > self.buffer.unwrap_or(BUFFER);
+        let due = if is_lost || is_full {
             None
         } else {
             direction.pass(now, &self.shape, bytes + HEADER_BYTES, rng)
@@ -91,7 +94,13 @@ impl Link {
 }
 
 impl Direction {
-    /// When the datagram arrives. `None` if the buffer is full.
+    /// The time to send what is in the buffer.
+    fn backlog(&self, now: Instant) -> Duration {
+        self.free_at
+            .map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
+    }
+
+    /// When the datagram arrives. `None` if the time overflows.
     fn pass(
         &mut self,
         now: Instant,
@@ -113,12 +122,9 @@ impl Direction {
         Some(due)
     }
 
-    /// When the datagram leaves the buffer. `None` if the buffer is full.
+    /// When the datagram leaves the buffer. `None` if the time overflows.
     fn queue(&mut self, now: Instant, bits: u64, bytes: usize) -> Option<Instant> {
         let free_at = self.free_at.map_or(now, |at| at.max(now));
-        if free_at - now > BUFFER {
-            return None;
-        }
         let length_bits = u128::try_from(bytes).unwrap_or(u128::MAX) * 8;
         let nanos = length_bits * 1_000_000_000 / u128::from(bits.max(1));
         let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));

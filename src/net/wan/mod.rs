@@ -5,7 +5,7 @@
 
 mod link;
 #[cfg(test)]
-mod simulated;
+pub(super) mod simulated;
 mod socket;
 
 #[cfg(test)]

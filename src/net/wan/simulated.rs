@@ -1,6 +1,7 @@
 //! Sockets in memory, for tests. They use only tokio's clock, so with that clock paused, the speed of the machine does not matter.
 
 use std::fmt;
+use std::future::ready;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -10,7 +11,7 @@ use std::task::{Context, Poll};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use sterna_core::RegionId;
+use sterna_core::{Duration, RegionId};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,12 +20,37 @@ use super::{Delivery, Wan};
 /// More datagrams than flow control lets a connection have in flight.
 const IN_FLIGHT_MAX: usize = 1 << 20;
 
-struct SimulatedSocket {
+/// The address at which others see a socket, as if it were behind a NAT.
+#[derive(Clone, Debug)]
+pub(crate) struct PublicAddress(Arc<Mutex<SocketAddr>>);
+
+impl PublicAddress {
+    /// Gives the socket another port. Datagrams to the old one are lost.
+    pub(crate) fn rebind(&self) {
+        let mut address = self.0.lock().unwrap();
+        let port = address.port() - 1;
+        address.set_port(port);
+    }
+
+    fn get(&self) -> SocketAddr {
+        *self.0.lock().unwrap()
+    }
+}
+
+struct Datagram {
+    due: Instant,
+    source: SocketAddr,
+    destination: SocketAddr,
+    contents: Vec<u8>,
+}
+
+pub(crate) struct SimulatedSocket {
     wan: Wan,
     local: (SocketAddr, RegionId),
-    remote: (SocketAddr, RegionId),
-    outgoing: mpsc::Sender<(Instant, Vec<u8>)>,
-    incoming: Mutex<BoxStream<'static, Vec<u8>>>,
+    remote_region: RegionId,
+    pub(crate) public: PublicAddress,
+    outgoing: mpsc::Sender<Datagram>,
+    incoming: Mutex<BoxStream<'static, Datagram>>,
 }
 
 impl Wan {
@@ -32,23 +58,35 @@ impl Wan {
     pub(crate) fn simulated_sockets(
         &self,
         ends: [(SocketAddr, RegionId); 2],
-    ) -> [Arc<dyn AsyncUdpSocket>; 2] {
+    ) -> [Arc<SimulatedSocket>; 2] {
         let [a, b] = ends;
-        let [(to_a, at_a), (to_b, at_b)] = ends.map(|_| mpsc::channel(IN_FLIGHT_MAX));
+        let [(to_a, at_a), (to_b, at_b)] = ends.map(|_| mpsc::channel::<Datagram>(IN_FLIGHT_MAX));
         [(a, b, to_b, at_a), (b, a, to_a, at_b)].map(|(local, remote, outgoing, queue)| {
-            let incoming = stream::unfold(queue, |mut queue| async move {
-                let (due, datagram) = queue.recv().await?;
-                sleep_until(due).await;
+            let arriving = stream::unfold(queue, |mut queue| async move {
+                let datagram = queue.recv().await?;
+                sleep_until(datagram.due).await;
                 Some((datagram, queue))
             });
+
+            let public = PublicAddress(Arc::new(Mutex::new(local.0)));
+            let own = public.clone();
+            let incoming = arriving.filter(move |it| ready(it.destination == own.get()));
             Arc::new(SimulatedSocket {
                 wan: self.clone(),
                 local,
-                remote,
+                remote_region: remote.1,
+                public,
                 outgoing,
                 incoming: Mutex::new(incoming.fuse().boxed()),
-            }) as Arc<dyn AsyncUdpSocket>
+            })
         })
+    }
+
+    /// Sets the buffers of all links, as the time to send their content.
+    pub(crate) fn set_buffers(&self, buffer: Duration) {
+        for link in self.lock().links.values_mut() {
+            link.buffer = Some(buffer);
+        }
     }
 }
 
@@ -64,10 +102,15 @@ impl AsyncUdpSocket for SimulatedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let (from, to, datagram) = (self.local.1, self.remote.1, transmit.contents);
+        let (from, to, datagram) = (self.local.1, self.remote_region, transmit.contents);
         if let Delivery::At(due) = self.wan.pass(Instant::now(), from, to, datagram.len()) {
             // The other socket may be gone.
-            _ = self.outgoing.try_send((due, datagram.to_vec()));
+            _ = self.outgoing.try_send(Datagram {
+                due,
+                source: self.public.get(),
+                destination: transmit.destination,
+                contents: datagram.to_vec(),
+            });
         }
         Ok(())
     }
@@ -81,9 +124,9 @@ impl AsyncUdpSocket for SimulatedSocket {
         let Poll::Ready(Some(datagram)) = self.incoming.lock().unwrap().poll_next_unpin(cx) else {
             return Poll::Pending;
         };
-        let length = datagram.len();
-        bufs[0][..length].copy_from_slice(&datagram);
-        (meta[0].addr, meta[0].len, meta[0].stride) = (self.remote.0, length, length);
+        let length = datagram.contents.len();
+        bufs[0][..length].copy_from_slice(&datagram.contents);
+        (meta[0].addr, meta[0].len, meta[0].stride) = (datagram.source, length, length);
         Poll::Ready(Ok(1))
     }
 
