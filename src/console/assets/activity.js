@@ -20,7 +20,7 @@ function changes() {
   const live = watchChanges();
   if (!live.data) return pending(live);
   const entries = live.data.history.filter(({ changes }) => changes.join() !== "the change is complete");
-  const rows = entries.map(({ at_ms, by, changes }) => [dates.format(at_ms), by.replace(" (keyspace command)", ""), changes.map((line) => h("p", null, prose(line)))]);
+  const rows = entries.map(({ at_ms, by, changes }) => [dates.format(at_ms), by.replace(/ \((keyspace|cap) command\)$/, ""), changes.map((line) => h("p", null, prose(line)))]);
   return rows.length > 0 ? table("Changes", ["When", "By", "Change"], rows.reverse()) : h("p.empty", null, "Nothing has changed since the cluster began.");
 }
 
