@@ -5,7 +5,6 @@
 
 use std::ops::RangeInclusive;
 
-use sterna_core::node::METADATA;
 use sterna_core::{Feature, Priority, RegionId, TrafficPolicy};
 
 use super::document::Document;
@@ -106,8 +105,7 @@ impl Topology {
             caps: outgoing
                 .map(|((_, to), cap)| (*to, cap.bytes_per_second))
                 .collect(),
-            // The change that relieves a full link must itself cross that link.
-            priorities: priorities.chain([(METADATA, Priority::High)]).collect(),
+            priorities: priorities.collect(),
         }
     }
 
