@@ -77,6 +77,7 @@ impl NodeConfig {
         Settings {
             garbage_bytes_max: forgets.map(|it| it.bytes_max.max(GARBAGE_BYTES_MIN)),
             log_bytes_max: share(self.regions.log_bytes_max, partition, 1),
+            log_reserve_bytes: share(self.regions.log_reserve_bytes, partition, FULL_LOGS_MAX),
             place: partition.place(self.layout.partitions),
             ..self.regions.clone()
         }

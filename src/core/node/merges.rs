@@ -13,6 +13,8 @@ const MERGING_MAX: Duration = Duration::from_millis(200);
 /// When this many bytes of a keyspace wait, its further merges are dropped, and the other region sends them again. Links pause long
 /// before, so this has room for what they have in flight then.
 const WAITING_BYTES_FULL: usize = 64 << 20;
+/// The same for all keyspaces together.
+const ALL_WAITING_BYTES_FULL: usize = 256 << 20;
 
 /// The merges of all partitions that this node leads. The keyspaces take turns.
 #[derive(Debug, Default)]
@@ -52,8 +54,9 @@ struct Proposed {
 impl Merges {
     /// Queues a [`Command::Merge`], or another command that must wait like one. Returns false if the queue is full.
     pub(super) fn push(&mut self, partition: PartitionId, merge: Command) -> bool {
+        let all_bytes: usize = self.waiting.values().map(|queue| queue.bytes).sum();
         let queue = self.waiting.entry(partition.keyspace).or_default();
-        if queue.bytes >= WAITING_BYTES_FULL {
+        if queue.bytes >= WAITING_BYTES_FULL || all_bytes >= ALL_WAITING_BYTES_FULL {
             return false;
         }
 

@@ -9,7 +9,7 @@ use crate::replicate::{
     CompareResponse, DigestData, DigestRequest, DigestResponse, StreamQuery, StreamRead,
 };
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
-use crate::state::ranges::{self, Scope, Summaries};
+use crate::state::ranges;
 use crate::state::{
     self, CandidatesPage, CandidatesQuery, Deadline, FeedExpiry, KeyTime, MembersQuery, PageQuery,
     ReplicationBatch, State, Sweepable,
@@ -32,8 +32,6 @@ pub enum Query {
     Client(KeyspaceId, Operation, Wall),
     /// The next message for another region.
     Stream(StreamQuery),
-    /// Hashes of records, for anti-entropy.
-    Summaries(Vec<Scope>),
     /// Up to cluster version 8: a page of a change log.
     Page(PageQuery),
     /// Up to cluster version 8: a request of another region, for anti-entropy.
@@ -73,8 +71,6 @@ pub enum QueryAnswer {
     Client(Outcome),
     /// The next message for another region.
     Stream(StreamRead),
-    /// Hashes of records.
-    Summaries(Summaries),
     /// A page of a change log; `None` if the log no longer reaches back far enough.
     Page(Option<ReplicationBatch>),
     /// For anti-entropy.
@@ -106,9 +102,6 @@ pub fn answer(
         }
         Query::Stream(query) => {
             stream(partition, partitions, query, store).map(QueryAnswer::Stream)
-        }
-        Query::Summaries(scopes) => {
-            ranges::summarize(partition, partitions, scopes, store).map(QueryAnswer::Summaries)
         }
         Query::Page(query) => State::load(partition, store)
             .and_then(|state| state.page(partition, query, store))
@@ -261,6 +254,9 @@ fn stream(
             let (_, count) = partition.range(partitions);
             let shares = [batch.from.share(count), batch.to.share(count)];
             StreamRead::Scan(Box::new(batch), shares)
+        }
+        StreamQuery::Summarize(scopes) => {
+            StreamRead::Summaries(ranges::summarize(partition, partitions, scopes, store)?)
         }
         StreamQuery::Compare(request, bytes_max) => StreamRead::Compared(CompareResponse {
             id: request.id,

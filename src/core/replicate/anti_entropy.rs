@@ -1,29 +1,14 @@
-//! Decides when to run anti-entropy, and carries out what the [`Comparison`] asks for.
+//! Decides when to run anti-entropy, and proposes the repairs that the [`Comparison`] finds.
 
+use crate::RegionId;
 use crate::state::Command;
-use crate::state::ranges::Summaries;
-use crate::{RegionId, Time};
 
 use super::{
     CompareResponse, Comparison, Effect, LocalState, Peer, ReplicationContext, Replicator, Status,
-    StreamItem, unique_number,
+    Subscription, unique_number,
 };
 
 impl Replicator {
-    /// Handles the result of [`Effect::Summarize`].
-    pub fn on_summaries(&mut self, now: Time, summaries: Summaries, effects: &mut Vec<Effect>) {
-        if let Some(comparison) = &mut self.comparison
-            && let Some(peer) = self.peers.get_mut(&comparison.peer())
-        {
-            let request = StreamItem::Compare(comparison.on_summaries(now, summaries));
-            effects.push(Effect::Send(
-                comparison.peer(),
-                peer.stream.wrap(now, request),
-            ));
-            effects.extend(comparison.next_scopes().map(Effect::Summarize));
-        }
-    }
-
     /// The region that anti-entropy is comparing with.
     pub(crate) fn comparing_with(&self) -> Option<RegionId> {
         match &self.legacy.comparison {
@@ -50,7 +35,6 @@ impl Replicator {
                 rules: self.rules,
             }));
         }
-        effects.extend(comparison.next_scopes().map(Effect::Summarize));
     }
 
     /// A [`Command::Repair`] has been applied.
@@ -97,19 +81,10 @@ impl Replicator {
             self.peers.entry(region).and_modify(|it| it.agreed_at = now);
         }
 
-        if let Some(comparison) = &mut self.comparison
-            && let Some(peer) = self.peers.get_mut(&comparison.peer())
+        if let Some(comparison) = &self.comparison
+            && (comparison.is_done() || !self.may_be_reachable(now, comparison.peer()))
         {
-            if comparison.is_done() || now.since(peer.heard_at) >= self.settings.silence_max {
-                self.comparison = None;
-                return;
-            }
-
-            if let Some(probe) = comparison.probe(now) {
-                let probe = peer.stream.wrap(now, StreamItem::Compare(probe));
-                effects.push(Effect::Send(comparison.peer(), probe));
-            }
-            effects.extend(comparison.next_scopes().map(Effect::Summarize));
+            self.comparison = None;
         }
     }
 
@@ -124,14 +99,7 @@ impl Replicator {
         }
 
         // While a region catches up, a comparison would only find the backlog, and send it a second time.
-        let is_catching_up = || {
-            let mut reachable = self
-                .regions()
-                .filter(|it| self.is_reachable(moment.time, **it));
-            self.scan_source().is_some()
-                || peer.scan().is_some()
-                || reachable.any(|it| self.is_behind(moment, *it))
-        };
-        differs_for >= every * 60 && !(peer.streams(local.state) && is_catching_up())
+        let is_explained = |theirs: &Subscription| theirs.has_backlog || self.has_backlog(moment);
+        differs_for >= every * 60 && !peer.subscription.as_deref().is_some_and(is_explained)
     }
 }

@@ -6,15 +6,16 @@
 use std::collections::VecDeque;
 
 use crate::state::ranges::{Finding, OwnSummary, Scope, Summaries, Summary};
-use crate::{DigestNode, Record, RecordKey, RegionId, Time};
+use crate::{DigestNode, Duration, Record, RecordKey, RegionId, Time};
 
 use super::CompareRequest;
-use super::send::PROBE_AFTER;
 
 /// The most scopes in a request.
 const SCOPES_MAX: usize = 256;
 /// The most requests whose answers are not merged yet.
 const REQUESTS_MAX: usize = 16;
+/// After this time, an empty request follows those that are unanswered. Its answer shows whether theirs were lost.
+const PROBE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Comparison {
@@ -51,33 +52,31 @@ impl Comparison {
         self.todo.is_empty() && !self.is_summarizing && self.open_requests() == 0
     }
 
-    /// The scopes to summarise for the next request, if there is room for one.
-    pub(super) fn next_scopes(&mut self) -> Option<Vec<Scope>> {
-        if self.is_summarizing || self.todo.is_empty() || self.open_requests() >= REQUESTS_MAX {
-            return None;
-        }
+    /// Whether there is a request to send.
+    pub(super) fn has_request(&self, now: Time) -> bool {
+        let is_probe_due = !self.unanswered.is_empty() && now.since(self.asked_at) >= PROBE_AFTER;
+        self.next_count() > 0 || is_probe_due
+    }
 
+    /// The scopes to summarise for that request.
+    pub(super) fn next_scopes(&mut self) -> Vec<Scope> {
         self.is_summarizing = true;
-        Some(
-            self.todo
-                .split_off(self.todo.len().saturating_sub(SCOPES_MAX)),
-        )
+        self.todo.split_off(self.todo.len() - self.next_count())
     }
 
-    pub(super) fn on_summaries(&mut self, now: Time, summaries: Summaries) -> CompareRequest {
+    pub(super) fn on_summaries(&mut self, now: Time, own: Summaries) -> CompareRequest {
         self.is_summarizing = false;
-        self.todo.extend(summaries.left);
+        self.todo.extend(own.left);
 
-        let sent = summaries.done.iter().map(|own| own.summary.clone());
-        let request = self.request(now, sent.collect());
-        self.unanswered.push_back((request.id, summaries.done));
-        request
-    }
+        let id = self.ids.end;
+        self.ids.end += 1;
+        self.asked_at = now;
 
-    /// An empty request, if answers are outstanding. Its answer shows whether they were lost.
-    pub(super) fn probe(&mut self, now: Time) -> Option<CompareRequest> {
-        let is_due = !self.unanswered.is_empty() && now.since(self.asked_at) >= PROBE_AFTER;
-        is_due.then(|| self.request(now, Vec::new()))
+        let summaries = own.done.iter().map(|it| it.summary.clone()).collect();
+        if !own.done.is_empty() {
+            self.unanswered.push_back((id, own.done));
+        }
+        CompareRequest { id, summaries }
     }
 
     /// Returns the other region's records that differ. If there are any, [`Comparison::on_repaired`] must follow.
@@ -139,11 +138,12 @@ impl Comparison {
         records
     }
 
-    fn request(&mut self, now: Time, summaries: Vec<Summary>) -> CompareRequest {
-        let id = self.ids.end;
-        self.ids.end += 1;
-        self.asked_at = now;
-        CompareRequest { id, summaries }
+    /// How many scopes the next request may have.
+    fn next_count(&self) -> usize {
+        if self.open_requests() >= REQUESTS_MAX {
+            return 0;
+        }
+        self.todo.len().min(SCOPES_MAX)
     }
 
     fn open_requests(&self) -> usize {

@@ -169,6 +169,14 @@ impl Replicator {
             .is_none_or(|lag| lag > delay + BEHIND_AFTER)
     }
 
+    /// Whether this region is catching up with any other.
+    pub(super) fn has_backlog(&self, moment: ReplicationContext) -> bool {
+        let mut reachable = self
+            .regions()
+            .filter(|it| self.is_reachable(moment.time, **it));
+        self.scan_source().is_some() || reachable.any(|it| self.is_behind(moment, *it))
+    }
+
     /// The regions whose changes are refused until their timestamps are no longer far ahead, and for how many milliseconds.
     pub fn refused(&self, now: Time, wall: Wall) -> impl Iterator<Item = (RegionId, i64)> {
         let peers = self.peers.iter();

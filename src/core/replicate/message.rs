@@ -72,6 +72,8 @@ pub struct Subscription {
     pub load: LinkLoad,
     /// A client of the sender waits until the receiver has some changes. So it wants to hear of each merge at once.
     pub is_waiting: bool,
+    /// The sender is working off a backlog, which explains why its digest differs.
+    pub has_backlog: bool,
 }
 
 /// The state of a scan, as the region that it fills reports it.

@@ -27,7 +27,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::expired::{ExpiredQuery, ExpiredValues};
-use crate::state::ranges::Scope;
 use crate::state::{Command, PageQuery, Reply, Rules, State, SweepProgress};
 use crate::{Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
@@ -172,8 +171,6 @@ pub enum Effect {
     ReadAnswer(RegionId, DigestRequest),
     /// Up to cluster version 8: answer a request from the store, and pass the answer to [`Replicator::on_own_answer`].
     ReadOwn(DigestRequest),
-    /// Summarise records in the store, and pass the result to [`Replicator::on_summaries`].
-    Summarize(Vec<Scope>),
     /// Search the store for expired values, and pass them to [`Replicator::on_expired`].
     ReadExpired(ExpiredQuery),
     /// Tell the operator that a region was given up. It may be the local one.
@@ -186,6 +183,8 @@ pub enum Effect {
 #[derive(Debug, Default)]
 struct Peer {
     status: Option<Status>,
+    /// When that arrived.
+    status_at: Time,
     heard_at: Time,
     /// The delay of the last status, if both clocks are right.
     delay: Duration,
@@ -380,8 +379,7 @@ impl Replicator {
             Reply::Repaired { .. } => self.on_repaired(),
             Reply::Ignored
             | Reply::Scanned {
-                has_reached_end: false,
-                ..
+                is_whole: false, ..
             } => self.on_merge_dropped(),
             Reply::Merged { .. }
             | Reply::Scanned { .. }

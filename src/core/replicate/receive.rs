@@ -79,6 +79,7 @@ impl Replicator {
         }
 
         match message {
+            RegionMessage::Status(status) if self.is_overtaken(moment.time, from, &status) => {}
             RegionMessage::Status(status) => {
                 self.follow_incarnations(moment, &status, state, effects);
                 self.on_status(moment, from, status, None, state);
@@ -149,6 +150,7 @@ impl Replicator {
         peer.milestones.on_status(from, &status, state);
         peer.legacy.on_status(moment.time, &status);
         peer.status = Some(status);
+        peer.status_at = moment.time;
         peer.subscription = subscription;
 
         peer.acknowledge(moment.time);

@@ -81,7 +81,8 @@ impl Replicator {
         })
     }
 
-    /// Whether the scan will bring the backlog of an origin, so that its log would send it twice. Changes that are current keep coming.
+    /// Whether the scan will bring most changes of an origin, as in a new region, so that its log would send them twice. Other logs keep
+    /// flowing, because sessions may wait for them.
     pub(super) fn is_left_to_scan(
         &self,
         moment: ReplicationContext,
@@ -92,12 +93,9 @@ impl Replicator {
             return false;
         };
 
-        let backlog = scan
-            .target
-            .applied
-            .get(origin)
-            .saturating_sub(self.accepted(origin, state));
-        backlog >= self.settings.backlog_min && self.is_behind(moment, origin.region)
+        let accepted = self.accepted(origin, state);
+        let backlog = scan.target.applied.get(origin).saturating_sub(accepted);
+        backlog >= self.settings.backlog_min.max(accepted) && self.is_behind(moment, origin.region)
     }
 
     fn accepted_cursor(&self, state: &State) -> ScanCursor {

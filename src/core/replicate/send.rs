@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::state::ranges::{Scope, Summaries};
 use crate::state::{PageQuery, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery, State};
 use crate::{Dot, Duration, Origin, RegionId, Time, VersionVector};
 
@@ -15,8 +16,8 @@ use super::{
 };
 
 /// A stream that has been silent for this long, and whose end is not confirmed, sends a probe.
-pub(super) const PROBE_AFTER: Duration = Duration::from_millis(500);
-/// The pause after a second refusal in a row. Its cause, such as a wrong clock, may last long.
+const PROBE_AFTER: Duration = Duration::from_millis(500);
+/// The pause after a second refusal at one position. Its cause, such as a wrong clock, may last long.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The most requests of anti-entropy that wait for their answer. Further ones are dropped.
 const REQUESTS_MAX: usize = 64;
@@ -28,7 +29,9 @@ pub enum StreamQuery {
     Changes(PageQuery),
     /// A batch of a scan.
     Scan(ScanQuery),
-    /// The answer to a request, with about this many bytes of records at most.
+    /// The summaries for a request of anti-entropy.
+    Summarize(Vec<Scope>),
+    /// The answer to such a request, with about this many bytes of records at most.
     Compare(CompareRequest, usize),
 }
 
@@ -41,7 +44,9 @@ pub enum StreamRead {
     Unsendable(Dot),
     /// A batch of a scan, and the [shares](ScanCursor::share) of the partition at which it begins and ends.
     Scan(Box<ScanBatch>, [u32; 2]),
-    /// The answer to a request.
+    /// The summaries for a request of anti-entropy.
+    Summaries(Summaries),
+    /// The answer to such a request.
     Compared(CompareResponse),
 }
 
@@ -62,6 +67,7 @@ pub(super) struct Stream {
 enum Work {
     Changes(Origin),
     Scan,
+    Summarize,
     Compare,
 }
 
@@ -78,9 +84,9 @@ struct LogStream {
 struct InFlight<P> {
     /// The number of each message, and the end of its batch.
     batches: VecDeque<(u64, P)>,
-    /// The region's position at the last refusal.
+    /// The region's position at the last refusal, until a batch is merged.
     refused_at: Option<P>,
-    /// Set after a second refusal there. One batch at a time is sent, from this time on.
+    /// Set after a second refusal in a row. One batch at a time is sent, from this time on.
     paused_until: Option<Time>,
 }
 
@@ -110,8 +116,9 @@ impl<P: Ord + Clone> InFlight<P> {
 
     /// Forgets the batches that are merged. If one was lost or refused, forgets all, and returns true.
     fn acknowledge(&mut self, now: Time, handled: Option<u64>, merged: &P, accepted: &P) -> bool {
-        self.batches.retain(|(_, end)| end > merged);
-        if self.refused_at.take_if(|at| at != merged).is_some() {
+        while self.batches.front().is_some_and(|(_, end)| end <= merged) {
+            self.batches.pop_front();
+            self.refused_at = None;
             self.paused_until = None;
         }
 
@@ -119,9 +126,11 @@ impl<P: Ord + Clone> InFlight<P> {
         let is_refused = batches.any(|(number, end)| Some(*number) <= handled && end > accepted);
         if is_refused {
             self.batches.clear();
-            if self.refused_at.replace(merged.clone()).is_some() {
-                self.paused_until = Some(now.after(REFUSED_PAUSE));
-            }
+            self.paused_until = match self.refused_at.replace(merged.clone()) {
+                Some(last) if last == *merged => Some(now.after(REFUSED_PAUSE)),
+                Some(_) => Some(now),
+                None => None,
+            };
         }
         is_refused
     }
@@ -148,7 +157,7 @@ impl Stream {
     }
 
     /// Makes an item the next message of the stream.
-    pub(super) fn wrap(&mut self, now: Time, item: StreamItem) -> RegionMessage {
+    fn wrap(&mut self, now: Time, item: StreamItem) -> RegionMessage {
         let number = self.numbers.end;
         self.numbers.end += 1;
         self.sent_at = now;
@@ -233,9 +242,10 @@ impl Peer {
         Some(self.stream.scan.next(&scan.accepted))
     }
 
-    fn next_work(&self, now: Time, batches_max: usize, state: &State) -> Option<Work> {
+    /// What the region has asked for, and can be sent now.
+    fn work(&self, now: Time, batches_max: usize, state: &State) -> impl Iterator<Item = Work> {
         let stream = &self.stream;
-        let has_changes = |origin: &Origin| {
+        let has_changes = move |origin: &Origin| {
             let sent = self.sent_upto(*origin);
             let start = state.logs.get(origin).map_or(0, |log| log.start);
             let log = stream.logs.get(origin);
@@ -243,7 +253,7 @@ impl Peer {
                 && !self.is_too_large(*origin, sent + 1)
                 && log.is_none_or(|log| log.in_flight.has_room(now, batches_max))
         };
-        let wanted = self.status.as_ref()?.wants.iter().copied();
+        let wanted = self.status.iter().flat_map(|it| &it.wants).copied();
         let changes = wanted.filter(has_changes).map(Work::Changes);
 
         let has_scan = matches!(self.scanned_upto(), Some(ScanCursor::At(_)))
@@ -251,45 +261,41 @@ impl Peer {
         let scan = has_scan.then_some(Work::Scan);
         let compare = stream.requests.front().map(|_| Work::Compare);
 
-        let all = changes.chain(scan).chain(compare);
-        all.min_by_key(|work| (Some(*work) <= stream.last_work, *work))
+        changes.chain(scan).chain(compare)
     }
 
     /// Notes a batch as sent, unless the stream has moved while it was read.
-    fn accept_read(&mut self, read: StreamRead, outline_bytes_min: usize) -> Option<StreamItem> {
-        let number = self.stream.numbers.end;
-        match read {
-            StreamRead::Changes(mut page) => {
-                if !(page.after..page.upto).contains(&self.sent_upto(page.origin)) {
-                    return None;
-                }
-
-                let log = self.stream.logs.entry(page.origin).or_default();
-                log.in_flight.batches.push_back((number, page.upto));
-                let outlines = log.sent_early.abridge(&mut page, outline_bytes_min);
-                self.backlog.on_changes(&page);
-                Some(StreamItem::Changes(page, outlines))
-            }
-            StreamRead::Unsendable(change) => {
-                let log = self.stream.logs.entry(change.origin).or_default();
-                log.unsendable = Some(change.number);
-                self.is_status_due = true;
-                None
-            }
-            StreamRead::Scan(batch, shares) => {
-                if !batch.continues(&self.scanned_upto()?) {
-                    return None;
-                }
-
-                self.stream
-                    .scan
-                    .batches
-                    .push_back((number, batch.to.clone()));
-                self.backlog.on_scan(&batch, shares);
-                Some(StreamItem::Scan(batch))
-            }
-            StreamRead::Compared(answer) => Some(StreamItem::Compared(answer)),
+    fn send_changes(
+        &mut self,
+        mut page: ReplicationBatch,
+        outline_bytes_min: usize,
+    ) -> Option<StreamItem> {
+        if !(page.after..page.upto).contains(&self.sent_upto(page.origin)) {
+            return None;
         }
+
+        let number = self.stream.numbers.end;
+        let log = self.stream.logs.entry(page.origin).or_default();
+        log.in_flight.batches.push_back((number, page.upto));
+
+        let outlines = log.sent_early.abridge(&mut page, outline_bytes_min);
+        self.backlog.on_changes(&page);
+        Some(StreamItem::Changes(page, outlines))
+    }
+
+    /// The same for a batch of a scan.
+    fn send_scan(&mut self, batch: Box<ScanBatch>, shares: [u32; 2]) -> Option<StreamItem> {
+        if !batch.continues(&self.scanned_upto()?) {
+            return None;
+        }
+
+        let number = self.stream.numbers.end;
+        self.stream
+            .scan
+            .batches
+            .push_back((number, batch.to.clone()));
+        self.backlog.on_scan(&batch, shares);
+        Some(StreamItem::Scan(batch))
     }
 }
 
@@ -334,6 +340,7 @@ impl Replicator {
                     bytes_max,
                 })
             }
+            Work::Summarize => StreamQuery::Summarize(self.comparison.as_mut()?.next_scopes()),
             // A short answer would cost another round trip.
             Work::Compare => StreamQuery::Compare(
                 peer.stream.requests.pop_front()?,
@@ -359,7 +366,23 @@ impl Replicator {
         };
 
         peer.stream.is_reading = false;
-        if let Some(item) = peer.accept_read(read, self.settings.outline_bytes_min) {
+        let item = match read {
+            StreamRead::Changes(page) => peer.send_changes(page, self.settings.outline_bytes_min),
+            StreamRead::Unsendable(change) => {
+                let log = peer.stream.logs.entry(change.origin).or_default();
+                log.unsendable = Some(change.number);
+                peer.is_status_due = true;
+                None
+            }
+            StreamRead::Scan(batch, shares) => peer.send_scan(batch, shares),
+            StreamRead::Summaries(summaries) => {
+                let comparison = self.comparison.as_mut().filter(|it| it.peer() == to);
+                comparison.map(|it| StreamItem::Compare(it.on_summaries(now, summaries)))
+            }
+            StreamRead::Compared(answer) => Some(StreamItem::Compared(answer)),
+        };
+
+        if let Some(item) = item {
             effects.push(Effect::Send(to, peer.stream.wrap(now, item)));
         }
     }
@@ -386,6 +409,12 @@ impl Replicator {
         {
             return None;
         }
-        peer.next_work(now, self.settings.pages_in_flight_max, state)
+
+        let comparison = self.comparison.as_ref();
+        let has_request = comparison.is_some_and(|it| it.peer() == to && it.has_request(now));
+        let requested = peer.work(now, self.settings.pages_in_flight_max, state);
+
+        let all = requested.chain(has_request.then_some(Work::Summarize));
+        all.min_by_key(|work| (Some(*work) <= peer.stream.last_work, *work))
     }
 }

@@ -62,7 +62,7 @@ impl Replicator {
                     wants: self.wants_from(moment, region, state),
                     ..status.clone()
                 };
-                let message = match self.subscription(moment.time, region, peer, state) {
+                let message = match self.subscription(moment, region, peer, state) {
                     Some(subscription) => {
                         RegionMessage::StreamStatus(status, Box::new(subscription))
                     }
@@ -119,7 +119,7 @@ impl Replicator {
     /// `None` up to cluster version 8.
     fn subscription(
         &self,
-        now: Time,
+        moment: ReplicationContext,
         region: RegionId,
         peer: &Peer,
         state: &State,
@@ -136,7 +136,8 @@ impl Replicator {
             scan: self.scan_status(region, state),
             truncated: peer.unsendable(state),
             load: peer.link.load,
-            is_waiting: now < self.waiting_until,
+            is_waiting: moment.time < self.waiting_until,
+            has_backlog: self.has_backlog(moment),
         })
     }
 }

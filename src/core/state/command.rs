@@ -228,7 +228,7 @@ pub enum Reply {
         /// The changed records, in a Redis keyspace.
         changed: Vec<RecordKey>,
         /// Whether the scan goes on at the end of the batch. If not, the batches that follow do not fit.
-        has_reached_end: bool,
+        is_whole: bool,
     },
     /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).
     AllKeysChanged,

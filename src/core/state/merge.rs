@@ -181,7 +181,7 @@ impl StateMachine {
         store: &impl Read,
     ) -> Result<bool, StoreError> {
         let keyspace = self.partition.records();
-        let coverage = &self.state.coverage;
+        let coverage = &*self.coverage_of(key);
         let ours = read_record(keyspace, key, store)?;
         let merged = merge(ours.clone(), Some(outline.clone()), coverage, sender);
         let merged = without_cleared(keyspace, key, merged, store)?;
@@ -351,14 +351,7 @@ impl StateMachine {
         peer: &Coverage,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        if self
-            .state
-            .scan
-            .as_ref()
-            .is_some_and(|it| it.target == *peer)
-        {
-            self.set_scan(None, store);
-        }
+        self.finish_scan(peer, store);
         if self.is_outdated(peer) {
             return Ok(());
         }
@@ -411,7 +404,7 @@ impl StateMachine {
         {
             self.note_conflict(key, ours, theirs, merging, store)?;
         }
-        let merged = merge(ours.clone(), theirs, &self.state.coverage, merging.sender);
+        let merged = merge(ours.clone(), theirs, &self.coverage_of(key), merging.sender);
         let merged = without_cleared(keyspace, key, merged, store)?;
         let collect = |record: Option<Record>| {
             let record = record?;

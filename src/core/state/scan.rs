@@ -4,13 +4,14 @@
 //! all changes of my version vector". The receiver stores how far the ranges reach, and which changes all of them include. So neither
 //! side needs a snapshot, and any leader can go on with any source.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::element::split_stored;
+use crate::element::{HASH_END, split_stored};
 use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
 use crate::{Coverage, PartitionId, Read, Record, RecordKey, VersionVector};
 
@@ -171,6 +172,11 @@ impl StateMachine {
         rules: &Rules,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
+        // A repetition is no refusal: that would make the source repeat the batches behind it, too.
+        if batch.to <= self.state.scan_cursor() {
+            return Ok(Reply::Done);
+        }
+
         let sender = &batch.sender;
         if !batch.continues(&self.state.scan_cursor())
             || !self.state.coverage.applied.includes(&batch.skipped)
@@ -193,13 +199,10 @@ impl StateMachine {
 
         // The rest of an old scan, or of one whose sources have little in common, may bring no change. Then a new one must begin.
         let is_useful = !self.state.coverage.applied.includes(&target.applied);
-        let has_reached_end = is_useful && cursor == batch.to;
+        let is_whole = is_useful && cursor == batch.to;
         self.set_scan(is_useful.then_some(ScanProgress { target, cursor }), store);
 
-        Ok(Reply::Scanned {
-            changed,
-            has_reached_end,
-        })
+        Ok(Reply::Scanned { changed, is_whole })
     }
 
     /// Adds the records that only this region has in the range of a batch, so that the merge decides whether the sender has deleted them.
@@ -231,6 +234,37 @@ impl StateMachine {
             ControlFlow::Continue(())
         })?;
         Ok(reached)
+    }
+
+    /// What this region knows about a record. Behind the cursor, a version of the target that is absent was deleted, and must not come
+    /// back from a region that has missed that.
+    pub(super) fn coverage_of(&self, key: &RecordKey) -> Cow<'_, Coverage> {
+        let mut coverage = Cow::Borrowed(&self.state.coverage);
+        if let Some(scan) = &self.state.scan
+            && ScanCursor::At(key.stored(self.partition.records()).into()) < scan.cursor
+        {
+            coverage.to_mut().applied.join(&scan.target.applied);
+        }
+        coverage
+    }
+
+    /// Ends the scan whose target is being adopted. If an incarnation has begun since its last batch, the source must confirm the target
+    /// by one more, which is empty.
+    pub(super) fn finish_scan(&mut self, target: &Coverage, store: &mut impl Store) {
+        if self
+            .state
+            .scan
+            .as_ref()
+            .is_none_or(|it| it.target != *target)
+        {
+            return;
+        }
+
+        let unconfirmed = self.is_outdated(target).then(|| ScanProgress {
+            target: target.clone(),
+            cursor: ScanCursor::At(Bytes::from_static(&[u8::MAX; HASH_END])),
+        });
+        self.set_scan(unconfirmed, store);
     }
 
     /// Stores the state of the scan, or ends it.

@@ -348,14 +348,6 @@ impl Cluster {
                     let found = self.answer(id, request);
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(found)));
                 }
-                Effect::Summarize(scopes) => {
-                    let region = self.region(id);
-                    let found = answer(PARTITION, 1, Query::Summaries(scopes), &region.store);
-                    let QueryAnswer::Summaries(found) = found else {
-                        panic!("{found:?}");
-                    };
-                    region.replicator.on_summaries(now.time, found, &mut more);
-                }
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let region = self.region(id);

@@ -355,7 +355,7 @@ fn a_comparison_goes_on_after_lost_answers() {
     cluster.run(15);
 
     cluster.drops = |_| false;
-    cluster.run(1);
+    cluster.run(3);
     assert_eq!(cluster.values(EU, "k"), ["v"]);
     assert_eq!(cluster.repaired_records, 1);
 }
@@ -403,4 +403,82 @@ fn the_lag_falls_while_the_backlog_of_a_cut_drains() {
         shown.unwrap().abs_diff(real) < real / 10,
         "{shown:?}, {real:?}"
     );
+}
+
+impl Cluster {
+    /// All that US has, as one batch of a scan.
+    fn whole_scan(&self) -> Command {
+        let query = crate::state::ScanQuery {
+            from: Bytes::new(),
+            has: crate::VersionVector::default(),
+            bytes_max: 1 << 20,
+        };
+        let batch = self
+            .state(US)
+            .scan_batch(PARTITION, 1, query, &self.regions[&US].store);
+        Command::Scan {
+            batch: Box::new(batch.unwrap()),
+            rules: LWW,
+        }
+    }
+}
+
+#[test]
+fn a_deleted_key_does_not_come_back_behind_the_cursor() {
+    let mut cluster = upgraded(&[US, EU]);
+    let empty_disk = cluster.region(EU).store.clone();
+    cluster.write(US, "k", put("v"));
+    cluster.tick(US);
+    let mut sent = cluster.in_flight[&(US, EU)].iter();
+    let page = sent.find_map(RegionMessage::page).unwrap().clone();
+    cluster.write(US, "k", DELETE);
+    cluster.run(10);
+
+    // A region with old disks relays the write after the scan has passed its key.
+    cluster.open(EU, &[US, EU], empty_disk);
+    cluster.apply(EU, &cluster.whole_scan());
+    cluster.apply(EU, &Command::Merge { page, rules: LWW });
+    assert!(cluster.values(EU, "k").is_empty());
+}
+
+#[test]
+fn neither_a_repeated_batch_nor_a_new_incarnation_restarts_a_scan() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.while_away(EU, |cluster| {
+        cluster.write(US, "k", sized(100_000));
+        cluster.truncate_logs();
+    });
+    cluster.apply(EU, &cluster.whole_scan());
+    assert_eq!(cluster.apply(EU, &cluster.whole_scan()), Reply::Done);
+
+    cluster.apply(EU, &Command::Incarnations([(SA, 2)].into()));
+    cluster.run(5);
+    assert!(cluster.has_converged());
+    assert!(cluster.all_sent_bytes() < 100_000);
+}
+
+#[test]
+fn a_long_backlog_starts_no_comparison_on_either_side() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.drops = |it| matches!(it, RegionMessage::Stream(_));
+    cluster.write(US, "k", put("v"));
+    cluster.run(700);
+
+    for id in [US, EU] {
+        assert_eq!(cluster.region(id).replicator.comparing_with(), None);
+    }
+}
+
+#[test]
+fn a_late_status_of_the_old_protocol_repeats_nothing() {
+    let mut cluster = upgraded(&[US, EU]);
+    let late = cluster.region(US).replicator.status(EU).unwrap().clone();
+    cluster.write(US, "k", sized(100_000));
+    cluster.run(1);
+
+    cluster
+        .in_flight
+        .insert((EU, US), [RegionMessage::Status(late)].into());
+    cluster.run(1);
+    assert!(cluster.all_sent_bytes() < 150_000);
 }

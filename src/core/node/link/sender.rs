@@ -14,8 +14,6 @@ const SEGMENT_BYTES_MIN: usize = 8 << 10;
 const SEGMENT_BYTES_MAX: usize = 256 << 10;
 /// The most batches of a keyspace that are read at once. Each may turn out to have a large value.
 const READS_MAX: usize = 16;
-/// The most messages in the queue of a keyspace. Only those that are not pulled can reach this.
-const QUEUED_MAX: usize = 4_096;
 /// A sender that waits for a receipt asks for one after this time, because that or the request may have been lost.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
 
@@ -26,7 +24,8 @@ pub(super) struct Sender {
     flows: BTreeMap<KeyspaceId, Flow>,
     /// The keyspaces that the node cannot merge fast enough.
     paused: BTreeSet<KeyspaceId>,
-    sent_at: Time,
+    /// When a receipt was last requested.
+    asked_at: Time,
     /// What a cap lets the node send at once.
     pub(super) burst_bytes: Option<u64>,
 }
@@ -92,10 +91,10 @@ impl Sender {
         let whole_bytes_max = 2 * self.segment_bytes();
         let flow = self.flows.entry(partition.keyspace).or_default();
 
-        // A message that still waits here will show a loss as well as a probe.
+        // Only probes come without being pulled, and must not pile up. A message that still waits will show a loss just as well.
         let is_needless = matches!(message.item, StreamItem::Probe)
             && flow.queue.iter().any(|(it, _)| it.partition == partition);
-        if is_needless || flow.queue.len() >= QUEUED_MAX {
+        if is_needless {
             return;
         }
 
@@ -135,7 +134,7 @@ impl Sender {
 
         let receipt = self.window.on_sent(now, size as u64);
         if receipt.is_some() {
-            self.sent_at = now;
+            self.asked_at = now;
         }
         Some((LinkMessage::Segment(segment, receipt), size as u64))
     }
@@ -152,10 +151,10 @@ impl Sender {
         let is_waiting = self.window.awaits_receipt()
             || self.window.round_trip().is_none()
             || !self.paused.is_empty();
-        if !is_waiting || now.since(self.sent_at) < PROBE_AFTER {
+        if !is_waiting || now.since(self.asked_at) < PROBE_AFTER {
             return None;
         }
-        self.sent_at = now;
+        self.asked_at = now;
         Some(LinkMessage::Probe(self.window.request_receipt(now)))
     }
 }

@@ -245,7 +245,10 @@ mod tests {
             let (percent, wait_ms) = fill(&mut window, &mut now, mbit * 125_000, round_trip_ms);
             let case = format!("{mbit} Mbit/s, {round_trip_ms} ms: {percent} %, {wait_ms} ms");
             assert!(percent >= 90, "{case}");
-            assert!(wait_ms <= 500.max(2 * round_trip_ms), "{case}");
+
+            // The wait includes the time of the segment itself.
+            let segment_ms = (8 << 10) / (mbit * 125);
+            assert!(wait_ms <= 500.max(2 * round_trip_ms) + segment_ms, "{case}");
         }
     }
 }

@@ -211,6 +211,19 @@ impl Replicator {
         }
     }
 
+    /// Whether a status has waited behind a backlog while those of the new protocol overtook it. A region with empty or old disks may
+    /// really come back to this protocol.
+    pub(super) fn is_overtaken(&self, now: Time, region: RegionId, status: &Status) -> bool {
+        self.peers.get(&region).is_some_and(|peer| {
+            let last = peer.status.as_ref();
+            let is_known =
+                last.is_some_and(|it| it.coverage.knows_incarnations_of(&status.coverage));
+            is_known
+                && peer.subscription.is_some()
+                && now.since(peer.status_at) < self.settings.silence_max
+        })
+    }
+
     /// Whether another region is comparing its records. It will need the changes that follow.
     pub(super) fn is_being_compared(&self, now: Time) -> bool {
         let mut requests = self.peers.values().filter_map(|it| it.legacy.requested_at);

@@ -308,15 +308,6 @@ impl Network {
                     let answer = self.region(id)?.answer(request)?;
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(answer)));
                 }
-                Effect::Summarize(scopes) => {
-                    let region = self.region(id)?;
-                    let found =
-                        answer(region.partition, 1, Query::Summaries(scopes), &region.store);
-                    let QueryAnswer::Summaries(found) = found else {
-                        return Err(format!("{found:?}"));
-                    };
-                    region.replicator.on_summaries(now.time, found, &mut more);
-                }
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let Region {

@@ -273,10 +273,6 @@ impl Replica {
                     let query = Query::Compare(request);
                     self.queries.send(QueryPurpose::Compare, query, step);
                 }
-                Effect::Summarize(scopes) => {
-                    self.queries
-                        .send(QueryPurpose::Compare, Query::Summaries(scopes), step);
-                }
                 Effect::GivenUp(region) => step.report(Report::GivenUp(self.partition, region)),
                 Effect::ReadExpired(query) => {
                     let query = Query::Expired(query);
@@ -379,9 +375,6 @@ impl Replica {
             }
             (QueryPurpose::Stream(region), QueryAnswer::Stream(read), Some(replicator)) => {
                 replicator.on_read(step.clocks.time, region, read, &mut effects);
-            }
-            (QueryPurpose::Compare, QueryAnswer::Summaries(summaries), Some(replicator)) => {
-                replicator.on_summaries(step.clocks.time, summaries, &mut effects);
             }
             (QueryPurpose::SendPage(region, query), QueryAnswer::Page(page), Some(replicator)) => {
                 let moment = moment(step);
