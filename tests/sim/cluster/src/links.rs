@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::BytesMut;
 use sterna_core::node::Message;
 use sterna_core::replicate::RegionMessage;
-use sterna_core::{Feature, NodeId, RegionId, codec};
+use sterna_core::{NodeId, RegionId, codec};
 use sterna_test_support::history::SimResult;
 
 use crate::simulation::{MILLISECOND, SECOND};
@@ -25,15 +24,14 @@ pub(crate) enum Lane {
     Control,
     Consensus,
     Requests,
-    Status,
+    Feedback,
     Changes,
     Published,
     Bulk,
 }
 
 impl Lane {
-    /// The lane of a message between nodes that both know `cluster_version`.
-    pub(crate) fn of(message: &Message, cluster_version: u16) -> Self {
+    pub(crate) fn of(message: &Message) -> Self {
         match message {
             Message::Hello { .. }
             | Message::IsMember { .. }
@@ -48,14 +46,11 @@ impl Lane {
             | Message::Forward(_)
             | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
-            Message::Link(_) if message.is_feedback() => Self::Status,
+            Message::Link(_) if message.is_feedback() => Self::Feedback,
             Message::Link(_) => Self::Changes,
             Message::Region { message, .. } => match **message {
-                RegionMessage::StreamStatus(..) if Feature::Streaming.is_in(cluster_version) => {
-                    Self::Status
-                }
-                RegionMessage::StreamStatus(..)
-                | RegionMessage::Stream(_)
+                RegionMessage::StreamStatus(..) => Self::Feedback,
+                RegionMessage::Stream(_)
                 | RegionMessage::Status(_)
                 | RegionMessage::Page(_)
                 | RegionMessage::Truncated(_) => Self::Changes,
@@ -104,8 +99,6 @@ pub(crate) struct Links {
     links: BTreeMap<(RegionId, RegionId), Link>,
     /// When the first router has room for packets that wait.
     next_at: Option<u64>,
-    /// Reused to measure messages.
-    encoded: BytesMut,
 }
 
 /// One direction between two regions.
@@ -168,13 +161,9 @@ impl Links {
 
     /// Queues a message.
     pub(crate) fn push(&mut self, route: (RegionId, RegionId), envelope: Envelope) -> SimResult {
-        self.encoded.clear();
-        codec::encode_into(1, &envelope.message, &mut self.encoded)
-            .map_err(|error| error.to_string())?;
-
         let link = self.links.get_mut(&route).ok_or("there is no such link")?;
         if link.state != LinkState::Down {
-            link.push(self.encoded.len() as u64, envelope);
+            link.push(codec::size(&envelope.message) as u64, envelope);
             self.plan();
         }
         Ok(())
@@ -356,7 +345,7 @@ mod tests {
         let messages = [
             (1, Lane::Changes, 8_000_000),
             (1, Lane::Changes, 10),
-            (1, Lane::Status, 10),
+            (1, Lane::Feedback, 10),
         ];
         assert_eq!(arrivals(messages), [81, 81, 1]);
     }

@@ -75,6 +75,9 @@ struct Arguments {
     /// Give the links between regions a rate and a queue in all seeds.
     #[arg(long)]
     rates: bool,
+    /// Give all seeds change logs so short that faults outlast them.
+    #[arg(long)]
+    short_logs: bool,
     /// Check progress and cost instead: nodes with the limits of a server replicate over links that have a rate and a queue. Runs the named
     /// scenarios with the first seed and prints their figures. Without a name, each seed draws links, bursts and faults.
     #[arg(long, value_name = "NAME", num_args = 0.., group = "on_wan")]
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         growth,
         expiry,
         rates,
+        short_logs,
         wan,
         wan_scenarios,
         cluster_version,
@@ -143,6 +147,7 @@ fn main() -> ExitCode {
         drawn.grows |= growth;
         drawn.has_expiry |= expiry;
         drawn.has_rates |= rates;
+        drawn.has_short_logs |= short_logs;
         drawn.lowest_version = cluster_version.unwrap_or(drawn.lowest_version);
 
         match simulation::run_seed(drawn, trace, &mut recorded) {

@@ -25,6 +25,8 @@ pub(crate) struct Seed {
     pub(crate) growing: Option<KeyspaceId>,
     /// The links between regions have a rate and a queue.
     pub(crate) has_rates: bool,
+    /// Change logs are so short that a fault may outlast them.
+    pub(crate) has_short_logs: bool,
     /// The cluster begins at this version, unless its keyspaces or clients need a later one.
     pub(crate) lowest_version: u16,
 }
@@ -46,6 +48,7 @@ impl Seed {
             growing: None,
             has_rates: one_in(3),
             lowest_version: if one_in(2) { CLUSTER_VERSION } else { released },
+            has_short_logs: one_in(2),
         }
     }
 

@@ -16,7 +16,8 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
 use sterna_core::{
-    CLUSTER_VERSION, Feature, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Time, Wall,
+    CLUSTER_VERSION, Feature, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Reply, Time,
+    Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 use sterna_test_support::history::SimResult;
@@ -70,6 +71,7 @@ enum Event {
     Copiers,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Simulation {
     pub(crate) rng: Rng,
     pub(crate) now: u64,
@@ -90,6 +92,8 @@ pub(crate) struct Simulation {
     pub(crate) growths: Growths,
     /// The evaluators treat nearly all keys as large.
     is_tiny: bool,
+    /// See [`Seed::has_short_logs`].
+    has_short_logs: bool,
     /// See [`Seed::has_expiry`].
     pub(crate) has_expiry: bool,
     /// If the keyspaces of the clients are strong.
@@ -185,6 +189,7 @@ impl Simulation {
         simulation.strong = strong;
         simulation.is_traced = is_traced;
         simulation.has_expiry = seed.has_expiry;
+        simulation.has_short_logs = seed.has_short_logs;
         simulation.is_tiny = simulation.rng.bool();
         simulation.faults = Faults::draw(&mut simulation.rng);
         for machine in simulation.machines.values_mut() {
@@ -259,6 +264,7 @@ impl Simulation {
             tables: Tables::default(),
             growths: Growths::default(),
             is_tiny: false,
+            has_short_logs: false,
             has_expiry: false,
             strong: None,
             states: BTreeMap::new(),
@@ -612,14 +618,19 @@ impl Simulation {
             return Ok(());
         }
 
-        let common_version = self
-            .machine(from)?
-            .cluster_version
-            .min(self.machine(to)?.cluster_version);
+        // An earlier release could not decode it.
+        let is_streamed = matches!(message, Message::Link(_)) || message.is_feedback();
+        if is_streamed && !Feature::Streaming.is_in(self.machine(to)?.cluster_version) {
+            return Err(format!(
+                "{} gets a message that its release does not know",
+                to.0
+            ));
+        }
+
         let envelope = Envelope {
             from,
             to,
-            lane: Lane::of(&message, common_version),
+            lane: Lane::of(&message),
             message,
         };
         let regions = (self.region_of(from), self.region_of(to));
@@ -748,6 +759,11 @@ impl Simulation {
             ));
         }
         self.check_states(id, region, &applied)?;
+        for (_, reply) in applied.iter().flat_map(|it| &it.replies) {
+            if matches!(reply, Reply::Scanned { .. }) {
+                self.count("scanned batches");
+            }
+        }
         applied.iter().for_each(|it| self.growths.on_applied(it));
         for (connection, partition) in trimmed {
             self.check_trimmed(id, connection, partition)?;
@@ -885,7 +901,7 @@ impl Simulation {
             .all(|it| Feature::Fences.is_in(it.layout.cluster_version));
         self.queue.retain(|_, (_, event)| {
             !matches!(&**event, Event::Input(Input::Message(from, message))
-                if *from == id && !(may_be_late && Lane::of(message, CLUSTER_VERSION) == Lane::Requests))
+                if *from == id && !(may_be_late && Lane::of(message) == Lane::Requests))
         });
         self.links.close(|from, _| from == id);
         self.schedule(self.now, id, Event::Tick);
@@ -913,7 +929,11 @@ impl Simulation {
                 ..Config::default()
             },
             regions: Settings {
-                log_bytes_max: 4_000,
+                log_bytes_max: 500,
+                log_reserve_bytes: 2_000,
+                // No log is truncated below this size, and few runs write a MiB.
+                truncate_bytes_min: if self.has_short_logs { 500 } else { 1 << 20 },
+                outline_bytes_min: 100,
                 page_bytes_max: 1_000,
                 send_window: 2_000,
                 merge_window: 1_000,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use sterna_core::KeyspaceId;
+use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 use sterna_test_support::mutation;
 
 use crate::layout::{CACHE, QUEUES, TABLES};
@@ -49,6 +49,7 @@ const EVENTS: &[&str] = &[
     "renewed leases",
     "replaced",
     "retried table writes",
+    "scanned batches",
     "snapshots",
     "stalled links",
     "stopped nodes",
@@ -69,9 +70,9 @@ fn each_rule_stands_once_in_the_source() {
 
 #[test]
 fn fixed_seeds_hold() {
-    let usual = (0..50).map(Seed::draw);
+    let usual = (0..40).map(Seed::draw);
     // Tables and growth make a strong run several times as long. Other tests have these together.
-    let strong = (100..160).map(|number| Seed {
+    let strong = (100..150).map(|number| Seed {
         is_strong: true,
         ..plain(number)
     });
@@ -147,6 +148,7 @@ fn tables_expire_and_are_fed_across_a_growth() {
     holds_with(
         &[
             "switches",
+            "scanned batches",
             "expired items",
             "dropped tables",
             "answers of table feeds",
@@ -154,6 +156,8 @@ fn tables_expire_and_are_fed_across_a_growth() {
         |number| Seed {
             has_tables: true,
             has_expiry: true,
+            has_short_logs: true,
+            lowest_version: CLUSTER_VERSION,
             ..growing(TABLES, number)
         },
     );

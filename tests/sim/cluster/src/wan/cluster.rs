@@ -259,7 +259,7 @@ impl Cluster {
                 if self.simulation.now > deadline {
                     return Err(format!("the change log of {partition} exceeds its limit"));
                 }
-                (0..100).try_for_each(|_| self.put(filler, key.clone(), 0))?;
+                self.put(filler, key.clone(), 0)?;
                 self.step()?;
             }
         }

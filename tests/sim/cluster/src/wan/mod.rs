@@ -24,7 +24,32 @@ pub(crate) struct Run {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum as _;
+    use sterna_core::CLUSTER_VERSION;
+
     use super::*;
+
+    const NEWEST: Run = Run {
+        seed: 0,
+        cluster_version: CLUSTER_VERSION,
+        is_traced: false,
+    };
+
+    #[test]
+    fn all_scenarios_hold() {
+        for scenario in Scenario::value_variants() {
+            let figures = scenario.run(NEWEST);
+            assert!(figures.hold(), "{scenario:?}:\n{figures}");
+        }
+    }
+
+    #[test]
+    fn fixed_seeds_hold() {
+        for seed in 0..16 {
+            let figures = run_seed(Run { seed, ..NEWEST });
+            assert!(figures.hold(), "seed {seed}:\n{figures}");
+        }
+    }
 
     /// Cluster version 8 repeats its messages by timers. The simulator must notice what that does to a full link.
     #[test]

@@ -18,6 +18,8 @@ const TOLERANCE: f64 = 1.3;
 const RECOVERY: u64 = 6 * SECOND;
 /// What a partition may send over a link besides records: statuses and receipts.
 const CHATTER_BYTES_PER_SECOND: u64 = KB;
+/// About a hundred changes.
+const SHORT_LOG_BYTES: u64 = 4 * KB;
 
 /// Runs one seed.
 pub(crate) fn run_seed(run: Run) -> Figures {
@@ -49,12 +51,14 @@ impl Trial {
         let rate = rng.u64(MBIT..=4 * MBIT);
         let mut settings = Settings::default();
         if rng.u8(..3) == 0 {
-            settings.log_bytes_max = MB;
+            settings.log_bytes_max = SHORT_LOG_BYTES;
+            settings.truncate_bytes_min = SHORT_LOG_BYTES;
+            settings.log_reserve_bytes = SHORT_LOG_BYTES << rng.u8(1..6);
         }
         let setup = Setup {
             regions: rng.u32(2..=3),
             nodes_per_region: if rng.u8(..3) == 0 { 3 } else { 1 },
-            partitions: rng.u16(1..=if settings.log_bytes_max == MB { 2 } else { 4 }),
+            partitions: rng.u16(1..=4),
             has_neighbour: rng.bool(),
             link: Shape {
                 bytes_per_second: rate,
@@ -63,8 +67,12 @@ impl Trial {
             settings,
         };
         figures.note(format!(
-            "{} regions of {} nodes, {} partitions",
-            setup.regions, setup.nodes_per_region, setup.partitions
+            "{} regions of {} nodes, {} partitions, logs of {} + {} bytes",
+            setup.regions,
+            setup.nodes_per_region,
+            setup.partitions,
+            setup.settings.log_bytes_max,
+            setup.settings.log_reserve_bytes
         ));
 
         let mut cluster = Cluster::start(run, setup.clone())?;
@@ -126,7 +134,7 @@ impl Trial {
                 self.interruptions += 1;
                 "loses a node"
             }
-            5 | 6 if self.setup.settings.log_bytes_max == MB => {
+            5 | 6 if self.setup.settings.log_bytes_max == SHORT_LOG_BYTES => {
                 self.outlast_logs(load.region)?;
                 "sees the writer cut off for longer than its logs last"
             }

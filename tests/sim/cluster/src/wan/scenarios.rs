@@ -242,7 +242,7 @@ fn same_record(run: Run, figures: &mut Figures) -> SimResult {
 }
 
 fn new_region(run: Run, figures: &mut Figures) -> SimResult {
-    let mut cluster = Cluster::start(run, two_regions(1_000 * MBIT))?;
+    let mut cluster = Cluster::start(run, with_short_logs(1_000 * MBIT))?;
     // The far region has written the data, so the near one must pass on what is not its own.
     cluster
         .simulation
@@ -267,7 +267,7 @@ fn far_region(run: Run, figures: &mut Figures) -> SimResult {
         run,
         Setup {
             regions: 1,
-            ..two_regions(100 * MBIT)
+            ..with_short_logs(100 * MBIT)
         },
     )?;
     cluster
@@ -297,7 +297,9 @@ fn fill_new_region(cluster: &mut Cluster, figures: &mut Figures) -> SimResult {
 }
 
 fn repair_under_writes(run: Run, figures: &mut Figures) -> SimResult {
-    let mut cluster = Cluster::start(run, with_short_logs(100 * MBIT))?;
+    let mut setup = two_regions(100 * MBIT);
+    setup.settings.log_bytes_max = MB;
+    let mut cluster = Cluster::start(run, setup)?;
     // These keys fill the log in two seconds, which is less than the link needs for their 30 MB.
     let overwrites = Load {
         key_bytes: 1_000,
@@ -484,7 +486,8 @@ fn two_regions(bytes_per_second: u64) -> Setup {
 
 fn with_short_logs(bytes_per_second: u64) -> Setup {
     let mut setup = two_regions(bytes_per_second);
-    setup.settings.log_bytes_max = MB;
+    setup.settings.log_bytes_max = 16 * KB;
+    setup.settings.truncate_bytes_min = 16 * KB;
     setup
 }
 
