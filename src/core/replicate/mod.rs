@@ -274,6 +274,8 @@ pub struct Replicator {
     /// The last change in each log when no truncation of it was under way.
     log_ends: BTreeMap<Origin, u64>,
     kept: KeptChanges,
+    /// The cluster version of the last statuses.
+    told_version: u16,
     /// The last periodic status, and its time.
     last_status: Option<Status>,
     status_at: Time,
@@ -324,6 +326,7 @@ impl Replicator {
             truncated: VersionVector::default(),
             log_ends: BTreeMap::new(),
             kept: KeptChanges::default(),
+            told_version: 0,
             last_status: None,
             status_at: Time(0),
             first_seen: VersionVector::default(),

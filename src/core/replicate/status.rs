@@ -42,6 +42,12 @@ impl Replicator {
             return;
         }
 
+        // The other regions use the old protocol until they hear of an upgrade.
+        if self.told_version != state.cluster_version {
+            self.told_version = state.cluster_version;
+            self.tell_all();
+        }
+
         self.acknowledge_merges(state);
         let is_periodic = self.is_interval_over(moment.time, local);
         if !is_periodic && !self.has_status_due() {

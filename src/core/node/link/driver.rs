@@ -1,0 +1,137 @@
+//! Drives the links of a node: passes messages between them, the network and the replicas.
+
+use crate::node::Node;
+use crate::node::event::{ClockReading, Output};
+use crate::node::message::Message;
+use crate::node::services::{Services, StepContext};
+use crate::replicate::RegionMessage;
+use crate::{Feature, NodeId, Time};
+
+use super::cap::Cap;
+use super::message::LinkMessage;
+
+/// The senders of a keyspace pause while this many merge windows of it wait. That keeps the writer busy until they go on.
+const PAUSE_WINDOWS: usize = 32;
+
+impl Node {
+    pub(in crate::node) fn on_link_message(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        message: LinkMessage,
+    ) {
+        let Some(&region) = self.context.config.layout.nodes.get(&from) else {
+            return;
+        };
+
+        let links = &mut self.services.links;
+        match message {
+            LinkMessage::Segment(segment, number) => {
+                if let Some(number) = number {
+                    links.owe_receipt(from, number);
+                }
+
+                let partition = segment.partition;
+                links.total(region, partition.keyspace).received_bytes += segment.size() as u64;
+
+                let receiver = links.receivers.entry(from).or_default();
+                let arrived = receiver.incomplete.entry(partition.keyspace).or_default();
+                if let Some(message) = segment.join(arrived) {
+                    let message = Box::new(RegionMessage::Stream(message));
+                    self.on_region_message(clocks, region, from, partition, message);
+                }
+            }
+            LinkMessage::Probe(number) => links.owe_receipt(from, number),
+            LinkMessage::Receipt(receipt) => {
+                links.sender(region, from).on_receipt(clocks.time, receipt)
+            }
+            LinkMessage::Usage(to, usage) => {
+                if let Some(cap) = links.regions.get_mut(&to).and_then(|it| it.cap.as_mut()) {
+                    cap.on_usage(clocks.time, from, usage);
+                }
+            }
+        }
+    }
+
+    /// Sends receipts and the segments that have room, and lets partitions read the next ones.
+    pub(in crate::node) fn flush_links(&mut self, clocks: ClockReading) {
+        self.send_receipts();
+
+        // The replicas need the other services meanwhile.
+        let mut regions = std::mem::take(&mut self.services.links.regions);
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        for (&region, link) in &mut regions {
+            while let Some(turn) = link.next(clocks.time, &step.layout().traffic) {
+                step.services.links.total(region, turn.keyspace).sent_bytes += turn.bytes;
+                step.send(turn.to, Message::Link(turn.message));
+            }
+
+            for sender in link.senders.values_mut() {
+                sender.pull(|partition, bytes_max| {
+                    self.replicas
+                        .get_mut(&partition)?
+                        .pull(region, bytes_max, step)
+                });
+            }
+        }
+        self.services.links.regions = regions;
+    }
+
+    /// Follows the layout, refills the caps, and sends probes.
+    pub(in crate::node) fn tick_links(&mut self, now: Time) {
+        let layout = &self.context.config.layout;
+        let Services { links, outputs, .. } = &mut self.services;
+        let mut send = |to, message| outputs.push(Output::Send(to, Message::Link(message)));
+
+        // A region that has nothing to send needs the round trips, too, to choose its sources.
+        if Feature::Streaming.is_in(layout.cluster_version) {
+            for (node, region) in &layout.nodes {
+                if *region != layout.region && self.context.connected.contains(node) {
+                    links.sender(*region, *node);
+                }
+            }
+        }
+
+        for (&region, link) in &mut links.regions {
+            match layout.traffic.caps.get(&region) {
+                Some(&rate) => {
+                    let cap = link.cap.get_or_insert_with(|| Cap::new(now));
+                    if let Some(usage) = cap.on_tick(now, rate) {
+                        for node in layout.neighbours() {
+                            send(node, LinkMessage::Usage(region, usage));
+                        }
+                    }
+                }
+                None => link.cap = None,
+            }
+
+            link.senders
+                .retain(|node, _| layout.nodes.contains_key(node));
+            for (&node, sender) in &mut link.senders {
+                sender.burst_bytes = link.cap.as_ref().map(Cap::burst_bytes);
+                if let Some(probe) = sender.on_tick(now) {
+                    send(node, probe);
+                }
+            }
+        }
+    }
+
+    fn send_receipts(&mut self) {
+        let Services {
+            links,
+            merges,
+            outputs,
+            ..
+        } = &mut self.services;
+        let paused = merges.fuller_than(self.context.config.regions.merge_window * PAUSE_WINDOWS);
+
+        for (&node, receiver) in &mut links.receivers {
+            let may_go_on = !receiver.receipt.paused.is_subset(&paused);
+            if std::mem::take(&mut receiver.is_receipt_due) || may_go_on {
+                receiver.receipt.paused.clone_from(&paused);
+                let receipt = LinkMessage::Receipt(receiver.receipt.clone());
+                outputs.push(Output::Send(node, Message::Link(receipt)));
+            }
+        }
+    }
+}
