@@ -12,7 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use sterna_core::NodeId;
-use sterna_core::node::Message;
+use sterna_core::node::{Message, TransportReport};
 
 use super::accept::{Acceptor, Attempts, InboundPeers};
 use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
@@ -233,17 +233,11 @@ impl Network {
         peer.is_some_and(|peer| peer.send(lane, message))
     }
 
-    /// The bytes that compression has saved on [`Lane::Changes`] since the last call, for each peer with any.
-    pub fn take_saved_bytes(&self) -> Vec<(NodeId, u64)> {
+    /// What the connections to other regions have done since the last call.
+    pub fn take_reports(&self) -> Vec<(NodeId, TransportReport)> {
         let peers = self.peers.load();
-        let take = |peer: &Arc<Peer>| {
-            (
-                peer.node,
-                peer.counters.saved_bytes.swap(0, Ordering::Relaxed),
-            )
-        };
-        let saved = peers.present.values().map(take);
-        saved.filter(|(_, bytes)| *bytes > 0).collect()
+        let remote = peers.present.values().filter(|peer| peer.is_remote);
+        remote.map(|peer| (peer.node, peer.take_report())).collect()
     }
 
     /// Statistics of one peer.

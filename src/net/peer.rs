@@ -8,7 +8,7 @@ use quinn::Connection;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use sterna_core::node::Message;
+use sterna_core::node::{Message, TransportReport};
 use sterna_core::{Duration, NodeId};
 
 use super::config::{NetConfig, NetStats, PeerInfo};
@@ -46,8 +46,10 @@ pub(super) struct Counters {
     pub(super) received_bytes: AtomicU64,
     pub(super) sent_messages: AtomicU64,
     pub(super) received_messages: AtomicU64,
-    /// What compression has saved on [`Lane::Changes`]. Its reader resets it.
+    /// What compression has saved on [`Lane::Changes`] since the last report.
     pub(super) saved_bytes: AtomicU64,
+    /// The lost packets at the last report.
+    reported_losses: AtomicU64,
     dropped_full: AtomicU64,
     dropped_unsent: AtomicU64,
     connects: AtomicU64,
@@ -185,6 +187,18 @@ impl Peer {
     pub(super) fn disconnect(&self, reason: &str) {
         if let Some(connection) = &self.lock().connection {
             connection.close(CLOSE_REPLACED, reason.as_bytes());
+        }
+    }
+
+    pub(super) fn take_report(&self) -> TransportReport {
+        let losses = self.stats().lost_packets;
+        let reported = self
+            .counters
+            .reported_losses
+            .swap(losses, Ordering::Relaxed);
+        TransportReport {
+            saved_bytes: self.counters.saved_bytes.swap(0, Ordering::Relaxed),
+            has_lost_packets: losses > reported,
         }
     }
 

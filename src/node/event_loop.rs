@@ -154,8 +154,8 @@ impl EventLoop {
         }
         if now.time >= self.state.last_tick.next_multiple_of(TICK) {
             self.state.last_tick = now.time;
-            for (peer, bytes) in self.shared.network.take_saved_bytes() {
-                self.node.step(now, Input::Compressed(peer, bytes));
+            for (peer, report) in self.shared.network.take_reports() {
+                self.node.step(now, Input::Transport(peer, report));
             }
             self.node.step(now, Input::Tick);
             self.check_disk();

@@ -9,6 +9,7 @@ use crate::node::applier::{Applied, SnapshotItem, StoreOp, SyncId};
 use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
 use crate::node::layout::Layout;
+use crate::node::link::TransportReport;
 use crate::node::message::Message;
 use crate::node::pubsub::Publication;
 use crate::node::query::{Query, QueryAnswer};
@@ -50,8 +51,8 @@ pub enum Input {
     Disconnected(NodeId),
     /// A message from a node.
     Message(NodeId, Message),
-    /// Compression has saved this many bytes of the changes that were sent to a node. They do not count towards a cap.
-    Compressed(NodeId, u64),
+    /// What the connection to a node of another region has done since the last tick.
+    Transport(NodeId, TransportReport),
     /// The writer has applied log entries to the store, and readers see the changes.
     Applied(Vec<Applied>),
     /// These writes to Raft logs are synced, and all before them.

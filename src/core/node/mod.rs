@@ -52,7 +52,7 @@ pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MA
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Fence, Fenced, ProcessId};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
-pub use link::{LinkMessage, Receipt, Segment, Usage};
+pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use message::{
     Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, VersionReport,
 };
@@ -185,7 +185,7 @@ impl Node {
                 self.on_disconnected(clocks, peer);
             }
             Input::Message(from, message) => self.on_message(clocks, from, message),
-            Input::Compressed(to, saved) => self.services.links.on_compressed(to, saved),
+            Input::Transport(to, report) => self.services.links.on_transport(to, report),
             Input::Applied(all) => {
                 for applied in all {
                     let retried = self.with_replica(applied.partition, clocks, |replica, step| {

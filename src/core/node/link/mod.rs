@@ -26,6 +26,15 @@ pub use cap::Usage;
 pub use message::{LinkMessage, Receipt};
 pub use segment::Segment;
 
+/// What only the network knows about a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TransportReport {
+    /// The bytes of segments that compression has saved. They do not count towards a cap.
+    pub saved_bytes: u64,
+    /// Whether QUIC had to repeat packets.
+    pub has_lost_packets: bool,
+}
+
 /// A node's links to all other regions.
 #[derive(Debug, Default)]
 pub(super) struct Links {
@@ -101,12 +110,18 @@ impl Links {
         }
     }
 
-    /// Handles [`Input::Compressed`](super::Input::Compressed).
-    pub(super) fn on_compressed(&mut self, to: NodeId, saved_bytes: u64) {
-        let mut links = self.regions.values_mut();
-        let link = links.find(|link| link.senders.contains_key(&to));
-        if let Some(cap) = link.and_then(|link| link.cap.as_mut()) {
-            cap.refund(saved_bytes);
+    pub(super) fn on_transport(&mut self, to: NodeId, report: TransportReport) {
+        for link in self.regions.values_mut() {
+            let Some(sender) = link.senders.get_mut(&to) else {
+                continue;
+            };
+
+            if report.has_lost_packets {
+                sender.window.on_loss();
+            }
+            if let Some(cap) = &mut link.cap {
+                cap.refund(report.saved_bytes);
+            }
         }
     }
 

@@ -12,8 +12,12 @@ const INITIAL_BYTES: u64 = 256 << 10;
 const BYTES_MIN: u64 = 16 << 10;
 /// Enough for 1.7 Gbit/s with a round trip of 150 ms. The send queue of the network must hold it.
 const BYTES_MAX: u64 = 32 << 20;
-/// How long bytes may wait beyond the round trip. On long links it is more, so that QUIC can repair a loss meanwhile.
+/// How long bytes may wait beyond the round trip. On longer links it is a round trip, so that the window can double in each.
 const QUEUE_MIN: Duration = Duration::from_millis(250);
+/// A link is lossy if so many of the last 32 ticks had a loss. Congestion causes fewer.
+const LOSSY_TICKS_MIN: u32 = 10;
+/// Of the many packets in a window, some are lost more than once.
+const REPAIR_ROUND_TRIPS: u32 = 3;
 /// A receipt is requested after this many bytes, so that small writes cost none.
 const RECEIPT_BYTES: u64 = 4 << 10;
 /// The most requests for a receipt that are remembered.
@@ -35,6 +39,8 @@ pub(super) struct Window {
     /// The round trip without a queue.
     round_trip: Option<Duration>,
     round: Round,
+    /// A bit for each of the last ticks, set if QUIC lost packets in it.
+    lossy_ticks: u32,
     /// The bytes per second of the link when it was last full, and that time.
     full: Option<(u64, Time)>,
 }
@@ -76,6 +82,7 @@ impl Default for Window {
             requests: VecDeque::new(),
             round_trip: None,
             round: Round::until(Time(0)),
+            lossy_ticks: 0,
             full: None,
         }
     }
@@ -141,7 +148,7 @@ impl Window {
         self.round.latency_min = self.round.latency_min.min(latency);
         self.round.rate_max = self.round.rate_max.max(rate);
 
-        let wanted = bytes_in(rate, round_trip + queue(round_trip));
+        let wanted = bytes_in(rate, round_trip + self.queue(round_trip));
         if wanted >= self.bytes / 2 {
             self.used_at = now;
         }
@@ -153,6 +160,7 @@ impl Window {
     }
 
     pub(super) fn on_tick(&mut self, now: Time) {
+        self.lossy_ticks <<= 1;
         self.full.take_if(|(_, at)| now.since(*at) > RATE_KEPT);
 
         if now.since(self.used_at) >= HALF_LIFE && !self.awaits_receipt() {
@@ -161,11 +169,24 @@ impl Window {
         }
     }
 
+    /// QUIC has lost packets since the last tick.
+    pub(super) fn on_loss(&mut self) {
+        self.lossy_ticks |= 1;
+    }
+
+    /// How long bytes may take beyond the round trip. On a lossy link they also wait at the receiver, behind packets that are repeated.
+    fn queue(&self, round_trip: Duration) -> Duration {
+        if self.lossy_ticks.count_ones() < LOSSY_TICKS_MIN {
+            return QUEUE_MIN.max(round_trip);
+        }
+        QUEUE_MIN + round_trip * REPAIR_ROUND_TRIPS
+    }
+
     fn end_round(&mut self, now: Time, round_trip: Duration) {
-        let next = Round::until(now.after(round_trip + queue(round_trip)));
+        let next = Round::until(now.after(round_trip + self.queue(round_trip)));
         let round = std::mem::replace(&mut self.round, next);
         let waited = round.latency_min.saturating_sub(round_trip);
-        if waited < queue(round_trip) / 2 {
+        if waited < self.queue(round_trip) / 2 {
             return;
         }
 
@@ -179,14 +200,10 @@ impl Window {
         }
 
         // One pause of a process must not close the window of a good link.
-        let wanted = bytes_in(round.rate_max, round_trip + queue(round_trip));
+        let wanted = bytes_in(round.rate_max, round_trip + self.queue(round_trip));
         let lowest = (self.bytes / 2).clamp(BYTES_MIN, INITIAL_BYTES);
         self.bytes = wanted.clamp(lowest, BYTES_MAX);
     }
-}
-
-fn queue(round_trip: Duration) -> Duration {
-    QUEUE_MIN.max(round_trip * 3 / 2)
 }
 
 pub(super) fn per_second(bytes: u64, time: Duration) -> u64 {
@@ -227,6 +244,23 @@ mod tests {
             };
             *now = at;
             window.on_receipt(Time(at), number);
+        }
+    }
+
+    #[test]
+    fn lasting_loss_widens_the_window_and_a_single_loss_does_not() {
+        for (lossy_ticks, bytes) in [(1, 800_000), (20, 1_700_000)] {
+            let mut window = Window::default();
+            let probe = window.request_receipt(Time(0));
+            window.on_receipt(Time(150_000), probe);
+            for _ in 0..lossy_ticks {
+                window.on_loss();
+                window.on_tick(Time(150_000));
+            }
+
+            let number = window.on_sent(Time(1_000_000), 999_999).unwrap();
+            window.on_receipt(Time(1_500_000), number);
+            assert_eq!(window.bytes(), bytes);
         }
     }
 
