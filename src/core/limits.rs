@@ -21,7 +21,7 @@ pub struct Limits {
     /// The most bytes of one page, sent to another region or returned to a client.
     pub batch_bytes_max: usize,
     /// The most bytes of a partition's change log that are kept for regions that are behind. Regions that miss deleted changes
-    /// catch up by anti-entropy.
+    /// catch up by a scan.
     pub log_bytes_max: u64,
     /// How long changes are kept for readers of the change feed. `None` for [`Limits::CHANGES_KEPT`].
     pub changes_kept: Option<Duration>,

@@ -94,7 +94,7 @@ impl Replicator {
             | RegionMessage::Truncated(_)
             | RegionMessage::DigestRequest(_)
             | RegionMessage::DigestResponse(_) => {
-                self.on_legacy_message(moment.time, from, message, state, effects)
+                self.on_legacy_message(moment.time, from, message, state, effects);
             }
             // These are about evictions, and change no data.
             RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {}

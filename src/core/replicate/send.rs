@@ -191,14 +191,11 @@ impl Peer {
             }
         }
 
-        match subscription.scan.as_ref().filter(|scan| scan.is_source) {
-            Some(scan) => {
-                _ = self
-                    .stream
-                    .scan
-                    .acknowledge(now, handled, &scan.merged, &scan.accepted)
-            }
-            None => self.stream.scan = InFlight::default(),
+        let in_flight = &mut self.stream.scan;
+        if let Some(scan) = subscription.scan.as_ref().filter(|scan| scan.is_source) {
+            in_flight.acknowledge(now, handled, &scan.merged, &scan.accepted);
+        } else {
+            *in_flight = InFlight::default();
         }
     }
 

@@ -43,7 +43,7 @@ impl Node {
             }
             LinkMessage::Probe(number) => links.owe_receipt(from, number),
             LinkMessage::Receipt(receipt) => {
-                links.sender(region, from).on_receipt(clocks.time, receipt)
+                links.sender(region, from).on_receipt(clocks.time, receipt);
             }
             LinkMessage::Usage(to, usage) => {
                 if let Some(cap) = links.regions.get_mut(&to).and_then(|it| it.cap.as_mut()) {

@@ -125,3 +125,23 @@ fn small_changes_do_not_wait_for_the_acknowledgement_of_earlier_ones() {
     }
     assert_eq!(cluster.held.len(), 100);
 }
+
+#[test]
+fn a_region_that_cannot_merge_pauses_its_sender() {
+    let mut cluster = Cluster::in_two_regions(&[A], &[D]);
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
+    cluster.announce();
+    cluster.advance(SECOND);
+
+    cluster.machine(D).is_hung = true;
+    for number in 0..40 {
+        cluster.put(A, &format!("large-{number}"), vec![0; 900_000]);
+        cluster.deliver_messages();
+    }
+    // The tenth batch that waits exceeds 8 MiB.
+    assert_eq!(cluster.machine(D).node.services.merges.counts(), (1, 10));
+
+    cluster.machine(D).is_hung = false;
+    cluster.advance(3 * SECOND);
+    assert!(cluster.value(D, "large-39").is_some());
+}
