@@ -21,10 +21,16 @@ pub(super) const INITIAL_WINDOW: u32 = 256 << 10;
 const PACKET_BYTES: f64 = 1452.0;
 /// The smallest window, in packets. With fewer, only timeouts would detect a loss.
 const WINDOW_MIN: f64 = 4.0;
+/// Packets beyond a full window that may leave soon, to carry acknowledgements.
+const RESERVE: f64 = 2.0;
+/// The least pause before a packet beyond the window. It must end before quinn's timer for a delayed acknowledgement, after 25 ms.
+const RESERVE_PAUSE: Duration = Duration::from_millis(10);
 /// The window grows to at most this multiple of what a round trip carries, because nothing shows that the path can take more.
 const HEADROOM: f64 = 4.0;
 /// How much of the size of a round is remembered one round later.
 const RECENT_DECAY: f64 = 0.9;
+/// The same for what the path has held. It must be remembered for as long as a queue takes to build up.
+const UNQUEUED_DECAY: f64 = 0.98;
 /// After a standing queue, the window is this share of what the path holds, so that the queue drains.
 const BACKOFF_AFTER_QUEUE: f64 = 0.85;
 /// The same after loss. quinn sends a window in 0.8 round trips, and even that pace must not fill a shallow buffer.
@@ -32,11 +38,13 @@ const BACKOFF_AFTER_LOSS: f64 = 0.7;
 /// After loss, growth slows down at this share of what was in flight, before the buffer overflows again.
 const PLATEAU_AFTER_LOSS: f64 = 0.9;
 /// If every packet of a round trip waits this long, the path is congested. Longer than usual jitter and delayed acknowledgements.
-const QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(80);
 /// A packet that is delayed by less has met no queue.
 const QUEUE_DELAY_MIN: Duration = Duration::from_millis(4);
 /// Delay that outlasts this many backoffs in a row comes from a longer route or from other traffic.
 const BACKOFFS_MAX: u32 = 3;
+/// How much of such a round-trip time is still tolerated one round later. Other traffic may take many seconds to refill its queue.
+const TOLERATED_DECAY: f64 = 0.998;
 /// The share of packets that may be lost in addition to the random loss.
 const LOSS_MARGIN: f64 = 0.015;
 /// Beyond this share, loss never counts as random.
@@ -58,16 +66,18 @@ impl ControllerFactory for RemoteCongestion {
     fn build(self: Arc<Self>, now: Instant, _mtu: u16) -> Box<dyn Controller> {
         Box::new(RemoteController {
             window: packets(INITIAL_WINDOW.into()),
-            surplus: 0.0,
+            sent_at: now,
             in_flight: 0.0,
             plateau: None,
             backoff: None,
             base_rtt: Duration::MAX,
-            queue_delay: Duration::ZERO,
+            tolerated_rtt: Duration::ZERO,
+            latest_rtt: Duration::ZERO,
             acknowledged_at: now,
             measured_from: now,
             round: Round::default(),
             recent_sent: 0.0,
+            recent_unqueued: 0.0,
             loss: LossModel::default(),
         })
     }
@@ -77,24 +87,28 @@ impl ControllerFactory for RemoteCongestion {
 #[derive(Clone, Debug)]
 struct RemoteController {
     window: f64,
-    /// What may still be in flight beyond the window. After a backoff it falls gradually, because quinn sends not even acknowledgements
-    /// while data waits for the window: two nodes that shrank theirs at once would wait for each other.
-    surplus: f64,
+    /// Until the next acknowledgement corrects it, this includes packets that quinn does not count.
     in_flight: f64,
+    sent_at: Instant,
     /// The window near which the path was last congested. `None` in slow start.
     plateau: Option<f64>,
     /// The backoff whose effect the current round measures.
     backoff: Option<Backoff>,
     /// The round-trip time without a queue.
     base_rtt: Duration,
-    /// By how much the last acknowledged packet exceeded `base_rtt`.
-    queue_delay: Duration,
+    /// The round-trip time with the delay that others cause. Unlike `base_rtt`, it outlasts a dip: traffic that reacts only to loss
+    /// refills its queue again and again, and would starve a connection that backed off each time.
+    tolerated_rtt: Duration,
+    latest_rtt: Duration,
     acknowledged_at: Instant,
     /// Packets that were sent earlier are ignored, because they precede the last backoff or outage.
     measured_from: Instant,
     round: Round,
     /// The most packets in a recent round. A single round may be short, because the sender paused or acknowledgements were lost.
     recent_sent: f64,
+    /// The most packets that the path has recently held outside of queues. The last round alone would understate it if the
+    /// acknowledgements wait behind the peer's data, and one direction of a link would starve the other.
+    recent_unqueued: f64,
     loss: LossModel,
 }
 
@@ -183,13 +197,14 @@ impl RemoteController {
     fn end_round(&mut self, now: Instant) {
         let round = std::mem::take(&mut self.round);
         self.recent_sent = round.sent().max(self.recent_sent * RECENT_DECAY);
+        let unqueued = self.window.min(round.sent()) * self.unqueued_share(&round);
+        self.recent_unqueued = unqueued.max(self.recent_unqueued * UNQUEUED_DECAY);
+
         if self.backoff.is_some() || self.loss.needs_samples(&round) {
             self.loss.learn(&round);
         }
 
-        if self.backoff.is_some_and(|it| it.count >= BACKOFFS_MAX) && self.has_queue(&round) {
-            self.base_rtt = round.rtt_min.unwrap_or(self.base_rtt);
-        }
+        self.learn_delay(&round);
 
         // A few small messages cause no congestion, and must not cost the next burst its window.
         if round.sent() >= WINDOW_MIN / 2.0 {
@@ -208,9 +223,37 @@ impl RemoteController {
         }
     }
 
+    /// Accepts the delay that backing off has not removed.
+    fn learn_delay(&mut self, round: &Round) {
+        self.tolerated_rtt = self.tolerated_rtt.mul_f64(TOLERATED_DECAY);
+
+        if let Some(backoff) = self.backoff
+            && backoff.count >= BACKOFFS_MAX
+            && self.has_queue(round)
+        {
+            self.base_rtt = round.rtt_min.unwrap_or(self.base_rtt);
+
+            // A queue that shrinks, or that follows slow start, is probably that of our own connections.
+            if backoff.plateau.is_some() && round.rtt_min >= backoff.cause.rtt_min {
+                self.tolerated_rtt = self.base_rtt;
+            }
+        }
+    }
+
+    /// The round-trip time if this connection adds no queue.
+    fn expected_rtt(&self) -> Duration {
+        self.base_rtt.max(self.tolerated_rtt)
+    }
+
+    /// The share of a round trip that its packets did not spend in a queue.
+    fn unqueued_share(&self, round: &Round) -> f64 {
+        let rtt = round.rtt_min.unwrap_or(self.base_rtt);
+        self.expected_rtt().div_duration_f64(rtt).clamp(0.5, 1.0)
+    }
+
     fn has_queue(&self, round: &Round) -> bool {
         let rtt = round.rtt_min.unwrap_or_default();
-        rtt.saturating_sub(self.base_rtt) > QUEUE_DELAY_MAX
+        rtt.saturating_sub(self.expected_rtt()) > QUEUE_DELAY_MAX
     }
 
     fn is_congested(&self, round: &Round, excess_loss: f64) -> bool {
@@ -236,13 +279,17 @@ impl RemoteController {
         backoff.count += 1;
 
         // The delivery rate times the base round-trip time, plus room for the packets that will be lost at random.
-        let rtt = round.rtt_min.unwrap_or(self.base_rtt);
-        let unqueued_share = self.base_rtt.div_duration_f64(rtt).max(0.5);
+        let unqueued_share = self.unqueued_share(round);
         let capacity = round.delivered * unqueued_share / (1.0 - self.loss.random_share());
 
         let plateau = self.window.min(self.recent_sent) * unqueued_share;
         let share = if self.has_queue(round) {
-            self.plateau = Some(plateau);
+            // Many small connections would each claim their best round, and keep the queue full. They soon regrow anyway.
+            self.plateau = Some(if round.delivered < LARGE_ROUND {
+                plateau
+            } else {
+                plateau.max(self.recent_unqueued).min(self.window)
+            });
             BACKOFF_AFTER_QUEUE
         } else {
             self.plateau = Some(plateau * PLATEAU_AFTER_LOSS);
@@ -250,15 +297,31 @@ impl RemoteController {
         };
 
         self.window = (self.window.min(capacity) * share).max(WINDOW_MIN);
-        self.surplus = (self.in_flight - self.window).max(0.0);
         self.measured_from = now;
         self.loss.excess = 0.0;
+    }
+
+    /// Whether one packet may leave although the window is full.
+    ///
+    /// While data waits for the window, quinn sends no acknowledgement or keep-alive either. Two nodes with full windows would wait for
+    /// each other until a timeout. So single packets keep leaving: first the reserve, then at no more than half the usual rate, which
+    /// still lets a queue drain.
+    fn may_exceed_window(&self) -> bool {
+        let pause = if self.in_flight < self.window + RESERVE {
+            RESERVE_PAUSE
+        } else {
+            let usual_pause = self.latest_rtt.div_f64(self.window);
+            (2 * usual_pause).max(RESERVE_PAUSE)
+        };
+
+        // quinn passes no time to `window`. This is its clock.
+        tokio::time::Instant::now().into_std() - self.sent_at >= pause
     }
 
     fn may_grow(&self) -> bool {
         let used = self.recent_sent.max(self.round.sent());
         self.backoff.is_none()
-            && self.queue_delay <= QUEUE_DELAY_MAX
+            && self.latest_rtt.saturating_sub(self.expected_rtt()) <= QUEUE_DELAY_MAX
             && self.round.lost <= LOST_MAX
             && self.window < HEADROOM * used
     }
@@ -277,6 +340,11 @@ impl RemoteController {
 }
 
 impl Controller for RemoteController {
+    fn on_sent(&mut self, now: Instant, bytes: u64, _last_packet_number: u64) {
+        self.in_flight += packets(bytes);
+        self.sent_at = now;
+    }
+
     fn on_ack(
         &mut self,
         now: Instant,
@@ -286,7 +354,7 @@ impl Controller for RemoteController {
         estimator: &RttEstimator,
     ) {
         // A congested path still delivers something. What a silent one has lost says nothing about its capacity.
-        if now - self.acknowledged_at > 2 * estimator.get() + QUEUE_DELAY_MAX {
+        if now - self.acknowledged_at > estimator.get() + QUEUE_DELAY_MAX {
             self.measured_from = now.checked_sub(estimator.get()).unwrap_or(now).max(sent);
             self.round = Round::default();
         }
@@ -294,10 +362,13 @@ impl Controller for RemoteController {
 
         let rtt = now - sent;
         self.base_rtt = self.base_rtt.min(rtt);
-        self.queue_delay = rtt - self.base_rtt;
+        self.latest_rtt = rtt;
 
-        if self.surplus > 0.0 {
-            self.surplus = (self.surplus - packets(bytes) / 2.0).max(0.0);
+        // The effect of a backoff shows only when the packets beyond the window have left the path.
+        if self.backoff.is_some()
+            && self.round.began_at.is_none()
+            && self.in_flight > self.window + 2.0 * RESERVE
+        {
             self.measured_from = now;
         }
 
@@ -333,14 +404,14 @@ impl Controller for RemoteController {
         _is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
-        self.surplus = (self.surplus - packets(lost_bytes)).max(0.0);
+        self.in_flight = (self.in_flight - packets(lost_bytes)).max(0.0);
         if sent < self.measured_from {
             return;
         }
 
         self.round.is_marked |= lost_bytes == 0;
         self.round.lost += packets(lost_bytes);
-        if self.queue_delay < QUEUE_DELAY_MIN {
+        if self.latest_rtt.saturating_sub(self.base_rtt) < QUEUE_DELAY_MIN {
             self.round.lost_without_queue += packets(lost_bytes);
         }
     }
@@ -354,7 +425,15 @@ impl Controller for RemoteController {
         reason = "the window is positive, and fractions of a byte do not matter"
     )]
     fn window(&self) -> u64 {
-        ((self.window + self.surplus) * PACKET_BYTES) as u64
+        let next = self.in_flight + 1.0;
+        let window = if next >= self.window && self.may_exceed_window() {
+            next
+        } else {
+            self.window
+        };
+
+        // quinn stays below the window.
+        (window * PACKET_BYTES).ceil() as u64 + 1
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

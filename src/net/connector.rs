@@ -24,6 +24,8 @@ use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
 
 /// The node with the larger id dials after this time without a connection. On most links, the other node has connected by then.
 const DIAL_AFTER: Duration = Duration::from_millis(500);
+/// Once the peer has answered a handshake, a silent connection has this long to answer, too. It covers delayed and lost packets.
+const REPLACE_AFTER: Duration = Duration::from_millis(150);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A shorter-lived connection does not end an outage.
@@ -73,6 +75,7 @@ impl Connector {
             let connection = established.connection.clone();
             let newer = async {
                 tokio::select! {
+                    biased;
                     Some(newer) = self.replacement(&current, &mut connections) => newer,
                     never = self.dial_when_silent(connection) => match never {},
                 }
@@ -121,10 +124,13 @@ impl Connector {
         loop {
             let silence = Silence::wait_for(&current, keep_alive).await;
 
-            // Without a prompt answer, the link is cut. The current connection may survive that, and then loses no message.
             let began_at = Instant::now();
-            let dialed = tokio::time::timeout(silence.answer_timeout(), self.dialer.connect());
-            if let Ok(Ok(connection)) = dialed.await
+            let dialed = tokio::select! {
+                biased;
+                () = silence.ping_until_ended() => None,
+                dialed = self.dial_back(silence.answer_timeout()) => dialed,
+            };
+            if let Some(connection) = dialed
                 && silence.lasts()
                 && let Err(error) = self.open_in_task(connection, began_at).await
             {
@@ -133,6 +139,14 @@ impl Connector {
 
             silence.ended().await;
         }
+    }
+
+    /// Without an answer within `timeout`, the link is cut. The current connection may survive that, and then loses no message.
+    async fn dial_back(&self, timeout: Duration) -> Option<Connection> {
+        let dialed = tokio::time::timeout(timeout, self.dialer.connect()).await;
+        let connection = dialed.ok()?.ok()?;
+        tokio::time::sleep(REPLACE_AFTER).await;
+        Some(connection)
     }
 
     /// Dials until an established connection is in the channel.

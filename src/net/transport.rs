@@ -70,6 +70,11 @@ impl Distance {
         }
     }
 
+    /// The flow control window of a connection, in bytes. It covers all lanes, so that a full lane does not block the others.
+    pub(super) fn connection_window(self) -> u32 {
+        self.stream_window() * LANES
+    }
+
     fn stream_window(self) -> u32 {
         match self {
             Self::SameMachine | Self::SameRegion => REGION_STREAM_WINDOW,
@@ -80,9 +85,7 @@ impl Distance {
 
 /// The settings for a connection.
 pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> TransportConfig {
-    // It covers all lanes, so that a full lane does not block the others.
-    let connection_window = distance.stream_window() * LANES;
-
+    let connection_window = distance.connection_window();
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -154,6 +157,10 @@ pub(super) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
     if let Err(error) = config.max_udp_payload_size(REGION_DATAGRAM_MAX) {
         tracing::warn!(%error, "cannot use long datagrams");
     }
+
+    // quinn skips packet numbers at random, which would make simulated tests differ from run to run.
+    #[cfg(test)]
+    config.rng_seed(Some([1; 32]));
     config
 }
 

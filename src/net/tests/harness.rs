@@ -23,6 +23,8 @@ use crate::net::{
 };
 use crate::placement::LinkShape;
 
+use super::repeatable;
+
 /// Ends a test that hangs.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 /// For timeouts that must not expire during a test, however busy the machine is.
@@ -124,12 +126,15 @@ impl Cluster {
 
     /// A new certificate of a node, with a new key.
     pub(crate) fn pem(&self, member: &Member) -> Pem {
-        let name = PeerName {
+        make_node(today(), &self.ca, &self.peer_name(member), 1).unwrap()
+    }
+
+    fn peer_name(&self, member: &Member) -> PeerName {
+        PeerName {
             cluster: self.name.clone(),
             region: member.region.clone(),
             node: member.name.clone(),
-        };
-        make_node(today(), &self.ca, &name, 1).unwrap()
+        }
     }
 
     pub(crate) fn peers(&self, own: &Member) -> BTreeMap<NodeId, PeerInfo> {
@@ -176,9 +181,20 @@ impl Cluster {
 
     /// Starts the first two nodes on [`Self::simulated_sockets`], and waits until they are connected.
     pub(crate) async fn simulated_pair(&self, wan: &Wan) -> [TestNode; 2] {
-        let [first, second] = self.simulated_sockets(wan);
-        let first = self.start_on(&self.members[0], first);
-        connected([first, self.start_on(&self.members[1], second)]).await
+        self.pair_on(&self.simulated_sockets(wan)).await
+    }
+
+    /// The same on given sockets. With tokio's clock paused, every run takes the same course.
+    pub(crate) async fn pair_on(&self, sockets: &[Arc<SimulatedSocket>; 2]) -> [TestNode; 2] {
+        // The pauses between attempts to connect use the generator of this thread.
+        fastrand::seed(1);
+
+        let start = |index: usize| {
+            let member = &self.members[index];
+            let identity = repeatable::identity(&self.peer_name(member));
+            self.start_as(member, sockets[index].clone(), identity)
+        };
+        connected([0, 1].map(start)).await
     }
 
     /// Starts a node whose connections to other regions pass emulated links.

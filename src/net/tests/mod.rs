@@ -9,5 +9,6 @@ mod killed_node;
 mod load;
 mod path_changes;
 mod refusals;
+mod repeatable;
 mod throughput;
 mod traffic;

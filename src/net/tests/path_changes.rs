@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::net::{Lane, NetEvent};
 
-use super::harness::{TestNode, connected, small, soon, two_regions};
+use super::harness::{TestNode, small, soon, two_regions};
 use super::load::{Load, RTT, link};
 
 /// Sends small messages until one arrives.
@@ -24,8 +24,7 @@ async fn rebind(rebound: usize, sender: usize) -> u64 {
     let (mut cluster, wan) = two_regions(link(10, 0.0));
     cluster.idle_timeout = Duration::from_secs(3);
     let sockets = cluster.simulated_sockets(&wan);
-    let start = |index: usize| cluster.start_on(&cluster.members[index], sockets[index].clone());
-    let mut nodes = connected([0, 1].map(start)).await;
+    let mut nodes = cluster.pair_on(&sockets).await;
     nodes.rotate_left(sender);
     let [sender, mut receiver] = nodes;
 
@@ -84,6 +83,23 @@ async fn a_connection_survives_a_short_cut_at_full_speed() {
 
         load.run(2).await;
         assert!(load.run(2).await.mbit > 16.0, "after {millis} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_that_ends_while_a_node_dials_back_costs_no_connection() {
+    for window_bytes in [0, 128 << 10] {
+        for millis in (500..1500).step_by(50) {
+            println!("a cut of {millis} ms, with {window_bytes} bytes under way");
+            let mut load = Load::start(link(2, 0.0), 1).await;
+            load.window_bytes = window_bytes;
+            load.is_two_way = true;
+            load.run(3).await;
+
+            load.cut_for(Duration::from_millis(millis)).await;
+            load.run(3).await;
+            assert_eq!(load.pairs[0][0].network.stats()[0].connects, 1);
+        }
     }
 }
 

@@ -91,6 +91,53 @@ async fn both_directions_are_used_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_link_that_is_full_in_both_directions_stalls_no_connection() {
+    for (mbit, loss) in [(5, 0.0), (5, 0.03), (1, 0.0)] {
+        let mut load = Load::start(link(mbit, 0.0), 9).await;
+        load.reshape(link(mbit, loss));
+        load.window_bytes = 128 << 10;
+        load.is_two_way = true;
+        load.run(5).await;
+
+        let measured = load.run(20).await;
+        assert!(measured.mbit > 0.75 * mbit as f64);
+        assert!(measured.slowest_mbit > 0.03 * mbit as f64);
+    }
+}
+
+/// Such delay comes from the queue of other traffic, or from a receiver that lacks CPU time.
+#[tokio::test(start_paused = true)]
+async fn delay_that_comes_and_goes_leaves_most_of_a_link() {
+    let mut shape = link(5, 0.0);
+    let mut load = Load::start(shape, 1).await;
+    let mut rates = Vec::new();
+    for _ in 0..8 {
+        shape.rtt = RTT;
+        load.reshape(shape);
+        load.run(1).await;
+
+        shape.rtt = 2 * RTT;
+        load.reshape(shape);
+        rates.push(load.run(4).await.mbit);
+    }
+
+    let settled_mbit = rates[4..].iter().sum::<f64>() / 4.0;
+    assert!(settled_mbit > 3.0, "{rates:.1?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_simulated_run_can_be_repeated_exactly() {
+    let mut outcomes = Vec::new();
+    for _ in 0..2 {
+        let mut load = lossy(link(5, 0.05)).await;
+        load.is_two_way = true;
+        load.run(5).await;
+        outcomes.push(load.wan.links());
+    }
+    assert_eq!(outcomes[0], outcomes[1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_long_and_fast_link_is_full_after_a_second() {
     let mut shape = link(100, 0.0);
     shape.rtt = Duration::from_millis(200);
