@@ -69,6 +69,11 @@ impl Backlog {
             return CatchUp::Unknown;
         }
 
+        // The link has stopped, so its earlier pace says nothing.
+        if matches!(self.sent, [0, ..]) && newest >= previous {
+            return CatchUp::Never;
+        }
+
         // The mean decline counts from the peak: the growth during a cut or a burst says nothing about the pace after it.
         let peak = self.history.into_iter().fold(newest, u64::max);
         let steps = self
@@ -213,6 +218,11 @@ mod tests {
         for (name, sizes, expected) in cases {
             assert_eq!(recorded(sizes, 100).catch_up(), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn a_cut_link_has_no_time_left() {
+        assert_eq!(recorded(&[900, 500, 500], 0).catch_up(), CatchUp::Never);
     }
 
     #[test]

@@ -114,7 +114,7 @@ pub enum TopologyChangeError {
     Moving,
     /// The home region does not answer.
     #[error(
-        "region `{home}` decides about changes and does not answer: try again, or use --force if it is lost for good"
+        "region `{home}` decides about changes and does not answer: try again, or use --force with `sterna topology apply` if it is lost for good"
     )]
     Unreachable {
         /// The home region.

@@ -41,6 +41,8 @@ pub(crate) struct StatusArgs {
 /// The lag is how many milliseconds a region is behind another. The backlog is the number of changes that the other
 /// region has not acknowledged. Repaired records had the same changes in both regions and still differed.
 ///
+/// For each keyspace, and for the time left to catch up, see `sterna status`.
+///
 /// Asks all nodes. The exit code is 1 if one of them cannot be reached.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

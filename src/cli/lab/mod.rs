@@ -284,6 +284,13 @@ fn summary(results: &Results, out: &mut dyn Write) -> Result<()> {
 fn catch_up_summary(catch_up: &CatchUp, out: &mut dyn Write) -> Result<()> {
     let level = match catch_up.level_after_s {
         Some(seconds) => format!("{seconds} s from second {}", catch_up.since_s),
+        None if catch_up
+            .points
+            .iter()
+            .all(|it| it.second < catch_up.since_s) =>
+        {
+            format!("the run ended before second {}", catch_up.since_s)
+        }
         None => "NOT level".to_owned(),
     };
     let row = vec![

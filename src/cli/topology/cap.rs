@@ -47,6 +47,7 @@ enum Action {
     /// Let replication use the whole link again
     Remove(Direction),
     /// List the caps
+    #[command(alias = "show")]
     List,
 }
 
@@ -109,6 +110,14 @@ impl CapArgs {
             let rows = caps
                 .iter()
                 .map(|cap| vec![cap.from.to_owned(), cap.to.to_owned(), cap.mbit.to_string()]);
+
+            // A cap in the opposite direction must not look like the one that was removed.
+            if let Action::Remove(Direction { from, to }) = &self.action {
+                writeln!(
+                    out,
+                    "there is no cap from {from} to {to} now. These caps stay:"
+                )?;
+            }
             write(out, &["from", "to", ">mbit/s"], rows)?;
         }
         Ok(())
@@ -126,6 +135,6 @@ impl Direction {
 fn parse_cap(text: &str) -> Result<Cap, String> {
     let mbit = text
         .parse()
-        .map_err(|_error| "write megabits per second without a unit, such as 50 or 0.5")?;
+        .map_err(|_error| "write megabits per second without a unit, such as 50 or 0.5. `sterna cap remove` lifts a cap")?;
     Cap::from_mbit(mbit)
 }

@@ -22,8 +22,8 @@ pub(super) fn of_outrun_link(from: &str, to: &str, flow: &Flow) -> Finding {
         None => format!("check the bandwidth of the link and the disks in {to}"),
     };
     let advice = format!(
-        "The backlog keeps growing{cause}. Write less, or {remedy}. `sterna keyspace set NAME --priority high` gives a keyspace a \
-         larger share of the link."
+        "The backlog keeps growing{cause}. Write less, or {remedy}. `sterna keyspace set NAME --priority low` lets the other \
+         keyspaces go first."
     );
     Finding::new(Warning, "link_outrun", summary, advice)
 }

@@ -155,7 +155,12 @@ impl Revision {
         let before = Topology::parse("topology", &self.text)?;
         for name in [&change.from, &change.to] {
             if !before.has_region_named(name) {
-                let message = format!("no region `{}`: see `sterna status`", name.escape_debug());
+                let known: Vec<&str> = before.regions.iter().map(|it| it.name.as_str()).collect();
+                let message = format!(
+                    "no region `{}`: use one of {}",
+                    name.escape_debug(),
+                    known.join(", ")
+                );
                 return Err(ChangeError::Impossible(message));
             }
         }
