@@ -15,6 +15,9 @@ use super::recorder::per_second;
 use super::report::{FlowReport, RegionReport};
 use super::survey::Survey;
 
+/// Changes with a greater lag are not merely in flight.
+const LATE_MS: u64 = 5_000;
+
 /// The replication from one region to another. `sterna status` reads it, also from earlier releases, which lack most fields.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Flow {
@@ -125,7 +128,16 @@ impl Flow {
 impl Progress {
     fn new(backlog: Option<Backlog>, received: Option<&[&FlowReport]>) -> Self {
         let scans = received.map(|reports| reports.iter().map(|it| it.scans).sum());
+        let lag_ms = received
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it.lag_ms)
+            .max();
+        let is_late = lag_ms > Some(LATE_MS) && backlog.is_some_and(|it| it.changes > 0);
+
         let (trend, catch_up_ms) = match backlog.map_or(CatchUp::Unknown, |it| it.catch_up()) {
+            // Old changes are missing, although this link has nothing left to send: a scan from a third region brings them.
+            CatchUp::After(time) if is_late && time.as_secs() == 0 => (None, None),
             CatchUp::After(time) if !time.is_zero() => (Some(Trend::Shrinking), Some(millis(time))),
             // The sender may not know of the scan yet.
             CatchUp::After(_) if scans > Some(0) => (None, None),
@@ -134,11 +146,7 @@ impl Progress {
             CatchUp::Unknown => (None, None),
         };
         Self {
-            lag_ms: received
-                .into_iter()
-                .flatten()
-                .filter_map(|it| it.lag_ms)
-                .max(),
+            lag_ms,
             backlog: backlog.map(|it| it.changes),
             backlog_bytes: backlog.map(|it| it.bytes),
             record_bytes_per_second: backlog.map(|it| it.sent_per_second()),

@@ -113,8 +113,13 @@ impl Node {
             let state = &replica.applied().state;
             for &region in replicator.regions() {
                 let seen = view.regions.entry(region).or_default();
-                let last_change = last_changes.get(&region).copied().unwrap_or_default();
-                let lag = replicator.lag(now, region, last_change);
+
+                // If the region answers, other partitions may be current, and say nothing about this one.
+                let last_change = match replicator.status(region) {
+                    Some(_) => state.complete_until.get(&region).map(|at| Wall(at.micros)),
+                    None => last_changes.get(&region).copied(),
+                };
+                let lag = replicator.lag(now, region, last_change.unwrap_or_default());
                 seen.lag = seen.lag.max(lag);
 
                 let flow = seen

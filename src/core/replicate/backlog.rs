@@ -22,6 +22,8 @@ pub(super) struct Backlog {
     scanned: Amount,
     /// The shares of the partition that the scan has yet to read.
     unscanned: u32,
+    /// Whether the last batch lay within one key, where shares say nothing.
+    is_in_large_key: bool,
 }
 
 /// A number of units, and their size.
@@ -74,14 +76,15 @@ impl Backlog {
         self.scanned.units += u64::from(to.saturating_sub(from));
         self.scanned.bytes += size_of_records(&batch.records) as u64;
         self.unscanned = u32::MAX - to;
+        self.is_in_large_key = from == to;
     }
 }
 
 impl Peer {
-    /// How many changes of an origin the region needs from its log.
+    /// How many changes of an origin the region lacks.
     fn lacks(&self, origin: Origin, state: &State) -> u64 {
         let has = match self.status {
-            Some(_) => self.provided(origin),
+            Some(_) => self.applied(origin),
             // Usually all regions have the changes that were truncated.
             None => state.logs.get(&origin).map_or(0, |log| log.start),
         };
@@ -97,12 +100,26 @@ impl Replicator {
         };
 
         let backlog = &peer.backlog;
-        let mut bytes = backlog.size_of(peer.lacks(origin, state));
-        if peer.scan().is_some_and(|scan| scan.is_source) {
-            let rest = backlog.scanned.size_of(backlog.unscanned.into());
-            bytes = bytes.saturating_add(rest.unwrap_or(0));
+        let lacking = peer.lacks(origin, state);
+        let by_scan = lacking.min(peer.provided(origin) - peer.applied(origin));
+        let from_log = backlog.size_of(lacking - by_scan);
+        if !peer.scan().is_some_and(|scan| scan.is_source) {
+            return from_log;
         }
-        bytes
+
+        // Keys are stored in the order of their hashes, so the batches so far are a sample of the rest.
+        let mut rest = backlog
+            .scanned
+            .size_of(backlog.unscanned.into())
+            .unwrap_or(0);
+        if backlog.is_in_large_key {
+            rest = rest.max(
+                backlog
+                    .size_of(by_scan)
+                    .saturating_sub(backlog.scanned.bytes),
+            );
+        }
+        from_log.saturating_add(rest)
     }
 
     pub(super) fn update_backlogs(&mut self, local: &LocalState<'_>) {

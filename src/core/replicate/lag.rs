@@ -119,7 +119,7 @@ impl Replicator {
     /// The replication lag behind another region: the delay of its last status, or the age of the oldest change that may be
     /// missing. `None` while this leader is too new to know.
     ///
-    /// If this leader has never heard of the region, the lag counts from `last_change`, the last change of it that is here.
+    /// If this leader has not yet seen any progress, the lag counts from `last_change`, the last change of it that is here.
     pub fn lag(
         &self,
         moment: ReplicationContext,
@@ -131,7 +131,7 @@ impl Replicator {
         if complete_until.0 == 0 {
             let since_start = moment.time.since(self.began_at);
             let since_change = moment.wall.0.saturating_sub(last_change.0);
-            let is_known = last_change.0 > 0 && peer.status.is_none();
+            let is_known = last_change.0 > 0;
             let lag = if is_known {
                 since_start.max(Duration::from_micros(since_change))
             } else {

@@ -482,3 +482,29 @@ fn a_late_status_of_the_old_protocol_repeats_nothing() {
     cluster.run(1);
     assert!(cluster.all_sent_bytes() < 150_000);
 }
+
+#[test]
+fn the_backlog_and_the_lag_stay_true_in_a_scan_of_one_large_key() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.settings.page_bytes_max = 10_000;
+    cluster.settings.pages_in_flight_max = 1;
+    cluster.elect(US);
+    let cut_at = Wall(cluster.now);
+    cluster.while_away(EU, |cluster| {
+        let members = (0..2_000).map(|number| format!("{number:01000}").into());
+        cluster.write(US, "set", add_members(members.collect()));
+        cluster.truncate_logs();
+        cluster.run(60);
+        cluster.elect(EU);
+    });
+    cluster.hop_until(|it| it.all_sent_bytes() > 500_000);
+
+    let left = cluster.regions[&US]
+        .replicator
+        .backlog_bytes(EU, cluster.state(US));
+    assert!((1_200_000..2_000_000).contains(&left), "{left}");
+    let lag = cluster.regions[&EU]
+        .replicator
+        .lag(cluster.present(EU), US, cut_at);
+    assert!(lag > Some(Duration::from_mins(1)), "{lag:?}");
+}

@@ -30,6 +30,8 @@ pub(super) struct Cap {
     share: u64,
     /// The bytes that may be sent. A segment that is larger leaves a debt.
     tokens: i64,
+    /// What compression has saved since the last tick.
+    refunded: u64,
     ticked_at: Time,
     /// The bytes and the greatest weight since the last tick.
     sent: u64,
@@ -42,6 +44,7 @@ impl Cap {
         Self {
             share: 0,
             tokens: 0,
+            refunded: 0,
             ticked_at: now,
             sent: 0,
             weight: 0,
@@ -66,7 +69,7 @@ impl Cap {
 
     /// Compression has saved some of the bytes that were sent.
     pub(super) fn refund(&mut self, bytes: u64) {
-        self.tokens = self.tokens.saturating_add_unsigned(bytes);
+        self.refunded += bytes;
         self.sent = self.sent.saturating_sub(bytes);
     }
 
@@ -88,6 +91,10 @@ impl Cap {
         let burst = i64::try_from(self.burst_bytes()).unwrap_or(i64::MAX);
         let earned = bytes_in(self.share, elapsed).max(1);
         self.tokens = self.tokens.saturating_add_unsigned(earned).min(burst);
+
+        // Refunds may overfill the bucket. Otherwise data that compresses well could not reach the cap.
+        let refunded = std::mem::take(&mut self.refunded);
+        self.tokens = self.tokens.saturating_add_unsigned(refunded);
 
         // A node in debt still wants its share.
         if self.has_room() {
@@ -111,5 +118,30 @@ impl Cap {
         }
 
         (left / wanting_weights).max(cap / all_weights) * own
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cap_counts_bytes_after_compression() {
+        for compressed in [10_000, 1_000] {
+            let mut cap = Cap::new(Time(0));
+            let mut on_link = 0;
+            for tick in 1..=600 {
+                cap.on_tick(Time(tick * 100_000), 1_000_000);
+
+                let mut segments = 0;
+                while cap.has_room() {
+                    cap.on_sent(10_000, 4);
+                    segments += 1;
+                }
+                cap.refund(segments * (10_000 - compressed));
+                on_link += segments * compressed;
+            }
+            assert!((58_000_000..=60_010_000).contains(&on_link), "{on_link}");
+        }
     }
 }
