@@ -189,6 +189,14 @@ impl Requests {
                 Message::Goodbye { last }
             }
         };
+
+        // The first request of a neighbour may still be on its way.
+        if Feature::Fences.is_in(config.layout.cluster_version) {
+            for node in config.layout.neighbours() {
+                self.last_received.entry(node).or_default();
+            }
+        }
+
         let last_received = std::mem::take(&mut self.last_received).into_iter();
         last_received
             .map(|(node, last)| Output::Send(node, goodbye(last)))

@@ -62,6 +62,28 @@ fn a_node_that_stops_right_after_the_version_has_risen_leaves_no_write_in_doubt(
     assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
 }
 
+#[test]
+fn a_node_that_stops_before_the_first_request_of_another_leaves_no_write_in_doubt() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
+    cluster.announce();
+    cluster.advance(SECOND);
+
+    cluster.is_held = |message| matches!(message, Message::Forward(_));
+    let first = cluster.put(B, "k", "v");
+    cluster.deliver_messages();
+    cluster.is_held = |_| false;
+
+    cluster.machine(A).node.say_goodbye();
+    cluster.input(A, Input::Stopping);
+    cluster.deliver_messages();
+    cluster.stop(A);
+    cluster.advance(SECOND);
+
+    let outcome = cluster.outcomes.get(&first);
+    assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+}
+
 /// The longest time in milliseconds until a client of B succeeds that repeats its write, whenever the fault happens between two
 /// heartbeats.
 fn longest_wait(inject: fn(&mut Cluster)) -> u64 {
