@@ -1,7 +1,7 @@
 //! Has this region filled by a [scan](crate::state::ScanBatch) while it is behind a change log: chooses the source, proposes the batches,
 //! and adopts their changes at the end.
 
-use crate::state::{Command, ScanBatch, ScanCursor, State};
+use crate::state::{Command, ScanBatch, ScanCursor, ScanProgress, State};
 use crate::{Coverage, Dot, Duration, Origin, RegionId, Time};
 
 use super::truncate::may_adopt;
@@ -41,11 +41,11 @@ impl Replicator {
             }
         }
 
-        let Some(scan) = state
-            .scan
-            .as_ref()
-            .filter(|it| it.cursor == ScanCursor::End)
-        else {
+        // A scan is over, too, if logs have brought its changes meanwhile.
+        let is_over = |scan: &&ScanProgress| {
+            scan.cursor == ScanCursor::End || state.coverage.applied.includes(&scan.target.applied)
+        };
+        let Some(scan) = state.scan.as_ref().filter(is_over) else {
             self.scan.adopting = None;
             return;
         };

@@ -260,7 +260,8 @@ impl StateMachine {
             return;
         }
 
-        let unconfirmed = self.is_outdated(target).then(|| ScanProgress {
+        let is_useful = !self.state.coverage.applied.includes(&target.applied);
+        let unconfirmed = (is_useful && self.is_outdated(target)).then(|| ScanProgress {
             target: target.clone(),
             cursor: ScanCursor::At(Bytes::from_static(&[u8::MAX; HASH_END])),
         });

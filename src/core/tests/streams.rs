@@ -406,8 +406,8 @@ fn the_lag_falls_while_the_backlog_of_a_cut_drains() {
 }
 
 impl Cluster {
-    /// All that US has, as one batch of a scan.
-    fn whole_scan(&self) -> Command {
+    /// The first MiB that US has, as a batch of a scan.
+    fn first_scan_batch(&self) -> Command {
         let query = crate::state::ScanQuery {
             from: Bytes::new(),
             has: crate::VersionVector::default(),
@@ -436,7 +436,7 @@ fn a_deleted_key_does_not_come_back_behind_the_cursor() {
 
     // A region with old disks relays the write after the scan has passed its key.
     cluster.open(EU, &[US, EU], empty_disk);
-    cluster.apply(EU, &cluster.whole_scan());
+    cluster.apply(EU, &cluster.first_scan_batch());
     cluster.apply(EU, &Command::Merge { page, rules: LWW });
     assert!(cluster.values(EU, "k").is_empty());
 }
@@ -448,8 +448,8 @@ fn neither_a_repeated_batch_nor_a_new_incarnation_restarts_a_scan() {
         cluster.write(US, "k", sized(100_000));
         cluster.truncate_logs();
     });
-    cluster.apply(EU, &cluster.whole_scan());
-    assert_eq!(cluster.apply(EU, &cluster.whole_scan()), Reply::Done);
+    cluster.apply(EU, &cluster.first_scan_batch());
+    assert_eq!(cluster.apply(EU, &cluster.first_scan_batch()), Reply::Done);
 
     cluster.apply(EU, &Command::Incarnations([(SA, 2)].into()));
     cluster.run(5);
@@ -507,4 +507,16 @@ fn the_backlog_and_the_lag_stay_true_in_a_scan_of_one_large_key() {
         .replicator
         .lag(cluster.present(EU), US, cut_at);
     assert!(lag > Some(Duration::from_mins(1)), "{lag:?}");
+}
+
+#[test]
+fn a_scan_that_a_log_has_overtaken_is_forgotten() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.fill(US, 0..20, 100_000);
+    cluster.apply(EU, &cluster.first_scan_batch());
+    assert!((ScanCursor::START..ScanCursor::End).contains(&cluster.state(EU).scan_cursor()));
+    assert!(cluster.state(EU).scan.is_some());
+
+    cluster.run(2);
+    assert_eq!(cluster.state(EU).scan, None);
 }
