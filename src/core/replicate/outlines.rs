@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::state::ReplicationBatch;
-use crate::{Record, RecordKey, codec};
+use crate::state::{ReplicationBatch, ScanBatch};
+use crate::{Dot, Origin, Record, RecordKey, codec};
 
 /// The most records that a stream remembers. They take about 30 bytes each.
 const REMEMBERED_MAX: usize = 16_384;
@@ -18,7 +18,7 @@ const REMEMBERED_MAX: usize = 16_384;
 pub(super) struct SentEarly(BTreeSet<(u64, u64)>);
 
 impl SentEarly {
-    /// Takes the records that were sent before out of a batch, and returns their outlines. Small ones are not worth it.
+    /// Takes the records that were sent before out of a batch, and returns their outlines.
     pub(super) fn abridge(
         &mut self,
         page: &mut ReplicationBatch,
@@ -32,31 +32,20 @@ impl SentEarly {
 
         let mut outlines = Vec::new();
         page.records.retain(|(key, record)| {
-            let large = record
-                .as_ref()
-                .filter(|it| it.size() >= bytes_min && !key.element.is_about_life());
-            let Some(outline) = large.and_then(Record::outline) else {
+            let Some(outline) = outline_of(key, record.as_ref(), bytes_min) else {
                 return true;
             };
 
             // If another region has overwritten the record, any change of the backlog may name it again.
-            let mut last_change = None;
-            outline.for_each_version(|_, dot| {
-                if dot.origin == page.origin {
-                    last_change = last_change.max(Some(dot.number));
-                }
-            });
-            let last_change = last_change.unwrap_or(u64::MAX);
-
-            let encoded = codec::encode(0, &(key, &outline)).unwrap_or_default();
-            let entry = (last_change, xxh3_64(&encoded));
+            let last_change = last_change(&outline, page.origin).unwrap_or(u64::MAX);
+            let entry = (last_change, hash(key, &outline));
             if self.0.contains(&entry) {
                 outlines.push((key.clone(), outline));
                 return false;
             }
 
-            if last_change > page.upto && self.0.len() < REMEMBERED_MAX {
-                self.0.insert(entry);
+            if last_change > page.upto {
+                self.remember(entry);
             }
             true
         });
@@ -64,8 +53,58 @@ impl SentEarly {
         if page.upto >= log_end {
             self.0.clear();
         } else {
-            self.0 = self.0.split_off(&(page.upto + 1, 0));
+            self.forget_upto(page.upto);
         }
         outlines
     }
+
+    /// Notes the records of a scan that were written after its target. The log will name them when the scan has ended.
+    pub(super) fn on_scan(&mut self, batch: &ScanBatch, target: Dot, bytes_min: usize) {
+        for (key, record) in &batch.records {
+            if let Some(last_change) = record
+                .as_ref()
+                .and_then(|it| last_change(it, target.origin))
+                && last_change > target.number
+                && let Some(outline) = outline_of(key, record.as_ref(), bytes_min)
+            {
+                self.remember((last_change, hash(key, &outline)));
+            }
+        }
+    }
+
+    /// Forgets the records that no change after this one names.
+    pub(super) fn forget_upto(&mut self, number: u64) {
+        while self.0.first().is_some_and(|(last, _)| *last <= number) {
+            self.0.pop_first();
+        }
+    }
+
+    fn remember(&mut self, entry: (u64, u64)) {
+        if self.0.len() < REMEMBERED_MAX {
+            self.0.insert(entry);
+        }
+    }
+}
+
+/// `None` if the record is too small to be worth it, or if its merge does more than store it.
+fn outline_of(key: &RecordKey, record: Option<&Record>, bytes_min: usize) -> Option<Record> {
+    let record = record?;
+    if record.size() < bytes_min || key.element.is_about_life() {
+        return None;
+    }
+    record.outline()
+}
+
+fn last_change(record: &Record, origin: Origin) -> Option<u64> {
+    let mut last = None;
+    record.for_each_version(|_, dot| {
+        if dot.origin == origin {
+            last = last.max(Some(dot.number));
+        }
+    });
+    last
+}
+
+fn hash(key: &RecordKey, outline: &Record) -> u64 {
+    xxh3_64(&codec::encode(0, &(key, outline)).unwrap_or_default())
 }

@@ -186,6 +186,7 @@ impl Peer {
         for (origin, log) in &mut self.stream.logs {
             let merged = status.coverage.applied.get(*origin);
             let accepted = merged.max(subscription.merging.get(*origin));
+            log.sent_early.forget_upto(merged);
             if log.in_flight.acknowledge(now, handled, &merged, &accepted) {
                 log.sent_early = SentEarly::default();
             }
@@ -281,7 +282,12 @@ impl Peer {
     }
 
     /// The same for a batch of a scan.
-    fn send_scan(&mut self, batch: Box<ScanBatch>, shares: [u32; 2]) -> Option<StreamItem> {
+    fn send_scan(
+        &mut self,
+        batch: Box<ScanBatch>,
+        shares: [u32; 2],
+        outline_bytes_min: usize,
+    ) -> Option<StreamItem> {
         if !batch.continues(&self.scanned_upto()?) {
             return None;
         }
@@ -292,6 +298,11 @@ impl Peer {
             .batches
             .push_back((number, batch.to.clone()));
         self.backlog.on_scan(&batch, shares);
+
+        for target in self.scan()?.target.clone().iter() {
+            let log = self.stream.logs.entry(target.origin).or_default();
+            log.sent_early.on_scan(&batch, target, outline_bytes_min);
+        }
         Some(StreamItem::Scan(batch))
     }
 }
@@ -371,7 +382,9 @@ impl Replicator {
                 peer.is_status_due = true;
                 None
             }
-            StreamRead::Scan(batch, shares) => peer.send_scan(batch, shares),
+            StreamRead::Scan(batch, shares) => {
+                peer.send_scan(batch, shares, self.settings.outline_bytes_min)
+            }
             StreamRead::Summaries(summaries) => {
                 let comparison = self.comparison.as_mut().filter(|it| it.peer() == to);
                 comparison.map(|it| StreamItem::Compare(it.on_summaries(now, summaries)))

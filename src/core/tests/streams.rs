@@ -520,3 +520,19 @@ fn a_scan_that_a_log_has_overtaken_is_forgotten() {
     cluster.run(2);
     assert_eq!(cluster.state(EU).scan, None);
 }
+
+#[test]
+fn what_is_written_during_a_scan_travels_once() {
+    let mut cluster = half_scanned();
+    cluster.remove(AP);
+    cluster.sent_bytes.clear();
+    cluster.fill(US, 2_000..2_100, 50_000);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert!(
+        cluster.all_sent_bytes() < 6_400_000,
+        "{:?}",
+        cluster.sent_bytes
+    );
+}
