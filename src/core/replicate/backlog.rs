@@ -136,8 +136,11 @@ impl Replicator {
             let before = peer.backlog.seen.replace(total).unwrap_or(total);
             let added = total.units.saturating_sub(before.units);
 
+            // Only a status shows that changes have arrived. A log may be truncated without that.
             let written = &mut peer.backlog.written;
-            written.shrink_to(lacking.saturating_sub(added));
+            if peer.status.is_some() {
+                written.shrink_to(lacking.saturating_sub(added));
+            }
             if added > 0 {
                 written.units += added;
                 written.bytes += total.bytes.saturating_sub(before.bytes);
