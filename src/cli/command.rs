@@ -151,7 +151,7 @@ impl Command {
             Self::Bench(args) => Box::pin(args.run(out)),
             Self::Lab(args) => Box::pin(args.run(out)),
             Self::Keyspace(args) => Box::pin(args.run(out)),
-            Self::Token(args) => Box::pin(args.run(out)),
+            Self::Token(args) => Box::pin(args.run(out, notes)),
             Self::Topology(args) => Box::pin(args.run(out)),
             Self::Upgrade(args) => Box::pin(args.run(out)),
             Self::Cert(command) => Box::pin(async move { command.run(out) }),

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sterna_core::Feature;
 
-use super::{ChangeEntry, ChangeError, Revision, Topology};
+use super::keyspaces::UNDO_MAX_MS;
+use super::{ChangeEntry, ChangeError, KeptDefaults, Revision, Topology};
 
 /// What a token allows.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -72,6 +73,30 @@ impl AccessToken {
             .or(self.keyspace.as_deref());
         own.or_else(|| Some(&topology.default_keyspace()?.name))
     }
+
+    /// A warning if the token has the name of a Redis keyspace, but clients with that user name get another one.
+    pub fn name_warning(&self, name: &str, topology: &Topology) -> Option<String> {
+        let namesake = topology.redis_keyspace(name)?;
+        let leads_to = self.redis_keyspace(topology)?;
+        if leads_to == name || self.keyspaces().any(|it| it == name) {
+            return None;
+        }
+
+        let (kind, risk) = if namesake.is_strong {
+            ("strong keyspace", ", so their locks may not hold")
+        } else {
+            ("keyspace", "")
+        };
+        Some(format!(
+            "Redis clients with the token and user name `{name}` get keyspace `{leads_to}`, not the {kind} `{name}`{risk}. To reach \
+             that, give them a token with `--keyspace {name}`"
+        ))
+    }
+
+    /// Whether the token leads to the cluster's default keyspace, because it names none.
+    fn follows_default(&self) -> bool {
+        self.keyspace.is_none() && self.default_keyspace.is_none()
+    }
 }
 
 impl Revision {
@@ -87,6 +112,7 @@ impl Revision {
     ) -> Result<Self, ChangeError> {
         let mut revision = self.clone();
         revision.epoch += 1;
+        revision.kept_defaults.forget(name);
         let is_known = self.tokens.contains_key(name);
         let what = match token {
             Some(_) if is_known => {
@@ -105,7 +131,14 @@ impl Revision {
                 "create"
             }
             None => {
-                revision.tokens.remove(name);
+                let topology = self.topology()?;
+                if let Some(revoked) = revision.tokens.remove(name)
+                    && revoked.keyspace.is_none()
+                    && Feature::KeptDefaults.is_in(self.cluster_version)
+                    && let Some(keyspace) = revoked.redis_keyspace(&topology)
+                {
+                    revision.kept_defaults.remember(name, keyspace);
+                }
                 "revoke"
             }
         };
@@ -167,30 +200,28 @@ impl Revision {
         }
         let topology = self.topology()?;
         let is_redis = |keyspace: &&str| topology.redis_keyspace(keyspace).is_some();
-        // Clients give the token's name as their user name. If a keyspace has that name, they mean it.
-        let same_name = Some(name).filter(|name| is_redis(name) && token.keyspace.is_none());
-        let default = match token.default_keyspace.take() {
-            Some(given)
-                if !is_redis(&given.as_str())
-                    || !token.allows(&given)
-                    || same_name.is_some_and(|name| name != given) =>
-            {
+        let given = token.default_keyspace.take();
+        let default = match given.as_deref() {
+            Some(given) if !is_redis(&given) || !token.allows(given) => {
                 return refuse(format!(
-                    "the token cannot have `{}` as its default keyspace",
+                    "the token cannot have `{}` as its default keyspace: choose one for Redis clients that it may use",
                     given.escape_debug()
                 ));
             }
             Some(given) => Some(given),
-            None => token
-                .keyspaces()
-                .find(is_redis)
-                .or(same_name)
-                .map(str::to_owned),
+            None if token.keyspace.is_some() => token.keyspaces().find(is_redis),
+            None if is_redis(&name) => self.keyspace_of_namesake(name).filter(is_redis),
+            None => None,
         };
-        if let Some(default) = default.as_ref().filter(|_| !token.allows(name)) {
-            check_name_conflict(name, default, &topology)?;
-        }
-        if let Some(default) = default.filter(|it| token.redis_keyspace(&topology) != Some(it)) {
+        let Some(default) = default.map(str::to_owned) else {
+            return Ok(token);
+        };
+
+        // A choice is stored even if it is the cluster's default, so that the token never follows that elsewhere.
+        let is_chosen = given.is_some()
+            && token.keyspace.is_none()
+            && Feature::KeptDefaults.is_in(self.cluster_version);
+        if is_chosen || token.redis_keyspace(&topology) != Some(&default) {
             self.require(
                 Feature::TokenKeyspaces,
                 &format!("a token that leads to `{default}` without `--keyspace {default}`"),
@@ -200,44 +231,87 @@ impl Revision {
         Ok(token)
     }
 
-    /// The tokens after a change of the topology. Each keeps its default keyspace, even if that is dropped.
+    /// Where a new token for all keyspaces leads if a Redis keyspace has its name. `None` is the cluster's default.
+    fn keyspace_of_namesake<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        match self.kept_defaults.former_keyspace(name) {
+            // The clients of the revoked token have their data there.
+            Some(former) => Some(former),
+            None if self.has_defaults_of_version_7() => None,
+            // Clients give the token's name as their user name, so they mean that keyspace.
+            None => Some(name),
+        }
+    }
+
+    /// The tokens after a change of the topology, and what is remembered about them.
+    ///
+    /// Each token keeps its keyspace, even if that is dropped. The exception is a file that replaces the default keyspace: tokens that
+    /// name no keyspace follow to the next default, and return if the keyspace does so within the time to undo a drop.
     pub(super) fn tokens_after(
         &self,
         before: &Topology,
         next: &Topology,
-    ) -> Result<BTreeMap<String, AccessToken>, ChangeError> {
+        entry: &ChangeEntry,
+    ) -> Result<(BTreeMap<String, AccessToken>, KeptDefaults), ChangeError> {
         let mut tokens = self.tokens.clone();
-        for (name, token) in &mut tokens {
-            let Some(present) = token.redis_keyspace(before).map(str::to_owned) else {
-                continue;
-            };
-            if token.keyspace.is_none() && before.keyspace_named(name).is_none() {
-                check_name_conflict(name, &present, next)?;
-            }
-            match token.redis_keyspace(next) {
-                Some(same) if same == present => {}
-                None if !Feature::TokenKeyspaces.is_in(self.cluster_version) => {}
-                _ => {
-                    self.require(
-                        Feature::TokenKeyspaces,
-                        &format!(
-                            "another default keyspace without moving the token `{name}` there"
-                        ),
-                    )?;
-                    token.default_keyspace = Some(present);
-                }
+        let mut kept = self.kept_defaults.clone();
+        let is_new = |keyspace: &&str| {
+            before.keyspace_named(keyspace).is_none() && next.redis_keyspace(keyspace).is_some()
+        };
+
+        // Revoking a token and then creating a keyspace of its name by command hands the name over to that keyspace.
+        if entry.is_by_command() {
+            let names = next.keyspaces.iter().map(|it| it.name.as_str());
+            for name in names.filter(|it| is_new(it) && !tokens.contains_key(*it)) {
+                kept.forget(name);
             }
         }
-        Ok(tokens)
-    }
-}
 
-/// Refuses a token that has the name of a strong keyspace and leads to another: clients with that user name would take locks there.
-fn check_name_conflict(name: &str, leads_to: &str, topology: &Topology) -> Result<(), ChangeError> {
-    if name == leads_to || !topology.redis_keyspace(name).is_some_and(|it| it.is_strong) {
-        return Ok(());
+        // Version 8 could not remember the way back, so its tokens stay, as they did in its release.
+        let can_remember = Feature::KeptDefaults.is_in(self.cluster_version);
+        let may_follow =
+            !entry.is_by_command() && (can_remember || self.has_defaults_of_version_7());
+
+        for (name, token) in tokens.iter_mut().filter(|(_, it)| it.follows_default()) {
+            let mut wanted = before.default_keyspace().map(|it| it.name.as_str());
+            if let Some(former) = self.kept_defaults.former_keyspace(name).filter(is_new) {
+                kept.forget(name);
+                let dropped = self.dropped.get(former);
+                if dropped.is_some_and(|it| entry.at_ms.saturating_sub(it.at_ms) <= UNDO_MAX_MS) {
+                    wanted = Some(former);
+                }
+            }
+            let Some(wanted) = wanted else {
+                continue;
+            };
+
+            // Version 7 can store nothing, so there tokens also follow an abort back.
+            let is_left = next.keyspace_named(wanted).is_none() || !can_remember;
+            if !may_follow || !is_left {
+                token.default_keyspace = self.default_to_store(name, wanted, next)?;
+            } else if can_remember {
+                kept.remember(name, wanted);
+            }
+        }
+        Ok((tokens, kept))
     }
-    Err(ChangeError::Impossible(format!(
-        "the user name `{name}` would mean both a strong keyspace and a token for keyspace `{leads_to}`: give one of them another name"
-    )))
+
+    /// The `default_keyspace` with which a token for all keyspaces leads to `keyspace` in the topology `next`.
+    fn default_to_store(
+        &self,
+        token: &str,
+        keyspace: &str,
+        next: &Topology,
+    ) -> Result<Option<String>, ChangeError> {
+        match next.default_keyspace() {
+            Some(default) if default.name == keyspace => Ok(None),
+            None if !Feature::TokenKeyspaces.is_in(self.cluster_version) => Ok(None),
+            Some(_) | None => {
+                self.require(
+                    Feature::TokenKeyspaces,
+                    &format!("another default keyspace without moving the token `{token}` there"),
+                )?;
+                Ok(Some(keyspace.to_owned()))
+            }
+        }
+    }
 }

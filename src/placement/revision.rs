@@ -7,6 +7,7 @@ use sterna_core::{CLUSTER_VERSION, FIRST_CLUSTER_VERSION, Feature, Limits, NodeI
 
 use super::addresses::{keep_addresses, move_nodes};
 use super::document::without_units;
+use super::kept_defaults::KeptDefaults;
 use super::{
     AccessToken, NodeDescriptor, StoredGrowth, Topology, TopologyError, keep_keyspaces, old_names,
 };
@@ -46,6 +47,9 @@ pub struct Revision {
     /// The growth of a keyspace. Since cluster version 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<StoredGrowth>,
+    /// What keeps clients working that rely on a default. Since cluster version 9.
+    #[serde(default, skip_serializing_if = "KeptDefaults::is_empty")]
+    pub kept_defaults: KeptDefaults,
     /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the version is raised.
     #[serde(skip)]
     pub deferred_text: Option<String>,
@@ -136,6 +140,7 @@ impl Revision {
             history: Vec::new(),
             cluster_version: topology.cluster_version(),
             growth: None,
+            kept_defaults: KeptDefaults::default(),
             deferred_text: None,
         })
     }
@@ -363,6 +368,7 @@ impl Revision {
         let home = next.region(self.home()).or(next.regions.first());
         let is_back = |name: &&String| next.node_named(name).is_some();
         let removed = self.removed.iter().filter(|name| !is_back(name));
+        let (tokens, kept_defaults) = self.tokens_after(&before, &next, &entry)?;
         let revision = Self {
             epoch: self.epoch + 1,
             home: home.map_or_else(String::new, |region| region.name.clone()),
@@ -370,7 +376,8 @@ impl Revision {
             unfinished,
             removed: removed.cloned().collect(),
             dropped: self.dropped_after(&before, &next, entry.at_ms),
-            tokens: self.tokens_after(&before, &next)?,
+            tokens,
+            kept_defaults,
             deferred_text: None,
             ..self.clone()
         };
@@ -459,6 +466,7 @@ impl Revision {
     pub fn raise(&self, cluster_version: u16, entry: ChangeEntry) -> Self {
         let revision = Self {
             epoch: self.epoch + 1,
+            kept_defaults: self.kept_defaults_at(cluster_version),
             ..self.with_version(cluster_version)
         };
         revision.with_entry(ChangeEntry {

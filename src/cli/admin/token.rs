@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
+use sterna_client::Client;
 use sterna_client::internal::{JsonReply, segment};
 use sterna_core::Wall;
 use sterna_wire::json::Tokens;
@@ -70,10 +71,13 @@ struct NewTokenArgs {
     /// Allow everything, also changes of the topology and of tokens
     #[arg(long)]
     admin: bool,
-    /// Allow only these keyspaces. Redis clients get the first, unless their user name is another [default: all. Redis clients get the
-    /// one with the token's name, or else the default one]
+    /// Allow only these keyspaces. Redis clients get the first, unless their user name is another [default: all]
     #[arg(long, short, value_name = "NAME", value_delimiter = ',')]
     keyspace: Vec<String>,
+    /// The keyspace of Redis clients that choose none [default: the first of --keyspace. Without that, the cluster's default, or the
+    /// keyspace with the token's name: the command says which]
+    #[arg(long, value_name = "NAME")]
+    default_keyspace: Option<String>,
     /// Allow only keys that begin with this string
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
@@ -107,7 +111,7 @@ impl NewTokenArgs {
             permissions: allowed.map(|(_, permission)| permission).collect(),
             keyspace: self.keyspace.first().cloned(),
             other_keyspaces: self.keyspace.iter().skip(1).cloned().collect(),
-            default_keyspace: None,
+            default_keyspace: self.default_keyspace.clone(),
             prefix: self.prefix.clone(),
             expires_ms: expires,
             requests_per_second: self.requests_per_second,
@@ -117,7 +121,7 @@ impl NewTokenArgs {
 }
 
 impl TokenArgs {
-    pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
+    pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
         match &self.action {
             TokenAction::Create(args) => {
@@ -128,13 +132,17 @@ impl TokenArgs {
                 let body = json!({"name": args.name, "token": args.token(&secret)});
                 let _: JsonReply<Value> = client.post_json("/v1/tokens", &body).await?;
                 writeln!(out, "{secret}")?;
+
+                // The token exists, so the command has succeeded even if the node answers no more.
+                if let Ok(Some(note)) = where_it_leads(&client, &args.name).await {
+                    writeln!(notes, "{note}")?;
+                }
             }
             TokenAction::List => {
-                let reply: JsonReply<Tokens<BTreeMap<String, AccessToken>>> =
-                    client.get_json("/v1/tokens").await?;
+                let tokens = tokens(&client).await?;
                 let topology =
                     Topology::parse("the cluster's topology", &current(&client).await?.text)?;
-                let rows = reply.body.tokens.into_iter().map(|(name, token)| {
+                let rows = tokens.into_iter().map(|(name, token)| {
                     let permissions = token.permissions.iter();
                     let words = permissions.map(|one| format!("{one:?}").to_lowercase());
                     let keyspaces = Vec::from_iter(token.keyspaces()).join(",");
@@ -170,4 +178,44 @@ impl TokenArgs {
         }
         Ok(Exit::Success)
     }
+}
+
+/// Warnings about tokens that have the name of a keyspace which a change of the topology adds.
+pub(crate) async fn name_warnings(
+    client: &Client,
+    before: &Topology,
+    next: &Topology,
+) -> Vec<String> {
+    // A missing warning is no reason to stop the change.
+    let tokens = tokens(client).await.unwrap_or_default();
+    let mut warnings = Vec::new();
+    for (name, token) in tokens {
+        if before.keyspace_named(&name).is_none() {
+            warnings.extend(token.name_warning(&name, next));
+        }
+    }
+    warnings
+}
+
+/// Says which keyspace the Redis clients of a token get, unless `--keyspace` has made that plain.
+async fn where_it_leads(client: &Client, name: &str) -> Result<Option<String>> {
+    let topology = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+    let Some(token) = tokens(client).await?.remove(name) else {
+        return Ok(None);
+    };
+
+    if let Some(warning) = token.name_warning(name, &topology) {
+        return Ok(Some(format!("warning: {warning}")));
+    }
+    if token.keyspace.is_some() {
+        return Ok(None);
+    }
+    Ok(token.redis_keyspace(&topology).map(|keyspace| {
+        format!("note: Redis clients with this token get keyspace `{keyspace}`, unless they choose another")
+    }))
+}
+
+async fn tokens(client: &Client) -> Result<BTreeMap<String, AccessToken>> {
+    let reply: JsonReply<Tokens<_>> = client.get_json("/v1/tokens").await?;
+    Ok(reply.body.tokens)
 }

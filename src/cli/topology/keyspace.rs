@@ -17,6 +17,7 @@ use super::current::{CurrentTopology, current};
 use super::duration;
 use super::grow::GrowArgs;
 use super::plan::ask;
+use crate::cli::admin::token::name_warnings;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{CommandError, Exit, Result};
@@ -334,6 +335,9 @@ async fn follow(
     }
     writeln!(out, "{}", pending.changes.join("\n"))?;
     for line in old.consequences(new) {
+        writeln!(out, "note: {line}")?;
+    }
+    for line in name_warnings(client, &old, new).await {
         writeln!(out, "note: {line}")?;
     }
     // A priority moves no data, so it need not wait for an earlier change that a full link holds up.

@@ -13,6 +13,7 @@ use sterna_core::{Duration, NodeId};
 use super::current::{CurrentTopology, user};
 use super::outdated::undone;
 use super::spread::spreads;
+use crate::cli::admin::token::name_warnings;
 use crate::cli::{CommandError, Result};
 use crate::placement::{Placement, Topology, keep_addresses, keep_keyspaces};
 
@@ -81,6 +82,7 @@ impl Plan {
         let largest = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
         let changes = before.describe_change(&next);
         let mut warnings = before.consequences(&next);
+        warnings.extend(name_warnings(client, &before, &next).await);
         warnings.extend(partition_notes(&before, &next, &placement));
         warnings.extend(kept.into_iter().map(|node| {
             format!(
@@ -93,6 +95,14 @@ impl Plan {
             warnings.push(format!(
                 "{} stays the default keyspace of Redis clients. To change that, type `sterna keyspace set {} --default`",
                 default.name, first.name
+            ));
+        }
+        if let Some((old, new)) = before.default_keyspace().zip(next.default_keyspace())
+            && next.keyspace_named(&old.name).is_none()
+        {
+            warnings.push(format!(
+                "tokens for all keyspaces may follow the default from {} to {}: check `sterna token list` afterwards",
+                old.name, new.name
             ));
         }
         let caller = now.caller.clone().unwrap_or_else(user);

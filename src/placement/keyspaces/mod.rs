@@ -207,7 +207,7 @@ impl Revision {
             }
             (KeyspaceChange::Create(options), None) => {
                 document.add(name);
-                self.for_new_keyspace(before, name, options)?
+                self.for_new_keyspace(before, options)
             }
             (_, None) => return Err(refuse("does not exist: see `sterna keyspace list`")),
             (KeyspaceChange::Set(options), Some(_)) => options,
@@ -256,9 +256,8 @@ impl Revision {
     fn for_new_keyspace(
         &self,
         topology: &Topology,
-        name: &str,
         mut options: KeyspaceOptions,
-    ) -> Result<KeyspaceOptions, ChangeError> {
+    ) -> KeyspaceOptions {
         let is_redis = *options.entry("merge").or_insert(json!("lww")) == "redis";
         // Only a keyspace with `partitions` can get a size limit later.
         if is_redis && Feature::Partitions.is_in(self.cluster_version) {
@@ -268,16 +267,7 @@ impl Revision {
             let regions = topology.regions.iter().map(|region| region.name.as_str());
             options.entry("regions").or_insert(regions.collect());
         }
-        let same_name = self
-            .tokens
-            .get(name)
-            .filter(|token| is_redis && token.keyspace.is_none());
-        match same_name.and_then(|token| token.redis_keyspace(topology)) {
-            Some(other) if other != name => Err(ChangeError::Impossible(format!(
-                "Redis clients with the user name `{name}` use the token of that name, and keyspace `{other}`: revoke the token first, or choose another name"
-            ))),
-            _ => Ok(options),
-        }
+        options
     }
 
     /// Decides for each keyspace with the name of a dropped one whether that comes back with its data, or begins empty.

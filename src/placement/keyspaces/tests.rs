@@ -259,9 +259,8 @@ fn a_token_keeps_its_default_keyspace() {
 #[test]
 fn tokens_have_no_new_fields_before_the_upgrade_is_finished() {
     let old = cluster().with_version(7);
-    assert!(
-        with_token(&old, "strong", "").is_err() && with_token(&old, "a", "redis strong").is_err()
-    );
+    assert!(with_token(&old, "a", "redis strong").is_err());
+    let old = with_token(&old, "cache", "").unwrap();
     let next = with_token(&with_token(&old, "strong", "strong").unwrap(), "redis", "").unwrap();
     let json = serde_json::to_string(&next.tokens).unwrap();
     assert!(!json.contains("_keyspace"), "{json}");
@@ -298,12 +297,119 @@ fn an_abort_brings_the_default_keyspace_back() {
 }
 
 #[test]
-fn the_name_of_a_strong_keyspace_leads_to_no_other() {
-    let strong = format!("{}{PAGES}strong = true\nregions = ['eu-west']\n", *FILE);
-    let token_first = change(&with_token(&cluster(), "pages", "").unwrap(), &strong);
-    for refused in [token_first, with_token(&cluster(), "strong", "redis")] {
-        assert!(refused.unwrap_err().to_string().contains("would mean both"));
+fn a_token_with_the_name_of_a_strong_keyspace_gets_a_warning() {
+    let file = format!("{}{PAGES}strong = true\nregions = ['eu-west']\n", *FILE);
+    let options = json!({"merge": "redis", "strong": true});
+    let token_first = with_token(&cluster(), "pages", "").unwrap();
+    let keyspace_first = change(&cluster(), &file).unwrap();
+    let warning = |revision: Revision| {
+        revision.tokens["pages"].name_warning("pages", &revision.topology().unwrap())
+    };
+
+    for accepted in [
+        change(&token_first, &file),
+        command(&token_first, "pages", create(options)),
+        with_token(&keyspace_first, "pages", "redis"),
+    ] {
+        let text = warning(accepted.unwrap()).unwrap();
+        assert!(text.contains("`redis`, not the strong keyspace"), "{text}");
     }
+    for keyspaces in ["", "redis pages"] {
+        assert_eq!(
+            warning(with_token(&keyspace_first, "pages", keyspaces).unwrap()),
+            None
+        );
+    }
+}
+
+fn revoke(from: &Revision, name: &str) -> Revision {
+    from.change_token(name, None, at(0)).unwrap()
+}
+
+/// Where a new token for all keyspaces would lead.
+fn new_token_leads_to(from: &Revision, name: &str) -> String {
+    leads_to(&with_token(from, name, "").unwrap(), name)
+}
+
+/// The file in which `pages` has taken the place of the default keyspace.
+fn replaced_default() -> String {
+    FILE.replace("name = \"redis\"", "name = \"pages\"")
+}
+
+#[test]
+fn a_token_that_is_made_again_leads_where_it_led() {
+    let file = format!("{}{PAGES}", *FILE);
+    for version in [7, CLUSTER_VERSION] {
+        let first = with_token(&cluster().with_version(version), "pages", "").unwrap();
+        for revoked in [
+            revoke(&change(&first, &file).unwrap(), "pages"),
+            change(&revoke(&first, "pages"), &file).unwrap(),
+        ] {
+            assert_eq!(new_token_leads_to(&revoked, "pages"), "redis");
+        }
+    }
+}
+
+#[test]
+fn commands_give_the_name_of_a_revoked_token_another_keyspace() {
+    let revoked = revoke(&with_token(&cluster(), "pages", "").unwrap(), "pages");
+    let created = command(&revoked, "pages", create(json!({"merge": "redis"}))).unwrap();
+    assert_eq!(new_token_leads_to(&created, "pages"), "pages");
+
+    let moved = command(&revoked, "cache", set(json!({"default": true}))).unwrap();
+    assert_eq!(new_token_leads_to(&moved, "pages"), "cache");
+}
+
+#[test]
+fn an_upgrade_does_not_change_where_a_new_token_leads() {
+    for (version, wanted) in [(7, "redis"), (8, "cache")] {
+        let old = cluster().with_version(version);
+        for revision in [old.raise(CLUSTER_VERSION, at(0)), old] {
+            assert_eq!(new_token_leads_to(&revision, "cache"), wanted);
+        }
+    }
+}
+
+#[test]
+fn tokens_follow_a_file_that_replaces_the_default_keyspace() {
+    for (version, wanted) in [(7, "pages"), (8, "redis"), (CLUSTER_VERSION, "pages")] {
+        let before = with_token(&cluster().with_version(version), "app", "").unwrap();
+        let after = change(&before, &replaced_default()).unwrap();
+        assert_eq!(leads_to(&after, "app"), wanted);
+
+        let aborted = change(&after, &FILE).unwrap();
+        assert_eq!(leads_to(&aborted, "app"), "redis");
+
+        for revision in [revoke(&after, "app"), after] {
+            let stored = serde_json::to_string(&revision).unwrap();
+            assert_eq!(stored.contains("kept_defaults"), version > 8);
+        }
+    }
+}
+
+#[test]
+fn tokens_return_only_while_the_drop_can_be_undone() {
+    let before = with_token(&cluster(), "app", "").unwrap();
+    let after = change(&before, &replaced_default()).unwrap();
+    let both = format!(
+        "{}[[keyspace]]\nname = 'redis'\nmerge = 'redis'\n",
+        after.text
+    );
+    for (at_ms, wanted) in [(UNDO_MAX_MS, "redis"), (2 * UNDO_MAX_MS, "pages")] {
+        let back = after.change("f", &both, at(at_ms), |_| true).unwrap();
+        assert_eq!(leads_to(&back, "app"), wanted);
+    }
+}
+
+#[test]
+fn a_chosen_default_keyspace_overrides_the_name_and_follows_no_file() {
+    let token = AccessToken {
+        default_keyspace: Some("redis".to_owned()),
+        ..AccessToken::default()
+    };
+    let before = cluster().change_token("cache", Some(token), at(0)).unwrap();
+    let after = change(&before, &replaced_default()).unwrap();
+    assert_eq!(leads_to(&after, "cache"), "redis");
 }
 
 #[test]
