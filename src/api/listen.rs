@@ -81,8 +81,11 @@ pub(crate) enum Rejection {
 pub(crate) trait Protocol: Send + Sync + 'static {
     /// TCP user timeout: a client that reads nothing for this long is disconnected, so that its reply does not stay in memory.
     const STALL_MAX: Option<Duration> = Some(Duration::from_secs(30));
+
     /// Decides which certificate a client gets if it names no server.
-    const SNI: Sni = Sni::Optional;
+    fn sni(&self) -> Sni {
+        Sni::Optional
+    }
 
     /// Serves a connection until it ends, and returns it unless it can be closed at once. After `close`, it takes no further requests.
     fn serve<S>(
@@ -238,7 +241,7 @@ impl<P: Protocol> Connection<P> {
         if matches!(peeked, Ok(Ok(1))) && first != [TLS_HANDSHAKE] {
             return refuse(stream, self.protocol.reject(Rejection::NeedsTls)).await;
         }
-        match tokio::time::timeout(HANDSHAKE_MAX, tls.accept(stream, P::SNI)).await {
+        match tokio::time::timeout(HANDSHAKE_MAX, tls.accept(stream, self.protocol.sni())).await {
             Ok(Ok((stream, admin))) => {
                 let client = Client { address, admin };
                 Box::pin(self.serve(stream, client)).await;

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, AuditLog, Connections, ListenOptions, Listener, NodeHandle};
 use crate::console::{Console, Playground};
-use crate::net::HttpTls;
+use crate::net::{HttpTls, Sni};
 
 use http_api::{HttpApi, Settings};
 use server::connection::HttpServer;
@@ -53,6 +53,8 @@ pub struct Options {
     pub connections: Connections,
     /// What web pages may do with a node.
     pub allowed_hosts: AllowedHosts,
+    /// Decides which certificate a client gets if it names no server. `None` keeps what the cluster did before its upgrade.
+    pub sni: Option<Sni>,
 }
 
 /// TLS and access control.
@@ -124,10 +126,12 @@ pub(crate) async fn serve<N: NodeHandle>(
     };
     let console = Console::new(api.clone(), options.playground);
     let repairs = stop.run_until_cancelled(api.clone().repair_tables());
-    let http = HttpApi::new(api, &console, Arc::new(settings));
+    let http = HttpApi::new(api.clone(), &console, Arc::new(settings));
     let server = HttpServer {
         service: Arc::new(HttpService::new(http, stop.clone())),
         limits: options.limits,
+        api,
+        sni: options.sni,
     };
     let for_clients = Listener::new(server, listen, stop.clone()).run(listener);
     tokio::join!(

@@ -1,5 +1,6 @@
 //! `sterna serve`: runs one node. `sterna dev` starts its nodes with the same code.
 
+mod default_certificate;
 mod emulated_links;
 pub(super) mod file_limit;
 pub(super) mod nodes;
@@ -26,6 +27,7 @@ use crate::net::{HttpTls, Identity, small_buffers};
 use crate::node::{RunningNode, StartMode, has_no_version, store_revision, was_removed};
 use crate::placement::{self, Revision, Topology};
 use crate::storage::CacheSize;
+use default_certificate::DefaultCertificate;
 use file_limit::FileLimit;
 use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
 use renewal::{Certificates, follow_certificates};
@@ -73,6 +75,10 @@ pub(super) struct ServeArgs {
     /// Let everybody who reaches the node read, write and delete everything, without encryption
     #[arg(long)]
     insecure: bool,
+    /// With http.pem: the certificate for HTTPS clients that send no server name [default: node; public if the cluster has version 7
+    /// or lower, or has skipped version 8]
+    #[arg(long, value_name = "WHICH")]
+    default_certificate: Option<DefaultCertificate>,
     #[command(flatten)]
     web_pages: WebPages,
     /// Close client connections that are idle for this long. Load balancers must close theirs earlier
@@ -196,6 +202,7 @@ impl ServeArgs {
                     idle_max: self.idle_timeout,
                     ..HttpLimits::default()
                 },
+                sni: self.default_certificate.map(Into::into),
                 connections: Connections::new(files.connections()),
                 allowed_hosts: AllowedHosts {
                     serves_any: self.insecure,

@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Client, ErrorKind, NodeHandle, Protocol, Rejection};
+use crate::api::{Api, Client, ErrorKind, NodeHandle, Protocol, Rejection};
 use crate::http::HttpLimits;
 use crate::http::problem::Problem;
 use crate::net::Sni;
@@ -34,10 +34,20 @@ const FIRST_REQUEST_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct HttpServer<N> {
     pub(crate) service: Arc<HttpService<N>>,
     pub(crate) limits: HttpLimits,
+    pub(crate) api: Api<N>,
+    /// The operator's choice, if any.
+    pub(crate) sni: Option<Sni>,
 }
 
 impl<N: NodeHandle> Protocol for HttpServer<N> {
-    const SNI: Sni = Sni::Reliable;
+    fn sni(&self) -> Sni {
+        // A proxy that verifies `http.pem` and a client of an IP address both send no name, so only one of them can be served.
+        match self.sni {
+            Some(chosen) => chosen,
+            None if self.api.node.revision().has_defaults_of_version_7() => Sni::Optional,
+            None => Sni::Reliable,
+        }
+    }
 
     async fn serve<S>(&self, stream: S, client: Client, close: &CancellationToken) -> Option<S>
     where
