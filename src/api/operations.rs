@@ -23,7 +23,9 @@ use super::client_write::{ClientWrite, write_label};
 use super::error::{Error, ErrorKind};
 use super::node_handle::NodeHandle;
 use super::objects::has_evaluator;
-use super::outcome::{WriteKind, no_majority, outcome_error, outcome_label, unavailable};
+use super::outcome::{
+    WriteKind, lost_data, no_majority, outcome_error, outcome_label, unavailable,
+};
 use super::rates::Rates;
 use super::request::{RequestContext, RequestOptions};
 use super::sizes::check_elements;
@@ -335,6 +337,11 @@ impl<N: NodeHandle> Api<N> {
         }
         if *outcome == Outcome::Unavailable(Unavailable::NoLeader) && request.keyspace.is_strong {
             return no_majority(request.keyspace, &self.topology, &self.node.view());
+        }
+        if *outcome == Outcome::Unavailable(Unavailable::NoLeader)
+            && let Some(error) = lost_data(request.keyspace, &self.node.view())
+        {
+            return error;
         }
         outcome_error(outcome, request, &self.topology, self.own_region)
     }

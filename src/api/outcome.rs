@@ -7,6 +7,7 @@ use sterna_core::{
 };
 
 use crate::metrics::OutcomeLabel;
+use crate::node::lost_data_advice;
 use crate::placement::{Keyspace, Topology};
 
 use super::error::{Error, ErrorKind};
@@ -214,6 +215,18 @@ pub(super) fn no_majority(keyspace: &Keyspace, topology: &Topology, view: &View)
         keyspace.name
     );
     Error::new(ErrorKind::Unavailable, message)
+}
+
+/// The error for a keyspace that waits for its lost data. `None` if it does not.
+pub(super) fn lost_data(keyspace: &Keyspace, view: &View) -> Option<Error> {
+    let is_waiting = view
+        .without_data
+        .iter()
+        .any(|it| it.keyspace == keyspace.id);
+    is_waiting.then(|| {
+        let message = format!("nothing happened: {}", lost_data_advice(&keyspace.name));
+        Error::new(ErrorKind::Unavailable, message)
+    })
 }
 
 /// The label of an outcome in metrics.

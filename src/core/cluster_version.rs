@@ -113,6 +113,8 @@ pub enum Feature {
     Streaming,
     /// Caps of links and priorities of keyspaces in the topology file.
     TrafficPolicy,
+    /// Regions that do not have a keyspace remember which of its partitions have data.
+    Witnesses,
     /// The stored topology remembers where the names of tokens have led, and whether the cluster has skipped version 8.
     KeptDefaults,
 }
@@ -158,7 +160,7 @@ impl Feature {
             | Self::Tables
             | Self::Growth
             | Self::TokenKeyspaces => 8,
-            Self::Streaming | Self::TrafficPolicy | Self::KeptDefaults => 9,
+            Self::Streaming | Self::TrafficPolicy | Self::Witnesses | Self::KeptDefaults => 9,
         }
     }
 

@@ -55,7 +55,7 @@ pub(super) async fn watch(shared: Arc<NodeState>, data: PathBuf, stop: Cancellat
 }
 
 /// Waits until the next check is due. Returns false if the node stops first.
-async fn next_check(shared: &NodeState, stop: &CancellationToken) -> bool {
+pub(super) async fn next_check(shared: &NodeState, stop: &CancellationToken) -> bool {
     let due = shared.clock.next_multiple_of(CHECK_EVERY);
     stop.run_until_cancelled(due).await.is_some()
 }

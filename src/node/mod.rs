@@ -20,6 +20,7 @@ mod subscriber;
 mod tasks;
 mod trackers;
 mod watch;
+mod witness;
 
 pub use clock::Clock;
 pub use founding::{has_no_version, store_revision, stored_revision};
@@ -36,6 +37,7 @@ pub use subscriber::{Delivery, Subscriber, TooSlow};
 pub use tasks::Tasks;
 pub use trackers::{TrackedCounts, Tracker, Trackers};
 pub use watch::{ChangeProgress, was_removed};
+pub(crate) use witness::lost_data_advice;
 
 /// How long a task works for one client or keyspace before it yields its thread to others.
 pub(crate) const TIME_SLICE: std::time::Duration = std::time::Duration::from_millis(1);

@@ -32,6 +32,7 @@ use super::stranded::{self, STRANDED_FILE, Stranded};
 use super::tasks::Tasks;
 use super::trackers::Trackers;
 use super::watch::{self, peers};
+use super::witness;
 
 /// Events from the store that may wait for the event loop. When the queue is full, the store waits.
 const STORE_EVENTS_MAX: usize = 1024;
@@ -191,7 +192,8 @@ impl RunningNode {
                     starts_empty: store_options.when_damaged == WhenDamaged::StartEmpty,
                     recovers_without_quorum,
                 };
-                let (node, writer) = Node::open(now, config, &files)?;
+                let (mut node, writer) = Node::open(now, config, &files)?;
+                node.restore_witness_record(witness::load(directory.path()));
                 Ok((files, node, writer))
             };
             let (files, node, writer) = open().or_else(|error| {
@@ -290,6 +292,7 @@ impl RunningNode {
         tasks.spawn(claim_store(options.data.clone(), tasks.stopping()));
         let handle = Handle { shared, calls };
         tasks.spawn(sizes::run(handle.clone(), tasks.stopping()));
+        tasks.spawn(witness::run(handle.clone(), data.clone(), tasks.stopping()));
         if options.mode == StartMode::ExportOnly {
             let warning = Some(EXPORT_ONLY.to_owned());
             handle.shared.set_warning("export_only", warning);

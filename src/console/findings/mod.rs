@@ -305,7 +305,7 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "A certificate must be renewed",
             ),
             "clocks" => (Warning, "clock_offset", "Clocks differ"),
-            "quorum" | "missing data" => (
+            "quorum" | "missing data" | "lost keyspaces" => (
                 Critical,
                 "data_unavailable",
                 "Partitions wait for lost disks",

@@ -9,6 +9,7 @@ use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::ProcessId;
 use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::NodeReport;
+use crate::node::witness::Witnessing;
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
 
@@ -122,6 +123,7 @@ pub(super) struct Context {
     pub(super) is_stopping: bool,
     /// Ticks since the start.
     pub(super) ticks: u64,
+    pub(super) witnessing: Witnessing,
     /// The partitions for which a stranded replica of this node may have writes.
     pub(super) stranded_for: BTreeSet<PartitionId>,
 }
@@ -136,6 +138,7 @@ impl Context {
             is_disk_slow: false,
             is_stopping: false,
             ticks: 0,
+            witnessing: Witnessing::default(),
             stranded_for: BTreeSet::new(),
             config,
         };

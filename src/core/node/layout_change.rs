@@ -36,6 +36,7 @@ impl Node {
             .retain(|partition| !is_dropped(partition));
         context.neighbours.retain(|node, _| layout.greets(*node));
         context.clock.follow_layout(layout);
+        context.witnessing.follow_layout(layout);
         self.leaders.clear();
         self.add_replicas(clocks);
         self.find_stranded();

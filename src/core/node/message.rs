@@ -13,6 +13,7 @@ use crate::node::layout::DiskId;
 use crate::node::link::LinkMessage;
 use crate::node::pubsub::{Publication, Topic};
 use crate::node::stages::WriteTimes;
+use crate::node::witness::Inventory;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
 use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};
@@ -129,6 +130,8 @@ pub enum Message {
     Report(Box<NodeReport>),
     /// The streams between regions, and their flow control. Since cluster version 9.
     Link(LinkMessage),
+    /// Which partitions have data, or had some, if their keyspace is not in all regions. Since cluster version 9.
+    Inventory(Box<Inventory>),
 }
 
 impl Message {

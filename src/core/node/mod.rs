@@ -34,6 +34,7 @@ mod tests;
 mod tracking;
 mod tuning;
 mod view;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +62,7 @@ pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
 pub use view::{FlowView, RegionView, View};
+pub use witness::{Inventory, WitnessRecord};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;
@@ -405,6 +407,7 @@ impl Node {
             let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
             self.send_hello(clocks.time, is_far_due || !self.only_follows());
             self.send_leader_hints(clocks.time);
+            self.tick_witnessing(clocks);
         }
         let replicators = self.replicas.values().filter_map(Replica::replicator);
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);
@@ -533,6 +536,7 @@ impl Node {
                     .with_tracking(|tracking, node| tracking.on_message(from, *message, node));
             }
             Message::Link(message) => self.on_link_message(clocks, from, message),
+            Message::Inventory(inventory) => self.on_inventory(from, *inventory),
             Message::Leading(led) => self.on_leader_hints(clocks.time, from, led),
             // The caller handles these, for example with `Subscriptions`.
             Message::Published(_)

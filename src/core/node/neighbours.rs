@@ -145,6 +145,7 @@ impl Node {
     pub(super) fn on_connected(&mut self, now: Time, peer: NodeId) {
         self.context.connected.insert(peer);
         self.greet(now, peer);
+        self.send_inventory(peer);
 
         self.services.links.forget(peer);
         for replica in self.replicas.values_mut() {

@@ -43,6 +43,9 @@ impl Node {
         let silent = greeted.filter(|node| !self.context.is_alive(**node, clocks.time));
         view.silent = silent.copied().collect();
         view.is_isolated = self.isolated_ticks >= ISOLATED_TICKS;
+        view.without_data = self.partitions_without_data();
+        view.witness_record
+            .clone_from(&self.context.witnessing.record);
         view.strong_elsewhere = self.context.config.lost.clone();
         view.strong_elsewhere
             .retain(|it| layout.is_strong(it.keyspace));
@@ -57,6 +60,7 @@ impl Node {
         view.strong_incomplete = members.into_iter().filter(is_incomplete).collect();
         let regional = own.filter(|replica| !layout.is_strong(replica.partition().keyspace));
         view.lowest_version = regional
+            .filter(|replica| !view.without_data.contains(&replica.partition()))
             .map(|replica| replica.applied().state.cluster_version)
             .min();
         let region = layout.region;
@@ -98,6 +102,9 @@ impl Node {
                 && (replica.raft().is_none() || members.any(|node| !layout.is_near(*node)));
             view.strong_unavailable +=
                 usize::from(is_strong && !is_complete && is_counted(&replica));
+            let is_without_data = view.without_data.contains(&replica.partition());
+            view.without_data_unavailable +=
+                usize::from(is_without_data && !is_complete && is_counted(&replica));
             view.leading += usize::from(leader == Some(me) && is_counted(&replica));
             if let Some(percent) = replica.fill_percent() {
                 let fullest = view

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
+use crate::node::witness::WitnessRecord;
 use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
 /// What a node knows about its partitions and other regions.
@@ -24,6 +25,12 @@ pub struct View {
     /// The strong partitions that are known to have begun while they had no replica here. They belong in
     /// [`NodeConfig::lost`](super::NodeConfig::lost) at the next start.
     pub strong_elsewhere: BTreeSet<PartitionId>,
+    /// The partitions that wait for an operator, because other regions know that they had data which this region has lost.
+    pub without_data: BTreeSet<PartitionId>,
+    /// How many of them have a replica here that `with_leader` does not count.
+    pub without_data_unavailable: usize,
+    /// It belongs in [`Node::restore_witness_record`](super::Node::restore_witness_record) at the next start.
+    pub witness_record: WitnessRecord,
     /// The lowest cluster version that a partition here has applied, except strong ones. `None` without partitions.
     pub lowest_version: Option<u16>,
     /// How many of its `partitions` this node leads.
@@ -56,8 +63,10 @@ pub struct View {
 
 impl View {
     /// Whether all partitions here have a leader and a complete replica, except strong ones: a region works while it is cut off.
+    /// A keyspace that waits for its lost data does not take the others out of service, either.
     pub fn is_available(&self) -> bool {
-        self.with_leader + self.strong_unavailable >= self.partitions
+        self.with_leader + self.strong_unavailable + self.without_data_unavailable
+            >= self.partitions
     }
 }
 

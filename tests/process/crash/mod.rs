@@ -8,6 +8,7 @@ mod cluster_state;
 mod joining;
 mod listings;
 mod lost_region;
+mod missing_volume;
 mod redis_keys;
 
 use std::collections::BTreeMap;

@@ -214,7 +214,10 @@ impl Replica {
             self.start_raft(Saved::default(), step);
             return true;
         }
-        if step.context.config.lost.contains(&self.partition) {
+        if step.context.config.lost.contains(&self.partition)
+            || step.context.awaits_witnesses(self.partition)
+            || self.has_lost_data(step.context)
+        {
             return false;
         }
         let mut voters = vec![replica_id(layout.me, step.context.config.disk)];
@@ -269,6 +272,10 @@ impl Replica {
             && answers.is_some_and(|answers| {
                 !answers.contains(&Some(true)) && (is_lost_here || answers.contains(&None))
             })
+    }
+
+    fn has_lost_data(&self, context: &Context) -> bool {
+        context.has_lost_data(self.partition, &self.applied.state)
     }
 
     pub(super) fn partition(&self) -> PartitionId {
@@ -434,6 +441,7 @@ impl Replica {
         );
         match self.readiness.admit(step.clocks.time) {
             _ if is_for_region => {}
+            _ if self.has_lost_data(step.context) => return Some(pending),
             Admission::Serve => {}
             Admission::Refuse => {
                 pending.reply(Outcome::NotYet, &mut step.services.outputs);
@@ -561,6 +569,7 @@ impl Replica {
         self.snapshot_fetch.is_none()
             && !self.disk.is_clearing()
             && !self.readiness.is_new()
+            && !self.has_lost_data(context)
             && self.leader_serves(context) != Some(false)
             && context.config.layout.is_own(self.partition)
             && self.raft.as_ref().is_some_and(is_complete)

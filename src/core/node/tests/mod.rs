@@ -18,6 +18,7 @@ mod snapshots;
 mod stages;
 mod stops;
 mod strong;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -37,6 +37,7 @@ impl Lane {
             | Message::IsMember { .. }
             | Message::Removed(_)
             | Message::Leading(_)
+            | Message::Inventory(_)
             | Message::Report(_)
             | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,

@@ -1,0 +1,171 @@
+//! A keyspace whose regions lose all their disks, while a region without the keyspace remembers its data.
+
+use super::*;
+use crate::{CLUSTER_VERSION, Capacity, Eviction};
+
+/// The only node of a third region.
+const WITNESS: NodeId = F;
+
+impl Cluster {
+    /// Starts the nodes that have the partition, and a witness.
+    fn with_witness(us: &[NodeId], eu: &[NodeId]) -> Self {
+        let mut cluster = Self::down(us);
+        if !eu.is_empty() {
+            cluster.place(EU, eu);
+        }
+        cluster.layout.nodes.insert(WITNESS, RegionId(3));
+        cluster.layout.cluster_version = CLUSTER_VERSION;
+
+        cluster.start_all(&[us, eu, &[WITNESS]].concat());
+        cluster.reconnect_all();
+        cluster
+    }
+
+    fn reconnect_all(&mut self) {
+        let nodes = Vec::from_iter(self.machines.keys().copied());
+        for &one in &nodes {
+            for &other in nodes.iter().filter(|it| **it > one) {
+                self.connect(one, other);
+            }
+        }
+        self.advance(8 * SECOND);
+    }
+
+    /// Restarts nodes on new disks, and returns the old ones.
+    fn lose_disks(&mut self, nodes: &[NodeId]) -> Vec<(DiskId, Memory)> {
+        self.advance(SECOND);
+        let old = Vec::from_iter(nodes.iter().map(|id| self.stop(*id)));
+        for (id, (disk, _)) in nodes.iter().zip(&old) {
+            self.start_on(*id, DiskId(disk.0 + 10), Memory::default());
+        }
+        old
+    }
+
+    fn present_view(&self, id: NodeId) -> View {
+        self.machines[&id].node.view(present(self.now, 0))
+    }
+
+    /// Whether a node says that the partition waits, and answers no read.
+    fn waits_for_operator(&mut self, id: NodeId) -> bool {
+        let read = self.request(id, get("k"));
+        self.advance(SECOND);
+        self.outcome(read).is_none() && self.present_view(id).without_data.contains(&PARTITION)
+    }
+}
+
+#[test]
+fn the_only_region_waits_until_its_disks_return_one_by_one() {
+    let mut cluster = Cluster::with_witness(&[A, B, C], &[]);
+    cluster.must_put(A, "k", "v");
+    let old = cluster.lose_disks(&[A, B, C]);
+    cluster.reconnect_all();
+
+    cluster.stop(WITNESS);
+    cluster.advance(10 * SECOND);
+    assert!(cluster.waits_for_operator(B));
+    assert_eq!(cluster.leader(), None);
+    assert!(cluster.present_view(B).is_available());
+
+    for (id, (disk, store)) in [A, B].into_iter().zip(old) {
+        cluster.stop(id);
+        cluster.start_on(id, disk, store);
+        cluster.reconnect_all();
+    }
+    assert_eq!(cluster.value(C, "k"), Some("v".into()));
+    assert!(cluster.present_view(C).without_data.is_empty());
+}
+
+#[test]
+fn a_keyspace_without_data_begins_again() {
+    let mut cluster = Cluster::with_witness(&[A], &[]);
+    cluster.lose_disks(&[A]);
+    cluster.reconnect_all();
+    cluster.must_put(A, "k", "v");
+}
+
+#[test]
+fn only_a_cache_that_may_evict_every_key_begins_empty() {
+    for (eviction, waits) in [(Eviction::AllKeys, false), (Eviction::Volatile, true)] {
+        let mut cluster = Cluster::with_witness(&[A], &[]);
+        cluster.must_put(A, "k", "v");
+        let keyspace = cluster
+            .layout
+            .keyspaces
+            .get_mut(&PARTITION.keyspace)
+            .unwrap();
+        keyspace.cache.capacity = Some(Capacity {
+            bytes_max: 1 << 30,
+            eviction,
+        });
+        cluster.announce();
+
+        cluster.lose_disks(&[A]);
+        cluster.reconnect_all();
+        assert_eq!(cluster.leader().is_none(), waits, "{eviction}");
+    }
+}
+
+#[test]
+fn two_regions_wait_only_if_both_lose_their_disks() {
+    let mut cluster = Cluster::with_witness(&[A], &[D]);
+    cluster.must_put(A, "k", "v");
+    cluster.lose_disks(&[A]);
+    cluster.reconnect_all();
+    assert_eq!(cluster.value(A, "k"), Some("v".into()));
+
+    let mut old = cluster.lose_disks(&[A, D]);
+    cluster.reconnect_all();
+    assert!(cluster.waits_for_operator(A) && cluster.waits_for_operator(D));
+
+    let (disk, store) = old.remove(1);
+    cluster.stop(D);
+    cluster.start_on(D, disk, store);
+    cluster.reconnect_all();
+    assert_eq!(cluster.value(A, "k"), Some("v".into()));
+}
+
+#[test]
+fn regions_that_began_while_cut_off_stop_at_the_first_contact_and_keep_their_writes() {
+    let mut cluster = Cluster::with_witness(&[A], &[D]);
+    cluster.must_put(A, "k", "old");
+    cluster.lose_disks(&[A, D]);
+    cluster.cut(WITNESS, &[A, D]);
+    cluster.connect(A, D);
+    cluster.advance(9 * SECOND);
+    cluster.must_put(A, "k", "new");
+
+    cluster.reconnect_all();
+    cluster.consistency = Some(Consistency::Eventual);
+    assert!(cluster.waits_for_operator(A) && cluster.waits_for_operator(D));
+
+    cluster.starts_empty = true;
+    cluster.restart(A);
+    cluster.reconnect_all();
+    assert_eq!(cluster.value(D, "k"), Some("new".into()));
+}
+
+#[test]
+fn an_accepted_loss_stays_accepted_and_the_next_one_is_noticed() {
+    let mut cluster = Cluster::with_witness(&[A], &[]);
+    cluster.must_put(A, "k", "old");
+    cluster.starts_empty = true;
+    cluster.lose_disks(&[A]);
+    let outdated = cluster.present_view(WITNESS).witness_record;
+    cluster.reconnect_all();
+    cluster.must_put(A, "k", "new");
+
+    // The witness has missed the decision, and the flag is gone.
+    let own = cluster.present_view(A).witness_record;
+    cluster.starts_empty = false;
+    for (id, record) in [(A, own), (WITNESS, outdated)] {
+        cluster.restart(id);
+        cluster.machine(id).node.restore_witness_record(record);
+    }
+    cluster.reconnect_all();
+    assert_eq!(cluster.value(A, "k"), Some("new".into()));
+
+    cluster.recovers_without_quorum = true;
+    cluster.lose_disks(&[A]);
+    cluster.reconnect_all();
+    assert!(cluster.waits_for_operator(A));
+}

@@ -1,0 +1,354 @@
+//! Keeps a keyspace from beginning empty when all its regions have lost their disks, for example because a volume was not mounted.
+//!
+//! The nodes of the regions that do not have the keyspace are its *witnesses*. Leaders tell them which partitions have data, and since
+//! which incarnation. The witnesses store that as *marks*, and tell them to the other regions. A partition that is younger than its mark
+//! has lost its data. It founds no Raft group and serves no clients, until another region has the data or an operator accepts the loss.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::Node;
+use crate::node::context::Context;
+use crate::node::event::{ClockReading, Output};
+use crate::node::layout::{Layout, METADATA};
+use crate::node::message::Message;
+use crate::node::replica::Replica;
+use crate::node::services::StepContext;
+use crate::{
+    Eviction, Feature, KeyspaceId, NO_CLUSTER_VERSION, NodeId, PartitionId, RegionId, State,
+};
+
+/// After its start, a node waits this many ticks for silent witnesses. It cannot wait for ever: a new cluster may begin with one region.
+const WAIT_TICKS: u64 = 50;
+/// An unchanged inventory is sent again after this many ticks, because messages may be lost.
+const REPEAT_TICKS: u64 = 40;
+
+/// For each partition and region: the earliest incarnation in the data that it had there.
+type Marks = BTreeMap<(PartitionId, RegionId), u32>;
+
+/// What a node tells the other regions about the partitions that have witnesses.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Inventory {
+    /// The partitions that the sender leads and that have data, each with its earliest incarnation.
+    present: BTreeMap<PartitionId, u32>,
+    /// The partitions that the sender leads and that go on after a loss, each with the mark that no longer holds.
+    accepted: BTreeMap<PartitionId, u32>,
+    /// The marks of the sender.
+    marks: Marks,
+}
+
+/// What a node must remember across restarts about partitions that have witnesses.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct WitnessRecord {
+    marks: Marks,
+    /// The marks of this region whose loss is accepted. A witness that was away may still have them.
+    accepted: BTreeMap<PartitionId, u32>,
+}
+
+/// What a node knows as a witness, and from witnesses.
+#[derive(Debug, Default)]
+pub(super) struct Witnessing {
+    pub(super) record: WitnessRecord,
+    /// The last inventory of each node. It outlasts the connection, so that a partition goes on waiting if its witnesses stop.
+    received: BTreeMap<NodeId, Inventory>,
+    /// The marks in `received`, with the latest incarnation of each.
+    received_marks: Marks,
+    /// The last inventory that was sent to all, and in which tick.
+    sent: Option<(Inventory, u64)>,
+}
+
+/// The earliest incarnation that has left a trace in a state. Incarnations rise with time, so a replacement has a later one.
+fn earliest_incarnation(state: &State) -> Option<u32> {
+    let origins = state.coverage.applied.iter().map(|dot| dot.origin);
+    origins.chain(state.origin).map(|it| it.incarnation).min()
+}
+
+/// Whether a state lacks the data that a mark stands for.
+fn is_younger(state: &State, mark: u32) -> bool {
+    earliest_incarnation(state).is_none_or(|earliest| earliest > mark)
+}
+
+impl Layout {
+    /// The witnesses of a keyspace. A cache may forget every key, and strong keyspaces have a rule of their own, so these have none.
+    fn witnesses(&self, keyspace: KeyspaceId) -> impl Iterator<Item = NodeId> {
+        let is_copy = self.growth.is_some_and(|it| it.copy == keyspace);
+        let placed = self.keyspaces.get(&keyspace).filter(|placed| {
+            let is_cache = placed.cache.capacity.map(|it| it.eviction) == Some(Eviction::AllKeys);
+            keyspace != METADATA && !is_copy && !is_cache && !placed.is_strong()
+        });
+        let regions = placed.and_then(|placed| placed.replicas.values().next());
+
+        self.nodes
+            .iter()
+            .filter(move |(_, region)| regions.is_some_and(|all| !all.contains_key(region)))
+            .map(|(node, _)| *node)
+    }
+
+    fn has_witnesses(&self, keyspace: KeyspaceId) -> bool {
+        self.witnesses(keyspace).next().is_some()
+    }
+
+    /// Whether this node keeps a mark for a partition in a region.
+    fn keeps_mark(&self, partition: PartitionId, region: RegionId) -> bool {
+        !self.replicas(partition, region).is_empty()
+            && self.witnesses(partition.keyspace).any(|it| it == self.me)
+    }
+}
+
+impl Context {
+    /// Whether a witness knows of data that this state lacks, and the loss is not accepted.
+    pub(super) fn has_lost_data(&self, partition: PartitionId, state: &State) -> bool {
+        self.open_mark(partition)
+            .is_some_and(|mark| is_younger(state, mark))
+            && self.config.layout.has_witnesses(partition.keyspace)
+    }
+
+    /// Whether this node has just started, and a witness of a partition has yet to say what it knows.
+    pub(super) fn awaits_witnesses(&self, partition: PartitionId) -> bool {
+        let layout = &self.config.layout;
+        let may_have_marks = layout.cluster_version == NO_CLUSTER_VERSION
+            || Feature::Witnesses.is_in(layout.cluster_version);
+        let is_silent = |node| !self.witnessing.received.contains_key(&node);
+
+        self.ticks < WAIT_TICKS
+            && may_have_marks
+            && layout.witnesses(partition.keyspace).any(is_silent)
+    }
+
+    /// The mark of a partition in this region, unless its loss is accepted.
+    fn open_mark(&self, partition: PartitionId) -> Option<u32> {
+        let marks = &self.witnessing.received_marks;
+        let mark = marks.get(&(partition, self.config.layout.region))?;
+        let accepted = self.witnessing.record.accepted.get(&partition);
+        (Some(mark) > accepted).then_some(*mark)
+    }
+
+    /// Whether another region still has its data of a partition, and so can fill this one.
+    fn has_survivor(&self, partition: PartitionId) -> bool {
+        let mut copies = self
+            .witnessing
+            .received
+            .iter()
+            .filter_map(|(node, inventory)| {
+                let region = self.config.layout.nodes.get(node)?;
+                Some((*region, inventory.present.get(&partition)?))
+            });
+        copies.any(|(region, earliest)| {
+            let mark = self.witnessing.received_marks.get(&(partition, region));
+            mark.is_none_or(|mark| earliest <= mark)
+        })
+    }
+}
+
+impl Witnessing {
+    fn merge_received_marks(&mut self) {
+        self.received_marks.clear();
+        for (group, mark) in self.received.values().flat_map(|it| &it.marks) {
+            let latest = self.received_marks.entry(*group).or_default();
+            *latest = (*mark).max(*latest);
+        }
+    }
+
+    /// Forgets the nodes, regions and keyspaces that are gone.
+    pub(super) fn follow_layout(&mut self, layout: &Layout) {
+        let WitnessRecord { marks, accepted } = &mut self.record;
+        marks.retain(|(partition, region), _| layout.keeps_mark(*partition, *region));
+        accepted.retain(|partition, _| layout.regions(*partition).is_some());
+
+        self.received
+            .retain(|node, _| layout.nodes.contains_key(node));
+        self.merge_received_marks();
+    }
+}
+
+impl Node {
+    /// Takes the [`View::witness_record`](super::View::witness_record) of the last process. Call it before the first step.
+    pub fn restore_witness_record(&mut self, record: WitnessRecord) {
+        let context = &mut self.context;
+        context.witnessing.record = record;
+        context.witnessing.follow_layout(&context.config.layout);
+    }
+
+    /// Accepts the losses that need no further decision, and tells the other regions what has changed.
+    pub(super) fn tick_witnessing(&mut self, clocks: ClockReading) {
+        self.accept_losses();
+        self.broadcast_inventory();
+
+        // Other nodes try again with each `Hello` that they get.
+        if self.context.config.layout.neighbours().next().is_none() {
+            let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+            for replica in self.replicas.values_mut() {
+                replica.bootstrap(step);
+            }
+        }
+    }
+
+    fn accept_losses(&mut self) {
+        let context = &mut self.context;
+        for (&partition, replica) in &self.replicas {
+            // The operator has agreed to go on with this replica, whatever it lacks.
+            let is_recovered =
+                context.config.recovers_without_quorum && !replica.is_uninitialized();
+            let is_overruled = context.config.starts_empty || is_recovered;
+
+            if let Some(mark) = context.open_mark(partition)
+                && is_younger(&replica.applied().state, mark)
+                && (is_overruled || context.has_survivor(partition))
+            {
+                context.witnessing.record.accepted.insert(partition, mark);
+            }
+        }
+    }
+
+    fn broadcast_inventory(&mut self) {
+        let layout = &self.context.config.layout;
+        let sent = self.context.witnessing.sent.as_ref();
+        let is_needed =
+            sent.is_some() || layout.keyspaces.keys().any(|it| layout.has_witnesses(*it));
+        if !is_needed || !Feature::Witnesses.is_in(layout.cluster_version) {
+            return;
+        }
+
+        let inventory = self.inventory();
+        let now = self.context.ticks;
+        if sent.is_some_and(|(last, at)| *last == inventory && now < at + REPEAT_TICKS) {
+            return;
+        }
+
+        self.context.witnessing.sent = Some((inventory, now));
+        for peer in self.context.connected.clone() {
+            self.send_inventory(peer);
+        }
+    }
+
+    /// Sends the last inventory to a node, if that is in another region.
+    pub(super) fn send_inventory(&mut self, to: NodeId) {
+        if let Some((inventory, _)) = &self.context.witnessing.sent
+            && !self.context.config.layout.is_near(to)
+        {
+            let message = Message::Inventory(Box::new(inventory.clone()));
+            self.services.outputs.push(Output::Send(to, message));
+        }
+    }
+
+    fn inventory(&self) -> Inventory {
+        let layout = &self.context.config.layout;
+        let record = &self.context.witnessing.record;
+        let mut inventory = Inventory {
+            marks: record.marks.clone(),
+            ..Inventory::default()
+        };
+
+        for (&partition, replica) in &self.replicas {
+            if !replica.is_leader() || !layout.has_witnesses(partition.keyspace) {
+                continue;
+            }
+            let state = &replica.applied().state;
+            let Some(earliest) = earliest_incarnation(state) else {
+                continue;
+            };
+
+            if !state.coverage.applied.is_empty() {
+                inventory.present.insert(partition, earliest);
+            }
+            if let Some(&mark) = record.accepted.get(&partition)
+                && earliest > mark
+            {
+                inventory.accepted.insert(partition, mark);
+            }
+        }
+        inventory
+    }
+
+    pub(super) fn on_inventory(&mut self, from: NodeId, inventory: Inventory) {
+        let layout = &self.context.config.layout;
+        let Some(&region) = layout.nodes.get(&from) else {
+            return;
+        };
+        let witnessing = &mut self.context.witnessing;
+
+        let marks = &mut witnessing.record.marks;
+        for (&partition, accepted) in &inventory.accepted {
+            let group = (partition, region);
+            if marks.get(&group).is_some_and(|mark| mark <= accepted) {
+                marks.remove(&group);
+            }
+        }
+        for (&partition, &earliest) in &inventory.present {
+            if layout.keeps_mark(partition, region) {
+                marks.entry((partition, region)).or_insert(earliest);
+            }
+        }
+
+        if witnessing.received.get(&from) != Some(&inventory) {
+            witnessing.received.insert(from, inventory);
+            witnessing.merge_received_marks();
+        }
+    }
+
+    /// The partitions of this region that wait for their lost data.
+    pub(super) fn partitions_without_data(&self) -> BTreeSet<PartitionId> {
+        let marked = self.context.witnessing.received_marks.keys();
+        marked
+            .map(|(partition, _)| *partition)
+            .filter(|partition| self.waits_for_data(*partition))
+            .collect()
+    }
+
+    fn waits_for_data(&self, partition: PartitionId) -> bool {
+        let context = &self.context;
+        let layout = &context.config.layout;
+        if context.config.starts_empty || !layout.has_witnesses(partition.keyspace) {
+            return false;
+        }
+
+        let replica = self.replicas.get(&partition);
+        if let Some(state) = replica.map(|it| &it.applied().state)
+            && state.origin.is_some()
+        {
+            return context.has_lost_data(partition, state);
+        }
+
+        // One new disk is no loss: its group fills it.
+        let has_nothing = |node: &NodeId| match context.neighbours.get(node) {
+            Some(neighbour) => neighbour.uninitialized.contains(&partition),
+            None => *node == layout.me && replica.is_some_and(Replica::is_uninitialized),
+        };
+        let members = layout.members(partition);
+        context.open_mark(partition).is_some()
+            && !members.is_empty()
+            && members.iter().all(has_nothing)
+            && !context.has_survivor(partition)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn the_stored_and_sent_bytes_never_change() {
+        let partition = PartitionId {
+            keyspace: KeyspaceId(2),
+            index: 3,
+        };
+        let record = WitnessRecord {
+            marks: Marks::from([((partition, RegionId(4)), 5)]),
+            accepted: BTreeMap::from([(partition, 6)]),
+        };
+        assert_eq!(
+            codec::encode(1, &record).unwrap(),
+            [1, 1, 2, 3, 4, 5, 1, 2, 3, 6]
+        );
+
+        let inventory = Inventory {
+            present: BTreeMap::from([(partition, 7)]),
+            accepted: record.accepted,
+            marks: record.marks,
+        };
+        let bytes = codec::encode(1, &inventory).unwrap();
+        assert_eq!(bytes, [1, 1, 2, 3, 7, 1, 2, 3, 6, 1, 2, 3, 4, 5]);
+    }
+}
