@@ -3,7 +3,7 @@
 
 use futures_util::future::{join_all, ready};
 use futures_util::stream::{self, Stream, StreamExt as _};
-use sterna_core::growth::{Copier, Decision, Growth, Progress, Step, WAIT_MAX};
+use sterna_core::growth::{Copier, Decision, Growth, LAG_MAX, Progress, Step, WAIT_MAX};
 use sterna_core::node::Layout;
 use sterna_core::{Duration, Outcome, PartitionId, Request};
 use tokio::sync::Semaphore;
@@ -118,12 +118,20 @@ impl Handle {
             let may_close =
                 || (stored.closings == 0 || age() >= OPEN_MIN) && self.absent_nodes().is_empty();
             if let Some(decision) = growth.decide(are_all_ready, age())
-                && (decision != Decision::Close || may_close())
+                && (decision != Decision::Close
+                    || may_close() && self.are_regions_level(growth, layout).await)
             {
                 self.change_growth(MetadataChange::AdvanceGrowth(growth.stage, decision))
                     .await;
             }
         }
+    }
+
+    /// Whether the regions get each other's changes within [`LAG_MAX`]. Otherwise a closing would only stall the clients.
+    async fn are_regions_level(&self, growth: Growth, layout: &Layout) -> bool {
+        self.call_all(growth.replication_probes(layout), LAG_MAX)
+            .all(|it| ready(matches!(it, Outcome::Replicated(_))))
+            .await
     }
 
     async fn change_growth(&self, change: MetadataChange) {

@@ -9,8 +9,8 @@ mod request;
 use crate::node::Layout;
 use crate::time::micros;
 use crate::{
-    Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session, Wall,
-    WhenBehind,
+    Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session,
+    Timestamp, Wall, WhenBehind,
 };
 
 pub use copier::{Copier, Step};
@@ -22,8 +22,8 @@ pub use request::{
 pub const CLOSED_MAX: Duration = Duration::from_secs(6);
 /// How long a client's request waits for a closed keyspace.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);
-/// A keyspace closes only if no child lags by this much.
-const LAG_MAX: Duration = Duration::from_secs(3);
+/// A keyspace closes only if no child and no region lags by this much.
+pub const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// A growth that is under way. A cluster has one at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,6 +70,25 @@ impl Growth {
         requests.collect()
     }
 
+    /// Asks each parent in each region to answer when the other regions have its changes. The switch needs the same, while clients wait.
+    pub fn replication_probes(self, layout: &Layout) -> Vec<Request> {
+        let source = layout.keyspaces.get(&self.source).into_iter();
+        let parents = source.flat_map(|it| it.replicas.values()).zip(0..);
+
+        let mut probes = Vec::new();
+        for (regions, index) in parents.filter(|(regions, _)| regions.len() > 1) {
+            for &region in regions.keys() {
+                let operation = Operation::AwaitReplication {
+                    index,
+                    after: Timestamp::ZERO,
+                    regions: regions.keys().copied().filter(|it| *it != region).collect(),
+                };
+                probes.push(request_of(self.source, Some(region), operation));
+            }
+        }
+        probes
+    }
+
     /// Whether a child is ready for the next stage, by its answer to a [survey](Self::survey) that began at `now`.
     pub fn is_ready(self, outcome: Outcome, now: Wall) -> bool {
         Progress::of(outcome).is_some_and(|child| {
@@ -97,10 +116,18 @@ fn request(
     region: Option<RegionId>,
     what: GrowthRequest,
 ) -> Request {
+    request_of(
+        keyspace,
+        region,
+        Operation::Growth(partition, Box::new(what)),
+    )
+}
+
+fn request_of(keyspace: KeyspaceId, region: Option<RegionId>, operation: Operation) -> Request {
     Request {
         region: region.filter(|it| *it != RegionId::ALL),
         keyspace,
-        operation: Operation::Growth(partition, Box::new(what)),
+        operation,
         consistency: Some(Consistency::Regional),
         session: Session::default(),
         fresh_as_of: None,

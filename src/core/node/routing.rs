@@ -96,7 +96,10 @@ impl Node {
         }
         let partition = layout.partition_of(request);
         let is_growth = matches!(request.operation, Operation::Growth(..));
-        if layout.members(partition).is_empty() && !is_growth {
+        // The home region leads a growth even if it does not have the keyspace.
+        let is_probe = pending.region != layout.region
+            && matches!(request.operation, Operation::AwaitReplication { .. });
+        if layout.members(partition).is_empty() && !is_growth && !is_probe {
             return Err(Refusal::KeyspaceElsewhere);
         }
         let is_task = request.operation.is_task();
