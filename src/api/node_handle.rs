@@ -64,6 +64,14 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
 
     fn keyspace_sizes(&self) -> impl Future<Output = KeyspaceSizes> + Send;
 
+    /// A node in memory takes no disk space.
+    fn replica_bytes(
+        &self,
+        _keyspace: KeyspaceId,
+    ) -> impl Future<Output = BTreeMap<u16, u64>> + Send {
+        std::future::ready(BTreeMap::new())
+    }
+
     fn ask(
         &self,
         target: NodeId,
@@ -179,6 +187,10 @@ impl NodeHandle for Handle {
 
     fn keyspace_sizes(&self) -> impl Future<Output = KeyspaceSizes> + Send {
         Self::keyspace_sizes(self)
+    }
+
+    async fn replica_bytes(&self, keyspace: KeyspaceId) -> BTreeMap<u16, u64> {
+        Self::replica_bytes(self, keyspace).await
     }
 
     fn ask(

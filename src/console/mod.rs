@@ -3,7 +3,9 @@
 //! Each view is a function that returns a serializable value. This module knows nothing of HTTP: `src/http/routes.rs` has its routes.
 
 mod access;
+mod adoption;
 mod cluster;
+mod disk_space;
 mod files;
 mod findings;
 mod flow;
@@ -31,6 +33,8 @@ use recorder::Recorder;
 use survey::Survey;
 
 pub(crate) use access::access;
+pub(crate) use adoption::await_adoption;
+pub(crate) use disk_space::check_space_for_growth;
 pub(crate) use files::FILES;
 pub(crate) use flow::{Flow, Progress, Trend};
 pub(crate) use history::history;

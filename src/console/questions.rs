@@ -13,6 +13,7 @@ use crate::api::{Api, KeyCopy, NodeHandle};
 use crate::node::{NoAnswer, PeerAnswer};
 
 use super::Console;
+use super::disk_space::DiskReport;
 use super::recorder::Recorder;
 use super::report::{Report, keyspace_reports};
 
@@ -31,6 +32,8 @@ pub(super) enum Question {
     Keyspaces,
     /// The copy of a key in the node's region.
     Key(KeyQuestion),
+    /// The node's free disk space, and how much its replicas of a keyspace take.
+    DiskSpace(KeyspaceId),
 }
 
 /// Asks a node for its region's copy of a key.
@@ -103,11 +106,12 @@ async fn answer<N: NodeHandle>(
     match question {
         Question::Report { after_ms } => encode(&Report::new(api, recorder, after_ms)),
         Question::Keyspaces => encode(&keyspace_reports(api).await),
+        Question::DiskSpace(keyspace) => encode(&DiskReport::new(&api.node, keyspace).await),
         Question::Key(key) => encode(&key.answer(&api.node).await?),
     }
 }
 
-fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
+pub(super) fn encode<T: Serialize>(value: &T) -> Result<Bytes, String> {
     let json = serde_json::to_vec(value);
     json.map(Bytes::from).map_err(|error| error.to_string())
 }

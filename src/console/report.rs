@@ -52,7 +52,7 @@ pub(super) struct NodeState {
     pub(super) version: String,
     #[serde(rename = "level_known")]
     pub(super) known_version: u16,
-    epoch: u64,
+    pub(super) epoch: u64,
     uptime_ms: u64,
     pub(super) not_ready: Vec<String>,
     partitions: usize,

@@ -58,6 +58,49 @@ impl Handle {
             .unwrap_or_default()
     }
 
+    /// Estimates the disk space of this node's replicas of a keyspace, by the number of the partition.
+    pub async fn replica_bytes(&self, keyspace: KeyspaceId) -> BTreeMap<u16, u64> {
+        let handle = self.clone();
+        let sizes = Tasks::blocking(move || handle.measure_replicas(keyspace));
+        sizes.await.unwrap_or_default()
+    }
+
+    /// Blocks.
+    fn measure_replicas(&self, keyspace: KeyspaceId) -> BTreeMap<u16, u64> {
+        let store = &self.shared.store;
+        let own = self.shared.layout.load().own_partitions();
+
+        let mut sizes = BTreeMap::new();
+        for partition in own.into_iter().filter(|it| it.keyspace == keyspace) {
+            let sampled = self.sample(partition).unwrap_or_default();
+            sizes.insert(
+                partition.number(),
+                store.estimate_disk_bytes(partition, sampled.bytes),
+            );
+        }
+
+        // Small partitions share tables, so their sizes may still be those before compression.
+        let sum: u128 = sizes.values().copied().map(u128::from).sum();
+        let whole_store = u128::from(store.stats().bytes);
+        if sum > whole_store {
+            for bytes in sizes.values_mut() {
+                *bytes = u64::try_from(u128::from(*bytes) * whole_store / sum).unwrap_or(*bytes);
+            }
+        }
+        sizes
+    }
+
+    /// Samples one partition; blocks. `None` if it is damaged, which the scrub and the readers report.
+    fn sample(&self, partition: PartitionId) -> Option<Size> {
+        let (_, count) = partition.place(self.topology().partitions);
+        let keys_max = (SAMPLE_KEYS / usize::from(count)).max(PARTITION_SAMPLE_KEYS_MIN);
+        let size = self
+            .shared
+            .store
+            .estimate_size(partition, keys_max, self.now());
+        size.ok()
+    }
+
     fn has_current_estimate(&self) -> bool {
         let last = self.shared.sizes.last.borrow();
         last.as_ref().is_some_and(|last| {
@@ -78,14 +121,7 @@ impl Handle {
         let (began, partitions) = (Instant::now(), self.led_partitions());
         let mut sizes = KeyspaceSizes::new();
         for &partition in &partitions {
-            let (_, count) = partition.place(self.topology().partitions);
-            let keys_max = (SAMPLE_KEYS / usize::from(count)).max(PARTITION_SAMPLE_KEYS_MIN);
-            // The scrub and the readers report damage.
-            if let Ok(size) = self
-                .shared
-                .store
-                .estimate_size(partition, keys_max, self.now())
-            {
+            if let Some(size) = self.sample(partition) {
                 let sum = sizes.entry(partition.keyspace).or_default();
                 sum.keys = sum.keys.saturating_add(size.keys);
                 sum.bytes = sum.bytes.saturating_add(size.bytes);

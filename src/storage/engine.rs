@@ -6,6 +6,7 @@
 //! - A new database is created in a temporary directory and then renamed: fjall cannot open a half-created one.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -277,6 +278,24 @@ impl EngineSnapshot {
     /// The size of all tables in bytes.
     pub(super) fn disk_space(&self) -> u64 {
         self.keyspaces.all().map(Keyspace::disk_space).iter().sum()
+    }
+
+    /// The size of the tables that lie within a span, and that of all tables that overlap it.
+    pub(super) fn table_bytes(&self, space: ColumnFamily, span: &Span) -> Range<u64> {
+        let version = self.keyspaces.get(space).tree.current_version();
+        let runs = version.iter_levels().flat_map(|level| level.iter());
+
+        let mut bytes = 0..0;
+        for table in runs.flat_map(|run| run.iter()) {
+            let keys = &table.metadata.key_range;
+            if span.contains(keys.min()) && span.contains(keys.max()) {
+                bytes.start += table.metadata.file_size;
+            }
+            if keys.overlaps_with_bounds(&span.bounds()) {
+                bytes.end += table.metadata.file_size;
+            }
+        }
+        bytes
     }
 
     /// The size of the active memtables in bytes. On disk, only the journal has their rows.

@@ -36,6 +36,13 @@ pub(super) struct AccessCounters {
     pub(super) rows_written: AtomicU64,
 }
 
+impl Snapshot {
+    /// The size of both write buffers.
+    pub(super) fn buffered_bytes(&self) -> u64 {
+        (self.active.bytes() + self.sealed.bytes()) as u64
+    }
+}
+
 impl Read for Snapshot {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.accesses.lookups.fetch_add(1, Relaxed);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
 use sterna_core::node::{Applier, Input, Query, StoreOp};
-use sterna_core::state::{Records, Size, estimate_size};
-use sterna_core::{Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
+use sterna_core::state::{Records, Size, estimate_size, spans};
+use sterna_core::{ColumnFamily, Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
@@ -382,6 +382,30 @@ impl Store {
             now,
             &Records::open(partition, &*snapshot)?,
         )
+    }
+
+    /// Estimates the disk space that a copy of a partition would take, from the sampled size of its records.
+    ///
+    /// A sample knows nothing of compression and indexes, and sees only the beginning of a large collection. The sizes of the engine's
+    /// tables correct that.
+    pub fn estimate_disk_bytes(&self, partition: PartitionId, sampled_bytes: u64) -> u64 {
+        let snapshot = self.shared.snapshots.load();
+        let in_memory = snapshot.database.unflushed_bytes() + snapshot.buffered_bytes();
+
+        let sizes = spans(partition, self.shared.partitions)
+            .into_iter()
+            .map(|(space, span)| {
+                let tables = snapshot.database.table_bytes(space, &span);
+                match space {
+                    ColumnFamily::Records => {
+                        sampled_bytes.min(tables.end + in_memory).max(tables.start)
+                    }
+                    ColumnFamily::Meta => tables.start,
+                    // A copy has no change logs.
+                    ColumnFamily::Logs => 0,
+                }
+            });
+        sizes.sum()
     }
 
     /// Starts a scrub now unless one is running.

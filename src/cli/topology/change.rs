@@ -335,6 +335,9 @@ pub(super) async fn wait_until(
         let now = current(client).await?;
         pending.check(&now)?;
         if now.epoch >= pending.epoch && (is_enough(&now).await? || now.unfinished == 0) {
+            if now.epoch > pending.epoch {
+                await_all_nodes(client, &now).await;
+            }
             break;
         }
         let text = progress(&now);
@@ -349,6 +352,19 @@ pub(super) async fn wait_until(
     }
     bar.finish_and_clear();
     Ok(())
+}
+
+/// Waits until all reachable nodes know that the cluster has completed a change.
+///
+/// Completing it once more has no effect, but like every change it is answered only when those nodes have the topology.
+pub(super) async fn await_all_nodes(client: &Client, now: &CurrentTopology) {
+    if now.unfinished > 0 {
+        return;
+    }
+    let body = json!({ "epoch": now.epoch, "by": user() });
+    if let Err(error) = client.post_json::<Value>("/v1/topology", &body).await {
+        tracing::debug!(%error, "the change is complete, but some nodes may not know that yet");
+    }
 }
 
 /// What holds up the last change.

@@ -8,7 +8,7 @@ use serde_json::json;
 use sterna_client::Client;
 use sterna_wire::json::{GrowthPlan, GrowthState};
 
-use super::change::POLL_INTERVAL;
+use super::change::{POLL_INTERVAL, await_all_nodes};
 use super::current::{CurrentTopology, current};
 use super::keyspace::{path, post};
 use super::plan::ask;
@@ -153,6 +153,7 @@ impl GrowArgs {
             tokio::time::sleep(POLL_INTERVAL).await;
             now = std::cmp::max_by_key(now, current(client).await?, |it| it.epoch);
         }
+        await_all_nodes(client, &now).await;
         bar.finish_and_clear();
         Ok(now)
     }

@@ -538,7 +538,7 @@ pub fn load_digest(
 }
 
 /// What each replica of a partition stores, except its Raft log. The state comes last, so that an incomplete copy has none.
-pub(crate) fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span)> {
+pub fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span)> {
     let records = merge::partition_span(partition, partitions);
     let mut spans = vec![
         (ColumnFamily::Records, records),

@@ -4,11 +4,13 @@ use axum::body::Body;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::Value;
+use sterna_core::Duration;
 use sterna_wire::json::{KeyspaceList, KeyspaceSettings};
+use tokio::time::{Instant, sleep};
 
 use super::topology::apply;
 use crate::api::{Api, Caller, NodeHandle};
-use crate::console::growth_plan;
+use crate::console::{check_space_for_growth, growth_plan};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
@@ -17,6 +19,9 @@ use crate::node::{MetadataChange, TopologyChangeError};
 use crate::placement::{ChangeEntry, Keyspace, KeyspaceChange, KeyspaceOptions};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
+/// How long a growth waits for the last change. One that moves no data, such as the creation of the keyspace, takes less.
+const COMPLETION_WAIT: Duration = Duration::from_secs(10);
+const COMPLETION_POLL: Duration = Duration::from_millis(50);
 
 pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
     let (topology, revision) = (api.node.topology(), api.node.revision());
@@ -111,6 +116,8 @@ pub(crate) async fn grow<N: NodeHandle>(
         _,
     ) = limit.read_json(body, &api.budget).await?;
     let keyspace = api.keyspace(name)?;
+    await_last_change(&api.node).await;
+
     // Refuses at once, even if the home region is the one that is away.
     let begun = api.node.revision().begin_growth(
         name,
@@ -118,7 +125,11 @@ pub(crate) async fn grow<N: NodeHandle>(
         &api.node.absent_nodes(),
         ChangeEntry::default(),
     );
-    begun.map_err(TopologyChangeError::from)?;
+    let growing = begun.map_err(TopologyChangeError::from)?;
+    check_space_for_growth(&http.console, &growing)
+        .await
+        .map_err(TopologyChangeError::from)?;
+
     if dry_run {
         return Ok(json(&growth_plan(&http.console, keyspace).await));
     }
@@ -128,6 +139,17 @@ pub(crate) async fn grow<N: NodeHandle>(
         MetadataChange::Grow(name.to_owned(), partitions),
     )
     .await
+}
+
+/// Gives the last change of the topology time to complete, unless absent nodes rule out a growth anyway.
+async fn await_last_change(node: &impl NodeHandle) {
+    let deadline = Instant::now() + COMPLETION_WAIT;
+    while !node.revision().unfinished.is_empty()
+        && node.absent_nodes().is_empty()
+        && Instant::now() < deadline
+    {
+        sleep(COMPLETION_POLL).await;
+    }
 }
 
 pub(crate) async fn abort_growth<N: NodeHandle>(

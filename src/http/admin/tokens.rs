@@ -7,6 +7,7 @@ use serde::Deserialize;
 use sterna_wire::json::Tokens;
 
 use crate::api::{Api, Caller, NodeHandle};
+use crate::console::await_adoption;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::request::path::decode_name;
@@ -78,6 +79,7 @@ async fn change<N: NodeHandle>(
     change: MetadataChange,
 ) -> Result<Response, Problem> {
     let by = caller.name().unwrap_or("-").to_owned();
-    api.node.change_metadata(change, by, false).await?;
+    let revision = api.node.change_metadata(change, by, false).await?;
+    await_adoption(&api.node, revision.epoch).await;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

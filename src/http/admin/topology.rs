@@ -8,6 +8,7 @@ use sterna_core::node::METADATA;
 use sterna_wire::json::{GrowthState, TopologyState};
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
+use crate::console::await_adoption;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
@@ -57,6 +58,7 @@ pub(super) async fn apply<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     let by = caller.name().unwrap_or("somebody").to_owned();
     let revision = api.node.change_metadata(change, by, false).await?;
+    await_adoption(&api.node, revision.epoch).await;
     Ok(answer(api, caller, &revision))
 }
 
@@ -137,6 +139,7 @@ pub(crate) async fn change<N: NodeHandle>(
         (None, None) => MetadataChange::Finish { epoch },
     };
     let revision = api.node.change_metadata(what, by, change.force).await?;
+    await_adoption(&api.node, revision.epoch).await;
     Ok(answer(api, caller, &revision))
 }
 

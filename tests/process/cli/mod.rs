@@ -1,6 +1,7 @@
 //! The commands of the program: their output and exit codes.
 
 mod access;
+mod adoption;
 mod chart;
 mod console;
 mod doctor;

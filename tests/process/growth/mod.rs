@@ -1,6 +1,7 @@
 //! `sterna keyspace grow` on real nodes.
 
 mod load;
+mod preconditions;
 mod redis;
 mod stranded;
 
