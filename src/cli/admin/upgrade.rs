@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use sterna_client::Client;
 use sterna_client::internal::JsonReply;
+use sterna_core::CLUSTER_VERSION;
 use sterna_wire::json::Status;
 
 use crate::cli::options::NodeArgs;
@@ -50,6 +51,8 @@ enum UpgradeAction {
 
 /// The cluster version, and the highest version that each node supports, as one node sees them.
 struct Versions {
+    /// The node that has answered.
+    node: String,
     cluster: u16,
     known: u16,
     nodes: Vec<NodeVersion>,
@@ -86,10 +89,40 @@ impl Versions {
             cluster_version: cluster_version(&node.node),
         });
         Ok(Self {
+            node: status.node.clone(),
             cluster,
             known,
             nodes: nodes.collect(),
         })
+    }
+
+    /// Adds what the nodes say about themselves. A node of an earlier release takes all its peers for as old as it is.
+    async fn add_reports(&mut self, client: &Client) {
+        // Releases before cluster version 7 have no overview.
+        let Ok(overview) = client.get_json::<Value>("/v1/cluster").await else {
+            return;
+        };
+        let regions = overview
+            .body
+            .get("regions")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let entries = regions
+            .filter_map(|region| region.get("nodes")?.as_array())
+            .flatten();
+        let reported = entries.filter_map(|entry| {
+            let known = entry.pointer("/report/level_known")?.as_u64()?;
+            Some((entry.get("name")?.as_str()?, u16::try_from(known).ok()?))
+        });
+
+        for (name, known) in reported {
+            let node = self.nodes.iter_mut().find(|it| it.node == name);
+            if let Some(version) = node.and_then(|it| it.cluster_version.as_mut()) {
+                *version = known;
+                self.known = self.known.max(known);
+            }
+        }
     }
 }
 
@@ -107,9 +140,14 @@ pub(super) fn reminder(status: &Status) -> Option<String> {
 impl UpgradeArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
-        let versions = Versions::read(&client).await?;
+        let mut versions = Versions::read(&client).await?;
         match self.action {
-            UpgradeAction::Status { json } => versions.print(json, out),
+            UpgradeAction::Status { json } => {
+                if versions.known < CLUSTER_VERSION {
+                    versions.add_reports(&client).await;
+                }
+                versions.print(json, out)
+            }
             UpgradeAction::Finish => versions.finish(&client, out).await,
         }
     }
@@ -151,6 +189,13 @@ impl Versions {
 
     async fn finish(self, client: &Client, out: &mut dyn Write) -> Result<Exit> {
         let cluster_version = self.known;
+        if cluster_version < CLUSTER_VERSION {
+            return Err(CommandError::Stopped(format!(
+                "node `{}` still runs an earlier release, which supports only cluster version {cluster_version} of {CLUSTER_VERSION}: \
+                 upgrade it, and try again. `sterna upgrade status` shows all nodes",
+                self.node
+            )));
+        }
         if self.cluster >= cluster_version {
             writeln!(out, "the cluster version is already {cluster_version}")?;
             return Ok(Exit::Success);
@@ -189,7 +234,18 @@ mod tests {
         let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
         assert_eq!(exit, Exit::Success);
         assert!(!text.contains("upgrade finish"), "{text}");
+        fake.state().cluster_versions = Some((CLUSTER_VERSION, CLUSTER_VERSION));
         let again = run(&fake, "upgrade finish").await.unwrap();
         assert!(again.contains("already"), "{again}");
+    }
+
+    #[tokio::test]
+    async fn a_node_of_an_earlier_release_cannot_finish_an_upgrade() {
+        let fake = Fake::start(&[("eu", 2)]).await;
+        for versions in [(7, 7), (7, 8)] {
+            fake.state().cluster_versions = Some(versions);
+            let error = run(&fake, "upgrade finish").await.unwrap_err().to_string();
+            assert!(error.contains("`eu-1` still runs an earlier"), "{error}");
+        }
     }
 }
