@@ -22,6 +22,8 @@ pub struct PeerStatus {
     pub connected: Vec<String>,
     /// The addresses from which somebody began to connect, and how long ago.
     pub attempts: Vec<(SocketAddr, Duration)>,
+    /// The node's warning, if it has met another cluster.
+    pub split: Option<String>,
     /// The wall clock, in seconds since 1970.
     pub(in crate::net) time_s: f64,
 }
