@@ -1,7 +1,7 @@
 //! Data of earlier releases opens, and a cluster is upgraded while clients read and write.
 //!
 //! `tests/fixtures/level-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
-//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 6 or 7.
+//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7 or 8.
 
 mod cluster_versions;
 mod redis_load;
@@ -12,6 +12,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use fastrand::Rng;
+use sterna::node::store_revision;
+use sterna::placement::Revision;
 use sterna_core::{CLUSTER_VERSION, Feature};
 use tokio::task::JoinSet;
 
@@ -123,6 +125,14 @@ async fn data_of_version_1_opens() {
         assert!(cart.contains("milk") && cart.contains("tea"), "{cart}");
         cluster.stop("eu-1").await;
     }
+}
+
+/// Makes a node that has not run yet begin at an earlier cluster version, as if its upgrade were not finished.
+pub(crate) fn begin_at_version(cluster: &ProcessCluster, node: &str, cluster_version: u16) {
+    let first = Revision::first("topology.toml", &cluster.read("topology.toml")).unwrap();
+    let data = cluster.path(&format!("data-{node}"));
+    fs::create_dir(&data).unwrap();
+    store_revision(&data, &first.with_version(cluster_version)).unwrap();
 }
 
 /// Starts a node with the old program.
@@ -255,8 +265,13 @@ async fn a_node_that_is_killed_while_it_converts_its_store_loses_nothing() {
                 .unwrap();
         }
     };
+
+    // Below the version of head rows, each release writes the rows that must be converted.
+    let old_version = Feature::HeadRows.cluster_version() - 1;
+    begin_at_version(&cluster, "eu-1", old_version);
     start_old(&mut cluster, "eu-1", &program);
     cluster.ready("eu-1", 0).await;
+    assert_eq!(cluster.cluster_version("eu-1").await, old_version);
     for_all(
         &cluster,
         "c('hset', k, 'a', k, 'b', k, 'c', k) c('expire', k, 9000) c('rpush', 'list', k)",
