@@ -60,6 +60,8 @@ pub(crate) struct RegionsArgs {
 /// The part of `GET /v1/cluster` that says what clients see at all nodes, and how the regions replicate.
 #[derive(Default, Deserialize)]
 struct Overview {
+    /// The node that has answered.
+    node: Option<String>,
     findings: Vec<Finding>,
     regions: Vec<RegionActivity>,
     #[serde(default)]
@@ -72,6 +74,8 @@ struct Overview {
 #[derive(Deserialize)]
 struct Finding {
     kind: String,
+    #[serde(default)]
+    nodes: Vec<String>,
     summary: String,
     advice: String,
 }
@@ -194,10 +198,18 @@ impl Overview {
             "disk_low",
             "link_outrun",
         ];
+        // A node that waits for data itself has a warning of its own.
+        let waits_elsewhere = |finding: &Finding| {
+            let is_own = self
+                .node
+                .as_ref()
+                .is_some_and(|it| finding.nodes.contains(it));
+            finding.kind == "data_unavailable" && !is_own
+        };
         let shown = self
             .findings
             .iter()
-            .filter(|it| KINDS.contains(&it.kind.as_str()));
+            .filter(move |it| KINDS.contains(&it.kind.as_str()) || waits_elsewhere(it));
         shown
             .map(|it| format!("{} {}", it.summary, it.advice))
             .chain(self.problem.clone())
