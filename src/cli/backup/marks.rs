@@ -1,7 +1,7 @@
-//! The last mark of each subject in a chain of backups. When they are many, they move to a temporary database.
+//! The last mark of each subject in a chain of backups. When they are many, they move to a temporary database, if one can be written.
 
 use std::collections::BTreeMap;
-use std::{env, io, mem};
+use std::{env, io};
 
 use fjall::config::PartitioningPolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions};
@@ -21,15 +21,25 @@ pub(super) struct Marks {
     recent: BTreeMap<Subject, Mark>,
     /// In the order in which they must be dropped.
     older: Option<(Keyspace, Database, TempDir)>,
+    /// Whether the database could not be written. All further marks then stay in memory.
+    has_spill_failed: bool,
 }
 
 impl Marks {
-    pub(super) fn insert(&mut self, (subject, mark): (Subject, Mark)) -> Result<()> {
-        if self.recent.len() >= IN_MEMORY_MAX {
-            self.spill().map_err(failed)?;
+    pub(super) fn insert(&mut self, (subject, mark): (Subject, Mark)) {
+        if self.recent.len() >= IN_MEMORY_MAX
+            && !self.has_spill_failed
+            && let Err(error) = self.spill()
+        {
+            self.has_spill_failed = true;
+            tracing::warn!(
+                "cannot write to {}: {}. The restore goes on, with about 100 bytes of memory for each changed element. If that is too \
+                 much, set TMPDIR to a writable directory",
+                env::temp_dir().display(),
+                cause(error)
+            );
         }
         self.recent.insert(subject, mark);
-        Ok(())
     }
 
     pub(super) fn last(&self, subject: Subject) -> Result<Option<Mark>> {
@@ -51,10 +61,13 @@ impl Marks {
             Some(older) => older,
             None => self.older.insert(open()?),
         };
-        for (subject, mark) in mem::take(&mut self.recent) {
+        for (&subject, mark) in &self.recent {
             let numbers = [mark.number].into_iter().chain(mark.expires.map(|at| at.0));
             older.insert(subject, Vec::from_iter(numbers.flat_map(u64::to_le_bytes)))?;
         }
+
+        // Only now, so that a full disk loses no mark.
+        self.recent.clear();
         Ok(())
     }
 }
@@ -77,7 +90,15 @@ fn open() -> fjall::Result<(Keyspace, Database, TempDir)> {
 }
 
 fn failed(error: fjall::Error) -> CommandError {
-    CommandError::file("use temporary files (TMPDIR) in", &env::temp_dir())(io::Error::other(error))
+    CommandError::file("use temporary files (TMPDIR) in", &env::temp_dir())(cause(error))
+}
+
+/// The error of the operating system, if there is one: fjall prints only its debug form.
+fn cause(error: fjall::Error) -> io::Error {
+    if let fjall::Error::Io(cause) = error {
+        return cause;
+    }
+    io::Error::other(error)
 }
 
 #[cfg(test)]
@@ -96,7 +117,7 @@ mod tests {
         };
         let mut marks = Marks::default();
         for number in 0..subjects + 5 {
-            marks.insert(entry(number)).unwrap();
+            marks.insert(entry(number));
         }
         assert_eq!(marks.recent.len(), 15);
         for (subject, mark) in [5, 6, subjects - 1, subjects + 4].map(entry) {

@@ -412,13 +412,12 @@ impl RestoreArgs {
     ) -> Result<Summary> {
         let mut summary = Summary::default();
         for (folder, entry) in &job.chain {
-            let (mut added, is_full) = (Ok(()), entry.after.is_none() && entry.track.is_none());
+            let is_full = entry.after.is_none() && entry.track.is_none();
             let checked = check_records(store, folder, entry, bar, |record| {
-                if added.is_ok() && job.keys.contains(&record) {
-                    added = summary.add(&record, is_full);
+                if job.keys.contains(&record) {
+                    summary.add(&record, is_full);
                 }
             });
-            added?;
             // The errors of segments name their files.
             let folder = if entry.track.is_some() { "" } else { folder };
             checked.map_err(store.error("read", folder))?;

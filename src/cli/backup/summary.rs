@@ -20,7 +20,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, record: &ChangeRecord, is_of_full_backup: bool) -> Result<()> {
+    pub(super) fn add(&mut self, record: &ChangeRecord, is_of_full_backup: bool) {
         self.records += 1;
         let is_element = if let Change::Table(_, change) = &record.change {
             self.tables.add(self.records, record);
@@ -35,9 +35,9 @@ impl Summary {
         }
         // The elements of a full backup get no marks, which keeps the index small. One that occurs twice is written twice, in order.
         if is_of_full_backup && is_element {
-            return Ok(());
+            return;
         }
-        self.marks.insert(compaction::mark(self.records, record))
+        self.marks.insert(compaction::mark(self.records, record));
     }
 
     /// What to write for the record with this number, counted from 1.

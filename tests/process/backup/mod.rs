@@ -7,6 +7,7 @@ mod large_values;
 mod object_storage;
 mod partitions;
 mod tables;
+mod temporary_files;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
