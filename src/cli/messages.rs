@@ -37,11 +37,14 @@ fn hide_password(mut text: String, argument: &str) -> String {
         .split_once('=')
         .filter(|_| argument.starts_with('-'));
     let url = option.map_or(argument, |(_, value)| value);
-    let after_scheme = url.trim_start_matches(char::is_alphabetic);
+    let url = url.trim_start_matches([' ', '"', '\'']);
+    let after_scheme = url.trim_start_matches(|c: char| c.is_alphanumeric() || "+-".contains(c));
     let has_scheme = [":/", "//", ";/"]
         .iter()
         .any(|it| after_scheme.starts_with(it))
-        || ["redis:", "rediss:"].iter().any(|it| url.starts_with(it));
+        || ["redis:", "rediss:"]
+            .iter()
+            .any(|it| url.to_lowercase().starts_with(it));
     let rest = if has_scheme {
         after_scheme.trim_start_matches([':', ';', '/'])
     } else {
@@ -49,8 +52,14 @@ fn hide_password(mut text: String, argument: &str) -> String {
     };
     let (login, address) = rest.rsplit_once('@').unwrap_or(("", rest));
     // A key such as `user:ada@example.com` has neither a scheme nor a port.
-    if !login.is_empty() && (has_scheme || address.contains(':')) {
+    if !login.is_empty() && (has_scheme || login.starts_with(':') || address.contains(':')) {
         text = text.replace(&format!("{login}@"), "***@");
+    }
+    if has_scheme
+        && login.is_empty()
+        && let Some(password) = password_without_host(after_scheme)
+    {
+        text = text.replace(&format!(":{password}"), ":***");
     }
     match address.split_once('?') {
         Some((_, query)) if has_scheme && !query.is_empty() => {
@@ -58,6 +67,20 @@ fn hide_password(mut text: String, argument: &str) -> String {
         }
         Some(_) | None => text,
     }
+}
+
+/// In a URL that lacks its `@`, the password stands where the port should. Returns it with all that follows.
+fn password_without_host(after_scheme: &str) -> Option<&str> {
+    let rest = after_scheme
+        .trim_start_matches([':', ';'])
+        .strip_prefix('/')?;
+    let (host, password) = rest.trim_start_matches('/').split_once(':')?;
+    let port = password.split(['/', '?', ',']).next()?;
+    let is_address = !host.is_empty() && port.parse::<u16>().is_ok();
+
+    // The colon may also belong to a path, a query or an IPv6 address.
+    let is_harmless = is_address || host.contains(['/', '?', '[']) || password.is_empty();
+    (!is_harmless).then_some(password)
 }
 
 /// Formats the message and the fields of a log line, and applies [`clean`].
@@ -85,6 +108,15 @@ mod tests {
             ("ada:pass@host:6379", "***@host:6379"),
             ("--to=http://a:pass@host", "--to=http://***@host"),
             ("redis://host?password=pass", "redis://host?***"),
+            (" redis+tls:/:pass@host", " redis+tls:/:***@host"),
+            ("REDIS::pass@host", "REDIS::***@host"),
+            (":pass@host", "***@host"),
+            ("redis:/:1234", "redis:/:***"),
+            ("s3://id:pa/ss@bucket", "s3://***@bucket"),
+            ("s3://id:pa/ss", "s3://id:***"),
+            ("s3://bucket/a:b", "s3://bucket/a:b"),
+            ("http://[::1]:7101", "http://[::1]:7101"),
+            ("http://a:7101,http://b:7101", "http://a:7101,http://b:7101"),
             ("user:ada@example.com", "user:ada@example.com"),
             ("@token.txt", "@token.txt"),
         ] {

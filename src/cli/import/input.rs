@@ -12,6 +12,7 @@ use super::hints::{refuse_binary, shell_word};
 use super::layout::Text;
 use super::manifest;
 use crate::cli::transfer::checkpoint::is_regular_file;
+use crate::cli::transfer::temporary;
 use crate::cli::{CommandError, Result};
 
 /// Bytes at the beginning of a file that are used to detect its format.
@@ -31,10 +32,10 @@ impl<'a> Input<'a> {
     /// Opens a file, or standard input for `-`.
     pub(super) fn open(path: &'a Path) -> Result<Self> {
         let text = path.to_string_lossy();
-        let port = text.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
-        if matches!(port, Some(Ok(_))) && !path.exists() {
+        // This may be a mistyped URL with a password, so the error does not repeat it.
+        if text.contains([':', '@']) && !path.exists() {
             return Err(CommandError::usage(
-                "there is no such file: for a server, write redis://HOST:PORT",
+                "there is no such file: for a server, write redis://HOST:PORT or redis://USER:PASSWORD@HOST:PORT",
             ));
         }
         let (name, rest): (_, Text) = if path == Path::new("-") {
@@ -111,11 +112,10 @@ impl<'a> Input<'a> {
         } else {
             ("read", Box::new(whole))
         };
-        let (mut plain, folder) = (BufReader::new(plain), std::env::temp_dir());
+        let mut plain = BufReader::new(plain);
         let unreadable = |error| CommandError::file(action, Path::new(&self.name))(error);
-        let unwritable =
-            |error| CommandError::file("write a temporary file (TMPDIR) in", &folder)(error);
-        let mut file = tempfile::tempfile().map_err(unwritable)?;
+        let unwritable = |error| CommandError::Stopped(temporary::explain(error).to_string());
+        let mut file = temporary::file().map_err(unwritable)?;
         while let chunk @ [_, ..] = plain.fill_buf().map_err(unreadable)? {
             file.write_all(chunk).map_err(unwritable)?;
             let count = chunk.len();

@@ -17,6 +17,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
+use super::password;
+
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// A node answers within a minute, and Redis pings its replicas every 10 seconds.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
@@ -29,6 +31,8 @@ pub(super) struct Connection {
     stream: Either<TcpStream, Box<TlsStream<TcpStream>>>,
     /// Bytes that have arrived but are not parsed yet.
     pub(super) received: Bytes,
+    /// Is hidden in the errors of the server.
+    pub(super) password: Bytes,
 }
 
 impl Connection {
@@ -49,6 +53,7 @@ impl Connection {
         Ok(Self {
             stream: timeout(CONNECT_TIME_MAX, Box::pin(open)).await??,
             received: Bytes::new(),
+            password: Bytes::new(),
         })
     }
 
@@ -74,6 +79,9 @@ impl Connection {
     pub(super) async fn reply(&mut self) -> io::Result<Reply> {
         loop {
             if let Some(reply) = resp::decode(&mut self.received) {
+                if let Reply::Error(text) = &reply {
+                    return Ok(Reply::Error(password::hide(text, &self.password).into()));
+                }
                 return Ok(reply);
             }
             self.receive().await?;
@@ -87,8 +95,11 @@ impl Connection {
                 self.receive().await?;
                 continue;
             };
-            let line = self.received.split_to(end);
+            let mut line = self.received.split_to(end);
             self.received.advance(1);
+            if line.starts_with(b"-") {
+                line = password::hide(&line, &self.password).into();
+            }
             if !line.trim_ascii().is_empty() {
                 return Ok(String::from_utf8_lossy(line.trim_ascii()).into_owned());
             }

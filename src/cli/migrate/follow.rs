@@ -16,12 +16,14 @@ use tokio_util::sync::CancellationToken;
 use super::cluster::SLOTS_MOVE;
 use super::connection::{Connection, MESSAGE_BYTES_MAX, SILENCE_MAX};
 use super::deadlines::{Change, Deadlines};
+use super::heartbeats::Heartbeats;
 use super::slots::is_one_slot;
-use super::source::{Position, temporary_file};
+use super::source::Position;
 use super::spool::Spool;
 use super::target::{Batch, TargetClient};
 use super::translate::Translator;
 use super::{DATABASES, now_ms, parse, text};
+use crate::cli::transfer::temporary;
 use crate::cli::{CommandError, Result};
 
 /// How often to acknowledge the applied offset, and to ask the source for its own.
@@ -40,6 +42,7 @@ pub(super) struct Link {
     /// Once the snapshot is loaded, Sterna has the writes before this offset.
     pub(super) applied: Cell<u64>,
     pub(super) writes: Cell<u64>,
+    pub(super) heartbeats: Cell<Heartbeats>,
     pub(super) phase: Cell<Phase>,
     /// Why the replication stream has ended, or cannot be trusted to be complete.
     pub(super) failure: OnceCell<io::Error>,
@@ -56,11 +59,12 @@ pub(super) enum Phase {
 impl Link {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
-            spool: RefCell::new(Spool::new().map_err(temporary_file)?),
+            spool: RefCell::new(Spool::new().map_err(temporary::explain)?),
             has_received: Notify::new(),
             id: OnceCell::new(),
             applied: Cell::new(0),
             writes: Cell::new(0),
+            heartbeats: Cell::default(),
             phase: Cell::new(Phase::Loading),
             failure: OnceCell::new(),
         })
@@ -84,7 +88,7 @@ impl Link {
             let bytes = std::mem::take(&mut connection.received);
             if !bytes.is_empty() {
                 let pushed = self.spool.borrow_mut().push(&bytes);
-                pushed.map_err(temporary_file)?;
+                pushed.map_err(temporary::explain)?;
                 self.has_received.notify_one();
                 received_at = Instant::now();
             }
@@ -173,7 +177,7 @@ impl Follower<'_, '_> {
             if !self.stream.next(&mut batch, &mut losses)? {
                 let more = self.link.spool.borrow_mut().take();
                 let more =
-                    more.map_err(|it| CommandError::Stopped(temporary_file(it).to_string()))?;
+                    more.map_err(|it| CommandError::Stopped(temporary::explain(it).to_string()))?;
                 if more.is_empty() {
                     break;
                 }
@@ -205,6 +209,7 @@ impl Follower<'_, '_> {
             self.link.applied.set(self.stream.offset);
         }
         self.link.writes.set(self.stream.writes);
+        self.link.heartbeats.set(self.stream.heartbeats);
         Ok(is_idle)
     }
 }
@@ -241,6 +246,7 @@ pub(super) struct WriteStream {
     /// Whether other shards write to the same keyspace.
     pub(super) has_siblings: bool,
     writes: u64,
+    heartbeats: Heartbeats,
     pub(super) losses: u64,
 }
 
@@ -255,6 +261,7 @@ impl WriteStream {
             has_slots,
             has_siblings: false,
             writes: 0,
+            heartbeats: Heartbeats::default(),
             losses: 0,
         }
     }
@@ -285,7 +292,10 @@ impl WriteStream {
             losses.push("the source has sent something that is no command".to_owned());
             return Ok(true);
         };
-        match (name.to_ascii_uppercase().as_slice(), arguments) {
+        let name = name.to_ascii_uppercase();
+        self.heartbeats.on_command(&name, self.offset);
+
+        match (name.as_slice(), arguments) {
             (b"SELECT", [number]) => self.database = parse(number).unwrap_or(u64::MAX),
             (b"MULTI", _) => self.transaction = Some((Vec::new(), self.offset)),
             (b"EXEC", _) => self.commit(batch),

@@ -22,9 +22,10 @@ use super::deadlines::Deadlines;
 use super::follow::{Follower, Link, Output, WriteStream};
 use super::load::{LoadResult, load};
 use super::monitor::Monitor;
-use super::source::{Source, SourceTlsArgs, temporary_file};
+use super::source::{Source, SourceTlsArgs};
 use super::target::Batch;
 use super::{Target, now_ms};
+use crate::cli::transfer::temporary;
 use crate::cli::{CommandError, Exit, Result};
 
 /// Options for data of Redis.
@@ -325,7 +326,7 @@ async fn replicate(
     let sync = async {
         let verify = async { shard.verify(&mut source.connect().await?).await };
         verify.await.map_err(|error| source.explain(&error))?;
-        let file = tempfile::tempfile().map_err(temporary_file);
+        let file = temporary::file().map_err(temporary::explain);
         let mut file = file.map_err(|error| source.error(error))?;
         let synced = source.sync(&mut file, bar).await;
         Ok((synced.map_err(|error| source.error(error))?, file))

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::Shard;
 use super::connection::Connection;
 use super::follow::{Link, Output, Phase, REPORT_EVERY};
+use super::heartbeats;
 use super::source::{CUT_OFF, Replication, replication};
 use crate::cli::signals::stop_signal;
 use crate::cli::{CommandError, Result};
@@ -150,17 +151,60 @@ impl ShardMonitor<'_> {
 
     /// Waits until Sterna has all writes that the shard's clients have made until now. Returns whether that is certain.
     async fn finish(&mut self, output: &Output<'_>) -> Result<bool> {
-        let state = loop {
-            if let Some(state) = self.poll_connected().await? {
-                break state;
-            }
-            sleep(REPORT_EVERY).await;
-        };
+        let state = self.state().await?;
         let end = match state.primary {
             None => Some(state.position.offset),
             Some(address) => self.offset_of_primary(address).await,
         };
-        let (is_certain, end) = (end.is_some(), end.unwrap_or(state.position.offset));
+        match end {
+            Some(end) => self.reach(end).await.map(|()| true),
+            None => {
+                self.finish_by_heartbeats(state.position.offset, output)
+                    .await
+            }
+        }
+    }
+
+    /// Like [`Self::finish`], for a replica whose primary cannot be asked. `start` is its offset after the writers have stopped.
+    async fn finish_by_heartbeats(&mut self, start: u64, output: &Output<'_>) -> Result<bool> {
+        let time_max = heartbeats::time_max(&self.shard.source).await;
+        output.say(&format!(
+            "the source is a replica: waiting up to {} s for two heartbeats of its primary, which show that it is current",
+            time_max.as_secs()
+        ))?;
+        self.reach(start).await?;
+
+        let deadline = Instant::now() + time_max;
+        loop {
+            let end = self.state().await?.position.offset;
+            self.reach(end).await?;
+            if self.link.heartbeats.get().is_idle_after(start) {
+                return Ok(true);
+            }
+            if Instant::now() >= deadline {
+                output.say(&format!(
+                    "the source is a replica, and its primary cannot be asked for its last write: it is silent, or still gets writes. \
+                     Sterna has all writes up to offset {end}: compare that with `master_repl_offset` in the primary's INFO, which each \
+                     heartbeat raises by 14"
+                ))?;
+                return Ok(false);
+            }
+            sleep(REPORT_EVERY).await;
+        }
+    }
+
+    /// Waits until the shard tells its state.
+    async fn state(&mut self) -> Result<Replication> {
+        loop {
+            if let Some(state) = self.poll_connected().await? {
+                return Ok(state);
+            }
+            sleep(REPORT_EVERY).await;
+        }
+    }
+
+    /// Waits until Sterna has the writes before an offset.
+    async fn reach(&mut self, end: u64) -> Result<()> {
         while self.link.applied.get() < end {
             sleep(REPORT_EVERY).await;
             if let Err(error) = self.poll_connected().await
@@ -169,13 +213,7 @@ impl ShardMonitor<'_> {
                 return Err(error);
             }
         }
-        if !is_certain {
-            output.say(&format!(
-                "the source is a replica, and its primary cannot be asked for its last write. Sterna has all writes up to offset \
-                 {end}: compare that with `master_repl_offset` in the primary's INFO, which each heartbeat raises by 14"
-            ))?;
-        }
-        Ok(is_certain)
+        Ok(())
     }
 
     /// A replica may lag, and takes a minute to notice that it is cut off. So its own offset proves nothing.

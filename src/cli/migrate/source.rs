@@ -18,6 +18,7 @@ use sterna_client::Credentials;
 use sterna_core::evaluation::Reply;
 
 use super::connection::{Connection, error_of};
+use crate::cli::transfer::temporary;
 use crate::cli::{CommandError, Result};
 
 /// Why a replica cannot serve as the source.
@@ -148,7 +149,8 @@ impl Source {
 
     pub(super) async fn connect(&self) -> io::Result<Connection> {
         let mut connection = Connection::open(&self.address, self.tls.as_ref()).await?;
-        if !self.login.is_empty() {
+        if let Some(password) = self.login.last() {
+            connection.password = password.clone();
             let command = [&["AUTH".into()], self.login.as_slice()].concat();
             accepted(&connection.call(&command).await?)?;
         }
@@ -205,7 +207,7 @@ impl Source {
             let received = &mut connection.received;
             let held_back = mark.map_or(0, <[u8]>::len);
             let bytes = received.split_to(left.min(received.len().saturating_sub(held_back)));
-            file.write_all(&bytes).map_err(temporary_file)?;
+            file.write_all(&bytes).map_err(temporary::explain)?;
             bar.inc(bytes.len() as u64);
             left -= bytes.len();
             if left == 0 || mark == Some(received) {
@@ -253,14 +255,6 @@ pub(super) async fn ask(
         accepted(&reply)?;
     }
     Ok(None)
-}
-
-/// Adds the location of the unnamed temporary file to an error.
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn temporary_file(error: io::Error) -> io::Error {
-    let folder = std::env::temp_dir();
-    let location = format!("a temporary file in {} (TMPDIR)", folder.display());
-    io::Error::other(format!("{location}: {error}"))
 }
 
 fn accepted(reply: &Reply) -> io::Result<()> {

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
+use crate::cli::transfer::temporary;
+
 /// The limit of one [`Spool::take`].
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -19,7 +21,7 @@ pub(super) struct Spool {
 impl Spool {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
-            file: tempfile::tempfile()?,
+            file: temporary::file()?,
             start: 0,
             end: 0,
         })

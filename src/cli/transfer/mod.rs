@@ -9,5 +9,6 @@ pub(super) mod feed;
 pub(super) mod format;
 pub(super) mod sender;
 pub(super) mod tables;
+pub(super) mod temporary;
 #[cfg(test)]
 pub(super) mod tests;

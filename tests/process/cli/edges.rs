@@ -175,6 +175,12 @@ async fn errors_repeat_no_password_or_token() {
     for line in [
         "import redis:/:$@HOST",
         "import redis://ada:$",
+        "import redis:/:$",
+        "import redis:$",
+        "import ada:$@localhost",
+        "import ada:$@localhost --table orders",
+        "import a redis+tls://:$@localhost",
+        "restore s3://id:$",
         "import a redis://:$@HOST --timeout redis://:$@HOST",
         "redis://:$@HOST",
         "status sterna.app.$",

@@ -29,6 +29,8 @@ async fn a_snapshot_may_be_compressed_or_come_from_a_pipe() {
             "redis-cli -p $PORT --rdb - | tee dump.rdb | sterna import -",
             "sterna import dump.rdb",
             "gzip < dump.rdb > packed; sterna import packed",
+            "TMPDIR=missing sterna import packed",
+            "TMPDIR=missing sterna import --check redis://127.0.0.1:$PORT; sterna import dump.rdb",
             "sterna import <(head -c 5 dump.rdb | gzip; tail -c +6 dump.rdb | gzip)",
         ] {
             shell(0, script);
@@ -45,7 +47,10 @@ async fn a_snapshot_may_be_compressed_or_come_from_a_pipe() {
             ),
             ("true | sterna import -", "standard input is empty"),
             ("sterna import 127.0.0.1:$PORT", "redis://"),
-            ("TMPDIR=missing sterna import packed", "TMPDIR"),
+            (
+                "trap '' XFSZ; ulimit -f 0; sterna import packed",
+                "Set TMPDIR",
+            ),
             ("echo {} | sterna import -", "--format ndjson"),
         ] {
             assert_has(&shell(2, script), &[message]);

@@ -225,8 +225,9 @@ async fn a_move_from_a_replica_succeeds_only_with_all_writes_of_its_primary() {
     let Some(program) = programs().into_iter().next() else {
         return;
     };
-    let primary = Server::start(&program, &[], None);
-    let replica = Server::start(&program, &[], None);
+    let options = ["--repl-ping-replica-period", "1"];
+    let primary = Server::start(&program, &options, None);
+    let replica = Server::start(&program, &options, None);
     replica
         .client()
         .ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
@@ -234,15 +235,12 @@ async fn a_move_from_a_replica_succeeds_only_with_all_writes_of_its_primary() {
     replica.wait_for("INFO", "master_link_status:up").await;
 
     // With a password, the primary does not tell the import its offset.
-    for (password, code) in [("", 0), ("secret", 1)] {
+    for password in ["", "secret"] {
         theirs.ok(&format!("CONFIG SET requirepass {password}"));
         theirs.call("AUTH secret");
         let mut import = Import::start(&sterna, &replica.url());
         theirs.ok("INCR count");
-        if code == 1 {
-            replica.wait_for("GET count", "2").await;
-        }
-        assert_eq!(import.stop(code).contains("cannot be asked"), code == 1);
+        assert_eq!(import.stop(0).contains("heartbeats"), !password.is_empty());
         assert_same(&mut theirs, &mut sterna.client());
     }
 
@@ -256,6 +254,25 @@ async fn a_move_from_a_replica_succeeds_only_with_all_writes_of_its_primary() {
     assert_has(&import.stop(2), &["lost its primary"]);
     let refusal = sterna.run(2, &format!("import {} --flush", replica.url()));
     assert_has(&refusal, &["lost its primary"]);
+}
+
+#[tokio::test]
+async fn a_password_that_the_source_repeats_is_not_printed() {
+    let Some(program) = programs().into_iter().next() else {
+        return;
+    };
+    let sterna = Sterna::start().await;
+    let source = Server::start(&program, &["--rename-command", "AUTH", "LOGIN"], None);
+
+    // Redis repeats only the start of a long one.
+    for password in ["hunter%32".to_owned(), format!("hunter{}", "2".repeat(200))] {
+        let printed = sterna.run(
+            2,
+            &format!("import redis://:{password}@127.0.0.1:{}", source.port),
+        );
+        assert_has(&printed, &["unknown command", "***"]);
+        assert!(!printed.contains("hunter"), "{printed}");
+    }
 }
 
 #[tokio::test]
