@@ -170,6 +170,55 @@ async fn the_user_name_chooses_among_the_keyspaces_of_a_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_token_leads_where_it_led_and_follows_a_replaced_default() {
+    let cluster = launch("kept", &[("us", 1)]).await;
+    let place = |token: &str| {
+        cluster
+            .redis("us-1")
+            .call(&format!("AUTH shop {token}|GET place"))
+    };
+    let created = cluster.succeed("us-1", "token create --name shop --read");
+    assert_has(&created, &["get keyspace `redis`"]);
+
+    let both = cluster.read("topology.toml") + &REDIS.replacen("redis", "shop", 1);
+    cluster.write("next.toml", &both);
+    let applied = cluster.succeed("us-1", "topology apply next.toml");
+    assert_has(&applied, &["not the keyspace `shop`"]);
+    cluster.succeed("us-1", "put place redis -k redis");
+    cluster.succeed("us-1", "put place shop -k shop");
+
+    cluster.succeed("us-1", "token revoke shop");
+    let again = cluster.token("--name shop --read");
+    assert_eq!(place(&again), "OK|redis");
+
+    cluster.write("next.toml", both.replace(REDIS, ""));
+    cluster.succeed("us-1", "topology apply next.toml");
+    assert_eq!(place(&again), "OK|shop");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_and_a_strong_keyspace_share_a_name_with_a_warning() {
+    const WARNING: &str = "get keyspace `redis`, not the strong keyspace `locks`";
+    let cluster = launch("namesakes", &[("us", 1)]).await;
+    cluster.token("--name locks --read");
+    let created = cluster.succeed("us-1", "keyspace create locks --redis --strong");
+    assert_has(&created, &[WARNING]);
+
+    for (options, wanted) in [
+        ("", WARNING),
+        ("--default-keyspace locks", "get keyspace `locks`"),
+        ("--keyspace redis", WARNING),
+    ] {
+        cluster.succeed("us-1", "token revoke locks");
+        let created = cluster.succeed(
+            "us-1",
+            &format!("token create --name locks --read {options}"),
+        );
+        assert_has(&created, &[wanted]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_that_cannot_start_is_no_success() {
     let mut cluster = launch("waits", &[("us", 3)]).await;
     assert_has(
