@@ -185,6 +185,15 @@ async fn a_cluster_is_upgraded_node_by_node() {
         "{}",
         printed_by(&early)
     );
+
+    // The forgotten node itself knows of no later version.
+    let refused = cluster.expect(2, "us-3", "upgrade finish");
+    assert!(refused.contains("`us-3` still runs"), "{refused}");
+    until("its status shows that the others are newer", async || {
+        printed_by(&cluster.run("us-3", "upgrade status")).contains("to be upgraded")
+    })
+    .await;
+
     cluster.stop("us-3").await;
     cluster.start("us-3");
     cluster.ready("us-3", nodes.len() - 1).await;
