@@ -12,9 +12,11 @@ use crate::placement::{ChangeError, Revision, Topology, layout};
 
 use super::Console;
 use super::questions::{Question, ask};
+use super::report::Report;
+use super::survey::ANSWER_TIMEOUT;
 
 /// A node reads a sample of its replicas before it answers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The answer to [`Question::DiskSpace`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,7 +49,13 @@ pub(crate) async fn check_space_for_growth<N: NodeHandle>(
 
     let question = &Question::DiskSpace(growth.source);
     let answers = topology.nodes().map(|node| async move {
-        let answer = ask(console, node.id, question, ANSWER_TIMEOUT).await;
+        // A quick question comes first, so that a silent node does not cost the longer timeout.
+        let probe = Question::Report { after_ms: u64::MAX };
+        ask::<N, Report>(console, node.id, &probe, ANSWER_TIMEOUT)
+            .await
+            .ok()?;
+
+        let answer = ask(console, node.id, question, MEASURE_TIMEOUT).await;
         Some((node.id, answer.ok()?.value))
     });
     let reports = join_all(answers).await.into_iter().flatten().collect();
