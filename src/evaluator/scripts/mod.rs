@@ -78,7 +78,6 @@ pub(crate) struct Script {
 #[derive(Clone, Copy, Debug, Default)]
 struct Flags {
     no_writes: bool,
-    no_cluster: bool,
 }
 
 impl Scripts {
@@ -219,8 +218,8 @@ fn read_header(text: &[u8]) -> Result<(Option<Flags>, &[u8])> {
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             match flag {
                 "no-writes" => found.no_writes = true,
-                "no-cluster" => found.no_cluster = true,
-                "allow-oom" | "allow-stale" | "allow-cross-slot-keys" => {}
+                // `no-cluster` has nothing to guard: with several partitions, each script is kept to the slot of its keys.
+                "no-cluster" | "allow-oom" | "allow-stale" | "allow-cross-slot-keys" => {}
                 _ => {
                     return Err(format!("ERR Unexpected flag in script shebang: {flag}").into());
                 }

@@ -25,11 +25,6 @@ pub(crate) struct Call<'a> {
 
 /// Runs a script, and replies with what it returns.
 pub(crate) fn run(db: &mut Db<'_>, script: &Script, call: &Call<'_>) -> Result<Reply> {
-    if db.slots.is_some() && script.flags.is_some_and(|it| it.no_cluster) {
-        return Err(Error::new(
-            "ERR Can not run script on cluster, 'no-cluster' flag is set.",
-        ));
-    }
     if call.is_read_only && script.flags.is_some_and(|it| !it.no_writes) {
         return Err(Error::new(
             "ERR Can not execute a script with write flag using *_ro command.",

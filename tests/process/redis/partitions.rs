@@ -90,7 +90,15 @@ async fn ordinary_clients_use_all_partitions_in_all_regions() {
         ),
         (
             "EVAL \"#!lua flags=no-cluster\\nreturn 5\" 0|EVAL \"#!lua flags=no-writes\\nreturn 5\" 0",
-            "ERR|5",
+            "5|5",
+        ),
+        (
+            "EVAL \"#!lua flags=no-cluster\\nreturn redis.call('get',KEYS[1])\" 1 b",
+            "1",
+        ),
+        (
+            "EVAL \"#!lua flags=no-cluster\\nredis.call('incr','b') redis.call('get','f')\" 1 b|GET b",
+            "CROSSSLOT|1",
         ),
         (
             "SELECT 3|SET a 3|COPY a {a}2 DB 0|FLUSHDB|SELECT 0|MGET a {a}2|FLUSHALL|DBSIZE",
