@@ -1,4 +1,4 @@
-//! Range tombstones: one record that removes a whole collection, or an end of a list or stream.
+//! Range tombstones: one record that removes a whole collection, or a range of its elements.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::element::{KeyType, is_stream_entry};
-use crate::{Dot, Element, VersionVector};
+use crate::{Dot, Element, Selection, Version, VersionVector};
 
 /// The removals from a set or map. They hide its members at once, and sweeps delete them later.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,16 +29,16 @@ pub struct Observed {
     pub ahead: BTreeSet<Dot>,
 }
 
-/// The removal of an end of a list or stream.
+/// The removal of a range of elements.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Trim {
-    /// The trimmed positions.
+    /// The trimmed elements.
     pub range: TrimRange,
-    /// The versions that are removed at these positions.
+    /// The versions that are removed in this range.
     pub observed: Observed,
 }
 
-/// An end of a list or stream, up to and including a position.
+/// An end of a list or stream, up to and including a position, or a selection of elements.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum TrimRange {
     /// The first items of a list.
@@ -47,12 +47,16 @@ pub enum TrimRange {
     ItemsFrom(Bytes),
     /// The first entries of a stream. Its history and its consumer groups do not count as entries.
     EntriesUpTo(Bytes),
+    /// The versions with certain values. Since cluster version 9.
+    Selected(Box<Selection>),
 }
 
 impl Clear {
-    /// Whether it removes the version that a change has given to a member.
-    pub fn covers(&self, element: &Element, dot: Dot) -> bool {
-        let trims = |trim: &Trim| trim.range.contains(element) && trim.observed.covers(dot);
+    /// Whether it removes a version of an element.
+    pub fn covers(&self, element: &Element, version: &Version) -> bool {
+        let dot = version.dot;
+        let trims =
+            |trim: &Trim| trim.range.contains(element, version) && trim.observed.covers(dot);
         self.all.covers(dot) || self.trims.iter().any(trims)
     }
 
@@ -65,7 +69,8 @@ impl Clear {
     /// Its approximate size, in bytes.
     pub(crate) fn size(&self) -> usize {
         let dots = self.observed().map(|it| it.upto.len() + it.ahead.len());
-        dots.sum::<usize>() * 16 + self.trims.len() * 32
+        let ranges = self.trims.iter().map(|trim| trim.range.size());
+        dots.sum::<usize>() * 16 + ranges.sum::<usize>()
     }
 
     /// Adds the removals of `other` to this clear.
@@ -111,15 +116,26 @@ impl Trim {
 }
 
 impl TrimRange {
-    pub(crate) fn contains(&self, element: &Element) -> bool {
-        let Element::Item(position) = element else {
-            return false;
-        };
-        let is_item = KeyType::of(element) == Some(KeyType::List);
+    /// Its approximate size, in bytes.
+    pub fn size(&self) -> usize {
         match self {
-            Self::ItemsUpTo(last) => is_item && position <= last,
-            Self::ItemsFrom(first) => is_item && position >= first,
-            Self::EntriesUpTo(last) => is_stream_entry(position) && position <= last,
+            Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_) => 32,
+            Self::Selected(selection) => 32 + selection.size(),
+        }
+    }
+
+    pub(crate) fn contains(&self, element: &Element, version: &Version) -> bool {
+        let is_item = KeyType::of(element) == Some(KeyType::List);
+        match (self, element) {
+            (Self::ItemsUpTo(last), Element::Item(position)) => is_item && position <= last,
+            (Self::ItemsFrom(first), Element::Item(position)) => is_item && position >= first,
+            (Self::EntriesUpTo(last), Element::Item(position)) => {
+                is_stream_entry(position) && position <= last
+            }
+            (Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_), _) => false,
+            (Self::Selected(selection), _) => {
+                selection.contains(element, version.value.as_deref().unwrap_or_default())
+            }
         }
     }
 
@@ -128,6 +144,7 @@ impl TrimRange {
             (Self::ItemsUpTo(own), Self::ItemsUpTo(other))
             | (Self::EntriesUpTo(own), Self::EntriesUpTo(other)) => own <= other,
             (Self::ItemsFrom(own), Self::ItemsFrom(other)) => own >= other,
+            (Self::Selected(own), Self::Selected(other)) => own.is_within(other),
             _ => false,
         }
     }
@@ -138,6 +155,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::{Filter, ScoreBound, Timestamp};
 
     fn dot(number: u64) -> Dot {
         Dot {
@@ -146,19 +164,44 @@ mod tests {
         }
     }
 
+    /// A version whose value is a score.
+    fn version(number: u64, score: i8) -> Version {
+        Version {
+            timestamp: Timestamp::ZERO,
+            dot: dot(number),
+            replaced: Timestamp::ZERO,
+            expires: None,
+            value: Some(f64::from(score).to_be_bytes().to_vec().into()),
+            birth: Timestamp::ZERO,
+            supersedes: false,
+        }
+    }
+
+    fn names() -> impl Strategy<Value = Bytes> {
+        (0..4_u8).prop_map(|name| vec![name].into())
+    }
+
+    fn ranges() -> impl Strategy<Value = TrimRange> {
+        let bounds =
+            || (-1..2_i8, names()).prop_map(|(score, name)| ScoreBound::new(score.into(), &name));
+        let spared = proptest::collection::btree_set(names(), 0..2);
+        let selections = (bounds(), bounds(), spared).prop_map(|(from, until, spared)| {
+            let filter = Filter::Scores { from, until };
+            TrimRange::Selected(Box::new(Selection { filter, spared }))
+        });
+        prop_oneof![
+            1 => names().prop_map(TrimRange::ItemsUpTo),
+            1 => names().prop_map(TrimRange::ItemsFrom),
+            2 => selections,
+        ]
+    }
+
     fn trims() -> impl Strategy<Value = Clear> {
-        let drawn = (any::<bool>(), 0..4_u8, 0..4_u64, 0..6_u64);
-        drawn.prop_map(|(is_left, position, upto, ahead)| {
-            let range = if is_left {
-                TrimRange::ItemsUpTo
-            } else {
-                TrimRange::ItemsFrom
-            };
+        (ranges(), 0..4_u64, 0..6_u64).prop_map(|(range, upto, ahead)| {
             let observed = Observed {
                 upto: [dot(upto)].into_iter().collect(),
                 ahead: (ahead > upto).then(|| dot(ahead)).into_iter().collect(),
             };
-            let range = range(vec![position].into());
             Clear {
                 dot: dot(upto + 1),
                 all: Observed::default(),
@@ -169,16 +212,48 @@ mod tests {
 
     proptest! {
         #[test]
-        fn trims_merge_to_their_union_in_any_order(all in proptest::collection::vec(trims(), 1..6)) {
+        fn trims_merge_to_their_union_in_any_order(all in proptest::collection::vec(trims(), 1..12)) {
             let merged = all.iter().cloned().reduce(Clear::merge).unwrap();
             let late_and_twice = all.iter().rev().chain(&all).cloned();
             prop_assert_eq!(&late_and_twice.reduce(|a, b| b.merge(a)).unwrap(), &merged);
-            for position in 0..4 {
-                let item = Element::Item(vec![position].into());
-                for dot in (1..7).map(dot) {
-                    prop_assert_eq!(merged.covers(&item, dot), all.iter().any(|it| it.covers(&item, dot)));
+
+            let names = (0..4).map(|name| Bytes::from(vec![name]));
+            for element in names.flat_map(|name| [Element::Item(name.clone()), Element::Score(name)]) {
+                for version in (1..7).flat_map(|number| [-1, 0, 1].map(|score| version(number, score))) {
+                    let covers = |clear: &Clear| clear.covers(&element, &version);
+                    prop_assert_eq!(covers(&merged), all.iter().any(covers));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn selections_keep_their_stored_form() {
+        let scores = Filter::Scores {
+            from: ScoreBound::START,
+            until: ScoreBound::new(0.0, b"m"),
+        };
+        let items = Filter::Items {
+            first: "a".into(),
+            last: "b".into(),
+            value: "v".into(),
+        };
+        let records = Filter::GroupRecords {
+            position_prefix: "p".into(),
+            value_prefix: "v".into(),
+        };
+
+        for (filter, stored) in [
+            (
+                scores,
+                &b"\x03\0\0\0\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01\x01m\x01\x01s"[..],
+            ),
+            (items, b"\x03\x01\x01a\x01b\x01v\x01\x01s"),
+            (records, b"\x03\x02\x01p\x01v\x01\x01s"),
+        ] {
+            let spared = ["s".into()].into();
+            let range = TrimRange::Selected(Box::new(Selection { filter, spared }));
+            assert_eq!(postcard::from_bytes(stored), Ok(range));
         }
     }
 }

@@ -111,6 +111,8 @@ pub enum Feature {
     /// Links pull the changes for other regions, and a scan fills a region that is behind the change log. Statuses have a lane of their
     /// own, which depends on the version of the connection.
     Streaming,
+    /// A trim may select elements by their values, such as a range of scores.
+    Selections,
     /// Caps of links and priorities of keyspaces in the topology file.
     TrafficPolicy,
     /// Regions that do not have a keyspace remember which of its partitions have data.
@@ -160,7 +162,11 @@ impl Feature {
             | Self::Tables
             | Self::Growth
             | Self::TokenKeyspaces => 8,
-            Self::Streaming | Self::TrafficPolicy | Self::Witnesses | Self::KeptDefaults => 9,
+            Self::Streaming
+            | Self::Selections
+            | Self::TrafficPolicy
+            | Self::Witnesses
+            | Self::KeptDefaults => 9,
         }
     }
 

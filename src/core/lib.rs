@@ -23,6 +23,7 @@ pub mod node;
 mod record;
 pub mod replicate;
 mod request;
+mod selection;
 mod slots;
 pub mod state;
 mod store;
@@ -46,6 +47,7 @@ pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
     Refusal, Request, Seen, Session, Unavailable, WhenBehind, Write, WriteOp, Written,
 };
+pub use selection::{Filter, ScoreBound, Selection};
 pub use slots::{SLOTS, Slot};
 pub use state::{
     ChangeLog, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,

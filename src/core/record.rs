@@ -473,7 +473,7 @@ impl Record {
         let Self::Siblings(mut siblings) = self else {
             return Some(self);
         };
-        let is_covered = |version: &mut Version| clear.covers(element, version.dot);
+        let is_covered = |version: &mut Version| clear.covers(element, version);
         for version in siblings.versions.extract_if(.., is_covered) {
             if version.supersedes {
                 // If the version arrived out of order, the clear does not cover the versions that it superseded.

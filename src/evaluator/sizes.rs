@@ -15,8 +15,10 @@ pub struct Sizes {
     pub(crate) slice: usize,
     /// A command that removes more records leaves them to a job.
     pub(crate) bulk: usize,
-    /// A trim of more items or entries may be written as one record.
+    /// A trim of more elements may be written as one record.
     pub(crate) trim: usize,
+    /// Like `trim`, where production writes one record only to keep a transaction atomic.
+    pub(crate) rare_trim: usize,
     /// A pipeline that has begun continues until its round changes this many bytes. The rest costs its client another commit.
     pub(crate) pipeline_bytes: usize,
 }
@@ -30,6 +32,7 @@ impl Sizes {
         slice: 2_048,
         bulk: 10_000,
         trim: 10_000,
+        rare_trim: usize::MAX,
         pipeline_bytes: 1 << 20,
     };
 
@@ -41,12 +44,14 @@ impl Sizes {
         slice: 2,
         bulk: 2,
         trim: 3,
+        rare_trim: usize::MAX,
         pipeline_bytes: 0,
     };
 
     /// For tests: no command waits, but each trim is written as one record.
     pub const EAGER_TRIMS: Self = Self {
         trim: 0,
+        rare_trim: 0,
         ..Self::DEFAULT
     };
 

@@ -78,7 +78,7 @@ impl StateMachine {
         self.put_clear(collection, all, None, change, store)
     }
 
-    /// Removes an end of a list or stream with a single record.
+    /// Removes a range of elements with a single record.
     pub(super) fn trim_items(
         &mut self,
         range: &TrimRange,
@@ -86,13 +86,17 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let (upto, mut ahead) = (self.applied_before(change), BTreeSet::new());
-        if self.has_ahead() {
+
+        // The writer of a selection removes by name what has arrived early, so that the rest of such a change stays.
+        if self.has_ahead() && !matches!(range, TrimRange::Selected(_)) {
             let span = Span::prefix(&stored_key(self.partition.records(), change.key));
             scan_records(store, &span, |name, record| {
                 if let Record::Siblings(siblings) = record
-                    && RecordKey::of_stored(name).is_some_and(|key| range.contains(&key.element))
+                    && let Some(key) = RecordKey::of_stored(name)
                 {
-                    let dots = siblings.versions.iter().map(|version| version.dot);
+                    let versions = siblings.versions.iter();
+                    let trimmed = versions.filter(|it| range.contains(&key.element, it));
+                    let dots = trimmed.map(|version| version.dot);
                     ahead.extend(dots.filter(|dot| !upto.covers(*dot)));
                 }
                 ControlFlow::Continue(())

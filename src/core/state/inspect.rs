@@ -243,10 +243,11 @@ impl Filter {
                 left.versions.push(version);
             }
             Record::Siblings(siblings) => {
-                let is_cleared = |dot| clear.is_some_and(|clear| clear.covers(element, dot));
+                let is_cleared =
+                    |it: &Version| clear.is_some_and(|clear| clear.covers(element, it));
                 left.versions = siblings.versions;
                 left.versions
-                    .retain(|version| !is_cleared(version.dot) && !has_expired(version.mark()));
+                    .retain(|version| !is_cleared(version) && !has_expired(version.mark()));
             }
             Record::Counter(sums) => {
                 left.sums = sums;

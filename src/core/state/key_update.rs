@@ -31,7 +31,7 @@ pub struct KeyUpdate {
     pub ttl: Ttl,
     /// The changed elements, without a deletion.
     pub elements: KeyChange,
-    /// The ends of a list or stream that are removed before all else. Since cluster version 8, whose write carries them beside the update.
+    /// The ranges of elements that are removed before all else. Since cluster version 8, whose write carries them beside the update.
     #[serde(skip)]
     pub trimmed: Vec<TrimRange>,
 }

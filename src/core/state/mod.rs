@@ -29,6 +29,7 @@ mod names;
 pub mod ranges;
 mod read;
 mod scan;
+mod survey;
 mod sweep;
 pub mod tables;
 #[cfg(test)]
@@ -89,6 +90,7 @@ pub use read::{
     members, read_record, size, value,
 };
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
+pub use survey::TrimSurvey;
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
 

@@ -1,5 +1,6 @@
 //! Lists.
 
+use std::collections::BTreeSet;
 use std::iter::repeat_n;
 use std::ops::Range;
 
@@ -269,8 +270,12 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if found.len() == list.len() {
         db.remove_all(key)?;
     } else {
+        let filter = list.filter(&found);
         let elements = list.cut(found.iter().rev().copied());
-        db.remove_cut(key, elements)?;
+        match filter {
+            Some(filter) => db.remove_matching(key, elements, filter, BTreeSet::new())?,
+            None => db.remove_cut(key, elements)?,
+        }
     }
     Ok(db.emit_counted(Class::List, "lrem", key, found.len()))
 }

@@ -305,9 +305,8 @@ fn remove(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply
     if count == set.len() {
         // Otherwise each member would be removed individually.
         db.remove_all(key)?;
-    } else {
-        let elements = set.cut(ranks);
-        db.remove_cut(key, elements)?;
+    } else if count > 0 {
+        db.remove_ranks(key, ranks)?;
     }
     let event = match by {
         By::Rank => "zremrangebyrank",

@@ -103,7 +103,7 @@ impl Db<'_> {
 
     /// Checks how many bytes a statement changes.
     pub(crate) fn check_effects(&self, bytes: usize) -> Result<()> {
-        if bytes > self.effects_bytes_max {
+        if bytes > self.effects_bytes_max + self.extra_bytes {
             return Err(Error::effects_too_large(self.effects_bytes_max));
         }
         Ok(())

@@ -6,6 +6,7 @@ pub(crate) mod flushes;
 pub(crate) mod groups;
 mod limits;
 mod notifications;
+mod removals;
 mod sweep;
 pub(crate) mod watches;
 
@@ -16,10 +17,7 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
 };
 use sterna_core::state::{KeyType, KeyUpdate, Life};
-use sterna_core::{
-    Element, Eviction, Feature, PartitionId, RegionId, Time, Timestamp, TrimRange, Wall, Write,
-    WriteOp,
-};
+use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
 
 use crate::cache::ObjectCache;
 use crate::databases::stored_key;
@@ -27,15 +25,12 @@ use crate::error::{Error, Result};
 use crate::object::{LoadScope, Object, Source};
 use crate::scripts::Scripts;
 use crate::types::list::InsertId;
-use crate::types::value::{Kind, Text, Value, removal_bytes};
+use crate::types::value::{Kind, Text, Value};
 
 pub(crate) use all_keys::Databases;
 use capacity::Capacity;
 pub(crate) use notifications::{Class, Classes, Notifier};
 use notifications::{Notifications, WrittenKey};
-
-/// The most memory that may be left of a key after a trim by one record, in bytes. It must fit into a page of the change feed.
-const TRIM_REST_BYTES_MAX: usize = 4 << 20;
 
 /// Whether a blocking command may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,6 +63,8 @@ pub(crate) struct Db<'a> {
     pub(crate) key_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
     pub(crate) effects_bytes_max: usize,
+    /// By how many bytes the removals of the current statement may exceed `effects_bytes_max`.
+    extra_bytes: usize,
     /// Keys that the current command may have changed, as they are stored.
     touched: Vec<Bytes>,
     /// The deletions of expired keys.
@@ -128,6 +125,7 @@ impl<'a> Db<'a> {
             key_bytes_max: round.key_bytes_max,
             value_bytes_max: round.value_bytes_max,
             effects_bytes_max: round.effects_bytes_max,
+            extra_bytes: 0,
             touched: Vec::new(),
             swept: Vec::new(),
             flushed: Vec::new(),
@@ -164,6 +162,7 @@ impl<'a> Db<'a> {
     /// Begins a command, a transaction or a request.
     pub(crate) fn begin_statement(&mut self) {
         self.timed_since = None;
+        self.extra_bytes = 0;
         self.check_write_budget();
         self.cache.begin_statement();
     }
@@ -407,57 +406,6 @@ impl<'a> Db<'a> {
             return Ok(None);
         }
         self.write_named(key, names).map(Some)
-    }
-
-    /// Removes elements that were cut from the value of a key.
-    ///
-    /// A job removes large numbers of them in order, and some stay if the leader fails meanwhile. A transaction or script is atomic: it
-    /// removes them at once, and is refused if that change is too large.
-    pub(crate) fn remove_cut(&mut self, key: &Bytes, mut elements: Vec<Element>) -> Result<()> {
-        if elements.is_empty() {
-            return Ok(());
-        }
-        let is_standalone = self.waiting != Waiting::Never;
-        // Up to cluster version 6, the client would not wait for the slices.
-        let is_bulk =
-            Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk;
-        let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
-        let object = self.object_mut(key, LoadScope::TYPE)?;
-        object.shorten_removed(&mut elements);
-        if is_standalone
-            && (is_bulk || elements.iter().map(removal_bytes).sum::<usize>() > bytes_left)
-        {
-            self.cache
-                .jobs
-                .add_removal(self.cache.number, self.stored(key), elements);
-        } else {
-            object.remove_stored(elements);
-        }
-        Ok(())
-    }
-
-    /// Like [`Db::remove_cut`], for elements that are exactly these ends of a list or stream. One record may remove them all.
-    ///
-    /// After that record, other regions and the change feed read the rest of the key again. So it is written if that rest is
-    /// small, or if a transaction would be refused otherwise.
-    pub(crate) fn remove_ends(
-        &mut self,
-        key: &Bytes,
-        elements: Vec<Element>,
-        ranges: impl IntoIterator<Item = TrimRange>,
-    ) -> Result<()> {
-        if elements.len() > self.source.sizes.trim && Feature::Trims.is_in(self.cluster_version) {
-            let bytes_left = self.effects_bytes_max.saturating_sub(self.effects_bytes());
-            let is_refused = self.waiting == Waiting::Never
-                && elements.iter().map(removal_bytes).sum::<usize>() > bytes_left;
-            let object = self.object_mut(key, LoadScope::TYPE)?;
-            let rest = object.value().map_or(0, Value::size);
-            if is_refused || rest <= TRIM_REST_BYTES_MAX && !object.is_partial() {
-                object.trim_stored(ranges);
-                return Ok(());
-            }
-        }
-        self.remove_cut(key, elements)
     }
 
     /// The member or field of a key that has this alias.

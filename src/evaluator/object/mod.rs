@@ -3,6 +3,7 @@
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::state::{End, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record};
@@ -59,9 +60,9 @@ pub(crate) struct Object {
     early: EarlyElements,
     /// The deadline set since the last update. It is written even if the key is deleted afterwards.
     new_deadline: Option<u64>,
-    /// Stored elements that the next update removes and that the value does not track, and their size.
+    /// Stored elements that the next update removes and that the value does not track, and their size with that of `trimmed`.
     removed: (Vec<Element>, usize),
-    /// The ends of a list or stream that the next update removes as a whole.
+    /// The ranges of elements that the next update removes as a whole.
     trimmed: Vec<TrimRange>,
     /// [`Value::edits`] when [`Object::has_changed`] was last called.
     seen_edits: u64,
@@ -171,9 +172,29 @@ impl Object {
         self.removed.0.append(&mut elements);
     }
 
-    /// Adds ranges that were cut from the ends of the value to the next update's trims.
-    pub(crate) fn trim_stored(&mut self, ranges: impl IntoIterator<Item = TrimRange>) {
-        self.trimmed.extend(ranges);
+    /// Adds a range that was cut from the value to the next update's trims.
+    pub(crate) fn trim_stored(&mut self, range: TrimRange) {
+        self.removed.1 += range.size();
+        self.trimmed.push(range);
+    }
+
+    /// Takes the members with these ranks out of a sorted set. The caller removes them from the store.
+    pub(crate) fn discard_ranks(&mut self, ranks: Range<usize>) {
+        let Some(Value::SortedSet(set)) = &mut self.value else {
+            return;
+        };
+
+        if ranks.len() > set.len() / 2 {
+            self.discarded = Some(Box::new(Value::SortedSet(set.rebuild_without(&ranks))));
+        } else {
+            set.cut(ranks);
+        }
+        self.long_names.retain(|_, name| set.score(name).is_some());
+    }
+
+    /// Whether the store may have elements that the value lacks, because they have arrived before the creation of their key.
+    pub(crate) fn has_early_elements(&self) -> bool {
+        self.early != EarlyElements::Nothing
     }
 
     pub(crate) fn expires(&self) -> Option<u64> {
@@ -224,9 +245,7 @@ impl Object {
 
     /// The size of its next update, in bytes.
     pub(crate) fn effects_bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, Value::written)
-            + self.removed.1
-            + (1 + self.trimmed.len()) * UPDATE_BYTES
+        self.value.as_ref().map_or(0, Value::written) + self.removed.1 + UPDATE_BYTES
     }
 
     /// The elements that have changed since the last call, as they are stored.

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::state::{ElementValue, KeyType};
-use sterna_core::{Element, KeyChange, RegionId, TrimRange, Wall};
+use sterna_core::{Element, Filter, KeyChange, RegionId, TrimRange, Wall};
 
 use super::sequence::Sequence;
 use super::value::{Kind, Value, element_bytes};
@@ -146,6 +146,13 @@ impl List {
         let left = kept.start.checked_sub(1).and_then(position);
         let right = position(kept.end).map(TrimRange::ItemsFrom);
         left.map(TrimRange::ItemsUpTo).into_iter().chain(right)
+    }
+
+    /// The filter for the items with these sorted indexes, if there is one. They must be equal, and differ from all between them.
+    pub(crate) fn filter(&self, indexes: &[usize]) -> Option<Filter> {
+        let (first, value) = self.items.get(*indexes.first()?)?.clone();
+        let (last, _) = self.items.get(*indexes.last()?)?.clone();
+        (!value.is_empty()).then_some(Filter::Items { first, last, value })
     }
 
     /// Removes items; each index applies after the earlier removals. Returns their elements, which [`Kind::take_change`] may not report.

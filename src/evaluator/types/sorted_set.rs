@@ -6,12 +6,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::state::{ElementValue, KeyType};
-use sterna_core::{Element, KeyChange};
+use sterna_core::{Element, Filter, KeyChange, ScoreBound};
 
 use super::fraction::{Fraction, score_of, score_units};
 use super::hash_ordered::HashOrdered;
 use super::list::{End, InsertId};
-use super::long_names::is_long;
+use super::long_names::{is_long, stored_bytes};
 use super::sequence::Sequence;
 use super::value::{Kind, Value, element_bytes, named_removal_bytes};
 
@@ -53,6 +53,11 @@ impl Score {
         }
         let inexact = || whole + score_of(fraction);
         self.units().map_or_else(inexact, score_of)
+    }
+
+    /// Whether the store may have increments, beside the written score.
+    fn has_counter(&self) -> bool {
+        self.added.is_some() || self.is_reset
     }
 
     /// The score in fixed point.
@@ -208,12 +213,105 @@ impl SortedSet {
             let score = self.scores.remove(&member).unwrap_or_default();
             self.bytes = self.bytes.saturating_sub(cost(&member));
             self.edits += 1;
-            if score.added.is_some() || score.is_reset {
+            if score.has_counter() {
                 elements.push(Element::AddedScore(member.clone()));
             }
             elements.push(Element::Score(member));
         }
         elements
+    }
+
+    /// Like [`SortedSet::cut`], in a time that depends on what stays. Returns the old members, which take long to free.
+    pub(crate) fn rebuild_without(&mut self, ranks: &Range<usize>) -> Self {
+        let old = Self {
+            scores: std::mem::take(&mut self.scores),
+            order: std::mem::take(&mut self.order),
+            bytes: std::mem::take(&mut self.bytes),
+            ..Self::default()
+        };
+
+        let before = old.order.range(0..ranks.start);
+        for ScoreEntry(_, member) in before.chain(old.order.range(ranks.end..old.len())) {
+            self.replace(member, None, old.scores.get(member).cloned());
+        }
+        self.edits += 1;
+        old
+    }
+
+    /// The memory of the members outside these ranks, in bytes.
+    pub(crate) fn size_without(&self, ranks: &Range<usize>) -> usize {
+        let removed = self.order.range(ranks.clone()).map(|entry| cost(&entry.1));
+        self.bytes.saturating_sub(removed.sum())
+    }
+
+    /// Whether removing the members with these ranks by name adds more than `bytes_max` to a change.
+    pub(crate) fn removal_exceeds(&self, ranks: &Range<usize>, bytes_max: usize) -> bool {
+        if ranks.len() * element_bytes(0) > bytes_max {
+            return true;
+        }
+
+        let sizes = self
+            .order
+            .range(ranks.clone())
+            .map(|ScoreEntry(_, member)| {
+                let has_counter = self.scores.get(member).is_some_and(Score::has_counter);
+                (1 + usize::from(has_counter)) * element_bytes(stored_bytes(member))
+            });
+        sizes.sum::<usize>() > bytes_max
+    }
+
+    /// The filter that the scores of exactly these ranks match.
+    pub(crate) fn filter(&self, ranks: &Range<usize>) -> Filter {
+        Filter::Scores {
+            from: self.bound_before(ranks.start),
+            until: self.bound_before(ranks.end),
+        }
+    }
+
+    /// The shortest bound between a rank and the one before it. The ends are open, so that the next trim there includes this one.
+    fn bound_before(&self, rank: usize) -> ScoreBound {
+        let Some(previous) = rank.checked_sub(1).and_then(|it| self.order.get(it)) else {
+            return ScoreBound::START;
+        };
+        let Some(ScoreEntry(score, name)) = self.order.get(rank) else {
+            return ScoreBound::END;
+        };
+        if previous.0 < *score {
+            return ScoreBound::new(*score, &[]);
+        }
+
+        let common = name.iter().zip(&previous.1).take_while(|(a, b)| a == b);
+        ScoreBound::new(*score, name.get(..=common.count()).unwrap_or(name))
+    }
+
+    /// A trim judges the stored scores, and clients may see others. Returns the elements that it would miss, and the members that it must
+    /// spare. The store's `exceptions` are always among these.
+    pub(crate) fn misjudged(
+        &self,
+        filter: &Filter,
+        exceptions: &BTreeSet<Bytes>,
+    ) -> (Vec<Element>, Vec<Bytes>) {
+        let mut missed = Vec::new();
+        let mut spared = Vec::new();
+        for (member, score) in self.scores.iter() {
+            let is_exception = exceptions.contains(member);
+            let matches = |score| filter.matches_member(score, member);
+            if !matches(score.value()) {
+                if is_exception || score.written.is_some_and(matches) {
+                    spared.push(member.clone());
+                }
+                continue;
+            }
+
+            if score.has_counter() {
+                missed.push(Element::AddedScore(member.clone()));
+            }
+            // If this round has set the score, the store has an earlier one.
+            if is_exception || score.is_set || !score.written.is_none_or(matches) {
+                missed.push(Element::Score(member.clone()));
+            }
+        }
+        (missed, spared)
     }
 
     /// Sets the score of a member. Returns whether it is new.

@@ -31,9 +31,12 @@ pub(crate) fn named_removal_bytes(name: &[u8]) -> usize {
     element_bytes(2 * long_names::stored_bytes(name) + ELEMENT_BYTES)
 }
 
-/// The size that the removal of a stored element adds to a change.
+/// The size that the removal of an element adds to a change.
 pub(crate) fn removal_bytes(element: &Element) -> usize {
-    element_bytes(element.name().len())
+    if let Element::Item(position) = element {
+        return element_bytes(position.len());
+    }
+    element_bytes(long_names::stored_bytes(element.name()))
 }
 
 /// A Redis data type. Its values track which of their elements have changed.

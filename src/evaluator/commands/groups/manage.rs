@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 use sterna_core::{Feature, RegionId};
@@ -11,7 +13,7 @@ use crate::commands::arguments::Arguments;
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
-use crate::types::groups::{Group, Progress, Record, check_name};
+use crate::types::groups::{Group, Groups, Progress, Record, check_name};
 use crate::types::stream::Stream;
 
 const NO_KEY: Error = Error::new(
@@ -72,8 +74,10 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
         (b"delconsumer", Some(group)) => {
             let count = group.owned_count(argument);
             db.needs_space = false;
-            let elements = db.write::<Stream>(key)?.groups.cut_consumer(name, argument);
-            db.remove_cut(key, elements)?;
+            let groups = &mut db.write::<Stream>(key)?.groups;
+            let (filter, exceptions) = groups.consumer_filter(name, argument);
+            let elements = groups.cut_consumer(name, argument);
+            db.remove_matching(key, elements, filter, exceptions)?;
             db.emit(Class::Stream, "xgroup-delconsumer", key);
             return Ok(Reply::count(count));
         }
@@ -136,6 +140,6 @@ fn destroy(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<Reply> {
     let existed = stream.groups.get(name).is_some();
     let elements = stream.groups.cut_group(name);
     stream.keep();
-    db.remove_cut(key, elements)?;
+    db.remove_matching(key, elements, Groups::group_filter(name), BTreeSet::new())?;
     Ok(db.emit_counted(Class::Stream, "xgroup-destroy", key, existed.into()))
 }

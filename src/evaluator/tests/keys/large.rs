@@ -1,6 +1,7 @@
 //! What large keys and long names cost, in records that are read and in rounds.
 
 use bytes::Bytes;
+use sterna_core::Feature;
 use sterna_core::evaluation::{Awaited, Evaluated, Job, Reply, TaskOutcome};
 use sterna_evaluator::Sizes;
 
@@ -28,6 +29,13 @@ fn large_keys(sizes: Sizes) -> Region {
     fill(&mut region, "SADD s", "m#", ELEMENTS);
     fill(&mut region, "ZADD z", "# m#", ELEMENTS);
     fill(&mut region, "RPUSH l", "#", ELEMENTS);
+    region
+}
+
+/// Like [`large_keys`], at a cluster version that removes the members of sorted sets only by name.
+fn large_keys_without_selections() -> Region {
+    let mut region = large_keys(Sizes::DEFAULT);
+    region.cluster_version = Feature::Selections.cluster_version() - 1;
     region
 }
 
@@ -217,7 +225,7 @@ fn only_a_change_makes_a_watch_fail() {
 
 #[test]
 fn large_removals_are_written_in_slices_while_their_key_is_locked() {
-    let mut region = large_keys(Sizes::DEFAULT);
+    let mut region = large_keys_without_selections();
     // Too much of the list stays for a trim by one record.
     fill(&mut region, "RPUSH l", &"x".repeat(50_000), 100);
     for (trim, count) in [
@@ -243,7 +251,7 @@ fn large_removals_are_written_in_slices_while_their_key_is_locked() {
 
 #[test]
 fn a_transaction_removes_at_once_what_fits_into_its_change_or_does_nothing() {
-    let mut region = large_keys(Sizes::DEFAULT);
+    let mut region = large_keys_without_selections();
     fill(
         &mut region,
         "ZADD jobs",
@@ -354,7 +362,7 @@ fn a_pipeline_is_divided_and_never_refused() {
 
 #[test]
 fn a_small_removal_does_not_wait_for_a_large_one() {
-    let mut region = large_keys(Sizes::DEFAULT);
+    let mut region = large_keys_without_selections();
     fill(&mut region, "RPUSH l", "same", ELEMENTS);
     region.evaluate(NOW, vec![batch(0, "LREM l 0 same")], false);
     region.evaluate(NOW, vec![batch(0, "ZREMRANGEBYRANK z 0 10999")], false);
@@ -519,7 +527,7 @@ fn nothing_is_loaded_for_commands_that_were_given_up() {
 
 #[test]
 fn a_load_a_removal_and_a_sweep_take_turns() {
-    let mut region = large_keys(Sizes::DEFAULT);
+    let mut region = large_keys_without_selections();
     region.finish(
         NOW,
         &pipeline((0..3_000).map(|key| words(&format!("SET k{key} v PX 1")))),

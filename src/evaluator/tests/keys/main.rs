@@ -12,3 +12,4 @@ mod nothing_lost;
 mod random;
 mod region;
 mod removals;
+mod selections;

@@ -297,7 +297,7 @@ fn the_kept_size_is_that_of_the_live_records() {
     with_seeds(run_with_size);
 }
 
-fn with_seeds(run: fn(u64)) {
+pub(crate) fn with_seeds(run: fn(u64)) {
     let number = |name| {
         std::env::var(name)
             .ok()

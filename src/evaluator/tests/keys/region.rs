@@ -64,6 +64,10 @@ pub(crate) struct Region {
     pub(crate) form: fn(CommandBatch) -> Task,
     /// The policy of the keyspace. Nothing is evicted.
     pub(crate) eviction: Eviction,
+    /// The cluster version by which commands are evaluated.
+    pub(crate) cluster_version: u16,
+    /// The limit of a statement's change.
+    pub(crate) effects_bytes_max: usize,
 }
 
 impl Region {
@@ -114,6 +118,8 @@ impl Region {
             cancelled: Vec::new(),
             form: Task::commands,
             eviction: Eviction::Never,
+            cluster_version: CLUSTER_VERSION,
+            effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
         }
     }
 
@@ -209,7 +215,7 @@ impl Region {
         restored
     }
 
-    fn last_change(&self) -> sterna_core::ReplicationBatch {
+    pub(crate) fn last_change(&self) -> sterna_core::ReplicationBatch {
         let state = self.machine.state();
         let query = PageQuery {
             origin: self.origin,
@@ -310,7 +316,7 @@ impl Region {
         let round = EvalRound {
             region: self.origin.region,
             tasks: batches.iter().cloned().map(self.form).collect(),
-            cluster_version: CLUSTER_VERSION,
+            cluster_version: self.cluster_version,
             time: KeyTime {
                 now: Wall(now),
                 closed: Wall(0),
@@ -335,7 +341,7 @@ impl Region {
             },
             key_bytes_max: 100,
             value_bytes_max: 2 << 20,
-            effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
+            effects_bytes_max: self.effects_bytes_max,
         };
         self.rounds += 1;
         let store = Counting::new(store, &self.cost);

@@ -104,6 +104,15 @@ impl Group {
         }
     }
 
+    /// The entries that are pending for a consumer of this name in other generations of the group.
+    pub(super) fn hidden_of(&self, consumer: &Bytes) -> impl Iterator<Item = Name> {
+        let owned = self
+            .hidden
+            .iter()
+            .filter(move |(_, it)| it.consumer == consumer);
+        owned.map(|((place, generation), _)| Name::Pending(*place, *generation))
+    }
+
     /// The number of its records.
     pub(super) fn len(&self) -> usize {
         self.starts.len()

@@ -7,15 +7,15 @@
 mod group;
 mod record;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sterna_core::{Element, KeyChange, RegionId};
+use sterna_core::{Element, Filter, KeyChange, RegionId};
 
 use super::entry_id::EntryId;
 use super::stream::{encode_entry, fields};
 use super::value::element_bytes;
-use record::Stamp;
+use record::{CONSUMER_FIELD, Stamp, position_prefix};
 
 pub(crate) use group::Group;
 pub(crate) use record::{Generation, Name, Pending, Progress, Record, check_name, split_position};
@@ -92,7 +92,7 @@ impl Groups {
         }
     }
 
-    /// Removes a group. Returns its elements, which [`Groups::take_change`] will not report.
+    /// Removes a group. Returns its elements, which [`Groups::take_change`] may not report.
     pub(crate) fn cut_group(&mut self, name: &Bytes) -> Vec<Element> {
         let group = self.groups.get(name).into_iter();
         let names = group.flat_map(Group::records).map(|record| record.name());
@@ -109,6 +109,31 @@ impl Groups {
         let mut names: Vec<Name> = owned.collect();
         names.push(Name::Consumer(consumer.clone()));
         self.cut(name, &names)
+    }
+
+    /// The filter for the elements of [`Groups::cut_group`].
+    pub(crate) fn group_filter(name: &Bytes) -> Filter {
+        Filter::GroupRecords {
+            position_prefix: position_prefix(name).freeze(),
+            value_prefix: Bytes::new(),
+        }
+    }
+
+    /// The filter for the elements of [`Groups::cut_consumer`], and the positions that it misjudges.
+    pub(crate) fn consumer_filter(
+        &self,
+        name: &Bytes,
+        consumer: &Bytes,
+    ) -> (Filter, BTreeSet<Bytes>) {
+        let filter = Filter::GroupRecords {
+            position_prefix: position_prefix(name).freeze(),
+            value_prefix: encode_entry(0, &[CONSUMER_FIELD.into(), consumer.clone()]),
+        };
+
+        let group = self.groups.get(name).into_iter();
+        let hidden = group.flat_map(|group| group.hidden_of(consumer));
+        let exceptions = hidden.chain([Name::Consumer(consumer.clone())]);
+        (filter, exceptions.map(|it| it.position(name)).collect())
     }
 
     /// Loads a stored record. `None` means that the record is absent.
@@ -164,7 +189,10 @@ impl Groups {
         let cut = |name: &Name| {
             let position = name.position(group);
             self.take(group, name);
-            self.changed.remove(&position);
+            if let Some(value) = self.changed.get_mut(&position) {
+                // The store has an earlier value, which a filter may miss.
+                *value = None;
+            }
             Element::Item(position)
         };
         names.iter().map(cut).collect()

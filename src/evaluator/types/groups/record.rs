@@ -14,6 +14,9 @@ use crate::types::stream::EntryKey;
 /// The longest name of a group or consumer. Both must fit into the name of a record.
 const NAME_BYTES_MAX: usize = 4_000;
 
+/// The first field of a pending entry, and of no other record.
+pub(super) const CONSUMER_FIELD: &str = "consumer";
+
 /// When and where a group was created or set to another id. The time is in milliseconds since 1970.
 pub(crate) type Stamp = (u64, RegionId);
 
@@ -88,6 +91,14 @@ pub(crate) fn split_position(position: &Bytes) -> Option<(Bytes, Bytes)> {
     (length <= rest.len()).then(|| (rest.split_to(length), rest))
 }
 
+/// How the positions of all records of a group begin.
+pub(super) fn position_prefix(group: &[u8]) -> BytesMut {
+    let mut prefix = BytesMut::zeroed(STREAM_POSITION_BYTES);
+    prefix.put_u16(u16::try_from(group.len()).unwrap_or(u16::MAX));
+    prefix.put_slice(group);
+    prefix
+}
+
 impl Name {
     pub(crate) fn parse(text: &Bytes) -> Option<Self> {
         if let Some(name) = text.strip_prefix(b"consumer/") {
@@ -121,9 +132,7 @@ impl Name {
 
     /// Its position among the records of a stream.
     pub(crate) fn position(&self, group: &[u8]) -> Bytes {
-        let mut position = BytesMut::zeroed(STREAM_POSITION_BYTES);
-        position.put_u16(u16::try_from(group.len()).unwrap_or(u16::MAX));
-        position.put_slice(group);
+        let mut position = position_prefix(group);
         position.put_slice(&match self {
             Self::Start((time, region), _) => format!("start/{time}/{}", region.0).into_bytes(),
             Self::Cursor(region) => format!("cursor/{}", region.0).into_bytes(),
@@ -181,7 +190,7 @@ impl Record {
             }
             Self::Consumer(_, seen) => vec!["seen".into(), text(seen)],
             Self::Pending(.., pending) => vec![
-                "consumer".into(),
+                CONSUMER_FIELD.into(),
                 pending.consumer.clone(),
                 "time".into(),
                 text(&pending.time),

@@ -161,9 +161,9 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "replies: a transaction leaves nothing to be removed later",
-        "../evaluator/db/mod.rs",
-        "if is_standalone\n            && (",
-        "if (",
+        "../evaluator/db/removals.rs",
+        "self.waiting == Waiting::Never",
+        "false",
     ),
     rule(
         "replies: a slice ends with a whole member",

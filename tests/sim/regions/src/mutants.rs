@@ -233,6 +233,24 @@ const RULES: &[Rule] = &[
         "true",
     ),
     rule(
+        "selections: a trim spares members whose increments leave its range",
+        "evaluator/types/sorted_set.rs",
+        "is_exception || score.written.is_some_and(matches)",
+        "is_exception",
+    ),
+    rule(
+        "selections: concurrent versions are removed by name",
+        "evaluator/types/sorted_set.rs",
+        "is_exception || score.is_set",
+        "score.is_set",
+    ),
+    rule(
+        "selections: so are scores that the round has changed",
+        "evaluator/types/sorted_set.rs",
+        "score.is_set || !score",
+        "!score",
+    ),
+    rule(
         "a region that is emptied ends the keys that only it has changed",
         "core/state/cache.rs",
         "!is_known",

@@ -22,6 +22,9 @@ const FAMILIES: [&str; 6] = [
     "XADD K * f V;XADD K * f V;XADD K MAXLEN 2 * f V;XTRIM K MAXLEN 0",
     "RPUSH K V;RPUSH K V;LPUSH K V;LPOP K;RPOP K;RPOP K;LSET K I V;LSET K I V;LTRIM K 0 1;LMOVE K L LEFT RIGHT;RPUSH K MANY",
 ];
+/// Commands around the removal of ranges from a sorted set. Equal scores make the bounds depend on names.
+const RANGES: &str = "ZADD K N F;ZADD K N F;ZADD K N F N V;ZADD K 1 V 1 V 1 V;ZINCRBY K N F;ZINCRBY K N F;ZREM K F;\
+    ZREMRANGEBYRANK K I I;ZREMRANGEBYRANK K 0 -2;ZREMRANGEBYRANK K 1 -2;ZREMRANGEBYSCORE K 0 5000;ZREMRANGEBYSCORE K 200 inf";
 /// Commands for keys of any type.
 const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PERSIST K;RENAME K L;COPY K L REPLACE";
 /// Two commands that come together, between which `,` stands.
@@ -64,6 +67,13 @@ impl Commands {
         self.forms = rng.choose_multiple(self.forms.drain(..), 5);
         self.forms.extend(["PEXPIRE K T"; 2]);
         (self.keys, self.times) = (1, &[12_000, 12_000, 10_000_000]);
+    }
+
+    /// Makes most commands those of [`RANGES`], on one key.
+    pub(super) fn for_ranges(&mut self, rng: &mut Rng) {
+        self.forms = rng.choose_multiple(self.forms.drain(..), 2);
+        self.forms.extend(RANGES.split(';'));
+        self.keys = 1;
     }
 
     /// Adds the commands of a cache: refills, which delete first, and flushes. With `are_unique`, no two commands write the same element.

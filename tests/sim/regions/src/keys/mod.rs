@@ -39,8 +39,20 @@ enum Plan {
     WrongClock,
 }
 
+/// Which commands a run draws.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Workload {
+    /// Those of all types.
+    Mixed,
+    /// Mostly those of one sorted set, from which ranges are removed.
+    Ranges,
+}
+
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
-    run_life(seed, output)?;
+    run_life(seed, Workload::Mixed, output)?;
+    if seed.is_multiple_of(3) {
+        run_life(seed, Workload::Ranges, output)?;
+    }
     if seed.is_multiple_of(5) {
         nothing_lost::run(seed, output)?;
     }
@@ -48,7 +60,7 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
 }
 
 /// Creates, changes and deletes keys of all types.
-fn run_life(seed: u64, output: Output) -> SimResult {
+fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
     let mut rng = Rng::with_seed(seed);
     let plan = match seed % 10 {
         0..3 => Plan::Concurrent,
@@ -84,6 +96,9 @@ fn run_life(seed: u64, output: Output) -> SimResult {
     let mut commands = Commands::new(&mut rng);
     if plan == Plan::Races {
         commands.narrow(&mut rng);
+    }
+    if workload == Workload::Ranges {
+        commands.for_ranges(&mut rng);
     }
     if is_cache {
         commands.for_cache(are_unique);
