@@ -78,6 +78,43 @@ fn document_and_table_have_the_same_routes() {
     assert_eq!(routes, documented);
 }
 
+/// Generated clients take parameters by position. So the lines of the fixture may only grow at their ends.
+#[test]
+fn new_parameters_go_last() {
+    let document = document();
+    let describe = |parameter: &Value| {
+        let parameter = match parameter["$ref"].as_str() {
+            Some(target) => document.pointer(target.trim_start_matches('#')).unwrap(),
+            None => parameter,
+        };
+        ["in", "name"]
+            .map(|field| parameter[field].as_str().unwrap())
+            .join(":")
+    };
+
+    let recorded = include_str!("../../../tests/fixtures/openapi-parameters.txt");
+    for route in &ROUTES {
+        let verb = name(route.verb);
+        let item = &document["paths"][route.path];
+        let lists = [item, &item[&verb]].map(|it| it["parameters"].as_array());
+        let present = Vec::from_iter(lists.into_iter().flatten().flatten().map(describe)).join(" ");
+
+        let operation = format!("{verb} {} ", route.path);
+        let earlier = recorded
+            .lines()
+            .find_map(|line| line.strip_prefix(&operation))
+            .unwrap_or_default();
+        assert!(
+            present.starts_with(earlier),
+            "{operation}must begin with `{earlier}`: put new parameters last"
+        );
+        assert_eq!(
+            present, earlier,
+            "add the new parameters of {operation}to tests/fixtures/openapi-parameters.txt"
+        );
+    }
+}
+
 #[test]
 fn document_and_code_have_the_same_error_codes() {
     let document = document();
