@@ -10,9 +10,14 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use crate::api::hide_tokens;
 use crate::cli::terminal::escape;
 
+/// Errors may repeat these variables of the environment, like arguments.
+const URL_VARIABLES: [&str; 3] = ["STERNA_ENDPOINT", "AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
+
 /// A message as the error stream may show it.
 pub(super) fn clean(message: &str) -> String {
-    let text = env::args_os().fold(message.to_owned(), |text, argument| {
+    let urls = URL_VARIABLES.into_iter().filter_map(env::var_os);
+    let inputs = env::args_os().chain(urls);
+    let text = inputs.fold(message.to_owned(), |text, argument| {
         hide_password(text, &argument.to_string_lossy())
     });
     let text = hide_tokens(&text);

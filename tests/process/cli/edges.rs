@@ -191,7 +191,12 @@ async fn errors_repeat_no_password_or_token() {
         assert!(!printed.contains(&secret), "{printed}");
     }
     assert_has(&cluster.read("audit.log"), &["sterna.app.***"]);
-    for endpoint in ["http://a:$@HOST", "htp://a:$@HOST", "http://HOST?token=$"] {
+    for endpoint in [
+        "http://a:$@HOST",
+        "htp://a:$@HOST",
+        "http://a:$",
+        "http://HOST?token=$",
+    ] {
         for (code, option) in [(2, "--json"), (0, "--help")] {
             let printed = expect_exit(
                 code,
