@@ -24,7 +24,7 @@ pub(crate) fn lost_data_advice(keyspace: &str) -> String {
     format!(
         "keyspace `{keyspace}` had data in this region, but its nodes have started without it, and no other region offers a copy. If a \
          volume is not mounted, stop all nodes of the region, and start them on the right data directories. If the data is lost, restart \
-         them once with --start-empty. See `A keyspace has lost all its disks` in docs/troubleshooting.md"
+         them once with --start-empty. See `A keyspace has lost all its disks` in docs/recovery.md"
     )
 }
 

@@ -79,7 +79,7 @@ impl Topology {
                     return Err(format!(
                         "the strong keyspace `{}` would have only {left} of its {} replicas working, and might never work again: wait for the other \
                          nodes, or drop the keyspace. If they are lost for good, see `A strong keyspace has lost its majority` in \
-                         docs/troubleshooting.md",
+                         docs/recovery.md",
                         keyspace.name,
                         members.len()
                     ));
