@@ -241,6 +241,22 @@ tests:
               summary: The certificate of n1 expires within 21 days.
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
 
+  - name: one node that meets another cluster is enough
+    interval: 1m
+    input_series:
+      - {series: 'sterna_cluster_split{instance="n1",job="sterna",region="us"}', values: 0 0 1 1 0}
+      - {series: 'sterna_cluster_split{instance="n2",job="sterna",region="us"}', values: 0x4}
+    alert_rule_test:
+      - {alertname: SternaClusterSplit, eval_time: 2m}
+      - alertname: SternaClusterSplit
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {region: us, severity: critical}
+            exp_annotations:
+              summary: Nodes of us have met nodes with the data of another cluster.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/recovery.md#two-clusters-have-met
+      - {alertname: SternaClusterSplit, eval_time: 4m}
+
   - name: an upgrade may take a day
     interval: 5m
     input_series:

@@ -52,6 +52,14 @@ groups:
           summary: "{{ $labels.instance }} refuses some or all writes."
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-not-ready
 
+      - alert: SternaClusterSplit
+        expr: max by (sterna_cluster, region) (sterna_cluster_split) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.region }} have met nodes with the data of another cluster."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/recovery.md#two-clusters-have-met
+
       - alert: SternaPeerUnreachable
         # Also if only a link is broken, and replication takes a detour through another region.
         expr: count by (sterna_cluster, region, peer) (sterna_peer_up == 0)

@@ -4,6 +4,9 @@ region: us-east
 topology: ""
 # The secret with ca.pem, and NODE.pem and NODE.key for each node of the region.
 certsSecret: sterna-certs
+# With true, a pod with an empty volume serves only when it has joined the cluster, or all nodes of the topology are new. `auto` is false
+# for `helm install`, so that the first region can start alone, and true for `helm upgrade`. A change restarts no pod.
+founded: auto
 
 image:
   # Build deploy/Containerfile, and push it to your registry.

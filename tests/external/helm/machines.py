@@ -93,8 +93,7 @@ class Pod:
         ip(f"link set lo up; address add {self.address}/24 dev eth0; link set eth0 up", "-n", self.namespace)
         ip(f"route add default via {GATEWAY}", "-n", self.namespace)
 
-        fields = {"metadata.name": self.name}
-        self.env = {one["name"]: one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]] for one in self.container["env"]}
+        self.env = {one["name"]: one.get("value") or self.value_from(one["valueFrom"]) for one in self.container["env"]}
         self.mounts = []
         volumes = {volume["name"]: volume for volume in self.spec["volumes"]}
         for mount in self.container["volumeMounts"]:
@@ -104,6 +103,12 @@ class Pod:
             command = [word.replace(f"$({name})", value) for word in command]
         with open(f"pod-{self.name}.log", "a") as log:
             self.process = subprocess.Popen(self.inside(command), stdout=log, stderr=log)
+
+    def value_from(self, source: dict[str, dict[str, str]]) -> str:
+        """The value of an environment variable."""
+        if reference := source.get("configMapKeyRef"):
+            return self.cluster.get(f"configmaps/{reference['name']}")["data"][reference["key"]]
+        return {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]]
 
     def volume(self, volume):
         """Makes or updates the folder of a volume."""

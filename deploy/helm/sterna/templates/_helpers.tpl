@@ -121,3 +121,8 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 {{- end }}
+
+{{/* "true" or "false". After `helm upgrade --reuse-values` from an earlier chart, the value is missing. */}}
+{{- define "sterna.founded" -}}
+{{ kindIs "bool" .Values.founded | ternary .Values.founded .Release.IsUpgrade }}
+{{- end }}

@@ -5,3 +5,4 @@ metadata:
   labels: {{- include "sterna.labels" . | nindent 4 }}
 data:
   topology.toml: {{ toJson .Values.topology }}
+  founded: {{ include "sterna.founded" . | quote }}
