@@ -103,7 +103,7 @@ impl PeerCheck<'_> {
             Err(error) = self.prober.listen() => return Err(error),
             probes = examined => probes,
         };
-        Ok(self.judge(&probes, &inbound.borrow()))
+        Ok(self.judge(&probes, &inbound.borrow(), None))
     }
 
     /// Probes the peers while the local node runs at `address`, and asks that node what it has received from them.
@@ -111,11 +111,13 @@ impl PeerCheck<'_> {
         let began_at = Instant::now();
         let probes = self.probe_all(began_at + self.wait).await;
         let mut inbound = Inbound::default();
+        let mut split = None;
         let local = match self.prober.probe_local(self.local.id, address).await {
             Reply::Status(status, _) if status.is_node => {
                 let recent = status.attempts.iter().filter(|(_, age)| *age < began_at.elapsed());
                 inbound.sources = recent.map(|(address, _)| *address).collect();
                 inbound.probed_by = status.connected.iter().map(|name| NodeId::of(name)).collect();
+                split = status.split;
                 Severity::Ok.of("ports", "the node runs")
             }
             Reply::EarlierRelease => Severity::Ok.of("ports", "the node runs an earlier release"),
@@ -133,7 +135,7 @@ impl PeerCheck<'_> {
                 )
             }
         };
-        [vec![local], self.judge(&probes, &inbound)].concat()
+        [vec![local], self.judge(&probes, &inbound, split.as_deref())].concat()
     }
 
     async fn probe_all(&self, deadline: Instant) -> BTreeMap<NodeId, Probe> {
@@ -146,7 +148,13 @@ impl PeerCheck<'_> {
         join_all(probes).await.into_iter().collect()
     }
 
-    fn judge(&self, probes: &BTreeMap<NodeId, Probe>, inbound: &Inbound) -> Vec<Finding> {
+    /// `split` is the warning of the local node, if it runs and has met another cluster.
+    fn judge(
+        &self,
+        probes: &BTreeMap<NodeId, Probe>,
+        inbound: &Inbound,
+        split: Option<&str>,
+    ) -> Vec<Finding> {
         let mut all: Vec<_> = self.peers.iter().zip(probes.values()).collect();
         all.sort_by_key(|&((_, peer), _)| (peer.is_remote, &peer.name));
         let witness = |name: &String| {
@@ -162,12 +170,15 @@ impl PeerCheck<'_> {
                 probe,
                 traffic: traffic(inbound, *node, probe),
                 is_standing_in: self.is_standing_in,
+                is_split: split.is_some(),
                 witness: witness(&peer.name),
                 max_offset: self.max_offset,
             };
             diagnosis.findings()
         });
-        findings.collect()
+
+        let split = split.map(|text| Severity::Fault.of("cluster", text));
+        split.into_iter().chain(findings).collect()
     }
 }
 

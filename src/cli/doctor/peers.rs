@@ -28,6 +28,8 @@ pub(super) struct Diagnosis<'a> {
     pub(super) traffic: InboundTraffic,
     /// The doctor has the node's port, so it sees other doctors connect.
     pub(super) is_standing_in: bool,
+    /// The local node has met another cluster, which is a finding of its own.
+    pub(super) is_split: bool,
     /// A third node that is connected to the peer.
     pub(super) witness: Option<&'a str>,
     pub(super) max_offset: Duration,
@@ -46,6 +48,11 @@ impl Diagnosis<'_> {
                 let summary = format!("{who}, clock {:+.0} ms", offset.estimate_s * 1e3);
                 let mut findings = self.reached(&summary);
                 findings.extend(self.clock(*offset));
+                if let Some(split) = &status.split
+                    && !self.is_split
+                {
+                    findings.push(Severity::Warning.of(name, format!("it says: {split}")));
+                }
                 if self.is_standing_in
                     && !status.is_node
                     && self.traffic != InboundTraffic::Connection
@@ -60,11 +67,15 @@ impl Diagnosis<'_> {
             Reply::EarlierRelease => {
                 return self.reached("runs an earlier release (clock and certificate not checked)");
             }
+            Reply::NotListed if self.is_split => {
+                return self.reached(&format!("answers, and its topology does not have {local}"));
+            }
             Reply::NotListed => {
                 let mut findings = self.reached("answers");
                 let text = format!(
                     "its topology does not have {local}: add new nodes to a running cluster with `sterna topology apply`. Before \
-                     the first start, give all nodes the same file"
+                     the first start, give all nodes the same file. If the two have worked together before, {name} has lost its data or \
+                     has that of another cluster: see docs/recovery.md"
                 );
                 findings.push(Severity::Warning.of(name, text));
                 return findings;
@@ -211,6 +222,7 @@ mod tests {
             },
             traffic,
             is_standing_in: true,
+            is_split: false,
             witness: None,
             max_offset: Duration::from_millis(500),
         };
