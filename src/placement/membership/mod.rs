@@ -1,0 +1,436 @@
+//! Which cluster a node belongs to: with whom it replicates, and whether it may serve clients. `docs/internals/founding.md` has the rules.
+//!
+//! The caller stores [`Membership::stored`] before it sends a greeting, or acts on any other answer.
+
+mod greeting;
+mod joining;
+mod lineage;
+mod serving;
+mod split;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use sterna_core::{Duration, Feature, KeyspaceId, NodeId};
+
+use crate::{Region, Revision, Topology};
+use greeting::Relation;
+use joining::Joining;
+
+pub use greeting::Greeting;
+pub use lineage::{ClusterId, Lineage};
+pub use serving::Hold;
+pub use split::{Member, Side, Split};
+
+/// The time between two calls of [`Membership::tick`].
+pub const TICK: Duration = Duration::from_millis(250);
+/// For two seconds: the nodes of a running cluster dial a silent peer about once a second.
+const LISTENING_TICKS: u32 = 8;
+/// For 15 seconds: a node that was refused dials again within six.
+const REMEMBERED_TICKS: u32 = 60;
+
+/// What a node keeps in its data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredMembership {
+    /// Where its data comes from.
+    pub lineage: Lineage,
+    /// The node must start again, with an empty store and this revision.
+    pub restart_with: Option<Revision>,
+}
+
+/// How a node was started.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MembershipConfig {
+    /// The node.
+    pub me: Member,
+    /// A random id, in case this node is the one to name the cluster.
+    pub spare_id: ClusterId,
+    /// These nodes may have the data of a cluster, so none is founded before they have answered.
+    pub witnesses: BTreeSet<String>,
+    /// Whether to wait a moment for the nodes of a running cluster that the topology file lacks.
+    pub listens_first: bool,
+    /// The node runs only so that its data can be exported.
+    pub only_exports: bool,
+}
+
+/// What happens on a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The nodes belong to the same cluster.
+    Replicate,
+    /// Another greeting decides.
+    Wait,
+    /// The nodes may try again: the topology of one lacks the other, or this one restarts.
+    NotNow,
+    /// The nodes belong to different clusters.
+    Apart,
+}
+
+/// The other end of a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Peer {
+    member: Member,
+    /// Its last greeting. An earlier release sends none.
+    greeting: Option<Arc<Greeting>>,
+    /// Why this node cannot join the peer's cluster.
+    obstacle: Option<String>,
+}
+
+/// The state of one node.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    config: MembershipConfig,
+    stored: StoredMembership,
+    revision: Arc<Revision>,
+    topology: Arc<Topology>,
+    /// By the caller's number for the connection.
+    peers: BTreeMap<u64, Peer>,
+    /// The peers whose last connection ended before they could replicate, with the ticks for which they still count.
+    remembered: BTreeMap<NodeId, (Peer, u32)>,
+    listening_ticks: u32,
+}
+
+/// Events.
+impl Membership {
+    /// A node starts with this revision, and its topology. It draws no conclusion before the first event, such as [`Self::on_revision`].
+    pub fn new(
+        config: MembershipConfig,
+        lineage: Lineage,
+        revision: Arc<Revision>,
+        topology: Arc<Topology>,
+    ) -> Self {
+        Self {
+            listening_ticks: if config.listens_first {
+                LISTENING_TICKS
+            } else {
+                0
+            },
+            config,
+            stored: StoredMembership {
+                lineage,
+                restart_with: None,
+            },
+            revision,
+            topology,
+            peers: BTreeMap::new(),
+            remembered: BTreeMap::new(),
+        }
+    }
+
+    /// A greeting has arrived. `None`: a node of an earlier release has connected.
+    pub fn on_greeting(&mut self, connection: u64, member: Member, greeting: Option<Greeting>) {
+        let peer = Peer {
+            member,
+            greeting: greeting.map(Arc::new),
+            obstacle: None,
+        };
+        self.peers.insert(connection, peer);
+        self.advance();
+    }
+
+    /// A connection has ended.
+    pub fn on_closed(&mut self, connection: u64) {
+        let verdict = self.verdict(connection);
+        let Some(peer) = self.peers.remove(&connection) else {
+            return;
+        };
+
+        let node = peer.member.id();
+        if verdict == Verdict::Apart {
+            self.remembered.insert(node, (peer, REMEMBERED_TICKS));
+        } else if self.is_older(&self.greeting(), &peer) {
+            // An earlier connection may have got further.
+            let entry = self.remembered.entry(node);
+            entry.or_insert((peer, 0)).1 = REMEMBERED_TICKS;
+        }
+
+        // The last greeting of a dead connection may have held up the id.
+        self.advance();
+    }
+
+    /// The node uses another revision.
+    pub fn on_revision(&mut self, revision: Arc<Revision>, topology: Arc<Topology>) {
+        self.revision = revision;
+        self.topology = topology;
+        self.advance();
+    }
+
+    /// A client wants to write. It must wait for [`Self::may_write`], and should wait for [`Self::is_announced`].
+    pub fn on_write(&mut self, keyspace: KeyspaceId) {
+        if self.hold().is_none() && !self.stored.lineage.covers(keyspace) {
+            self.stored.lineage.written.insert(keyspace);
+            self.advance();
+        }
+    }
+
+    /// [`TICK`] has passed. Only needed while [`Self::needs_ticks`].
+    pub fn tick(&mut self) {
+        self.listening_ticks = self.listening_ticks.saturating_sub(1);
+        self.remembered.retain(|_, (_, ticks)| {
+            *ticks = ticks.saturating_sub(1);
+            *ticks > 0
+        });
+    }
+
+    /// Draws all conclusions from the present greetings.
+    fn advance(&mut self) {
+        if self.stored.restart_with.is_some() {
+            return;
+        }
+
+        // What one peer says may change the relation to those before it.
+        let mut peers = std::mem::take(&mut self.peers);
+        loop {
+            let before = self.greeting();
+            let has_changed = peers.values_mut().any(|peer| {
+                self.learn_from(&before, peer);
+                self.stored.lineage != before.lineage
+            });
+            if !has_changed {
+                break;
+            }
+        }
+        self.peers = peers;
+
+        let kin = BTreeSet::from_iter(self.kin().map(|peer| peer.member.id()));
+        self.remembered.retain(|node, _| !kin.contains(node));
+
+        self.found(&kin);
+        if self.stored.lineage.may_lack_changes && self.has_all_changes() {
+            self.stored.lineage.may_lack_changes = false;
+        }
+    }
+
+    fn learn_from(&mut self, own: &Greeting, peer: &mut Peer) {
+        let Some(theirs) = peer.greeting.clone() else {
+            self.stored.lineage.is_inherited |=
+                own.lineage.id.is_none() && self.judge(own, peer) == Verdict::Replicate;
+            return;
+        };
+
+        match own.relation(&theirs) {
+            Relation::Kin => self.merge(own, &theirs),
+            Relation::BothNew if self.may_merge(own, peer, &theirs) => self.merge(own, &theirs),
+            Relation::PeerIsOlder if peer.obstacle.is_none() => {
+                peer.obstacle = self.join(&peer.member, &theirs).err();
+            }
+            Relation::BothNew | Relation::PeerIsOlder | Relation::PeerIsNew | Relation::Foreign => {
+            }
+        }
+    }
+
+    fn merge(&mut self, own: &Greeting, theirs: &Greeting) {
+        let lineage = &mut self.stored.lineage;
+        lineage.merge(&theirs.lineage);
+
+        // A peer with an older file has not asked the nodes that this one waits for.
+        lineage.have_all_met |= theirs.lineage.have_all_met && theirs.nodes.is_superset(&own.nodes);
+    }
+
+    /// Joins the cluster of a peer, once that has sent its revision. The error says why it cannot do so through this peer.
+    fn join(&mut self, peer: &Member, theirs: &Greeting) -> Result<(), String> {
+        let Some(offered) = &theirs.revision else {
+            return Ok(());
+        };
+        let revision = Revision::parse(offered.as_bytes()).map_err(|error| error.to_string())?;
+        let cluster = revision.topology().map_err(|error| error.to_string())?;
+
+        let me = self.config.me.id();
+        let is_listed = self.topology.node(peer.id()).is_some();
+        let joined = theirs
+            .lineage
+            .for_newcomer(revision.epoch, theirs.cluster_version);
+        match joining::decide(
+            me,
+            &self.stored.lineage,
+            &self.topology,
+            &revision,
+            &cluster,
+        ) {
+            Joining::Later => {}
+            Joining::Never(why) => return Err(why),
+            // The topology comes by replication, and all nodes of the file may have lost their disks, too.
+            Joining::WithStore if !is_listed && !self.stored.lineage.is_blank() => {
+                return Err(format!(
+                    "its topology file lacks `{}`, and no node of that file has answered for the cluster yet",
+                    peer.node
+                ));
+            }
+            Joining::WithStore => self.stored.lineage = joined,
+            Joining::WithoutStore => {
+                self.stored.lineage = joined;
+                self.stored.restart_with = Some(revision);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the cluster its id, once it has data and all its nodes are connected without one.
+    fn found(&mut self, kin: &BTreeSet<NodeId>) {
+        let me = self.config.me.id();
+        let own = self.greeting();
+        let is_here = |node: &NodeId| *node == me || kin.contains(node);
+        if own.lineage.id.is_some() || !own.nodes.iter().all(is_here) {
+            return;
+        }
+        self.stored.lineage.have_all_met = true;
+
+        // Nodes with the same topology agree on the one that draws the id.
+        let has_same_topology = |peer: &Peer| {
+            let greeting = peer.greeting.as_ref();
+            greeting.is_some_and(|it| it.epoch == own.epoch && it.nodes == own.nodes)
+        };
+        if own.nodes.first() == Some(&me)
+            && !own.lineage.is_blank()
+            && self.is_current()
+            && self.kin().all(has_same_topology)
+        {
+            self.stored.lineage.id = Some(self.config.spare_id);
+        }
+    }
+}
+
+/// Answers.
+impl Membership {
+    /// What must be on disk.
+    pub fn stored(&self) -> &StoredMembership {
+        &self.stored
+    }
+
+    /// The revision that the node uses.
+    pub fn revision(&self) -> &Arc<Revision> {
+        &self.revision
+    }
+
+    /// Whether anything depends on the time.
+    pub fn needs_ticks(&self) -> bool {
+        self.listening_ticks > 0 || !self.remembered.is_empty()
+    }
+
+    /// Whether nodes of earlier releases may still connect.
+    pub fn may_have_earlier_releases(&self) -> bool {
+        self.greeting().may_have_earlier_releases()
+    }
+
+    /// What this node says on a connection.
+    pub fn greeting_on(&self, connection: u64) -> Greeting {
+        let mut own = self.greeting();
+        let Some(peer) = self.peers.get(&connection) else {
+            return own;
+        };
+
+        // The revision has the hashes of the tokens, so only the nodes in it get it.
+        let is_invited = peer.greeting.as_ref().is_some_and(|theirs| {
+            own.relation(theirs) == Relation::PeerIsNew && self.judge(&own, peer) != Verdict::NotNow
+        });
+        if is_invited && self.is_current() {
+            own.revision = serde_json::to_string(&*self.revision).ok();
+        }
+        own.obstacle.clone_from(&peer.obstacle);
+        own
+    }
+
+    /// What happens on a connection. It ends if this is no longer [`Verdict::Replicate`].
+    pub fn verdict(&self, connection: u64) -> Verdict {
+        let peer = self.peers.get(&connection);
+        peer.map_or(Verdict::Wait, |peer| self.judge(&self.greeting(), peer))
+    }
+
+    fn greeting(&self) -> Greeting {
+        let lineage = &self.stored.lineage;
+        Greeting {
+            lineage: lineage.clone(),
+            epoch: self.revision.epoch,
+            cluster_version: self.revision.cluster_version.max(lineage.joined_version),
+            nodes: self.topology.nodes().map(|node| node.id).collect(),
+            only_exports: self.config.only_exports,
+            revision: None,
+            obstacle: None,
+        }
+    }
+
+    fn judge(&self, own: &Greeting, peer: &Peer) -> Verdict {
+        if self.stored.restart_with.is_some() {
+            return Verdict::NotNow;
+        }
+        let Some(theirs) = &peer.greeting else {
+            // Once the node's revision has that version, the handshake refuses such a peer.
+            let must_greet = Feature::Greetings.is_in(own.lineage.joined_version);
+            return if must_greet {
+                Verdict::NotNow
+            } else {
+                Verdict::Replicate
+            };
+        };
+
+        let may_become_kin = match own.relation(theirs) {
+            Relation::Kin => return Verdict::Replicate,
+            Relation::Foreign => return Verdict::Apart,
+            Relation::BothNew => self.may_merge(own, peer, theirs),
+            Relation::PeerIsOlder => theirs.nodes.contains(&self.config.me.id()),
+            Relation::PeerIsNew => own.nodes.contains(&peer.member.id()),
+        };
+        if !may_become_kin || own.only_exports || theirs.only_exports {
+            Verdict::NotNow
+        } else if peer.obstacle.is_some() || theirs.obstacle.is_some() {
+            Verdict::Apart
+        } else {
+            Verdict::Wait
+        }
+    }
+
+    /// Whether two newcomers may form one side.
+    fn may_merge(&self, own: &Greeting, peer: &Peer, theirs: &Greeting) -> bool {
+        own.nodes.contains(&peer.member.id())
+            && theirs.nodes.contains(&self.config.me.id())
+            && !(own.only_exports || theirs.only_exports)
+    }
+
+    /// Whether a peer has a cluster that this node should join.
+    fn is_older(&self, own: &Greeting, peer: &Peer) -> bool {
+        let relation = peer.greeting.as_ref().map(|theirs| own.relation(theirs));
+        relation == Some(Relation::PeerIsOlder) && self.judge(own, peer) == Verdict::Wait
+    }
+
+    /// The connected nodes of this cluster.
+    fn kin(&self) -> impl Iterator<Item = &Peer> {
+        let own = self.greeting();
+        self.peers.values().filter(move |peer| {
+            own.nodes.contains(&peer.member.id()) && self.judge(&own, peer) == Verdict::Replicate
+        })
+    }
+
+    /// Whether the node has the topology of the cluster that it has joined.
+    fn is_current(&self) -> bool {
+        self.stored.restart_with.is_none()
+            && self.revision.epoch >= self.stored.lineage.joined_epoch
+    }
+
+    /// Whether this node's region has all changes of the topology that it had before this node joined.
+    fn has_all_changes(&self) -> bool {
+        let own_region = &self.config.me.region;
+        let mut heard = BTreeSet::new();
+        let mut is_vouched_for = false;
+        for peer in self.kin() {
+            let greeting = peer.greeting.as_ref();
+            let epoch = greeting.map_or(0, |it| it.epoch.max(it.lineage.joined_epoch));
+            if epoch > self.revision.epoch {
+                return false;
+            }
+
+            heard.insert(peer.member.id());
+            is_vouched_for |= peer.member.region == *own_region
+                && greeting.is_none_or(|it| !it.lineage.may_lack_changes);
+        }
+
+        // A single node may have been cut off. Half of a region includes a node of each majority.
+        let is_heard = |region: &Region| {
+            let answers = region.nodes.iter().filter(|it| heard.contains(&it.id));
+            region.name == *own_region || 2 * answers.count() >= region.nodes.len()
+        };
+        self.is_current() && (is_vouched_for || self.topology.regions.iter().all(is_heard))
+    }
+}

@@ -1,0 +1,173 @@
+//! Whether a node may serve clients, and change the topology.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use sterna_core::{KeyspaceId, NodeId, RegionId};
+
+use super::{ClusterId, Greeting, Membership, Peer, Side, Split, Verdict};
+
+/// Why a node serves no clients.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Hold {
+    /// It has just started without data.
+    Listening,
+    /// It has no data, and these nodes may have some.
+    Unanswered(Vec<String>),
+    /// It has found its cluster, and does not have its topology yet.
+    Joining,
+    /// It has met another cluster.
+    Apart(Box<Split>),
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Listening => f.write_str("the node is new, and listens for a running cluster"),
+            Self::Unanswered(nodes) => write!(
+                f,
+                "the node has no data, but its cluster was founded before, and {} may have it: start these nodes, or restore the links to \
+                 them. If they are lost for good, see `A cluster is lost` in docs/recovery.md",
+                nodes.join(", ")
+            ),
+            Self::Joining => f.write_str(
+                "the node has found its cluster, and waits for its topology and tokens: that needs the other nodes of this region",
+            ),
+            Self::Apart(split) => split.fmt(f),
+        }
+    }
+}
+
+impl Membership {
+    /// Whether requests need no further checks.
+    pub fn is_open(&self) -> bool {
+        self.stored.lineage.is_established() && self.hold().is_none()
+    }
+
+    /// Why the node serves no clients, if it does not.
+    pub fn hold(&self) -> Option<Hold> {
+        if self.config.only_exports {
+            return None;
+        }
+        if let Some(split) = self.split().filter(|it| it.stops_serving) {
+            return Some(Hold::Apart(Box::new(split)));
+        }
+
+        let own = self.greeting();
+        if !self.is_current() || self.heard().any(|peer| self.is_older(&own, peer)) {
+            return Some(Hold::Joining);
+        }
+        if !own.lineage.is_blank() {
+            return None;
+        }
+
+        let unanswered = self.unanswered(&own);
+        if !unanswered.is_empty() {
+            return Some(Hold::Unanswered(unanswered));
+        }
+        (self.listening_ticks > 0).then_some(Hold::Listening)
+    }
+
+    /// Whether a write to this keyspace can be accepted: it will not vanish when the node meets a cluster.
+    pub fn may_write(&self, keyspace: KeyspaceId) -> bool {
+        self.stored.lineage.covers(keyspace) && self.hold().is_none()
+    }
+
+    /// Whether the connected nodes that may store a write to this keyspace know of it, too.
+    pub fn is_announced(&self, keyspace: KeyspaceId) -> bool {
+        let me = &self.config.me;
+
+        // Writes to other keyspaces go to another region, as do changes of the topology.
+        let listed = self.topology.keyspace(keyspace);
+        let is_local = listed.is_some_and(|it| it.regions.contains(&RegionId::of(&me.region)));
+
+        let may_store = |peer: &&Peer| !is_local || peer.member.region == me.region;
+        let mut greetings = self.kin().filter(may_store).flat_map(|it| &it.greeting);
+        greetings.all(|it| it.lineage.covers(keyspace))
+    }
+
+    /// Whether all nodes of a region that this one hears have new disks, and another region may know changes of the topology that they lack.
+    pub fn may_lack_changes(&self, region: &str) -> bool {
+        let mut answers = BTreeMap::new();
+        for peer in self.kin().filter(|peer| peer.member.region == region) {
+            let greeting = peer.greeting.as_ref();
+            let lacks = greeting.is_some_and(|it| it.lineage.may_lack_changes);
+
+            // A connection from before the node lost its disk may not have timed out yet.
+            *answers.entry(peer.member.id()).or_insert(false) |= lacks;
+        }
+
+        let me = &self.config.me;
+        if me.region == region {
+            answers.insert(me.id(), self.stored.lineage.may_lack_changes);
+        }
+        !answers.is_empty() && answers.values().all(|lacks| *lacks)
+    }
+
+    /// The other cluster that this node has met. Of several, one that stops it comes first.
+    pub fn split(&self) -> Option<Split> {
+        let own = self.greeting();
+        let mut others: BTreeMap<Option<ClusterId>, Vec<&Peer>> = BTreeMap::new();
+        for peer in self.heard() {
+            if let Some(theirs) = &peer.greeting
+                && self.judge(&own, peer) == Verdict::Apart
+            {
+                others.entry(theirs.lineage.id).or_default().push(peer);
+            }
+        }
+
+        let splits = others.values().filter_map(|it| self.split_from(&own, it));
+        splits.max_by_key(|split| split.stops_serving)
+    }
+
+    fn split_from(&self, own: &Greeting, others: &[&Peer]) -> Option<Split> {
+        let first = others.first()?;
+        let theirs = first.greeting.as_ref()?;
+        let kin = self.kin().map(|peer| &peer.member);
+        let here = Side {
+            id: own.lineage.id,
+            members: kin.chain([&self.config.me]).cloned().collect(),
+        };
+        let there = Side {
+            id: theirs.lineage.id,
+            members: others.iter().map(|peer| peer.member.clone()).collect(),
+        };
+
+        // A node that was removed, or only exports, must not stop a cluster.
+        let is_rival = |peer: &&Peer| {
+            let only_exports = peer.greeting.as_ref().is_some_and(|it| it.only_exports);
+            !only_exports && !self.revision.removed.contains(&peer.member.node)
+        };
+        let stops_serving = if first.obstacle.is_some() {
+            true
+        } else {
+            theirs.obstacle.is_none()
+                && others.iter().any(is_rival)
+                && here.weight(own, &there) <= there.weight(theirs, &here)
+        };
+
+        Some(Split {
+            own: here,
+            other: there,
+            obstacle: first.obstacle.clone().or_else(|| theirs.obstacle.clone()),
+            stops_serving: stops_serving && !self.config.only_exports,
+        })
+    }
+
+    /// The peers that are connected, or were a moment ago.
+    fn heard(&self) -> impl Iterator<Item = &Peer> {
+        let remembered = self.remembered.values().map(|(peer, _)| peer);
+        self.peers.values().chain(remembered)
+    }
+
+    /// The witnesses that may still have the data of a cluster.
+    fn unanswered(&self, own: &Greeting) -> Vec<String> {
+        let has_answered = |name: &String| {
+            *name == self.config.me.node
+                || own.lineage.have_all_met && own.nodes.contains(&NodeId::of(name))
+                || self.kin().any(|peer| peer.member.node == *name)
+        };
+        let witnesses = self.config.witnesses.iter();
+        witnesses.filter(|it| !has_answered(it)).cloned().collect()
+    }
+}
