@@ -6,6 +6,7 @@ mod clients;
 mod connections;
 mod expiry;
 mod faults;
+mod founding;
 mod growth;
 mod layout;
 mod links;
@@ -85,6 +86,10 @@ struct Arguments {
     /// Run all scenarios of --wan.
     #[arg(long, group = "on_wan")]
     wan_scenarios: bool,
+    /// Check the identity of clusters instead: first starts, upgrades, wiped disks, foreign disks and old files. Nodes run the real rules
+    /// of membership, but no Raft, and their stores are sets of writes.
+    #[arg(long, conflicts_with_all = ["on_wan", "cluster_version", "record"])]
+    founding: bool,
     /// Begin at this cluster version, unless a seed's features need a later one. With --wan, the default is the newest: up to 8, regions
     /// repeat their messages by timers, and the scenarios fail.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLUSTER_VERSION)))]
@@ -116,14 +121,24 @@ fn main() -> ExitCode {
         short_logs,
         wan,
         wan_scenarios,
+        founding,
         cluster_version,
         trace,
         record,
         without_rules,
     } = Arguments::parse();
     if let Some(name) = without_rules {
-        return mutation::run(&mutants::MUTANTS, &name, seeds);
+        let mutants = if founding {
+            founding::MUTANTS
+        } else {
+            mutants::MUTANTS
+        };
+        return mutation::run(&mutants, &name, seeds);
     }
+    if founding {
+        return run_founding_seeds(from, seeds, trace);
+    }
+
     let run = wan::Run {
         seed: from,
         cluster_version: cluster_version.unwrap_or(CLUSTER_VERSION),
@@ -166,6 +181,22 @@ fn main() -> ExitCode {
         println!("{message}");
     }
     println!("{all:?}");
+    println!("{seeds} seeds from {from}, {failed} failed");
+    exit_code(failed)
+}
+
+#[expect(clippy::print_stdout, reason = "a command line tool")]
+fn run_founding_seeds(from: u64, seeds: u64, is_traced: bool) -> ExitCode {
+    let mut failed = 0;
+    let mut counts = founding::Counts::new();
+    for seed in from..from + seeds {
+        if let Err(why) = founding::run_seed(seed, is_traced, &mut counts) {
+            failed += 1;
+            println!("seed {seed}: {why}");
+        }
+    }
+
+    println!("{counts:?}");
     println!("{seeds} seeds from {from}, {failed} failed");
     exit_code(failed)
 }
