@@ -57,7 +57,14 @@ impl Replicator {
     ) {
         let now = moment.time;
         let comparing = self.comparing_with();
+        let is_scanning = self.scan_source().is_some();
         for (region, peer) in &mut self.peers {
+            // A scan brings records long before the version vector shows them. A comparison would send them a second time.
+            if is_scanning || peer.scan().is_some() {
+                self.comparison.take_if(|it| it.peer() == *region);
+                peer.agreed_at = now;
+            }
+
             let is_equal = |status: &Status| status.root == local.root;
             let is_reachable = now.since(peer.heard_at) < self.settings.silence_max;
             if comparing == Some(*region)
@@ -94,12 +101,11 @@ impl Replicator {
         let Some(status) = &peer.status else {
             return false;
         };
-        if status.coverage.applied == local.state.coverage.applied {
-            return differs_for >= every;
-        }
+        let has_same_changes = status.coverage.applied == local.state.coverage.applied;
+        let patience = if has_same_changes { every } else { every * 60 };
 
         // While a region catches up, a comparison would only find the backlog, and send it a second time.
         let is_explained = |theirs: &Subscription| theirs.has_backlog || self.has_backlog(moment);
-        differs_for >= every * 60 && !peer.subscription.as_deref().is_some_and(is_explained)
+        differs_for >= patience && !peer.subscription.as_deref().is_some_and(is_explained)
     }
 }

@@ -116,6 +116,14 @@ impl Replicator {
         self.may_be_reachable(now, region) && self.status(region).is_some()
     }
 
+    /// Whether a region has been reachable for an interval of statuses. After an election or a cut, the first status may come by any way.
+    /// By now, one has come by each way that works.
+    pub(crate) fn is_settled(&self, now: Time, region: RegionId) -> bool {
+        let is_old =
+            |peer: &Peer| now.since(peer.reachable_since) >= self.settings.idle_status_every;
+        self.is_reachable(now, region) && self.peers.get(&region).is_some_and(is_old)
+    }
+
     /// The replication lag behind another region: the delay of its last status, or the age of the oldest change that may be
     /// missing. `None` while this leader is too new to know.
     ///

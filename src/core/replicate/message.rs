@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::state::ranges::{Finding, Summary};
-use crate::state::{ReplicationBatch, ScanBatch, ScanCursor};
+use crate::state::{ReplicationBatch, ScanBatch, ScanCursor, ScannedSlices};
 use crate::{Coverage, Dot, Origin, Record, RecordKey, Timestamp, Token, VersionVector, Wall};
 
 use super::{DigestData, DigestRequest, DigestResponse};
@@ -66,6 +66,8 @@ pub struct Subscription {
     pub merging: VersionVector,
     /// The scan that fills the sender's region.
     pub scan: Option<ScanStatus>,
+    /// What scans have brought it beyond its version vector.
+    pub scanned: ScannedSlices,
     /// Changes that the receiver lacks, and that the sender cannot send from its logs.
     pub truncated: VersionVector,
     /// The link from the sender to the receiver.

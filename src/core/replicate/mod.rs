@@ -186,6 +186,8 @@ struct Peer {
     /// When that arrived.
     status_at: Time,
     heard_at: Time,
+    /// When the region last became reachable.
+    reachable_since: Time,
     /// The delay of the last status, if both clocks are right.
     delay: Duration,
     /// All changes that the region had made by this time have been applied here.
@@ -403,7 +405,7 @@ impl Replicator {
     pub(crate) fn on_new_path(&mut self, region: RegionId) {
         if let Some(peer) = self.peers.get_mut(&region) {
             peer.is_status_due = true;
-            peer.stream.rewind();
+            peer.stream.on_new_path();
             peer.legacy.rewind();
         }
     }

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::state::{ReplicationBatch, ScanBatch};
-use crate::{Dot, Origin, Record, RecordKey, codec};
+use crate::state::{ReplicationBatch, ScanBatch, ScannedSlices};
+use crate::{Dot, Origin, Record, RecordKey, Token, VersionVector, codec};
 
 /// The most records that a stream remembers. They take about 30 bytes each.
 const REMEMBERED_MAX: usize = 16_384;
@@ -59,6 +59,7 @@ impl SentEarly {
     }
 
     /// Notes the records of a scan that were written after its target. The log will name them when the scan has ended.
+    /// The region's [slices](ScannedSlices) tell most of that, but nothing within one large key.
     pub(super) fn on_scan(&mut self, batch: &ScanBatch, target: Dot, bytes_min: usize) {
         for (key, record) in &batch.records {
             if let Some(last_change) = record
@@ -84,6 +85,30 @@ impl SentEarly {
             self.0.insert(entry);
         }
     }
+}
+
+/// Takes the records that scans have brought to a region out of a batch, and returns their outlines.
+pub(super) fn abridge_scanned(
+    page: &mut ReplicationBatch,
+    scanned: &ScannedSlices,
+    applied: &VersionVector,
+    bytes_min: usize,
+) -> Vec<(RecordKey, Record)> {
+    if scanned.is_empty() {
+        return Vec::new();
+    }
+
+    let mut outlines = Vec::new();
+    page.records.retain(|(key, record)| {
+        if let Some(outline) = outline_of(key, record.as_ref(), bytes_min)
+            && scanned.has(applied, Token::of(&key.key), &outline)
+        {
+            outlines.push((key.clone(), outline));
+            return false;
+        }
+        true
+    });
+    outlines
 }
 
 /// `None` if the record is too small to be worth it, or if its merge does more than store it.

@@ -30,7 +30,11 @@ impl Replicator {
             return;
         };
         // A region that returns must learn what this one wants.
-        peer.is_status_due |= moment.time.since(peer.heard_at) >= self.settings.silence_max;
+        let has_returned = moment.time.since(peer.heard_at) >= self.settings.silence_max;
+        peer.is_status_due |= has_returned;
+        if has_returned || peer.status.is_none() {
+            peer.reachable_since = moment.time;
+        }
         peer.heard_at = moment.time;
 
         let latest = latest_timestamp(&message);

@@ -9,7 +9,7 @@ use crate::state::ranges::{Scope, Summaries};
 use crate::state::{PageQuery, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery, State};
 use crate::{Dot, Duration, Origin, RegionId, Time, VersionVector};
 
-use super::outlines::SentEarly;
+use super::outlines::{SentEarly, abridge_scanned};
 use super::{
     CompareRequest, CompareResponse, Effect, Peer, RegionMessage, Replicator, StreamItem,
     StreamMessage,
@@ -56,6 +56,8 @@ pub(super) struct Stream {
     numbers: std::ops::Range<u64>,
     sent_at: Time,
     is_reading: bool,
+    /// The path is new, and the region's last status came by the old one.
+    awaits_status: bool,
     /// What was read last. The kinds of work take turns.
     last_work: Option<Work>,
     logs: BTreeMap<Origin, LogStream>,
@@ -107,6 +109,10 @@ impl<P: Ord + Clone> InFlight<P> {
         sent.max(accepted).clone()
     }
 
+    fn contains(&self, number: u64) -> bool {
+        self.batches.iter().any(|(it, _)| *it == number)
+    }
+
     fn has_room(&self, now: Time, batches_max: usize) -> bool {
         match self.paused_until {
             Some(until) => now >= until && self.batches.is_empty(),
@@ -144,8 +150,14 @@ impl Stream {
         }
     }
 
+    /// Goes back, and waits for a status. The region may have got more than its last one says, or have restarted.
+    pub(super) fn on_new_path(&mut self) {
+        self.rewind();
+        self.awaits_status = true;
+    }
+
     /// Goes back to what the region has accepted.
-    pub(super) fn rewind(&mut self) {
+    fn rewind(&mut self) {
         self.logs.clear();
         self.scan = InFlight::default();
     }
@@ -178,6 +190,8 @@ impl Stream {
 impl Peer {
     /// Applies the region's last status to the stream.
     pub(super) fn acknowledge(&mut self, now: Time) {
+        self.stream.awaits_status = false;
+
         let handled = self.handled_there();
         let (Some(status), Some(subscription)) = (&self.status, &self.subscription) else {
             return self.stream.rewind();
@@ -274,9 +288,25 @@ impl Peer {
 
         let number = self.stream.numbers.end;
         let log = self.stream.logs.entry(page.origin).or_default();
+        let was_refused = log.in_flight.refused_at.is_some() && log.in_flight.batches.is_empty();
         log.in_flight.batches.push_back((number, page.upto));
 
-        let outlines = log.sent_early.abridge(&mut page, outline_bytes_min);
+        let mut outlines = log.sent_early.abridge(&mut page, outline_bytes_min);
+
+        // An outline may have been the cause of the refusal, and would be again.
+        if !was_refused
+            && let Some(status) = &self.status
+            && let Some(subscription) = &self.subscription
+        {
+            let applied = &status.coverage.applied;
+            outlines.extend(abridge_scanned(
+                &mut page,
+                &subscription.scanned,
+                applied,
+                outline_bytes_min,
+            ));
+        }
+
         self.backlog.on_changes(&page);
         Some(StreamItem::Changes(page, outlines))
     }
@@ -342,9 +372,11 @@ impl Replicator {
                     return None;
                 };
                 let has = peer.status.as_ref()?.coverage.applied.clone();
+                let scanned = peer.subscription.as_ref()?.scanned.clone();
                 StreamQuery::Scan(ScanQuery {
                     from,
                     has,
+                    scanned,
                     bytes_max,
                 })
             }
@@ -397,6 +429,17 @@ impl Replicator {
         }
     }
 
+    /// Whether a region still waits for the batch in this message. It does not if the stream has gone back, or it has another source.
+    pub(crate) fn is_awaited(&self, to: RegionId, number: u64) -> bool {
+        let Some(peer) = self.peers.get(&to) else {
+            return false;
+        };
+
+        let wanted = peer.status.iter().flat_map(|it| &it.wants);
+        let mut logs = wanted.filter_map(|origin| peer.stream.logs.get(origin));
+        logs.any(|log| log.in_flight.contains(number)) || peer.stream.scan.contains(number)
+    }
+
     /// Sends a probe behind the last batch, whose loss no later one would show.
     pub(super) fn probe_streams(&mut self, now: Time, effects: &mut Vec<Effect>) {
         for (region, peer) in &mut self.peers {
@@ -413,6 +456,7 @@ impl Replicator {
     fn next_work(&self, now: Time, to: RegionId, state: &State) -> Option<Work> {
         let peer = self.peers.get(&to)?;
         if peer.stream.is_reading
+            || peer.stream.awaits_status
             || !peer.streams(state)
             || !self.may_be_reachable(now, to)
             || state.cache.is_emptying()

@@ -171,9 +171,7 @@ impl Replicator {
 
     /// Whether an origin is the current one of a reachable region.
     fn is_direct(&self, now: Time, origin: Origin, state: &State) -> bool {
-        let current = state.coverage.incarnations.get(&origin.region);
-        current.is_none_or(|current| *current <= origin.incarnation)
-            && self.is_reachable(now, origin.region)
+        is_current(origin, state) && self.is_reachable(now, origin.region)
     }
 
     /// The region that has most changes of an origin. The last one stays while it has any to give, because a switch repeats what is in flight.
@@ -181,8 +179,15 @@ impl Replicator {
         let applied = state.coverage.applied.get(origin);
         let last = self.sources.get(&origin);
 
-        let peers = self.peers.iter();
-        let reachable = peers.filter(|(region, _)| self.is_reachable(now, **region));
+        // The origin's own region may be about to answer. Then both would send the same changes.
+        let may_answer = is_current(origin, state) && self.peers.contains_key(&origin.region);
+        let reachable = self.peers.iter().filter(|(region, _)| {
+            if may_answer {
+                self.is_settled(now, **region)
+            } else {
+                self.is_reachable(now, **region)
+            }
+        });
         let best = reachable.max_by_key(|(region, peer)| {
             let has_more = peer.applied(origin) > applied;
             let has_log = peer.truncated(origin) <= applied;
@@ -195,4 +200,10 @@ impl Replicator {
         });
         best.map(|(region, _)| *region)
     }
+}
+
+/// Whether no later incarnation of an origin's region is known.
+fn is_current(origin: Origin, state: &State) -> bool {
+    let current = state.coverage.incarnations.get(&origin.region);
+    current.is_none_or(|current| *current <= origin.incarnation)
 }

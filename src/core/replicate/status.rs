@@ -140,6 +140,7 @@ impl Replicator {
             handled: peer.handled,
             merging: merging.collect(),
             scan: self.scan_status(region, state),
+            scanned: state.scanned.clone(),
             truncated: peer.unsendable(state),
             load: peer.link.load,
             is_waiting: moment.time < self.waiting_until,

@@ -101,6 +101,7 @@ impl StateMachine {
             return Reply::Done;
         }
         self.set_scan(None, store);
+        self.clear_slices(store);
         self.merge_incarnations(&sender.incarnations);
         self.merge_incarnations(&BTreeMap::from([(origin.region, origin.incarnation)]));
         let old = std::mem::take(&mut self.state);

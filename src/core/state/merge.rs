@@ -161,6 +161,7 @@ impl StateMachine {
             keys,
         };
         self.append_change(*origin, &entry, *upto, store);
+        self.prune_slices(store);
         self.log_for_readers(self.revived(&passed, store)?, store);
         if let Some(until) = complete_until {
             let known = self.state.complete_until.entry(origin.region).or_default();
@@ -364,6 +365,7 @@ impl StateMachine {
                 self.state.logs.entry(dot.origin).or_default().start = dot.number;
             }
         }
+        self.prune_slices(store);
         self.collect(&peer.collected, peer.collected_at);
         Ok(())
     }

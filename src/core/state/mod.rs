@@ -29,6 +29,7 @@ mod names;
 pub mod ranges;
 mod read;
 mod scan;
+mod slices;
 mod survey;
 mod sweep;
 pub mod tables;
@@ -90,6 +91,7 @@ pub use read::{
     members, read_record, size, value,
 };
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
+pub use slices::ScannedSlices;
 pub use survey::TrimSurvey;
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
@@ -122,6 +124,9 @@ pub struct State {
     /// The scan that fills this region, if one has begun. It is stored apart, and only the state machine loads it.
     #[serde(skip)]
     pub scan: Option<ScanProgress>,
+    /// What scans have brought beyond `coverage`. It is stored and loaded like [`State::scan`].
+    #[serde(skip)]
+    pub scanned: ScannedSlices,
 }
 
 impl State {
@@ -217,6 +222,7 @@ impl StateMachine {
             partitions: partition.range(partitions).1,
             state: State {
                 scan: ScanProgress::load(partition, store)?,
+                scanned: ScannedSlices::load(partition, store)?,
                 ..State::load(partition, store)?
             },
             written_bytes: 0,

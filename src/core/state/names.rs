@@ -63,6 +63,13 @@ pub(super) fn scan(partition: PartitionId) -> Vec<u8> {
     tagged(SCAN, partition)
 }
 
+/// The [`ScannedSlices`](super::ScannedSlices). [`scan`] is its prefix, so both are copied and deleted together.
+pub(super) fn scanned_slices(partition: PartitionId) -> Vec<u8> {
+    let mut out = scan(partition);
+    out.push(b'S');
+    out
+}
+
 /// How far this replica has converted its records to [head rows](super::heads). It is not part of a snapshot.
 pub(super) fn heads(partition: PartitionId) -> Vec<u8> {
     tagged(HEADS, partition)

@@ -16,6 +16,7 @@ use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
 use crate::{Coverage, PartitionId, Read, Record, RecordKey, VersionVector};
 
 use super::merge::{Arrival, Outgoing, partition_span};
+use super::slices::{SLICES, ScannedSlices};
 use super::walk::{Next, token_of, walk};
 use super::{Reply, Rules, State, StateMachine, names};
 
@@ -45,6 +46,14 @@ impl ScanCursor {
         let within_partition = token_of(name).0.wrapping_mul(partitions.into());
         u32::try_from(within_partition >> 32).unwrap_or(u32::MAX)
     }
+
+    /// How many slices of such a range are done.
+    fn slice(&self, partitions: u16) -> u16 {
+        match self {
+            Self::At(name) => token_of(name).leaf_index(partitions, SLICES),
+            Self::End => SLICES,
+        }
+    }
 }
 
 /// The stored state of a scan, in the region that it fills.
@@ -54,6 +63,8 @@ pub struct ScanProgress {
     pub target: Coverage,
     /// Where the scan goes on.
     pub cursor: ScanCursor,
+    /// In the [slice](ScannedSlices) of the cursor, the records before it have these changes.
+    pub in_slice: VersionVector,
 }
 
 impl ScanProgress {
@@ -72,6 +83,8 @@ pub struct ScanQuery {
     pub from: Bytes,
     /// The changes that the other region has.
     pub has: VersionVector,
+    /// What earlier scans have brought it beyond those.
+    pub scanned: ScannedSlices,
     /// The batch ends with the key that reaches this size.
     pub bytes_max: usize,
 }
@@ -85,6 +98,8 @@ pub struct ScanBatch {
     pub to: ScanCursor,
     /// Records that have only these changes are left out.
     pub skipped: VersionVector,
+    /// So are those whose further changes are in their slice.
+    pub scanned: ScannedSlices,
     /// The other records.
     pub records: Vec<(RecordKey, Option<Record>)>,
     /// The changes that the sender has.
@@ -113,10 +128,10 @@ impl State {
         store: &impl Read,
     ) -> Result<ScanBatch, StoreError> {
         // A region that has missed a collection can recognise a deleted record only by its absence, so it needs all others.
-        let skipped = if query.has.includes(&self.coverage.collected) {
-            query.has
+        let (skipped, scanned) = if query.has.includes(&self.coverage.collected) {
+            (query.has, query.scanned)
         } else {
-            VersionVector::default()
+            Default::default()
         };
 
         let mut outgoing = Outgoing::new(partition, self.cluster_version);
@@ -139,9 +154,8 @@ impl State {
                 key.clone_into(&mut last_key);
                 cost += read_cost(name, stored);
 
-                // Merged clears keep only one of their dots, so nobody can tell whether the region has all of them.
                 let record: Record = decode_value(ColumnFamily::Records, name, stored)?;
-                if matches!(record, Record::Clear(_)) || !record.is_within(&skipped) {
+                if !scanned.has(&skipped, token_of(name), &record) {
                     outgoing.push_stored(name, record, store)?;
                 }
                 Ok(Next::Record)
@@ -152,6 +166,7 @@ impl State {
             from: ScanCursor::At(query.from),
             to,
             skipped,
+            scanned,
             records: outgoing.records,
             sender: self.coverage.clone(),
         })
@@ -178,8 +193,10 @@ impl StateMachine {
         }
 
         let sender = &batch.sender;
+        let applied = &self.state.coverage.applied;
         if !batch.continues(&self.state.scan_cursor())
-            || !self.state.coverage.applied.includes(&batch.skipped)
+            || !applied.includes(&batch.skipped)
+            || !self.state.scanned.includes(applied, &batch.scanned)
             || self.is_outdated(sender)
         {
             return Ok(Reply::Ignored);
@@ -187,11 +204,12 @@ impl StateMachine {
 
         let mut records = batch.records.clone();
         let mut cursor = batch.to.clone();
-        if !self.state.coverage.applied.includes(&sender.collected) {
+        if !applied.includes(&sender.collected) {
             cursor = self.add_unlisted(batch, &mut records, store)?;
         }
         let (_, changed) = self.merge_records(&records, sender, rules, Arrival::Scan, store)?;
 
+        let in_slice = self.pass_slices(&cursor, &sender.applied, store);
         let mut target = sender.clone();
         if let Some(scan) = &self.state.scan {
             target.applied = target.applied.meet(&scan.target.applied);
@@ -200,9 +218,36 @@ impl StateMachine {
         // The rest of an old scan, or of one whose sources have little in common, may bring no change. Then a new one must begin.
         let is_useful = !self.state.coverage.applied.includes(&target.applied);
         let is_whole = is_useful && cursor == batch.to;
-        self.set_scan(is_useful.then_some(ScanProgress { target, cursor }), store);
+        let progress = ScanProgress {
+            target,
+            cursor,
+            in_slice,
+        };
+        self.set_scan(is_useful.then_some(progress), store);
 
         Ok(Reply::Scanned { changed, is_whole })
+    }
+
+    /// Notes the slices that a batch with these changes completes. Returns the next [`ScanProgress::in_slice`].
+    fn pass_slices(
+        &mut self,
+        to: &ScanCursor,
+        changes: &VersionVector,
+        store: &mut impl Store,
+    ) -> VersionVector {
+        let first = self.state.scan_cursor().slice(self.partitions);
+        let last = to.slice(self.partitions);
+        let in_first = match &self.state.scan {
+            Some(scan) => scan.in_slice.meet(changes),
+            None => changes.clone(),
+        };
+        if last <= first {
+            return in_first;
+        }
+
+        self.add_to_slices(first..first + 1, &in_first, store);
+        self.add_to_slices(first + 1..last, changes, store);
+        changes.clone()
     }
 
     /// Adds the records that only this region has in the range of a batch, so that the merge decides whether the sender has deleted them.
@@ -264,6 +309,7 @@ impl StateMachine {
         let unconfirmed = (is_useful && self.is_outdated(target)).then(|| ScanProgress {
             target: target.clone(),
             cursor: ScanCursor::At(Bytes::from_static(&[u8::MAX; HASH_END])),
+            in_slice: target.applied.clone(),
         });
         self.set_scan(unconfirmed, store);
     }

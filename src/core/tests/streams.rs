@@ -3,7 +3,7 @@
 use super::*;
 use crate::Duration;
 use crate::replicate::{LinkLoad, LinkState, StreamItem, StreamMessage};
-use crate::state::ScanCursor;
+use crate::state::{ScanCursor, ScannedSlices};
 
 fn upgraded(ids: &[RegionId]) -> Cluster {
     let mut cluster = Cluster::new(ids, LWW);
@@ -264,6 +264,7 @@ fn a_scan_with_a_gap_is_ignored() {
         from: ScanCursor::At(vec![255].into()),
         to: ScanCursor::End,
         skipped: crate::VersionVector::default(),
+        scanned: ScannedSlices::default(),
         records: Vec::new(),
         sender: cluster.state(US).coverage.clone(),
     });
@@ -315,7 +316,11 @@ fn a_change_that_is_too_large_for_a_batch_comes_by_a_scan() {
 fn digests_find_one_key_in_a_hundred() {
     let keys = std::env::var("STERNA_KEYS").map_or(50_000, |it| it.parse().unwrap());
     let mut cluster = upgraded(&[US, EU]);
-    cluster.fill(US, 0..keys, 32);
+
+    // One change of a million keys would be too large to decode.
+    for first in (0..keys).step_by(50_000) {
+        cluster.fill(US, (first..keys).take(50_000), 32);
+    }
     cluster.run(3);
 
     let (bytes, round_trips) = cluster.repair_after(|it| it.fill(US, (0..keys).step_by(100), 32));
@@ -411,6 +416,7 @@ impl Cluster {
         let query = crate::state::ScanQuery {
             from: Bytes::new(),
             has: crate::VersionVector::default(),
+            scanned: ScannedSlices::default(),
             bytes_max: 1 << 20,
         };
         let batch = self
@@ -535,4 +541,131 @@ fn what_is_written_during_a_scan_travels_once() {
         "{:?}",
         cluster.sent_bytes
     );
+}
+
+/// US writes 5 MB while EU lacks the last 1 MB of a scan from AP.
+fn written_during_a_scan() -> Cluster {
+    let mut cluster = half_scanned();
+    cluster.cut(AP, EU);
+    cluster.fill(US, 2_000..2_500, 10_000);
+    cluster.run(1);
+    cluster.sent_bytes.clear();
+    cluster
+}
+
+#[test]
+fn the_log_of_another_region_does_not_repeat_what_a_scan_has_brought() {
+    let mut cluster = written_during_a_scan();
+    cluster.release(AP, EU);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert!(cluster.sent_bytes[&(AP, EU)] > 3_000_000);
+    assert!(
+        cluster.all_sent_bytes() < 6_600_000,
+        "{:?}",
+        cluster.sent_bytes
+    );
+    assert_eq!(cluster.state(EU).scanned, ScannedSlices::default());
+}
+
+#[test]
+fn a_second_scan_does_not_repeat_the_first_even_after_a_restart() {
+    let mut cluster = written_during_a_scan();
+    cluster.truncate_logs();
+    cluster.release(AP, EU);
+    cluster.hop_until(|it| it.adoptions == 1);
+    cluster.elect(EU);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert_eq!((cluster.adoptions, cluster.repaired_records), (2, 0));
+    assert!(
+        cluster.all_sent_bytes() < 6_800_000,
+        "{:?}",
+        cluster.sent_bytes
+    );
+
+    cluster.elect(EU);
+    assert_eq!(cluster.state(EU).scanned, ScannedSlices::default());
+}
+
+#[test]
+fn a_second_scan_brings_what_was_overwritten_anywhere_behind_the_cursor() {
+    let mut cluster = half_scanned();
+    cluster.cut(AP, EU);
+    cluster.fill(US, 0..2_000, 900);
+    cluster.truncate_logs();
+    cluster.release(AP, EU);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert_eq!((cluster.adoptions, cluster.repaired_records), (2, 0));
+}
+
+#[test]
+fn a_scan_that_leaves_out_slices_which_the_region_has_lost_is_ignored() {
+    let mut cluster = half_scanned();
+    let mut scan = cluster.first_scan_batch();
+    if let Command::Scan { batch, .. } = &mut scan {
+        batch.scanned = cluster.state(EU).scanned.clone();
+    }
+
+    let empty_disk = upgraded(&[US, EU, AP]).region(EU).store.clone();
+    cluster.open(EU, &[US, EU, AP], empty_disk);
+    assert_eq!(cluster.apply(EU, &scan), Reply::Ignored);
+    assert_ne!(
+        cluster.apply(EU, &cluster.first_scan_batch()),
+        Reply::Ignored
+    );
+}
+
+#[test]
+fn two_regions_in_a_scan_do_not_compare_their_records() {
+    let mut cluster = upgraded(&[US, EU, AP]);
+    cluster.drops = |it| matches!(it, RegionMessage::Stream(_));
+    cluster.while_away(US, |cluster| {
+        cluster.fill(US, 0..20, 100_000);
+        cluster.truncate_logs();
+    });
+    cluster.apply(EU, &cluster.first_scan_batch());
+    cluster.run(15);
+
+    assert_eq!(
+        cluster.state(EU).coverage.applied,
+        cluster.state(AP).coverage.applied
+    );
+    for id in [EU, AP] {
+        assert_eq!(cluster.region(id).replicator.comparing_with(), None);
+    }
+}
+
+#[test]
+fn a_new_connection_does_not_repeat_a_batch_whose_acknowledgement_was_lost() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.cut(EU, US);
+    cluster.write(US, "k", sized(100_000));
+    cluster.run(1);
+
+    cluster.heal(EU, US);
+    cluster.region(US).replicator.on_new_path(EU);
+    cluster.write(US, "later", put("v"));
+    cluster.run(2);
+    assert!(cluster.has_converged());
+    assert!(cluster.all_sent_bytes() < 150_000);
+}
+
+#[test]
+fn the_first_region_to_answer_after_a_cut_is_not_asked_to_relay() {
+    let mut cluster = upgraded(&[US, EU, AP]);
+    cluster.while_away(EU, |it| it.fill(US, 0..1, 100_000));
+    cluster.cut(US, EU);
+    cluster.hop_until(|it| it.regions[&EU].replicator.is_reachable(Time(it.now), AP));
+    cluster.run_once();
+    cluster.run_once();
+
+    cluster.release(US, EU);
+    cluster.run(2);
+    assert!(cluster.has_converged());
+    assert!(cluster.sent_bytes[&(AP, EU)] < 50_000);
 }

@@ -77,7 +77,7 @@ impl Node {
         self.services.links.regions = regions;
     }
 
-    /// Follows the layout, refills the caps, and sends probes.
+    /// Follows the layout, refills the caps, drops needless batches, and sends probes.
     pub(in crate::node) fn tick_links(&mut self, now: Time) {
         let layout = &self.context.config.layout;
         let Services { links, outputs, .. } = &mut self.services;
@@ -108,6 +108,11 @@ impl Node {
             link.senders
                 .retain(|node, _| layout.nodes.contains_key(node));
             for (&node, sender) in &mut link.senders {
+                sender.retain_batches(|partition, number| {
+                    let replica = self.replicas.get(&partition);
+                    replica.is_some_and(|it| it.is_awaited(region, number))
+                });
+
                 sender.burst_bytes = link.cap.as_ref().map(Cap::burst_bytes);
                 if let Some(probe) = sender.on_tick(now) {
                     send(node, probe);

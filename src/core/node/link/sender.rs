@@ -37,11 +37,21 @@ struct Flow {
     ready_set: BTreeSet<PartitionId>,
     /// The queries that are being answered, with the bytes that they are expected to bring.
     reads: BTreeMap<u64, usize>,
-    /// What is read, with its size.
-    queue: VecDeque<(Segment, usize)>,
+    /// What is read.
+    queue: VecDeque<Queued>,
     queued_bytes: usize,
     /// When this flow last had a turn, counted in segments of the link.
     served: u64,
+}
+
+/// A message, or the rest of one.
+#[derive(Debug)]
+struct Queued {
+    segment: Segment,
+    /// Its number in its stream, if it has a batch of a log or scan.
+    batch: Option<u64>,
+    sent_bytes: usize,
+    unsent_bytes: usize,
 }
 
 impl Sender {
@@ -93,14 +103,37 @@ impl Sender {
 
         // Only probes come without being pulled, and must not pile up. A message that still waits will show a loss just as well.
         let is_needless = matches!(message.item, StreamItem::Probe)
-            && flow.queue.iter().any(|(it, _)| it.partition == partition);
+            && flow
+                .queue
+                .iter()
+                .any(|it| it.segment.partition == partition);
         if is_needless {
             return;
         }
 
+        let is_batch = matches!(message.item, StreamItem::Changes(..) | StreamItem::Scan(_));
+        let batch = is_batch.then_some(message.number);
         let (segment, size) = Segment::new(partition, message, whole_bytes_max);
         flow.queued_bytes += size;
-        flow.queue.push_back((segment, size));
+        flow.queue.push_back(Queued {
+            segment,
+            batch,
+            sent_bytes: 0,
+            unsent_bytes: size,
+        });
+    }
+
+    /// Drops the batches that the region gets in another way. One that is more than half sent goes on, because it will arrive first.
+    pub(super) fn retain_batches(&mut self, is_awaited: impl Fn(PartitionId, u64) -> bool) {
+        for flow in self.flows.values_mut() {
+            flow.queue.retain(|it| {
+                it.sent_bytes > it.unsent_bytes
+                    || it
+                        .batch
+                        .is_none_or(|number| is_awaited(it.segment.partition, number))
+            });
+            flow.queued_bytes = flow.queue.iter().map(|it| it.unsent_bytes).sum();
+        }
     }
 
     /// The keyspaces that could send a segment now, each with its last turn.
@@ -121,13 +154,14 @@ impl Sender {
     ) -> Option<(LinkMessage, u64)> {
         let bytes_max = self.segment_bytes();
         let flow = self.flows.get_mut(&keyspace)?;
-        let (first, left) = flow.queue.front_mut()?;
-        let (segment, size) = match first.split_to(bytes_max) {
-            Some(part) => {
-                *left -= bytes_max;
-                (part, bytes_max)
-            }
-            None => flow.queue.pop_front()?,
+        let first = flow.queue.front_mut()?;
+        let (segment, size) = if let Some(part) = first.segment.split_to(bytes_max) {
+            first.sent_bytes += bytes_max;
+            first.unsent_bytes -= bytes_max;
+            (part, bytes_max)
+        } else {
+            let rest = flow.queue.pop_front()?;
+            (rest.segment, rest.unsent_bytes)
         };
         flow.queued_bytes -= size;
         flow.served = turn;
@@ -156,5 +190,50 @@ impl Sender {
         }
         self.asked_at = now;
         Some(LinkMessage::Probe(self.window.request_receipt(now)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{ScanBatch, ScanCursor, ScannedSlices};
+    use crate::{Coverage, VersionVector};
+
+    const KEYSPACE: KeyspaceId = KeyspaceId(1);
+
+    /// A sender with one batch of a little more than five segments.
+    fn with_large_batch() -> Sender {
+        let mut sender = Sender::default();
+        let item = StreamItem::Scan(Box::new(ScanBatch {
+            from: ScanCursor::At(vec![0; 5 * sender.segment_bytes()].into()),
+            to: ScanCursor::End,
+            skipped: VersionVector::default(),
+            scanned: ScannedSlices::default(),
+            records: Vec::new(),
+            sender: Coverage::default(),
+        }));
+
+        let partition = PartitionId {
+            keyspace: KEYSPACE,
+            index: 0,
+        };
+        sender.push(partition, StreamMessage { number: 1, item });
+        sender
+    }
+
+    #[test]
+    fn a_batch_that_nobody_awaits_is_dropped_unless_most_of_it_is_sent() {
+        for (segments, is_awaited, goes_on) in
+            [(2, true, true), (2, false, false), (3, false, true)]
+        {
+            let mut sender = with_large_batch();
+            for turn in 0..segments {
+                sender.pop(Time(0), KEYSPACE, turn).unwrap();
+            }
+
+            sender.retain_batches(|_, _| is_awaited);
+            assert_eq!(sender.flows[&KEYSPACE].queued_bytes > 0, goes_on);
+            assert_eq!(sender.pop(Time(0), KEYSPACE, segments).is_some(), goes_on);
+        }
     }
 }

@@ -59,6 +59,14 @@ impl Replica {
         }
     }
 
+    /// Whether the batch in this message of a stream is still worth sending.
+    pub(in crate::node) fn is_awaited(&self, region: RegionId, number: u64) -> bool {
+        // A forwarded stream may go back with each new forwarder. If that ended its batches, a large one would never arrive.
+        let is_forwarded = !self.region_leaders.contains_key(&region);
+        self.replicator()
+            .is_some_and(|it| is_forwarded || it.is_awaited(region, number))
+    }
+
     pub(super) fn push_to_link(
         &self,
         region: RegionId,
@@ -76,6 +84,11 @@ impl Replica {
     fn stream_target(&self, region: RegionId, step: &StepContext<'_>) -> Option<NodeId> {
         if let Some(leader) = self.region_leaders.get(&region) {
             return Some(*leader);
+        }
+
+        // The stream goes back when the leader becomes known, which usually takes a round trip.
+        if !self.replicator()?.is_settled(step.clocks.time, region) {
+            return None;
         }
 
         let mut replicas = step.layout().replicas(self.partition, region).to_vec();

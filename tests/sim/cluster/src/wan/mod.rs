@@ -51,6 +51,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn seeds_that_found_a_fault_hold() {
+        for (seed, fault) in [
+            (89_000_139, "a second scan repeats the first"),
+            (89_000_259, "two regions in a scan compare their records"),
+        ] {
+            let figures = run_seed(Run { seed, ..NEWEST });
+            assert!(figures.hold(), "seed {seed}, {fault}:\n{figures}");
+        }
+    }
+
     /// Cluster version 8 repeats its messages by timers. The simulator must notice what that does to a full link.
     #[test]
     fn the_faults_of_version_8_are_found() {
