@@ -13,9 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::element::{HASH_END, split_stored};
 use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
-use crate::{Coverage, PartitionId, Read, Record, RecordKey, VersionVector};
+use crate::{Collection, Coverage, Element, PartitionId, Read, Record, RecordKey, VersionVector};
 
 use super::merge::{Arrival, Outgoing, partition_span};
+use super::read::load_record;
 use super::slices::{SLICES, ScannedSlices};
 use super::walk::{Next, token_of, walk};
 use super::{Reply, Rules, State, StateMachine, names};
@@ -118,6 +119,34 @@ pub(super) fn read_cost(name: &[u8], stored: &[u8]) -> usize {
     1 + (name.len() + stored.len()) / 1_024
 }
 
+/// Adds the floor and the clears of the key within which a batch begins. They may have removed the rest of the key since the scan passed
+/// them. Without them, the region would take the part that it has for the whole.
+fn repeat_tombstones(
+    partition: PartitionId,
+    from: &[u8],
+    outgoing: &mut Outgoing,
+    store: &impl Read,
+) -> Result<(), StoreError> {
+    let Some(first) = RecordKey::of_stored(from) else {
+        return Ok(());
+    };
+
+    for element in [
+        Element::Floor,
+        Element::Clear(Collection::Set),
+        Element::Clear(Collection::Map),
+    ] {
+        let key = RecordKey::new(first.key.clone(), element);
+        if key < first && load_record(partition.records(), &key, store)?.is_some() {
+            outgoing.read(key, store)?;
+        }
+    }
+
+    // If they counted, they could fill every batch.
+    outgoing.bytes = 0;
+    Ok(())
+}
+
 impl State {
     /// Reads a batch of a scan, in a partition of `partitions`.
     pub fn scan_batch(
@@ -135,6 +164,8 @@ impl State {
         };
 
         let mut outgoing = Outgoing::new(partition, self.cluster_version);
+        repeat_tombstones(partition, &query.from, &mut outgoing, store)?;
+
         let mut to = ScanCursor::End;
         let mut cost = 0;
         let mut last_key = Vec::new();

@@ -669,3 +669,25 @@ fn the_first_region_to_answer_after_a_cut_is_not_asked_to_relay() {
     assert!(cluster.has_converged());
     assert!(cluster.sent_bytes[&(AP, EU)] < 50_000);
 }
+
+#[test]
+fn a_set_that_is_cleared_while_a_scan_is_in_it_does_not_stay_in_part() {
+    let mut cluster = upgraded(&[US, EU]);
+    cluster.settings.page_bytes_max = 1_000;
+    cluster.settings.pages_in_flight_max = 1;
+    cluster.elect(US);
+    let member = |number: u32| Bytes::from(format!("{number:0100}"));
+    cluster.while_away(EU, |cluster| {
+        cluster.write(US, "set", add_members((0..200).map(member).collect()));
+        cluster.truncate_logs();
+    });
+
+    let first = record_key("set", Element::Member(member(0)));
+    cluster.hop_until(|it| it.state(EU).scan.is_some());
+    assert!(cluster.record(EU, &first).is_some());
+
+    cluster.drops = is_changes;
+    cluster.write(US, "set", WriteOp::Clear(Collection::Set));
+    cluster.hop_until(|it| it.adoptions == 1);
+    assert_eq!(cluster.record(EU, &first), None);
+}
