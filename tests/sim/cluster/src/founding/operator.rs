@@ -119,7 +119,7 @@ impl World<'_> {
             self.request(Request::Change(Change::Raise))?;
         }
         // A known limit: below version 9, the cluster would accept the volumes of an earlier release.
-        if self.disk(self.survivor)?.version() > OLD_VERSION
+        if self.disks().all(|(_, it)| it.version() > OLD_VERSION)
             || foreign.values().all(|it| it.stored.is_some())
         {
             self.foreign = foreign;
