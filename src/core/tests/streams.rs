@@ -1,9 +1,9 @@
 //! Streams, scans and comparisons of ranges, as of cluster version 9.
 
 use super::*;
-use crate::Duration;
 use crate::replicate::{LinkLoad, LinkState, StreamItem, StreamMessage};
 use crate::state::{ScanCursor, ScannedSlices};
+use crate::{Collection, Duration};
 
 fn upgraded(ids: &[RegionId]) -> Cluster {
     let mut cluster = Cluster::new(ids, LWW);
