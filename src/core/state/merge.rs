@@ -551,8 +551,8 @@ impl State {
 
 /// Collects records for another region.
 ///
-/// In a Redis keyspace, an element is preceded by the records that it depends on: the floor, the birth of a collection, and the value
-/// that a sum adds to. They may be from changes that have not arrived.
+/// In a Redis keyspace, an element is preceded by the records that it depends on: the floor, the birth of a collection, the value
+/// that a sum adds to, and the removal of an old expiry. They may be from changes that have not arrived.
 #[derive(Debug)]
 pub struct Outgoing {
     /// The records so far.
@@ -620,6 +620,16 @@ impl Outgoing {
             {
                 self.push(other, Some(record));
             }
+        }
+
+        // A key that is made after the sweep has removed an old expiry says nothing about it, and must not inherit it.
+        let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
+        if KeyType::of(&key.element).is_some()
+            && self.sent.insert(expiry.clone())
+            && let Some(removal @ Record::Expired(_)) =
+                read_record(self.partition.records(), &expiry, store)?
+        {
+            self.push(expiry, Some(removal));
         }
 
         if matches!(

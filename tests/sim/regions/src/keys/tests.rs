@@ -398,8 +398,9 @@ fn a_sum_keeps_its_greatest_mark() {
 
 #[test]
 fn fixed_seeds_hold() {
-    // In the last ones, a region that was being filled removed the expiry of a key; births were left; a birth was recorded too early.
-    for seed in (0..500).chain([3_008_350, 4_001_191, 5_034_461]) {
+    // In the last ones, a region that was being filled removed the expiry of a key; births were left; a birth was recorded too early;
+    // a new key arrived before the removal of an old expiry.
+    for seed in (0..500).chain([3_008_350, 4_001_191, 5_034_461, 91_000_306]) {
         if let Err(why) = run_seed(seed, Output::Nothing) {
             panic!("seed {seed}: {why}");
         }
