@@ -142,7 +142,12 @@ impl Message {
         }
         matches!(
             self,
-            Self::Link(LinkMessage::Receipt(_) | LinkMessage::Usage(..))
+            Self::Link(
+                LinkMessage::Receipt(_)
+                    | LinkMessage::Usage(..)
+                    | LinkMessage::Ping(_)
+                    | LinkMessage::Pong(_)
+            )
         )
     }
 }

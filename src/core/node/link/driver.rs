@@ -45,6 +45,17 @@ impl Node {
             LinkMessage::Receipt(receipt) => {
                 links.sender(region, from).on_receipt(clocks.time, receipt);
             }
+            LinkMessage::Ping(sent_at) => {
+                let pong = Message::Link(LinkMessage::Pong(sent_at));
+                self.services.outputs.push(Output::Send(from, pong));
+            }
+            LinkMessage::Pong(sent_at) => {
+                // An earlier process of this node may have sent the ping.
+                if sent_at < clocks.time.0 {
+                    let window = &mut links.sender(region, from).window;
+                    window.on_pong(clocks.time.since(Time(sent_at)));
+                }
+            }
             LinkMessage::Usage(to, usage) => {
                 if let Some(cap) = links.regions.get_mut(&to).and_then(|it| it.cap.as_mut()) {
                     cap.on_usage(clocks.time, from, usage);
@@ -77,7 +88,7 @@ impl Node {
         self.services.links.regions = regions;
     }
 
-    /// Follows the layout, refills the caps, drops needless batches, and sends probes.
+    /// Follows the layout, refills the caps, drops needless batches, and sends probes and pings.
     pub(in crate::node) fn tick_links(&mut self, now: Time) {
         let layout = &self.context.config.layout;
         let Services { links, outputs, .. } = &mut self.services;
@@ -116,6 +127,9 @@ impl Node {
                 sender.burst_bytes = link.cap.as_ref().map(Cap::burst_bytes);
                 if let Some(probe) = sender.on_tick(now) {
                     send(node, probe);
+                }
+                if sender.window.take_ping() {
+                    send(node, LinkMessage::Ping(now.0));
                 }
             }
         }

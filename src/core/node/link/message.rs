@@ -20,6 +20,10 @@ pub enum LinkMessage {
     Receipt(Receipt),
     /// To the nodes of the same region: what the sender uses of the cap for that region.
     Usage(RegionId, Usage),
+    /// Measures the round trip of a full link, because it overtakes the segments. It has the sender's time, in microseconds.
+    Ping(u64),
+    /// The answer, with the same time.
+    Pong(u64),
 }
 
 /// Says what has arrived, and what should not come now.

@@ -38,6 +38,8 @@ pub(super) struct Window {
     requests: VecDeque<Request>,
     /// The round trip without a queue.
     round_trip: Option<Duration>,
+    /// Receipts are late. Only a ping tells whether that is a queue or a longer path.
+    is_ping_due: bool,
     round: Round,
     /// A bit for each of the last ticks, set if QUIC lost packets in it.
     lossy_ticks: u32,
@@ -81,6 +83,7 @@ impl Default for Window {
             received: 0,
             requests: VecDeque::new(),
             round_trip: None,
+            is_ping_due: false,
             round: Round::until(Time(0)),
             lossy_ticks: 0,
             full: None,
@@ -159,6 +162,23 @@ impl Window {
         }
     }
 
+    /// Whether to send a ping now.
+    pub(super) fn take_ping(&mut self) -> bool {
+        std::mem::take(&mut self.is_ping_due)
+    }
+
+    /// A ping was answered after this time.
+    pub(super) fn on_pong(&mut self, latency: Duration) {
+        let Some(known) = self.round_trip else {
+            return;
+        };
+
+        // Pings wait in routers, too. So a longer time counts only if it would keep the window from growing.
+        if latency < known || latency > known + self.queue(known) * 3 / 4 {
+            self.round_trip = Some(latency);
+        }
+    }
+
     pub(super) fn on_tick(&mut self, now: Time) {
         self.lossy_ticks <<= 1;
         self.full.take_if(|(_, at)| now.since(*at) > RATE_KEPT);
@@ -190,11 +210,9 @@ impl Window {
             return;
         }
 
-        // So few bytes make no queue of their own: the path has become longer.
+        self.is_ping_due = true;
+
         let in_flight = bytes_in(round.rate_max, round.latency_min);
-        if in_flight <= 2 * BYTES_MIN {
-            self.round_trip = Some(round.latency_min);
-        }
         if in_flight >= self.bytes / 2 {
             self.full = Some((round.rate_max, now));
         }
@@ -244,6 +262,9 @@ mod tests {
             };
             *now = at;
             window.on_receipt(Time(at), number);
+            if window.take_ping() {
+                window.on_pong(Duration::from_millis(round_trip_ms));
+            }
         }
     }
 
@@ -271,6 +292,7 @@ mod tests {
         for (mbit, round_trip_ms) in [
             (100, 20),
             (5, 20),
+            (20, 280),
             (1_000, 150),
             (20, 150),
             (20, 600),

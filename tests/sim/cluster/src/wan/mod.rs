@@ -56,6 +56,7 @@ mod tests {
         for (seed, fault) in [
             (89_000_139, "a second scan repeats the first"),
             (89_000_259, "two regions in a scan compare their records"),
+            (91_012_212, "a longer path passes for a queue"),
         ] {
             let figures = run_seed(Run { seed, ..NEWEST });
             assert!(figures.hold(), "seed {seed}, {fault}:\n{figures}");
