@@ -12,6 +12,7 @@ use crate::node::{
     ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
     NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
 };
+use crate::placement::membership::{ClusterId, Split};
 use crate::placement::{Revision, Topology};
 use crate::storage::ScrubStats;
 
@@ -54,6 +55,14 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
 
     fn may_be_alone(&self) -> bool {
         false
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        None
+    }
+
+    fn split(&self) -> Option<Split> {
+        None
     }
 
     fn warnings(&self) -> BTreeMap<&'static str, String>;
@@ -171,6 +180,14 @@ impl NodeHandle for Handle {
 
     fn may_be_alone(&self) -> bool {
         Self::may_be_alone(self)
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        Self::cluster_id(self)
+    }
+
+    fn split(&self) -> Option<Split> {
+        Self::split(self)
     }
 
     fn warnings(&self) -> BTreeMap<&'static str, String> {

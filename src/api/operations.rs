@@ -114,7 +114,7 @@ impl<N: NodeHandle> Api<N> {
     /// Replaces the error for an unknown token or keyspace with one that clients retry, if other nodes may know more.
     pub(super) fn unless_behind(&self, unknown: Error) -> Error {
         if self.node.is_joining() {
-            joining_error()
+            joining_error(&self.node)
         } else if self.node.may_be_behind() {
             let message = "nothing happened: this node does not know the token or keyspace, but has not caught up with the other \
                            nodes: try again, or use another node";
@@ -333,7 +333,7 @@ impl<N: NodeHandle> Api<N> {
             );
         }
         if *outcome == Outcome::Unavailable(Unavailable::NoLeader) && self.node.is_joining() {
-            return joining_error();
+            return joining_error(&self.node);
         }
         if *outcome == Outcome::Unavailable(Unavailable::NoLeader) && request.keyspace.is_strong {
             return no_majority(request.keyspace, &self.topology, &self.node.view());
@@ -368,8 +368,10 @@ fn check_consistency(
     Err(Error::new(ErrorKind::BadLevel, message))
 }
 
-fn joining_error() -> Error {
-    let message = format!("nothing happened: {}", NotReady::Founding);
+fn joining_error(node: &impl NodeHandle) -> Error {
+    let mut reasons = node.not_ready().into_iter();
+    let held = reasons.find(|reason| matches!(reason, NotReady::Held(_)));
+    let message = format!("nothing happened: {}", held.unwrap_or(NotReady::Founding));
     Error::new(ErrorKind::Unavailable, message)
 }
 
@@ -385,6 +387,7 @@ fn disk_shortage(reason: &NotReady) -> Option<&DiskShortage> {
         | NotReady::Partitions { .. }
         | NotReady::Topology
         | NotReady::Founding
+        | NotReady::Held(_)
         | NotReady::Overloaded { .. } => None,
     }
 }

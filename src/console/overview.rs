@@ -20,6 +20,7 @@ use super::{Console, survey};
 #[derive(Serialize)]
 struct Overview<'a> {
     cluster: &'a str,
+    cluster_id: Option<String>,
     node: Option<&'a str>,
     region: Option<&'a str>,
     at_ms: u64,
@@ -90,6 +91,7 @@ pub(crate) async fn overview<N: NodeHandle>(console: &Console<N>) -> impl Serial
     let links = links(topology, &survey);
     Overview {
         cluster: &topology.cluster,
+        cluster_id: console.api.node.cluster_id().map(|id| id.to_string()),
         node: topology.node(cluster.me).map(|node| node.name.as_str()),
         region: topology
             .region_of(cluster.me)

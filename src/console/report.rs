@@ -44,6 +44,9 @@ pub(super) struct Report {
     /// See [`View::fill_percent`](sterna_core::node::View::fill_percent).
     #[serde(default)]
     pub(super) fill_percent: Vec<(KeyspaceId, u64)>,
+    /// The nodes of another cluster that the node has met.
+    #[serde(default)]
+    pub(super) apart_from: Vec<String>,
 }
 
 /// The part of a report that `GET /v1/cluster` shows as it is.
@@ -161,6 +164,7 @@ impl Report {
             let keyspace = api.topology.keyspace(partition.keyspace);
             **leader == api.node.node() && keyspace.is_some_and(|it| it.is_strong)
         });
+        let others = api.node.split().into_iter().flat_map(|it| it.other.members);
         let recording = recorder.lock();
         let [earlier_stages, ..] = &recording.stages;
         Self {
@@ -174,6 +178,7 @@ impl Report {
             samples: recording.samples.after(after_ms).cloned().collect(),
             stages: StageTotals::of(&view.stages).since(earlier_stages),
             fill_percent: view.fill_percent.clone().into_iter().collect(),
+            apart_from: others.map(|member| member.node).collect(),
             strong_leading: strong_leading
                 .map(|(it, _)| (it.keyspace, it.index))
                 .collect(),

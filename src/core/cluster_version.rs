@@ -115,6 +115,9 @@ pub enum Feature {
     Selections,
     /// Caps of links and priorities of keyspaces in the topology file.
     TrafficPolicy,
+    /// Nodes greet before they replicate. This depends on the version of the connection. A cluster of this version admits no data
+    /// directory of an earlier release.
+    Greetings,
     /// Regions that do not have a keyspace remember which of its partitions have data.
     Witnesses,
     /// The stored topology remembers where the names of tokens have led, and whether the cluster has skipped version 8.
@@ -165,6 +168,7 @@ impl Feature {
             Self::Streaming
             | Self::Selections
             | Self::TrafficPolicy
+            | Self::Greetings
             | Self::Witnesses
             | Self::KeptDefaults => 9,
         }

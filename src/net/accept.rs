@@ -5,21 +5,30 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
-use quinn::{Connection, ConnectionError, Endpoint, Incoming, ServerConfig, TransportErrorCode};
+use quinn::{
+    Connection, ConnectionError, Endpoint, Incoming, ServerConfig, TransportErrorCode, VarInt,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use sterna_core::{Duration, NodeId};
+use sterna_core::{Duration, Feature, NodeId};
 
 use super::config::NetConfig;
 use super::connection::{PeerConnection, PeerError};
 use super::connector::Outage;
+use super::greeting::{Greeter, Greetings};
+use super::identity::PeerName;
 use super::peer::Peer;
 use super::probe::status::{PeerStatus, answer};
-use super::tls::{CertificateError, Tls, TrustedPeers, VersionError, certificate, is_probe};
-use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance, canonical, transport};
+use super::tls::{
+    CertificateError, Tls, TrustedPeers, VersionError, certificate, common_version, is_probe,
+};
+use super::transport::{
+    CLOSE_PROTOCOL_ERROR, CLOSE_REFUSED, CLOSE_REMOVED, Distance, canonical, transport,
+};
+use crate::placement::membership::Member;
 
 /// Concurrent handshakes. Further connections are refused, and the peers try again.
 const HANDSHAKES_MAX: usize = 64;
@@ -43,6 +52,7 @@ pub(super) struct Acceptor {
     pub(super) endpoint: Endpoint,
     pub(super) tls: Arc<Tls>,
     pub(super) trusted: Arc<TrustedPeers>,
+    pub(super) greeter: Arc<dyn Greeter>,
     pub(super) inbound: Arc<InboundPeers>,
     pub(super) attempts: Attempts,
     pub(super) stop: CancellationToken,
@@ -136,6 +146,16 @@ enum AcceptError {
 }
 
 impl AcceptError {
+    fn close_code(&self) -> VarInt {
+        if matches!(self, Self::Certificate(CertificateError::Removed { .. })) {
+            CLOSE_REMOVED
+        } else if matches!(self, Self::Peer(PeerError::Apart | PeerError::NotJoined)) {
+            CLOSE_REFUSED
+        } else {
+            CLOSE_PROTOCOL_ERROR
+        }
+    }
+
     /// Whether the error is harmless: the peer has found another connection, is stopping, was removed, or cannot be reached.
     fn is_normal(&self) -> bool {
         let (Self::Connection(error) | Self::Peer(PeerError::Connection(error))) = self else {
@@ -257,10 +277,14 @@ impl Acceptor {
         let connection = tokio::time::timeout(timeout, incoming.accept_with(Arc::new(config))?)
             .await
             .map_err(|_elapsed| PeerError::Handshake(timeout))??;
-        let caller = self.trusted.identify(&certificate(&connection)?);
-        if is_probe(&connection) && !matches!(caller, Err(CertificateError::Removed { .. })) {
+
+        let certificate = certificate(&connection)?;
+        let name = PeerName::of(&certificate).ok_or(CertificateError::Unnamed)?;
+        let caller = self.trusted.identify(&certificate);
+        if is_probe(&connection) && (caller.is_ok() || name.node == self.config.node) {
             let status = PeerStatus {
                 is_node: true,
+                split: self.greeter.split(),
                 connected: self.inbound.connected(),
                 attempts: self.attempts.ages(),
                 ..PeerStatus::default()
@@ -268,35 +292,59 @@ impl Acceptor {
             _ = tokio::time::timeout(timeout, answer(&connection, status)).await;
             return Ok(());
         }
-        let (connections, opening) = self.admit(caller, &connection).inspect_err(|error| {
-            let code = if let AcceptError::Certificate(CertificateError::Removed { .. }) = error {
-                CLOSE_REMOVED
-            } else {
-                CLOSE_PROTOCOL_ERROR
-            };
-            connection.close(code, error.to_string().as_bytes());
+
+        let admitted = self.admit(name, caller, &connection).await;
+        let (greetings, connections, opening) = admitted.inspect_err(|error| {
+            connection.close(error.close_code(), error.to_string().as_bytes());
         })?;
-        let established = PeerConnection::establish(connection, began_at, timeout).await?;
+        let established =
+            PeerConnection::establish(connection, greetings, began_at, timeout).await?;
         drop(opening);
         // Fails only when the network stops.
         let _is_sent = connections.send(established).await.is_ok();
         Ok(())
     }
 
-    /// Checks whether the peer may connect. Returns the channel for its connection, and the permit to open the lanes.
-    fn admit(
+    /// Checks whether the peer may connect. Returns its greetings, the channel for its connection, and the permit to open the lanes.
+    async fn admit(
         &self,
+        name: PeerName,
         caller: Result<NodeId, CertificateError>,
         connection: &Connection,
-    ) -> Result<(mpsc::Sender<PeerConnection>, OwnedSemaphorePermit), AcceptError> {
-        let node = caller?;
+    ) -> Result<
+        (
+            Greetings,
+            mpsc::Sender<PeerConnection>,
+            OwnedSemaphorePermit,
+        ),
+        AcceptError,
+    > {
+        let can_greet =
+            Feature::Greetings.is_in(common_version(connection)) && name.node != self.config.node;
+        let member = Member {
+            node: name.node,
+            region: name.region,
+        };
+        let timeout = self.config.handshake_timeout;
+        let exchange = Greetings::exchange(&self.greeter, connection, member, timeout);
+
+        let node = match caller {
+            Ok(node) => node,
+            Err(unlisted) if !can_greet => return Err(unlisted.into()),
+            // A node of another cluster must not be told that it was removed: it would stop for good.
+            Err(unlisted) => {
+                return Err(match exchange.await {
+                    Ok(_) | Err(PeerError::NotJoined) => unlisted.into(),
+                    Err(error) => error.into(),
+                });
+            }
+        };
+
         self.trusted.check_version(node, connection)?;
         let peer = self.inbound.get(node).ok_or(AcceptError::Changing)?;
         let opening = peer.opening.try_acquire_owned();
-        Ok((
-            peer.connections,
-            opening.map_err(|_full| AcceptError::Opening)?,
-        ))
+        let opening = opening.map_err(|_full| AcceptError::Opening)?;
+        Ok((exchange.await?, peer.connections, opening))
     }
 }
 

@@ -15,6 +15,7 @@ use sterna_core::{Duration, NodeId};
 
 use super::config::{NetEvent, ReceivePermit};
 use super::frame::{FrameCompressor, FrameError, FrameReader};
+use super::greeting::Greetings;
 use super::lane::Lane;
 use super::peer::{Peer, add};
 use super::tls::common_version;
@@ -101,6 +102,12 @@ pub(super) enum PeerError {
     Frame(#[from] FrameError),
     #[error("the handshake took longer than {0:?}")]
     Handshake(Duration),
+    #[error("the peer's greeting cannot be read: {0}")]
+    Greeting(String),
+    #[error("the two nodes have the data of different clusters: see `sterna status`")]
+    Apart,
+    #[error("one of the two nodes has not joined the cluster yet")]
+    NotJoined,
     #[error("zstd: {0}")]
     Zstd(#[from] io::Error),
     #[error("the event loop has ended")]
@@ -112,7 +119,10 @@ pub(super) enum PeerError {
 impl PeerError {
     /// Whether the peer violated the protocol.
     pub(super) fn is_protocol_error(&self) -> bool {
-        matches!(self, Self::Ended | Self::Lane | Self::Frame(_))
+        matches!(
+            self,
+            Self::Ended | Self::Lane | Self::Frame(_) | Self::Greeting(_)
+        )
     }
 }
 
@@ -124,6 +134,7 @@ pub(super) struct PeerConnection {
     pub(super) began_at: Instant,
     /// When all lanes were open.
     pub(super) opened_at: Instant,
+    greetings: Box<Greetings>,
     senders: Vec<(Lane, SendStream)>,
     receivers: Vec<(Lane, RecvStream)>,
 }
@@ -142,10 +153,12 @@ impl PeerConnection {
     /// Opens our lanes and waits for the peer's. When they are open, the peer has accepted this node.
     pub(super) async fn establish(
         connection: Connection,
+        greetings: Greetings,
         began_at: Instant,
         timeout: Duration,
     ) -> Result<Self, PeerError> {
-        let opened = tokio::time::timeout(timeout, Self::open_lanes(&connection, began_at));
+        let opened =
+            tokio::time::timeout(timeout, Self::open_lanes(&connection, greetings, began_at));
         match opened.await {
             Ok(Ok(established)) => Ok(established),
             Ok(Err(error)) => {
@@ -163,7 +176,11 @@ impl PeerConnection {
 
     /// The accepting node opens its last lane only after it has all lanes of the dialing node. So the connection is established there
     /// first, which `Origin::replaces` relies on.
-    async fn open_lanes(connection: &Connection, began_at: Instant) -> Result<Self, PeerError> {
+    async fn open_lanes(
+        connection: &Connection,
+        greetings: Greetings,
+        began_at: Instant,
+    ) -> Result<Self, PeerError> {
         let cluster_version = common_version(connection);
         let [first @ .., last] = Lane::ALL;
         let mut senders = Vec::with_capacity(Lane::ALL.len());
@@ -185,6 +202,7 @@ impl PeerConnection {
             connection: connection.clone(),
             began_at,
             opened_at: Instant::now(),
+            greetings: Box::new(greetings),
             senders,
             receivers,
         })
@@ -238,6 +256,7 @@ impl PeerConnection {
 
     fn start(self, peer: &Arc<Peer>, events: &EventSender) -> JoinSet<Result<(), PeerError>> {
         let mut tasks = JoinSet::new();
+        tasks.spawn(self.greetings.keep_up());
         let writers = self
             .senders
             .into_iter()

@@ -18,9 +18,11 @@ use sterna_core::{Duration, NodeId};
 
 use super::connection::{ConnectionEnd, EventSender, PeerConnection, PeerError};
 use super::dial::{DialError, Dialer};
+use super::greeting::{Greeter, Greetings};
 use super::silence::Silence;
 use super::tls::{NOT_IN_TOPOLOGY, TrustedPeers, VersionError};
 use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
+use crate::placement::membership::Member;
 
 /// The node with the larger id dials after this time without a connection. On most links, the other node has connected by then.
 const DIAL_AFTER: Duration = Duration::from_millis(500);
@@ -36,6 +38,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Connector {
     pub(super) dialer: Dialer,
     pub(super) trusted: Arc<TrustedPeers>,
+    pub(super) greeter: Arc<dyn Greeter>,
     pub(super) events: EventSender,
     /// All new connections with the peer, dialed and accepted ones.
     pub(super) connections: mpsc::Sender<PeerConnection>,
@@ -89,7 +92,7 @@ impl Connector {
                         backoff = Backoff::default();
                         outage = Outage::new(Instant::now());
                     }
-                    self.log(&mut outage, &error.to_string());
+                    self.log(&mut outage, &error.into());
                 }
             }
         }
@@ -157,18 +160,29 @@ impl Connector {
         } else {
             DIAL_AFTER
         };
+        let mut pause = after + backoff.next();
         loop {
             let attempt = async {
-                tokio::time::sleep(after + backoff.next()).await;
+                tokio::time::sleep(pause).await;
                 self.attempt().await
             };
-            tokio::select! {
-                attempt = attempt => match attempt {
-                    Ok(()) => return,
-                    Err(error) => self.log(outage, &error.to_string()),
-                },
-                Ok(()) = addresses.changed() => *backoff = Backoff::default(),
-            }
+            pause = tokio::select! {
+                attempt = attempt => {
+                    let Err(error) = attempt else { return };
+                    self.log(outage, &error);
+
+                    // A silent peer may return without its data and with a file that lacks this node. It listens only for a moment.
+                    if matches!(&error, AttemptError::Dial(error) if error.is_silence()) {
+                        Duration::ZERO
+                    } else {
+                        after + backoff.next()
+                    }
+                }
+                Ok(()) = addresses.changed() => {
+                    *backoff = Backoff::default();
+                    after
+                }
+            };
         }
     }
 
@@ -202,19 +216,42 @@ impl Connector {
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
             return Err(error.into());
         }
-        let established = PeerConnection::establish(connection.clone(), began_at, timeout).await;
-        if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason() {
-            let is_removed = close.error_code == CLOSE_REMOVED;
-            peer.reported_removal.store(is_removed, Ordering::Relaxed);
-        }
-        if let Some(ConnectionError::ConnectionClosed(close)) = connection.close_reason()
-            && String::from_utf8_lossy(&close.reason).contains(NOT_IN_TOPOLOGY)
+
+        let member = Member {
+            node: peer.name.clone(),
+            region: peer.region.clone(),
+        };
+        let established = match Greetings::exchange(&self.greeter, &connection, member, timeout)
+            .await
         {
-            peer.refuses_as_unlisted.store(true, Ordering::Relaxed);
-        }
+            Ok(greetings) => {
+                PeerConnection::establish(connection.clone(), greetings, began_at, timeout).await
+            }
+            Err(error) => Err(error),
+        };
+        self.note_refusal(&connection);
+
         // Fails only when the network stops.
         let _is_sent = self.connections.send(established?).await.is_ok();
         Ok(())
+    }
+
+    /// Remembers if the peer has closed a connection because its topology lacks this node.
+    fn note_refusal(&self, connection: &Connection) {
+        let peer = &self.dialer.peer;
+        let reason = match connection.close_reason() {
+            Some(ConnectionError::ApplicationClosed(close)) => {
+                let is_removed = close.error_code == CLOSE_REMOVED;
+                peer.reported_removal.store(is_removed, Ordering::Relaxed);
+                close.reason
+            }
+            Some(ConnectionError::ConnectionClosed(close)) => close.reason,
+            _ => return,
+        };
+
+        if String::from_utf8_lossy(&reason).contains(NOT_IN_TOPOLOGY) {
+            peer.refuses_as_unlisted.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether this node has the smaller id.
@@ -230,9 +267,13 @@ impl Connector {
         }
     }
 
-    fn log(&self, outage: &mut Outage, reason: &str) {
+    fn log(&self, outage: &mut Outage, error: &AttemptError) {
         let peer = &self.dialer.peer;
-        if outage.must_warn(Instant::now(), self.dialer.config.warn_after) {
+        let reason = error.to_string();
+
+        // Two clusters have a warning of their own, with the right advice.
+        let is_apart = matches!(error, AttemptError::Peer(PeerError::Apart));
+        if !is_apart && outage.must_warn(Instant::now(), self.dialer.config.warn_after) {
             let addresses = peer.addresses.borrow().clone();
             tracing::warn!(
                 node = peer.own_name,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quinn::{ClientConfig, ConnectError, Connection, ConnectionError, Endpoint};
+use tokio::time::{Instant, timeout_at};
 
 use sterna_core::Duration;
 
@@ -17,6 +18,8 @@ use super::transport::{Distance, transport};
 
 /// If an address does not answer within this time, the next one is tried as well. Longer than most round trips.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(400);
+/// QUIC doubles the pauses between its first packets. With a further handshake after this time, one leaves about every second.
+const NEXT_HANDSHAKE_AFTER: Duration = Duration::from_secs(2);
 /// Addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 8;
 /// The server name in the TLS handshake. It has no meaning: peers are identified by their certificates, not by host names.
@@ -53,6 +56,18 @@ pub(super) enum DialError {
     All(Vec<Self>),
 }
 
+impl DialError {
+    /// Whether an address has not answered at all.
+    pub(super) fn is_silence(&self) -> bool {
+        match self {
+            Self::Timeout { .. } => true,
+            Self::Connection { error, .. } => *error == ConnectionError::TimedOut,
+            Self::All(errors) => errors.iter().any(Self::is_silence),
+            Self::Name { .. } | Self::Tls(_) | Self::Connect(_) => false,
+        }
+    }
+}
+
 impl Dialer {
     /// Connects to the address that answers first. The address of the last connection gets a head start.
     pub(super) async fn connect(&self) -> Result<Connection, DialError> {
@@ -78,12 +93,22 @@ impl Dialer {
         let mut config = ClientConfig::new(self.tls.client(self.peer.node)?);
         let distance = Distance::of(address, self.peer.is_remote);
         config.transport_config(Arc::new(transport(distance, self.config.idle_timeout)));
-        let connecting = self.endpoint.connect_with(config, address, SERVER_NAME)?;
+
         let timeout = self.config.handshake_timeout;
-        match tokio::time::timeout(timeout, connecting).await {
-            Ok(connected) => connected.map_err(|error| DialError::Connection { address, error }),
-            Err(_elapsed) => Err(DialError::Timeout { address, timeout }),
+        let deadline = Instant::now() + timeout;
+        let mut handshakes = FuturesUnordered::new();
+        while Instant::now() < deadline {
+            handshakes.push(
+                self.endpoint
+                    .connect_with(config.clone(), address, SERVER_NAME)?,
+            );
+
+            let next_at = deadline.min(Instant::now() + NEXT_HANDSHAKE_AFTER);
+            if let Ok(Some(connected)) = timeout_at(next_at, handshakes.next()).await {
+                return connected.map_err(|error| DialError::Connection { address, error });
+            }
         }
+        Err(DialError::Timeout { address, timeout })
     }
 }
 

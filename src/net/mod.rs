@@ -6,6 +6,7 @@
 //! Invariants:
 //! - All messages of a connection come between its [`NetEvent::Connected`] and [`NetEvent::Disconnected`]. Connections with the same
 //!   peer do not overlap.
+//! - No lane opens before the [`Greeter`] has accepted the peer.
 //! - A full or slow lane does not block another one, because each has its own flow control window.
 
 mod accept;
@@ -16,6 +17,7 @@ mod connection;
 mod connector;
 mod dial;
 mod frame;
+mod greeting;
 mod https;
 mod identity;
 mod lane;
@@ -33,6 +35,7 @@ pub(crate) mod tests;
 
 pub use certs::{CertError, Pem, Subject, make_ca, make_certificate, make_node};
 pub use config::{NetConfig, NetEvent, NetStats, PeerInfo, ReceivePermit};
+pub use greeting::Greeter;
 pub use https::{AdminCertificate, AdminError, HttpTls, Sni};
 pub use identity::{Expiries, Identity, IdentityError, PeerName};
 pub use lane::Lane;

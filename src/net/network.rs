@@ -19,6 +19,7 @@ use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
 use super::connection::EventSender;
 use super::connector::Connector;
 use super::dial::Dialer;
+use super::greeting::Greeter;
 use super::identity::{Expiries, Identity, PeerName};
 use super::lane::Lane;
 use super::liveness;
@@ -59,6 +60,7 @@ pub struct Network {
     config: Arc<NetConfig>,
     pub(super) endpoint: Endpoint,
     trusted: Arc<TrustedPeers>,
+    greeter: Arc<dyn Greeter>,
     peers: ArcSwap<Peers>,
     inbound: Arc<InboundPeers>,
     events: EventSender,
@@ -80,8 +82,12 @@ impl Network {
         socket: Arc<dyn AsyncUdpSocket>,
         identity: Identity,
         peers: BTreeMap<NodeId, PeerInfo>,
+        greeter: Arc<dyn Greeter>,
     ) -> Result<(Self, mpsc::Receiver<NetEvent>), NetworkError> {
-        let trusted = Arc::new(TrustedPeers::new(&config.cluster));
+        let trusted = Arc::new(TrustedPeers::with_greeter(
+            &config.cluster,
+            Arc::clone(&greeter),
+        ));
         let endpoint_config = endpoint(&identity);
         check_name(&config, &identity)?;
         let tls = Tls::new(identity, Arc::clone(&trusted), config.cluster_version)?;
@@ -100,6 +106,7 @@ impl Network {
             config: Arc::new(config),
             endpoint,
             trusted,
+            greeter,
             tls: Arc::new(tls),
             tasks: TaskTracker::new(),
             stop: closed.child_token(),
@@ -117,6 +124,7 @@ impl Network {
             endpoint: network.endpoint.clone(),
             tls: Arc::clone(&network.tls),
             trusted: Arc::clone(&network.trusted),
+            greeter: Arc::clone(&network.greeter),
             inbound: Arc::clone(&network.inbound),
             attempts: Attempts::default(),
             stop: network.stop.clone(),
@@ -175,6 +183,7 @@ impl Network {
                 peer,
             },
             trusted: Arc::clone(&self.trusted),
+            greeter: Arc::clone(&self.greeter),
             events: self.events.clone(),
             connections,
             tasks: self.tasks.clone(),

@@ -21,7 +21,7 @@ use super::transport::{CLOSE_REPLACED, canonical};
 pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) name: String,
-    region: String,
+    pub(super) region: String,
     pub(super) is_remote: bool,
     /// The name of this node, for log lines.
     pub(super) own_name: String,

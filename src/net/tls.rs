@@ -24,6 +24,7 @@ use rustls::{
 use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
 
 use super::config::PeerInfo;
+use super::greeting::Greeter;
 use super::identity::{Expiries, Identity, PeerName};
 
 /// Prefix of the ALPN protocols. A node offers one for each cluster version that it supports, and TLS picks the highest common one.
@@ -115,6 +116,8 @@ pub(super) struct TrustedPeers {
     removed: ArcSwap<BTreeSet<String>>,
     /// The cluster version, which all peers must support.
     cluster_version: AtomicU16,
+    /// A doctor has none.
+    greeter: Option<Arc<dyn Greeter>>,
 }
 
 impl TrustedPeers {
@@ -124,7 +127,20 @@ impl TrustedPeers {
             peers: ArcSwap::default(),
             removed: ArcSwap::default(),
             cluster_version: AtomicU16::new(FIRST_CLUSTER_VERSION),
+            greeter: None,
         }
+    }
+
+    /// For a node, which may let unlisted nodes greet.
+    pub(super) fn with_greeter(cluster: &str, greeter: Arc<dyn Greeter>) -> Self {
+        Self {
+            greeter: Some(greeter),
+            ..Self::new(cluster)
+        }
+    }
+
+    fn hears_unlisted(&self) -> bool {
+        self.greeter.as_ref().is_some_and(|it| it.hears_unlisted())
     }
 
     pub(super) fn set_version(&self, cluster_version: u16) {
@@ -387,6 +403,8 @@ impl ClientCertVerifier for AcceptVerifier {
             Ok(_) | Err(CertificateError::Removed { .. }) => Ok(verified),
             // This node's doctor. Anybody else with this name is refused after the handshake.
             Err(CertificateError::Unknown { name }) if name == self.own_name => Ok(verified),
+            // It may know more than this node's file does. It is refused after its greeting.
+            Err(CertificateError::Unknown { .. }) if self.trusted.hears_unlisted() => Ok(verified),
             Err(error) => Err(name_error(error)),
         }
     }

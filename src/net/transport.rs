@@ -22,8 +22,9 @@ use super::lane::Lane;
 const REGION_STREAM_WINDOW: u32 = 8 << 20;
 /// The same between regions: enough for 220 MB/s with a round-trip time of 150 ms. Only unacknowledged or unread data takes memory.
 const REMOTE_STREAM_WINDOW: u32 = 32 << 20;
+/// One for each lane, and one for the greetings.
 #[expect(clippy::cast_possible_truncation, reason = "there are only a few")]
-const LANES: u32 = Lane::ALL.len() as u32;
+const STREAMS: u32 = Lane::ALL.len() as u32 + 1;
 /// The UDP socket buffers, in bytes. They must hold the bursts of fast links with high latency.
 const SOCKET_BUFFER: usize = 4 << 20;
 /// Longest datagram within a region. QUIC passes up to ten datagrams at once to the kernel, which accepts 64 KiB.
@@ -39,6 +40,8 @@ pub(super) const CLOSE_REPLACED: VarInt = VarInt::from_u32(1);
 pub(super) const CLOSE_PROTOCOL_ERROR: VarInt = VarInt::from_u32(2);
 /// The other side is no longer a node of the cluster.
 pub(super) const CLOSE_REMOVED: VarInt = VarInt::from_u32(3);
+/// The greetings do not allow the connection.
+pub(super) const CLOSE_REFUSED: VarInt = VarInt::from_u32(4);
 
 /// How far away a peer is. This determines the settings of QUIC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +75,7 @@ impl Distance {
 
     /// The flow control window of a connection, in bytes. It covers all lanes, so that a full lane does not block the others.
     pub(super) fn connection_window(self) -> u32 {
-        self.stream_window() * LANES
+        self.stream_window() * STREAMS
     }
 
     fn stream_window(self) -> u32 {
@@ -89,7 +92,7 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
-        .max_concurrent_uni_streams(VarInt::from_u32(LANES))
+        .max_concurrent_uni_streams(VarInt::from_u32(STREAMS))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(distance.stream_window()))
         .receive_window(VarInt::from_u32(connection_window))

@@ -169,8 +169,19 @@ impl EventLoop {
             self.publish(now);
             let (view, network) = (self.shared.view.load(), &self.shared.network);
             self.shared.founding.on_view(now.time, &view, network);
+            self.tell_membership(view.settled.epoch);
             let store = &self.shared.store;
             store.retain_evaluated(|partition| self.node.leads(partition));
+        }
+    }
+
+    /// Passes the revision on once the replicas follow it, so that held requests find its keyspaces.
+    fn tell_membership(&self, epoch: u64) {
+        // While the revision is borrowed, the topology is the one that belongs to it.
+        let revision = self.shared.revision.borrow();
+        if revision.epoch == epoch {
+            let topology = self.shared.topology.load_full();
+            self.shared.membership.on_revision(&revision, topology);
         }
     }
 
@@ -463,7 +474,7 @@ fn log_report(shared: &NodeState, report: &Report) {
                 format!(
                     "{count} partitions have no leader, because they have lost a majority of their disks. If the old disks cannot \
                      return, restart this node with --recover-without-quorum: see `A region has lost a majority of its disks` or `A \
-                     strong keyspace has lost its majority` in docs/troubleshooting.md"
+                     strong keyspace has lost its majority` in docs/recovery.md"
                 )
             });
             shared.set_warning("quorum", warning);
@@ -486,7 +497,7 @@ fn log_report(shared: &NodeState, report: &Report) {
                     "{count} partitions had data in this region, and no node of the region has it now. They wait, because it may still \
                      be in the old stores: see `All nodes of a region have set their stores aside` in docs/troubleshooting.md. To begin \
                      without it, restart all nodes of the region with --start-empty: other regions send what they have. For a strong \
-                     keyspace, see `A strong keyspace has lost all its disks` there"
+                     keyspace, see `A strong keyspace has lost all its disks` in docs/recovery.md"
                 )
             });
             shared.set_warning("missing data", warning);

@@ -21,6 +21,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use sterna_core::node::{Message, VersionReport, View};
 use sterna_core::{CLUSTER_VERSION, Duration, Feature, NodeId, Time};
+use tokio::sync::Notify;
 
 use crate::net::{Lane, Network};
 use crate::placement::Revision;
@@ -123,6 +124,7 @@ fn decide(peers: &BTreeMap<NodeId, Option<u16>>, reports: &Reports) -> Decision 
 pub(super) struct Founding {
     /// Whether [`State::own`] is set. Requests check this without the lock.
     has_version: AtomicBool,
+    version_set: Notify,
     /// Whether the node is joining. Requests check this without the lock, too.
     is_joining: AtomicBool,
     state: Mutex<State>,
@@ -154,6 +156,7 @@ impl Founding {
     pub(super) fn new(own: Option<VersionReport>) -> Self {
         Self {
             has_version: AtomicBool::new(own.is_some()),
+            version_set: Notify::new(),
             is_joining: AtomicBool::new(false),
             state: Mutex::new(State {
                 own,
@@ -218,6 +221,7 @@ impl Founding {
         state.own = Some(VersionReport { epoch, ..own });
         drop(state);
         self.has_version.store(true, Ordering::Release);
+        self.version_set.notify_waiters();
         self.broadcast_version(network);
     }
 
@@ -292,9 +296,22 @@ impl Founding {
 }
 
 impl Handle {
-    /// Whether the node is new in a running cluster, and serves no clients yet.
+    /// Whether the node serves no clients, because it is new in a running cluster, or not sure which cluster it belongs to.
     pub(crate) fn is_joining(&self) -> bool {
-        self.shared.founding.is_joining()
+        self.shared.founding.is_joining() || self.hold().is_some()
+    }
+
+    /// Waits until the node has a cluster version, on behalf of a write with this deadline.
+    pub(super) async fn await_version(&self, deadline: Time) {
+        let founding = &self.shared.founding;
+        founding.on_write(deadline);
+        loop {
+            let is_set = founding.version_set.notified();
+            if founding.has_version() {
+                return;
+            }
+            is_set.await;
+        }
     }
 
     /// Whether the node may lack keyspaces or tokens, because it is starting or joining, or a peer has a later topology.

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::placement::{ChangeEntry, ChangeError, Region, Revision, StoredGrowth, Topology};
+use crate::placement::{ChangeEntry, ChangeError, Revision, StoredGrowth, Topology};
 
 use super::handle::Handle;
 use super::metadata::MetadataChange;
@@ -158,7 +158,7 @@ impl Handle {
         next: &str,
         entry: &ChangeEntry,
     ) -> Result<Revision, ChangeError> {
-        let (layout, before) = (self.shared.layout.load_full(), current.topology()?);
+        let layout = self.shared.layout.load_full();
         let (Some(growth), Some(stored)) = (layout.growth, current.growth.clone()) else {
             return Ok(current);
         };
@@ -170,24 +170,9 @@ impl Handle {
         };
         let next = Topology::parse("topology", next)?;
         let is_kept = next.keyspace_named(&stored.keyspace).is_some();
-        for Region { id, name, .. } in next
-            .regions
-            .iter()
-            .filter(|it| is_kept && before.region(it.id).is_some())
-        {
-            let found = self
-                .read_revision(Some(*id))
-                .await
-                .map_err(|_silent| refuse(format!("region `{name}` does not answer: try again when it is back or recovered, or remove it, too")))?;
-            if *id == current.home() {
-                // It may switch at any moment, so it must abort the growth itself.
-                current.check_no_growth()?;
-            }
-            if found.is_some_and(|(theirs, _)| theirs.epoch > current.epoch) {
-                return Err(refuse(format!(
-                    "region `{name}` has a later topology: try again there"
-                )));
-            }
+        if is_kept && next.region(current.home()).is_some() {
+            // It may switch at any moment, so it must abort the growth itself.
+            current.check_no_growth()?;
         }
         // A lost leader of a strong partition may have written to our replicas.
         let mut is_in_use = false;

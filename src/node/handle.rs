@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
-use sterna_core::node::{Layout, View};
+use sterna_core::node::{Layout, METADATA, View};
 use sterna_core::{
     CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, Request, Time,
     Unavailable, Wall,
@@ -21,6 +21,7 @@ use super::clock::Clock;
 use super::founding::Founding;
 use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
+use super::membership::SharedMembership;
 use super::pubsub::PubSub;
 use super::ready::{DiskShortage, NotReady};
 use super::sizes::SizeEstimates;
@@ -52,6 +53,7 @@ pub(super) struct NodeState {
     pub(super) file: Arc<Topology>,
     pub(super) revision: watch::Sender<Arc<Revision>>,
     pub(super) founding: Founding,
+    pub(super) membership: Arc<SharedMembership>,
     pub(super) is_removed: watch::Sender<bool>,
     /// The cluster has a later topology that this node cannot use.
     pub(super) is_outdated: AtomicBool,
@@ -178,14 +180,26 @@ impl Handle {
             };
             Some(permit)
         };
+
+        // A node that serves no clients must still read the topology. The rare waits are boxed, to keep this future small.
+        let may_be_held = !self.shared.membership.is_open() && request.keyspace != METADATA;
+        if may_be_held {
+            Box::pin(self.await_listening()).await;
+        }
+
         let is_write = request.operation.may_write();
-        let longest = timeout + request.operation.grace() + GRACE;
-        let (reply, answer) = oneshot::channel();
         let started_at = self.shared.clock.time();
         let deadline = started_at.after(timeout);
+        let writes_to = is_write.then_some(request.keyspace);
+        if may_be_held && !Box::pin(self.admit(writes_to, deadline)).await {
+            return Outcome::Unavailable(Unavailable::NoLeader);
+        }
         if is_write {
             self.shared.founding.on_write(deadline);
         }
+
+        let longest = timeout + request.operation.grace() + GRACE;
+        let (reply, answer) = oneshot::channel();
         let call = Call {
             request,
             started_at,
@@ -245,6 +259,11 @@ impl Handle {
                 "upgrade_unfinished",
                 "1 while the cluster version is lower than this node supports: see `sterna upgrade --help`.",
                 u64::from(self.revision().cluster_version < CLUSTER_VERSION),
+            ),
+            (
+                "cluster_split",
+                "1 while this node meets nodes that have the data of another cluster.",
+                u64::from(self.split().is_some()),
             ),
             (
                 "certificate_expires_seconds",
@@ -453,6 +472,7 @@ impl Handle {
         };
         let reasons = [
             is_stopping.then_some(NotReady::Stopping),
+            self.hold().map(NotReady::Held),
             (!view.is_available()).then_some(partitions),
             self.is_founding(&view).then_some(NotReady::Founding),
             DiskShortage::of(limits, self.disk_free()).map(NotReady::Disk),

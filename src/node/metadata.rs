@@ -9,8 +9,8 @@ use bytes::Bytes;
 use sterna_core::growth::Decision;
 use sterna_core::node::METADATA;
 use sterna_core::{
-    CLUSTER_VERSION, Condition, Consistency, Data, Denied, Duration, Etag, NodeId, Operation,
-    Outcome, ReadWhat, RegionId, Request, Session, WhenBehind, Write, WriteOp,
+    CLUSTER_VERSION, Condition, Consistency, Data, Denied, Duration, Etag, KeyspaceId, NodeId,
+    Operation, Outcome, ReadWhat, RegionId, Request, Session, WhenBehind, Write, WriteOp,
 };
 
 use tokio::time::Instant;
@@ -20,6 +20,7 @@ use crate::placement::{
     Revision, Topology, TopologyError,
 };
 
+use super::force::Base;
 use super::handle::Handle;
 use super::ready::NotReady;
 
@@ -30,8 +31,6 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum size of a [`Revision`], with the texts of unfinished changes. A larger one would not fit into a message.
 const REVISION_BYTES_MAX: usize = 4 << 20;
-/// How many epochs a forced change skips.
-const FORCED_EPOCHS: u64 = 1_000;
 
 /// A change of the cluster's metadata: topology, cluster version or tokens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -120,9 +119,25 @@ pub enum TopologyChangeError {
         /// The home region.
         home: String,
     },
-    /// This node does not know the cluster version yet.
-    #[error("{}, and try again", NotReady::Founding)]
-    Founding,
+    /// A region that a forced change keeps does not answer.
+    #[error(
+        "nothing was changed: region `{region}` does not answer, and may know later keyspaces and tokens. Try again when it is back or recovered, or remove it from the file, too"
+    )]
+    SurvivorSilent {
+        /// That region.
+        region: String,
+    },
+    /// The home region has new disks, and may have forgotten its own changes.
+    #[error(
+        "nothing was changed: region `{home}` decides about changes, but has new disks, and must first hear from half of the nodes of each other region. Try again then, or remove a region that is lost for good with `sterna topology apply --force`"
+    )]
+    HomeIsNew {
+        /// The home region.
+        home: String,
+    },
+    /// This node is not sure of its cluster, or of the cluster version.
+    #[error("nothing was changed: {0}")]
+    NotReady(NotReady),
     /// The write may have succeeded.
     #[error("the outcome is unknown: look at the topology, and try again")]
     Unknown,
@@ -220,13 +235,61 @@ impl Handle {
         }
     }
 
-    /// Changes the topology or the tokens. With `is_forced`, this region decides alone.
+    /// What a change builds on.
+    async fn base_of(
+        &self,
+        change: &MetadataChange,
+        is_forced: bool,
+    ) -> Result<Base, TopologyChangeError> {
+        if is_forced {
+            let known = self.revision();
+            let text = if let MetadataChange::Topology { text, .. } = change {
+                text
+            } else {
+                &known.text
+            };
+            let next = Topology::parse("topology", text).map_err(ChangeError::from)?;
+            self.await_disconnects(&next).await;
+            return self.forced_base(&next).await;
+        }
+
+        let (revision, etag) = self.newest_revision().await?;
+        self.check_origin(&revision)?;
+        if self.may_lack_changes(&revision.home) {
+            return Err(TopologyChangeError::HomeIsNew {
+                home: revision.home,
+            });
+        }
+        Ok(Base {
+            decider: revision.home(),
+            revision,
+            etag,
+        })
+    }
+
+    /// Waits until this node is sure of its cluster; see [`Self::admit`].
+    async fn admit_change(&self, writes_to: Option<KeyspaceId>) -> Result<(), TopologyChangeError> {
+        self.await_listening().await;
+        if self
+            .admit(writes_to, self.shared.clock.time().after(TIMEOUT))
+            .await
+        {
+            return Ok(());
+        }
+
+        let reason = self.hold().map_or(NotReady::Founding, NotReady::Held);
+        Err(TopologyChangeError::NotReady(reason))
+    }
+
+    /// Changes the topology or the tokens. With `is_forced`, the regions that remain decide without the home.
     pub async fn change_metadata(
         &self,
         change: MetadataChange,
         by: String,
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
+        self.admit_change(None).await?;
+
         let until = Instant::now() + TIMEOUT;
         // A change stores the cluster version, so the node must know that first.
         let founding = &self.shared.founding;
@@ -242,7 +305,7 @@ impl Handle {
         }
         while !founding.has_version() {
             if Instant::now() >= until {
-                return Err(TopologyChangeError::Founding);
+                return Err(TopologyChangeError::NotReady(NotReady::Founding));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -251,8 +314,12 @@ impl Handle {
             // The home region may be electing a leader, or another change came first. The attempt had no effect, so a retry is safe.
             let may_retry = matches!(
                 (&changed, change.epoch()),
-                (Err(TopologyChangeError::Unreachable { .. }), _)
-                    | (Err(TopologyChangeError::Conflict { .. }), None)
+                (
+                    Err(TopologyChangeError::Unreachable { .. }
+                        | TopologyChangeError::SurvivorSilent { .. }
+                        | TopologyChangeError::HomeIsNew { .. }),
+                    _
+                ) | (Err(TopologyChangeError::Conflict { .. }), None)
             );
             if !may_retry || Instant::now() >= until {
                 return changed;
@@ -268,11 +335,11 @@ impl Handle {
         by: String,
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
-        let (mut current, etag) = if is_forced {
-            (Revision::clone(&self.revision()), None)
-        } else {
-            self.newest_revision().await?
-        };
+        let Base {
+            revision: mut current,
+            decider,
+            etag,
+        } = Box::pin(self.base_of(&change, is_forced)).await?;
         let entry = ChangeEntry {
             epoch: 0,
             at_ms: self.now().0 / 1_000,
@@ -374,14 +441,10 @@ impl Handle {
             }
             MetadataChange::RevokeToken(name) => current.change_token(&name, None, entry)?,
         };
-        let region = if is_forced {
+        if is_forced {
             next.home = self.own_region_name();
-            // Nodes ignore lower epochs, and the lost home region may have made changes that nobody has seen.
-            next.epoch += FORCED_EPOCHS;
-            None
-        } else {
-            Some(current.home())
-        };
+            next.epoch += Revision::FORCED_EPOCHS;
+        }
         let value = serde_json::to_vec(&next)
             .map_err(|error| TopologyChangeError::Damaged(error.to_string()))?;
         if adds_bytes && value.len() > REVISION_BYTES_MAX {
@@ -395,10 +458,12 @@ impl Handle {
         };
         let condition = etag.map_or(Condition::Absent, Condition::Matches);
         let write = Write {
-            condition: Some(condition).filter(|_| !is_forced),
+            condition: Some(condition),
             ..Write::new(Bytes::from_static(METADATA_KEY), op)
         };
-        let request = request(region, Operation::Write(Box::new(write)));
+        let request = request(Some(decider), Operation::Write(Box::new(write)));
+
+        Box::pin(self.admit_change(Some(METADATA))).await?;
         match self.call(request, TIMEOUT).await {
             Outcome::Written(_) => {
                 // The caller expects that at least this node uses the change once it has answered.
@@ -408,7 +473,8 @@ impl Handle {
                 Ok(next)
             }
             Outcome::Denied(Denied::Condition(_)) => {
-                Err(conflict(&self.newest_revision().await?.0))
+                let found = self.read_revision(Some(decider)).await?;
+                Err(conflict(&found.map_or(current, |(newest, _)| newest)))
             }
             Outcome::Unknown => Err(TopologyChangeError::Unknown),
             Outcome::Read(..)
@@ -423,40 +489,16 @@ impl Handle {
         }
     }
 
-    /// Stores this node's revision again, if one that [began again](Revision::began_again_after) has replaced it. All regions would
-    /// otherwise lose the keyspaces that were created or have grown since the file was written. Returns whether `stored` is such a one.
-    pub(super) async fn undo_restart(&self, stored: &Revision, etag: Option<Etag>) -> bool {
-        let known = self.revision();
-        if stored.epoch > FORCED_EPOCHS || !stored.began_again_after(&known) {
-            return false;
+    /// Refuses a revision that would take the cluster back to its first file. Greetings keep all but earlier releases from making one.
+    pub(super) fn check_origin(&self, stored: &Revision) -> Result<(), TopologyChangeError> {
+        if !stored.has_other_origin(&self.revision()) {
+            return Ok(());
         }
-        let again = Revision {
-            epoch: known.epoch.max(stored.epoch + 1),
-            ..Revision::clone(&known)
-        };
-        let (Ok(value), Some(etag)) = (serde_json::to_vec(&again), etag) else {
-            return true;
-        };
-        let op = WriteOp::Put {
-            value: value.into(),
-            context: None,
-        };
-        let write = Write {
-            condition: Some(Condition::Matches(etag)),
-            ..Write::new(Bytes::from_static(METADATA_KEY), op)
-        };
-        if let Outcome::Written(_) = self
-            .call(request(None, Operation::Write(Box::new(write))), TIMEOUT)
-            .await
-        {
-            let changes = Vec::from_iter(stored.history.iter().flat_map(|it| &it.changes));
-            tracing::error!(
-                ?changes,
-                "region `{}` has made these changes without knowing the cluster's topology, so they are undone",
-                stored.home
-            );
-        }
-        true
+        Err(TopologyChangeError::Damaged(format!(
+            "region `{}` has lost its disks, and has made changes without knowing the cluster's topology, so they are ignored: stop it, \
+             remove it with `sterna topology apply --force`, and add it again",
+            stored.home
+        )))
     }
 
     /// Checks whether all nodes know a cluster version.

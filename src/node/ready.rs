@@ -5,8 +5,10 @@ use std::fmt;
 use sterna_core::Limits;
 use sterna_core::node::DiskSpace;
 
+use crate::placement::membership::Hold;
+
 /// A reason why the node may refuse writes of clients.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NotReady {
     /// The node is stopping.
     Stopping,
@@ -19,6 +21,8 @@ pub enum NotReady {
     },
     /// The node is new, and it or its partitions do not have the cluster's version or topology yet.
     Founding,
+    /// The node is not sure that it has the data of its cluster.
+    Held(Hold),
     /// The disk is almost full.
     Disk(DiskShortage),
     /// The cluster has a topology that this node cannot use.
@@ -77,6 +81,7 @@ impl fmt::Display for NotReady {
                 "the node is new, and waits for the cluster's version and topology: start all nodes, or add this one to a running \
                  cluster with `sterna topology apply` at another node",
             ),
+            Self::Held(hold) => hold.fmt(f),
             Self::Disk(shortage) => write!(f, "clients' writes are refused: {shortage}"),
             Self::Topology => f.write_str(
                 "the cluster has a topology that this node cannot use, so it does not know the latest changes and access tokens: \

@@ -1,5 +1,6 @@
 //! Starts and stops a node.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -16,6 +17,7 @@ use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::net::{Identity, NetConfig, Network};
+use crate::placement::membership::{ClusterId, Member, Membership, MembershipConfig};
 use crate::placement::{Revision, Topology, layout};
 use crate::storage::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
 
@@ -26,6 +28,7 @@ use super::founding::{Founding, mark_if_new, report_of};
 use super::handle::{Handle, NodeState};
 use super::inquiry::Inquiries;
 use super::latency::LatencyRecorder;
+use super::membership::{self, SharedMembership};
 use super::pubsub::{self, PubSub};
 use super::sizes::{self, SizeEstimates};
 use super::stranded::{self, STRANDED_FILE, Stranded};
@@ -77,6 +80,8 @@ pub struct StartOptions {
     pub cache: CacheSize,
     /// Whether to recover from a loss.
     pub mode: StartMode,
+    /// The names of the nodes that must answer before this one, if it has no data, founds a cluster.
+    pub witnesses: BTreeSet<String>,
     /// Its certificate and key.
     pub identity: Identity,
     /// Its UDP socket, which may emulate WAN links.
@@ -114,6 +119,14 @@ pub enum StartError {
     /// The list of stranded partitions cannot be read.
     #[error("read `{STRANDED_FILE}` in the data directory: {0}")]
     Stranded(io::Error),
+    /// The file that names the node's cluster cannot be read or written.
+    #[error("open {data}: {error}")]
+    Membership {
+        /// The data directory.
+        data: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
     /// The process is already stopping.
     #[error("the start was interrupted: the process is stopping")]
     Interrupted,
@@ -149,6 +162,7 @@ impl RunningNode {
         );
         layout.stranded = load_stranded(&options, &layout).await?;
         let has_version = has_version(&options).await?;
+        let membership = open_membership(&options, has_version).await?;
         let store_options = StoreOptions {
             node: options.node,
             partitions: topology.partitions,
@@ -225,8 +239,13 @@ impl RunningNode {
         );
         let net_config = NetConfig::new(&topology.cluster, &region.name, &me.name);
         let peers = peers(&topology, &options.file, options.port_offset, options.node);
-        let (network, net_events) =
-            Network::start(net_config, options.socket, options.identity, peers)?;
+        let (network, net_events) = Network::start(
+            net_config,
+            options.socket,
+            options.identity,
+            peers,
+            Arc::clone(&membership) as _,
+        )?;
         let free = disk::free_bytes(data.clone()).await;
         network.set_removed(options.revision.removed.clone());
         if has_version {
@@ -235,6 +254,7 @@ impl RunningNode {
         let shared = Arc::new(NodeState {
             node: options.node,
             founding: Founding::new(has_version.then(|| report_of(&options.revision))),
+            membership,
             is_removed: sync::watch::Sender::new(false),
             is_outdated: AtomicBool::new(false),
             revision: sync::watch::Sender::new(Arc::new(options.revision)),
@@ -280,6 +300,11 @@ impl RunningNode {
         };
         let tasks = Tasks::default();
         tasks.spawn(event_loop.run(tasks.stopping()));
+        tasks.spawn(membership::run(
+            Arc::clone(&shared),
+            data.clone(),
+            tasks.stopping(),
+        ));
         let pubsub = pubsub::run(Arc::clone(&shared), new_pubsub_events, tasks.stopping());
         tasks.spawn(pubsub);
         let watched = disk::watch(Arc::clone(&shared), data.clone(), tasks.stopping());
@@ -353,6 +378,39 @@ async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     });
     let is_new = marked.await.ok_or(StartError::Interrupted)??;
     Ok(!is_new)
+}
+
+/// Call this before the store is created.
+async fn open_membership(
+    options: &StartOptions,
+    has_version: bool,
+) -> Result<Arc<SharedMembership>, StartError> {
+    let topology = &options.topology;
+    let node = topology.node(options.node).ok_or(StartError::NoNode)?;
+    let region = topology.region_of(options.node).ok_or(StartError::NoNode)?;
+    let starts_empty = options.mode == StartMode::MayStartEmpty;
+
+    let data = options.data.path().to_owned();
+    let opened = Tasks::blocking(move || {
+        membership::files::open_lineage(&data, starts_empty)
+            .map_err(|error| StartError::Membership { data, error })
+    });
+    let lineage = opened.await.ok_or(StartError::Interrupted)??;
+
+    let config = MembershipConfig {
+        me: Member {
+            node: node.name.clone(),
+            region: region.name.clone(),
+        },
+        spare_id: ClusterId(fastrand::u64(..)),
+        witnesses: options.witnesses.clone(),
+        // With other regions in its file, the node waits for those anyway.
+        listens_first: !has_version && topology.regions.len() == 1,
+        only_exports: options.mode == StartMode::ExportOnly,
+    };
+    let revision = Arc::new(options.revision.clone());
+    let membership = Membership::new(config, lineage, revision, Arc::clone(topology));
+    Ok(Arc::new(SharedMembership::new(membership)))
 }
 
 /// The node may have crashed before it stored the topology that strands them.

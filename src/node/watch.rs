@@ -230,11 +230,12 @@ impl Watch {
             Err(_) => return true,
         };
         self.read_version = version;
-        let Some((revision, etag)) = found else {
+        let Some((revision, _)) = found else {
             return true;
         };
-        if handle.undo_restart(&revision, etag).await {
-            self.read_version = None;
+        let origin = handle.check_origin(&revision);
+        handle.set_warning("origin", origin.as_ref().err().map(ToString::to_string));
+        if origin.is_err() {
             return true;
         }
         let is_unusable = self.unusable == Some(revision.epoch);
@@ -296,7 +297,8 @@ impl Watch {
         let is_paused = self
             .moved_at
             .is_some_and(|at| at.elapsed() < self.move_pause);
-        if is_paused || !self.has_moved || !handle.is_connected_to_home() {
+        if is_paused || !self.has_moved || handle.hold().is_some() || !handle.is_connected_to_home()
+        {
             return;
         }
         let moved = handle.try_change(MetadataChange::Move, handle.name(), false);

@@ -8,6 +8,8 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, Value};
 
 use super::{TopologyError, units};
 
+const FOUNDED: &str = "founded";
+
 /// The text of a valid topology file, with its keyspaces and caps open for changes.
 pub(super) struct Document {
     rest: DocumentMut,
@@ -127,12 +129,33 @@ impl<'a> Visit<'a> for Quantities {
     }
 }
 
-/// Replaces sizes and times that have units by plain numbers, which nodes of all releases can read. Lines keep their numbers.
+/// Whether a file says `founded = true`: its nodes may have data, so an empty one must hear from them before it serves.
+pub fn is_founded(text: &str) -> bool {
+    let document = toml_edit::Document::parse(text);
+    document.is_ok_and(|it| it.get(FOUNDED).and_then(Item::as_bool) == Some(true))
+}
+
+/// The place of `founded` with its comment, and what replaces it. It is about the start of a node, so the cluster does not store it.
+fn founded_line(table: &Table, text: &str) -> Option<(Range<usize>, Result<String, String>)> {
+    let (key, item) = table.get_key_value(FOUNDED)?;
+    let start = key.span()?.start;
+    let line = text.get(start..)?.lines().next()?;
+
+    let replacement = if item.is_bool() {
+        Ok(String::new())
+    } else {
+        Err(format!("`{FOUNDED}` must be true or false, without quotes"))
+    };
+    Some((start..start + line.len(), replacement))
+}
+
+/// Makes a file readable for nodes of all releases: sizes and times lose their units, and `founded` goes. Lines keep their numbers.
 pub(super) fn without_units(file: &str, text: &str) -> Result<String, TopologyError> {
     let mut found = Quantities(Vec::new());
     // The caller reports errors of syntax.
     if let Ok(document) = toml_edit::Document::parse(text) {
         found.visit_item(document.as_item());
+        found.0.extend(founded_line(document.as_table(), text));
     }
     found.0.sort_by_key(|(span, _)| span.start);
     let mut plain = text.to_owned();

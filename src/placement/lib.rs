@@ -14,6 +14,7 @@ mod kept_defaults;
 mod keyspaces;
 mod layout;
 mod location;
+pub mod membership;
 mod old_names;
 #[cfg(test)]
 mod partition_tests;
@@ -30,6 +31,7 @@ pub mod units;
 
 pub use access::{AccessToken, Permission};
 pub use addresses::keep_addresses;
+pub use document::is_founded;
 pub use growth::StoredGrowth;
 pub use kept_defaults::KeptDefaults;
 pub use keyspaces::{KeyspaceChange, KeyspaceOptions, keep_keyspaces};

@@ -122,6 +122,9 @@ pub struct ChangeEntry {
 }
 
 impl Revision {
+    /// How many epochs a forced change skips: the lost home region may have made changes that nobody has seen.
+    pub const FORCED_EPOCHS: u64 = 1_000;
+
     /// The first revision, from the text of a file.
     ///
     /// # Errors
@@ -253,11 +256,12 @@ impl Revision {
         own.is_ok_and(|own| own.is_same(file))
     }
 
-    /// Whether this revision goes back to the topology file, although `known` had changed that before: a home region without its disks has
-    /// made it, while it could not know of the cluster's changes.
-    pub fn began_again_after(&self, known: &Self) -> bool {
+    /// Whether the history of this revision begins later than that of `known`. Only a home region of an earlier release makes such a one,
+    /// after it has lost its disks. Forced changes, which skip epochs, do not count.
+    pub fn has_other_origin(&self, known: &Self) -> bool {
         let firsts = self.history.first().zip(known.history.first());
-        firsts.is_some_and(|(own, known)| own.epoch == 1 && own.at_ms > known.at_ms)
+        self.epoch <= Self::FORCED_EPOCHS
+            && firsts.is_some_and(|(own, known)| own.epoch == 1 && own.at_ms > known.at_ms)
     }
 
     /// The id of the home region.

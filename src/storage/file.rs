@@ -9,7 +9,7 @@ use super::Error;
 use super::error::file_error;
 
 /// The directory of the store in the data directory.
-pub(super) const STORE: &str = "store";
+pub(crate) const STORE: &str = "store";
 
 /// Replaces a file and syncs it. After a crash it has either the old or the new content.
 pub(crate) fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {

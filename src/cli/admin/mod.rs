@@ -3,6 +3,7 @@
 pub(super) mod link;
 mod replication;
 pub(super) mod scrub;
+mod sides;
 pub(super) mod status;
 pub(super) mod token;
 pub(super) mod upgrade;

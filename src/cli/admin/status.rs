@@ -14,6 +14,7 @@ use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 use super::replication::{self, Link};
 use super::upgrade::reminder;
 use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};
+use crate::api::Identified;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{Exit, Result};
@@ -103,7 +104,9 @@ impl StatusArgs {
             let is_ready = status.body.get("ready") == Some(&Value::Bool(true));
             return Ok(Exit::success_if(is_ready));
         }
-        let status = client.status().await?;
+
+        let reply: Identified<Status> = client.get_json("/v1/status").await?.body;
+        let status = reply.answer;
         writeln!(
             out,
             "cluster {}, seen from {} in {}: {}, {} of {} partitions are available, this node leads {}",
@@ -130,6 +133,9 @@ impl StatusArgs {
         }
         for line in overview.regions.iter().filter_map(redis_line) {
             writeln!(out, "{line}")?;
+        }
+        if let Some(id) = reply.cluster_id {
+            writeln!(out, "id: {id}")?;
         }
         writeln!(out)?;
         write(

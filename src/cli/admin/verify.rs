@@ -12,6 +12,8 @@ use sterna_client::Client;
 use sterna_wire::json::{Digests, KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
 
+use super::sides::Sides;
+use crate::api::Identified;
 use crate::cli::options::{NodeArgs, duration, warn_if_obsolete};
 use crate::cli::{Exit, Result};
 
@@ -30,7 +32,7 @@ const PRINTED_MAX: usize = 20;
 ///
 /// Compares the digests of every partition on every node. While they differ it compares again, because changes may be on
 /// their way. After --wait it names the nodes and partitions that differ, and the exit code is 1. A node that cannot be
-/// reached counts as different.
+/// reached counts as different. So do nodes that have the data of another cluster, even if the topology lacks them.
 ///
 /// Clients may go on writing: a partition is equal if all its replicas have shown the same digest, though not at the same
 /// moment. With very many writes that may not happen. If such partitions are left and no others differ, the exit code is 2.
@@ -87,6 +89,7 @@ struct Comparison {
     replicas: usize,
     /// Errors by node.
     unreachable: BTreeMap<String, String>,
+    sides: Sides,
     missing: Vec<MissingReplicas>,
     differences: Vec<Difference>,
     not_compared: Vec<NotCompared>,
@@ -150,6 +153,7 @@ impl VerifyArgs {
                 "missing": comparison.missing,
                 "differences": comparison.differences,
                 "not_compared": comparison.not_compared,
+                "split": comparison.sides.split(),
             });
             writeln!(out, "{report}")?;
         } else {
@@ -164,7 +168,7 @@ impl History {
     async fn compare(&mut self, client: &Client, status: &Status) -> Comparison {
         let requests = status.nodes.iter().map(|node| async move {
             let client = client.at(&node.http);
-            let reply = client.get_json::<Digests>("/v1/digests");
+            let reply = client.get_json::<Identified<Digests>>("/v1/digests");
             let in_time = tokio::time::timeout(RESPONSE_TIMEOUT, reply).await;
             (node.node.clone(), in_time)
         });
@@ -178,7 +182,12 @@ impl History {
         for (node, reply) in futures_util::future::join_all(requests).await {
             match reply {
                 Ok(Ok(reply)) => {
-                    for entry in reply.body.partitions {
+                    comparison.sides.add_node(&node, reply.body.cluster_id);
+                    for side in reply.body.split {
+                        comparison.sides.add(side);
+                    }
+
+                    for entry in reply.body.answer.partitions {
                         let roots = found.entry((entry.keyspace, entry.partition)).or_default();
                         roots.insert(node.clone(), entry.root);
                     }
@@ -322,8 +331,13 @@ impl Comparison {
         self.exit() == Exit::Success
     }
 
+    fn is_split(&self) -> bool {
+        !self.sides.split().is_empty()
+    }
+
     fn exit(&self) -> Exit {
         let is_different = !self.unreachable.is_empty()
+            || self.is_split()
             || self.partitions == 0
             || !self.missing.is_empty()
             || !self.differences.is_empty();
@@ -339,6 +353,7 @@ impl Comparison {
     /// What the command is waiting for.
     fn progress(&self, left: Duration) -> String {
         let counts = [
+            (self.sides.split().len(), "different clusters"),
             (self.unreachable.len(), "unreachable nodes"),
             (self.differences.len(), "replicas that differ"),
             (self.missing.len(), "partitions that lack replicas"),
@@ -358,13 +373,18 @@ impl Comparison {
             } else {
                 "no differences found"
             }
-        } else if self.differences.is_empty() && !self.unreachable.is_empty() {
+        } else if self.differences.is_empty() && !self.unreachable.is_empty() && !self.is_split() {
             "cannot tell, because some nodes do not answer"
         } else {
             "NOT equal"
         };
         let (partitions, replicas) = (self.partitions, self.replicas);
         writeln!(out, "{word}: {partitions} partitions, {replicas} replicas")?;
+        if self.is_split() {
+            // A list of partitions would only hide the cause.
+            return Ok(self.sides.print(out)?);
+        }
+
         if !self.not_compared.is_empty() {
             let count = self.not_compared.len();
             writeln!(

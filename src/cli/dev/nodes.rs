@@ -1,19 +1,16 @@
 //! Starts and stops the nodes of `sterna dev`, as the topology and the playground demand.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
-use tokio::net::UdpSocket;
-use tokio::time::Instant;
 
 use crate::api::Connections;
 use crate::cli::cert::now;
-use crate::cli::serve::nodes::{NodeOptions, lock, start};
+use crate::cli::serve::nodes::{NodeOptions, await_free_port, lock, start};
 use crate::cli::{CommandError, Result};
 use crate::console::{NodeCommand, Playground};
 use crate::http::{AllowedHosts, Options};
@@ -25,9 +22,6 @@ use crate::storage::{CacheSize, DataDir};
 
 /// How long certificates are valid. Every start makes new ones.
 const CERTIFICATE_DAYS: u32 = 30;
-
-/// The port of a stopped node is free after this time.
-const RELEASED_WITHIN: Duration = Duration::from_secs(10);
 
 /// What the nodes of this process share.
 pub(super) struct DevCluster {
@@ -151,6 +145,7 @@ impl DevCluster {
                     data,
                     cache: CacheSize::DEFAULT.shared_by(topology.nodes().count()),
                     mode: self.mode,
+                    witnesses: BTreeSet::new(),
                     identity: identity(&self.ca, &name)?,
                     server: Options {
                         connections: self.connections.clone(),
@@ -169,14 +164,6 @@ impl DevCluster {
         }
         self.publish(nodes);
         result
-    }
-}
-
-/// Waits until the port of a stopped node is free. QUIC keeps it for a moment, to tell the peers.
-async fn await_free_port(address: &str) {
-    let began = Instant::now();
-    while UdpSocket::bind(address).await.is_err() && began.elapsed() < RELEASED_WITHIN {
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -46,7 +46,26 @@ pub(super) fn for_new_cluster(
     writeln!(
         out,
         "\nApplications, Redis clients and the console need a token:\n  sterna token create --name app --read --write"
-    )
+    )?;
+    mark_as_founded(folder, out)
+}
+
+/// The first files must let one region start alone. A new machine has no roster, so its file must say `founded = true`.
+fn mark_as_founded(folder: &Folder<'_>, out: &mut dyn Write) -> io::Result<()> {
+    let file = quoted(&folder.topology());
+    // If the command fails, the shell must not have emptied the only topology file.
+    let staged = quoted(&folder.topology().with_added_extension("new"));
+
+    writeln!(
+        out,
+        "\nWhen all nodes run, update their folders, so that a machine that replaces one of them founds no second cluster:"
+    )?;
+    writeln!(out, "  sterna upgrade finish")?;
+    writeln!(
+        out,
+        "  sterna topology get > {staged} && mv {staged} {file}"
+    )?;
+    writeln!(out, "  sterna init --add --dir {}", quoted(folder.dir))
 }
 
 pub(super) fn for_more_nodes(
@@ -149,11 +168,12 @@ fn start(
         let files = folder.node(&node.name);
         writeln!(
             out,
-            "  sterna serve --secure --node {} --topology {} --certs {} --data {} &",
+            "  sterna serve --secure --node {} --topology {} --certs {} --data {} --roster {} &",
             node.name,
             quoted(&files.join("topology.toml")),
             quoted(&files.join("certs")),
             quoted(&folder.dir.join("data").join(&node.name)),
+            quoted(&files.join("roster")),
         )?;
     }
     Ok(())

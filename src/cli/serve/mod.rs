@@ -5,11 +5,13 @@ mod emulated_links;
 pub(super) mod file_limit;
 pub(super) mod nodes;
 pub(super) mod renewal;
+mod roster;
 pub(super) mod web_pages;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +26,16 @@ use crate::cli::topology::file::read_topology;
 use crate::cli::{CommandError, Exit, Result};
 use crate::http::{AllowedHosts, HttpLimits, Options, Security};
 use crate::net::{HttpTls, Identity, small_buffers};
-use crate::node::{RunningNode, StartMode, has_no_version, store_revision, was_removed};
-use crate::placement::{self, Revision, Topology};
-use crate::storage::CacheSize;
+use crate::node::{
+    RunningNode, StartMode, complete_joining, has_no_version, store_revision, was_removed,
+};
+use crate::placement::{self, Revision, Topology, is_founded};
+use crate::storage::{CacheSize, DataDir};
 use default_certificate::DefaultCertificate;
 use file_limit::FileLimit;
-use nodes::{NodeOptions, emulate_links, explain_deferred, lock, read_revision, run, start};
+use nodes::{
+    NodeOptions, await_free_port, emulate_links, explain_deferred, lock, read_revision, run, start,
+};
 use renewal::{Certificates, follow_certificates};
 use web_pages::WebPages;
 
@@ -59,6 +65,13 @@ pub(super) struct ServeArgs {
     /// Memory for caching data, in MiB; at least 64. The node needs more beside it: see docs/sizing.md
     #[arg(long, default_value_t = CacheSize::DEFAULT, value_name = "MIB")]
     cache_mib: CacheSize,
+    /// A file outside the data directory, in which the node notes the nodes of its cluster. If it loses its data, it then waits for them
+    /// and does not found a second cluster
+    #[arg(long, value_name = "FILE", env = "STERNA_ROSTER")]
+    roster: Option<PathBuf>,
+    /// Like `founded = true` in the topology file: without data, serve only after joining the cluster, or when all nodes are new
+    #[arg(long, env = "STERNA_FOUNDED", value_parser = clap::builder::FalseyValueParser::new())]
+    founded: bool,
     /// Go on without data that is damaged or lost, even if no other node has a copy. What only this node had is lost
     #[arg(long, group = "mode")]
     start_empty: bool,
@@ -66,7 +79,7 @@ pub(super) struct ServeArgs {
     /// their data. The last writes may be lost
     #[arg(long, group = "mode")]
     recover_without_quorum: bool,
-    /// Start a node that was removed from the cluster, to export what only it has. It refuses writes
+    /// Start a node that was removed from the cluster or stays apart from it, to export what only it has. It refuses writes
     #[arg(long, group = "mode")]
     export_only: bool,
     /// Use TLS and access control for clients, even if the node listens only on this machine
@@ -144,8 +157,40 @@ impl ServeArgs {
         }
     }
 
+    /// The nodes that may have the data of the cluster, if this one has none.
+    fn witnesses(&self, text: &str, file: &Topology) -> Result<BTreeSet<String>> {
+        let roster = self.roster.as_deref().map(roster::read).transpose()?;
+        let mut names = roster.unwrap_or_default();
+        if self.founded || is_founded(text) {
+            names.extend(file.nodes().map(|node| node.name.clone()));
+        }
+
+        if self.start_empty {
+            names.clear();
+        }
+        Ok(names)
+    }
+
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let data = lock(&self.data)?;
+        let mut stop = pin!(stop_signal()?);
+        while self.run_node(data.clone(), stop.as_mut(), out).await? == Ending::Restart {
+            writeln!(
+                out,
+                "the node has found its cluster, and starts again with the cluster's topology"
+            )?;
+        }
+
+        writeln!(out, "stopped")?;
+        Ok(Exit::Success)
+    }
+
+    async fn run_node(
+        &self,
+        data: DataDir,
+        mut stop: Pin<&mut impl Future<Output = ()>>,
+        out: &mut dyn Write,
+    ) -> Result<Ending> {
         if was_removed(&self.data) && !self.export_only {
             return Err(CommandError::Removed(format!(
                 "node {} was removed from the cluster: to add it again, start it with an empty data directory. To export the \
@@ -154,7 +199,9 @@ impl ServeArgs {
                 self.data.display()
             )));
         }
-        let (file, revision) = open_revision(&self.topology, &self.data, out)?;
+        complete_joining(&self.data).map_err(CommandError::file("open", &self.data))?;
+        let text = read_topology(&self.topology)?;
+        let (file, revision) = open_revision(&self.topology, &text, &self.data, out)?;
         let mut topology = revision.topology()?;
         topology.take_addresses(NodeId::of(&self.node), &file);
         if self.export_only {
@@ -173,7 +220,6 @@ impl ServeArgs {
                 known.join(", ")
             )));
         };
-        let mut stop = pin!(stop_signal()?);
         let wan = self
             .emulate_links
             .then(|| emulate_links(&topology, self.seed));
@@ -195,6 +241,7 @@ impl ServeArgs {
             data,
             cache: self.cache_mib,
             mode: self.mode(),
+            witnesses: self.witnesses(&text, &file)?,
             identity,
             server: Options {
                 security: self.security(tls.clone())?,
@@ -214,10 +261,7 @@ impl ServeArgs {
         };
         let running = tokio::select! {
             running = start(region, node, options) => running?,
-            () = &mut stop => {
-                writeln!(out, "stopped")?;
-                return Ok(Exit::Success);
-            }
+            () = &mut stop => return Ok(Ending::Stop),
         };
         let handle = running.handle();
         handle.set_warning("UDP buffers", small_buffers());
@@ -229,10 +273,22 @@ impl ServeArgs {
         };
         let renewal = follow_certificates(handle.clone(), certificates, running.tasks().stopping());
         running.tasks().spawn(renewal);
+        if let Some(path) = self.roster.clone()
+            && !self.export_only
+        {
+            let kept = roster::keep(handle.clone(), path);
+            let stopping = running.tasks().stopping();
+            running.tasks().spawn(async move {
+                stopping.run_until_cancelled(kept).await;
+            });
+        }
+
+        let mut ending = Ending::Stop;
         let stop = async {
             tokio::select! {
                 () = stop => {}
                 () = handle.removed() => {}
+                () = handle.restart_needed() => ending = Ending::Restart,
             }
         };
         let greeting = match tls {
@@ -251,18 +307,32 @@ impl ServeArgs {
         if handle.is_removed() {
             writeln!(out, "this node was removed from the cluster")?;
         }
-        writeln!(out, "stopped")?;
-        Ok(Exit::Success)
+
+        if ending == Ending::Restart {
+            // The handle keeps the network, and with it the port.
+            drop(handle);
+            await_free_port(node.peer_listen()).await;
+        }
+        Ok(ending)
     }
+}
+
+/// Why a node has stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Stop,
+    /// Its topology file lacks nodes of the cluster that it has found.
+    Restart,
 }
 
 /// Reads the topology file, and the topology with which the node starts: the newest that it has seen, or else that of the file.
 fn open_revision(
     file: &Path,
+    text: &str,
     data: &Path,
     out: &mut dyn Write,
 ) -> Result<(Arc<Topology>, Revision)> {
-    let first = Revision::first(&file.display().to_string(), &read_topology(file)?)?;
+    let first = Revision::first(&file.display().to_string(), text)?;
     let topology = Arc::new(first.topology()?);
     let revision = match read_revision(data)? {
         // Peers know this node, and perhaps others, by the addresses in the original file.

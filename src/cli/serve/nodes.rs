@@ -1,14 +1,15 @@
 //! Starts and stops nodes in this process. `dev` starts all nodes of a topology, `serve` one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 
 use sterna_core::{Duration, RegionId};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::emulated_links::EmulatedLinks;
@@ -27,6 +28,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Pause between two attempts to find the region of an unknown address.
 const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
 
+/// The port of a stopped node is free after this time.
+const RELEASED_WITHIN: Duration = Duration::from_secs(10);
+
 /// What a node needs beside its entry in the topology.
 #[derive(Debug)]
 pub(crate) struct NodeOptions<'a> {
@@ -39,6 +43,8 @@ pub(crate) struct NodeOptions<'a> {
     pub(crate) data: DataDir,
     pub(crate) cache: CacheSize,
     pub(crate) mode: StartMode,
+    /// See [`StartOptions::witnesses`].
+    pub(crate) witnesses: BTreeSet<String>,
     pub(crate) identity: Identity,
     /// The options of the servers. [`start`] fills in `links`.
     pub(crate) server: Options,
@@ -119,6 +125,7 @@ pub(crate) async fn start(
         data: options.data,
         cache: options.cache,
         mode: options.mode,
+        witnesses: options.witnesses,
         identity: options.identity,
         socket: socket.map_err(listen_error(node.peer_listen()))?,
     };
@@ -154,6 +161,14 @@ pub(crate) async fn start(
     let serving = http::serve(http_listener, api, options, stop);
     running.servers().spawn(serving);
     Ok(running)
+}
+
+/// Waits until the port of a stopped node is free. QUIC keeps it for a moment, to tell the peers.
+pub(crate) async fn await_free_port(address: &str) {
+    let began = Instant::now();
+    while UdpSocket::bind(address).await.is_err() && began.elapsed() < RELEASED_WITHIN {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 pub(crate) fn resolve(address: &str) -> io::Result<SocketAddr> {

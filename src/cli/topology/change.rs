@@ -8,14 +8,14 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
-use sterna_core::{Duration, Wall};
+use sterna_core::{Duration, Feature, Wall};
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
 use super::current::{CurrentTopology, current, user};
 use super::file::read_topology;
 use super::lost::lost;
-use super::outdated::with_epoch;
+use super::outdated::{with_epoch, with_founded};
 use super::plan::Plan;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::write;
@@ -77,7 +77,7 @@ pub(super) struct ApplyArgs {
     #[command(flatten)]
     node: NodeArgs,
     /// The removed nodes and regions are lost for good: do not wait for them. Changes that no other region has received
-    /// are lost. `sterna topology lost REGION` shows what may be missing
+    /// are lost. `sterna topology lost REGION` shows what may be missing. If the home region is lost, all others must answer
     #[arg(long)]
     force: bool,
     /// Do not ask if the file undoes earlier changes
@@ -98,7 +98,12 @@ impl ChangeCommand {
         match self {
             Self::Get(args) => {
                 let now = current(&args.client()?).await?;
-                write!(out, "{}", with_epoch(&now.text, now.epoch))?;
+                let mut text = with_epoch(&now.text, now.epoch);
+                // Earlier releases cannot read that option.
+                if Feature::Greetings.is_in(now.cluster_version) {
+                    text = with_founded(&text);
+                }
+                write!(out, "{text}")?;
                 Ok(Exit::Success)
             }
             Self::Plan(args) => {
@@ -240,6 +245,12 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
         .await;
     }
     plan.print(out)?;
+    if args.force && plan.drops_unseen {
+        return Err(CommandError::usage(
+            "nothing was changed: the file is older than the cluster's topology, and lacks a keyspace. Type `sterna topology get` again, \
+             and remove what is lost from that file",
+        ));
+    }
     if !args.yes {
         plan.confirm(out)?;
     }

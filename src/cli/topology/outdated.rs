@@ -17,6 +17,16 @@ pub(super) fn with_epoch(text: &str, epoch: u64) -> String {
     format!("{EPOCH_COMMENT}{epoch}\n{rest}")
 }
 
+/// Adds `founded = true` to the result of [`with_epoch`].
+pub(super) fn with_founded(text: &str) -> String {
+    let (epoch, rest) = text.split_once('\n').unwrap_or((text, ""));
+    // When such a file is applied, the line stays behind empty.
+    format!(
+        "{epoch}\nfounded = true\n{}",
+        rest.trim_start_matches(['\r', '\n'])
+    )
+}
+
 fn epoch_of(text: &str) -> Option<u64> {
     text.split_once(EPOCH_COMMENT)?
         .1
@@ -88,6 +98,8 @@ pub(super) struct Undone {
     pub(super) description: String,
     /// Whether even a script must confirm it. Scripts that go back to their own earlier file need not.
     pub(super) needs_yes: bool,
+    /// It drops a keyspace that was created after `sterna topology get` printed the file.
+    pub(super) drops_unseen: bool,
 }
 
 /// Finds the `changes` of the file `text` that undo entries of the history.
@@ -131,6 +143,9 @@ pub(super) fn undone(
                 "`{change}` undoes `{line}`, by {} (change {})",
                 entry.by, entry.epoch
             ),
+            drops_unseen: epoch.is_some()
+                && change.starts_with("drop")
+                && line.starts_with("create"),
             needs_yes: is_certain || removes && entry.by != caller,
         })
     };

@@ -28,6 +28,9 @@ pub(super) struct Plan {
     /// Whether even a script must confirm the plan.
     #[serde(skip)]
     needs_yes: bool,
+    /// Whether it drops a keyspace that the author of the file cannot have seen.
+    #[serde(skip)]
+    pub(super) drops_unseen: bool,
     /// The file as nodes of any release should get it.
     #[serde(skip)]
     pub(super) text: String,
@@ -109,6 +112,7 @@ impl Plan {
         let undone = undone(&text, &changes, &now.history, &caller);
         Ok(Self {
             needs_yes: undone.iter().any(|it| it.needs_yes),
+            drops_unseen: undone.iter().any(|it| it.drops_unseen),
             undoes: undone.into_iter().map(|it| it.description).collect(),
             text,
             changes,

@@ -20,7 +20,7 @@ export function overview({ cluster, access, isStale }) {
   const hasLinks = cluster.links.length > 0;
   const invitation = cluster.regions.filter(({ nodes }) => nodes.some((node) => node.redis)).length > 1 && h("p.invitation", null, h("span", null, "Cut a region off and watch the data merge."), h("a.button.primary", { href: "#/playground" }, "Take the tour"));
   return [
-    heading("Overview", hasPlayground(access) && hasLinks && invitation),
+    heading("Overview", cluster.cluster_id && h("span.served", null, `Cluster id ${cluster.cluster_id}`), hasPlayground(access) && hasLinks && invitation),
     figures(cluster),
     h("div.beside-map", null, mapCard(cluster, access), status(cluster, isStale)),
     ...progress(cluster),

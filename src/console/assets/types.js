@@ -17,6 +17,7 @@
  *
  * @typedef {object} Cluster
  * @property {string} cluster
+ * @property {string | null} cluster_id
  * @property {string} node
  * @property {string} region
  * @property {number} at_ms

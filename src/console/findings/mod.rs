@@ -2,6 +2,7 @@
 
 mod clients;
 mod lag;
+mod split;
 mod strong;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,9 +42,15 @@ enum Severity {
 
 /// All findings, the worst first.
 pub(super) fn findings(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
-    if let Some(alone) = of_isolated_node(cluster) {
-        return vec![alone];
-    }
+    let mut found = match of_isolated_node(cluster) {
+        Some(alone) => vec![alone],
+        None => of_all_nodes(cluster, links),
+    };
+    split::explain(cluster, &mut found);
+    found
+}
+
+fn of_all_nodes(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
     let regions = &cluster.topology.regions;
     let (unreachable, answering): (Vec<&Region>, Vec<&Region>) = regions
         .iter()
@@ -297,6 +304,8 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
             nodes.push(node);
         }
     }
+    topics.remove(split::TOPIC);
+
     let of_topic = |(topic, (text, nodes)): (&str, (&str, Vec<&NodeDescriptor>))| {
         let (severity, kind, what) = match topic {
             "certificate" | "certificate for clients" | "certificate of the CA" => (

@@ -380,3 +380,25 @@ fn errors_of_clients_are_named_unless_a_full_keyspace_explains_them() {
         assert_eq!(all.concat(), expected);
     }
 }
+
+#[test]
+fn another_cluster_explains_only_the_silence_of_its_own_nodes() {
+    // The second half of each row has the findings that lead to the runbook.
+    for (foreign, wanted) in [
+        (&NODES[3..5], ["cluster_split", "no_majority"]),
+        (&NODES[1..], ["cluster_split", "cut_off"]),
+    ] {
+        let split = |answers: &mut Answers| {
+            kill(answers, foreign);
+            kill(answers, &["ap-northeast-1"]);
+            for report in reports(answers, "") {
+                report.warnings = [("apart".to_owned(), "see recovery.md".to_owned())].into();
+                report.apart_from = foreign.iter().map(|name| (*name).to_owned()).collect();
+            }
+        };
+
+        let all = with_cluster(CLUSTER_VERSION, split, |cluster| findings(cluster, &[]));
+        let explained = all.iter().filter(|it| it.advice.contains("recovery.md"));
+        assert_eq!(Vec::from_iter(explained.map(|it| it.kind)), wanted);
+    }
+}

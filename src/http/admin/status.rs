@@ -13,7 +13,7 @@ use sterna_wire::json::{
 };
 use sterna_wire::{StageTotals, Utc};
 
-use crate::api::{Api, NodeHandle, millis, region_name};
+use crate::api::{Api, Identified, NodeHandle, millis, region_name};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
 use crate::http::response::{json, with_type};
@@ -76,7 +76,8 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
     });
     let counters = stats.values.iter();
     let not_ready = api.not_ready();
-    json(&Status {
+
+    let answer = Status {
         cluster: topology.cluster.clone(),
         region,
         node,
@@ -107,7 +108,8 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         sent_bytes: bytes(|peer| peer.sent_bytes),
         received_bytes: bytes(|peer| peer.received_bytes),
         stages: StageTotals::of(&view.stages),
-    })
+    };
+    json(&Identified::new(&api.node, answer))
 }
 
 /// Warns about incomplete strong replicas. Every node does, because an operator may ask any node before replacing a disk.
@@ -236,10 +238,12 @@ pub(crate) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
             root: format!("{:032x}", digest.root),
         })
     });
-    json(&Digests {
+
+    let answer = Digests {
         node: node_names(topology, api.node.node()).1,
         partitions: partitions.collect(),
-    })
+    };
+    json(&Identified::new(&api.node, answer))
 }
 
 /// The HTTP addresses of the leaders of a keyspace's partitions in this region.

@@ -31,7 +31,7 @@ struct Change {
     cluster_version: Option<u16>,
     /// Who makes the change, if access is not controlled.
     by: String,
-    /// Lets this node's region decide alone, because the home region is lost.
+    /// The nodes and regions that are removed are lost, and the others decide without them.
     #[serde(default)]
     force: bool,
 }
@@ -150,9 +150,10 @@ impl From<TopologyChangeError> for Problem {
             TopologyChangeError::Conflict { .. } | TopologyChangeError::Moving => {
                 Code::TopologyChanged
             }
-            TopologyChangeError::Unreachable { .. } | TopologyChangeError::Founding => {
-                ErrorKind::Unavailable.into()
-            }
+            TopologyChangeError::Unreachable { .. }
+            | TopologyChangeError::SurvivorSilent { .. }
+            | TopologyChangeError::HomeIsNew { .. }
+            | TopologyChangeError::NotReady(_) => ErrorKind::Unavailable.into(),
             TopologyChangeError::Unknown => ErrorKind::UnknownOutcome.into(),
             TopologyChangeError::Damaged(_) => ErrorKind::Internal.into(),
         };

@@ -1,6 +1,6 @@
 //! Nodes for tests, with certificates in memory, sockets on free ports, and captured logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quinn::AsyncUdpSocket;
 use sterna_core::node::{Answer, Message};
 use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId};
+use tokio::sync::watch;
 use tokio::sync::{Notify, mpsc};
 use tracing::Dispatch;
 use tracing::subscriber::NoSubscriber;
@@ -18,10 +19,11 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::net::wan::Wan;
 use crate::net::wan::simulated::SimulatedSocket;
 use crate::net::{
-    Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem, bind, direct, make_ca,
-    make_node,
+    Greeter, Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem, bind, direct,
+    make_ca, make_node,
 };
 use crate::placement::LinkShape;
+use crate::placement::membership::{self, Verdict};
 
 use super::repeatable;
 
@@ -251,7 +253,8 @@ impl TestNode {
         peers: BTreeMap<NodeId, PeerInfo>,
     ) -> Self {
         let id = NodeId::of(&config.node);
-        let (network, events) = Network::start(config, socket, identity, peers).unwrap();
+        let (network, events) =
+            Network::start(config, socket, identity, peers, OneCluster::greeter()).unwrap();
         Self {
             id,
             network,
@@ -422,5 +425,51 @@ impl MakeWriter<'_> for Logs {
 
     fn make_writer(&self) -> Self {
         self.clone()
+    }
+}
+
+/// Accepts each peer that has greeted.
+#[derive(Debug, Default)]
+pub(crate) struct OneCluster {
+    greeted: Mutex<BTreeSet<u64>>,
+    changes: watch::Sender<()>,
+}
+
+impl OneCluster {
+    pub(crate) fn greeter() -> Arc<dyn Greeter> {
+        Arc::new(Self::default())
+    }
+}
+
+impl Greeter for OneCluster {
+    fn on_greeting(
+        &self,
+        connection: u64,
+        _: &membership::Member,
+        _: Option<&[u8]>,
+    ) -> Result<(), String> {
+        self.greeted.lock().unwrap().insert(connection);
+        Ok(())
+    }
+
+    fn on_closed(&self, connection: u64) {
+        self.greeted.lock().unwrap().remove(&connection);
+    }
+
+    fn answer(&self, connection: u64) -> (Vec<u8>, Verdict) {
+        let verdict = if self.greeted.lock().unwrap().contains(&connection) {
+            Verdict::Replicate
+        } else {
+            Verdict::Wait
+        };
+        (b"hello".to_vec(), verdict)
+    }
+
+    fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    fn hears_unlisted(&self) -> bool {
+        false
     }
 }

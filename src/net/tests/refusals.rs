@@ -124,6 +124,7 @@ async fn own_certificate_of_somebody_else_is_refused_at_the_start() {
         socket,
         cluster.identity(&other),
         cluster.peers(&own),
+        super::harness::OneCluster::greeter(),
     );
     assert!(matches!(started, Err(NetworkError::OtherNode { .. })));
 }

@@ -29,7 +29,7 @@ fn start_nodes(cluster: &mut ProcessCluster, printed: &str) -> Vec<String> {
 }
 
 /// An offset at which the ports of three nodes, 7101 to 7163, are free, and given to no other test.
-fn free_offset() -> u16 {
+pub(super) fn free_offset() -> u16 {
     let mut blocks = std::iter::repeat_with(|| [(); 63].map(|()| free_port()));
     blocks.find(|ports| ports[0] + 62 == ports[62]).unwrap()[0] - 7101
 }
@@ -79,6 +79,10 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
     let printed = succeed(cluster.script("sh", &format!("{init} --add --region eu={HOST}")));
     let commands = start_nodes(&mut cluster, &printed);
     assert!(cluster.running.contains_key("eu-2"), "{printed}");
+    for node in ["us-1", "eu-2"] {
+        let file = cluster.read(&format!("ada's cluster/nodes/{node}/topology.toml"));
+        assert!(file.contains("\nfounded = true\n"), "{file}");
+    }
     assert!(printed.contains("Warning: eu-2 shares"), "{printed}");
     succeed(cluster.script("sh", &commands.join("\n")));
     let read = format!(
@@ -90,6 +94,38 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
         printed_by(&cluster.script("sh", &read).output().unwrap()).contains("hello")
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_starts_alone_the_first_time_but_not_after_losing_its_data() {
+    // Only for its directory and its processes.
+    let mut cluster = ProcessCluster::new(&topology("unused", &[("us", 1)]));
+    let init = "init --region us=127.0.54.2 --region eu=127.0.54.2 --partitions 1";
+    let printed = succeed(cluster.sterna(&format!("{init} --port-offset {}", free_offset())));
+    let serve = Vec::from_iter(printed.lines().filter(|line| line.ends_with(" &")));
+    let admin = |cluster: &ProcessCluster, line: &str| {
+        let script = format!(". sterna-cluster/admin.env; sterna {line}");
+        cluster.script("sh", &script).output().unwrap()
+    };
+
+    start_nodes(&mut cluster, serve[0]);
+    until("us takes a write", async || {
+        admin(&cluster, "put city Boston").status.success()
+    })
+    .await;
+
+    start_nodes(&mut cluster, serve[1]);
+    let roster = cluster.path("sterna-cluster/nodes/us-1/roster");
+    until("us has its roster", async || roster.exists()).await;
+
+    cluster.kill(&["us-1", "eu-1"]);
+    fs::remove_dir_all(cluster.path("sterna-cluster/data/us-1")).unwrap();
+    start_nodes(&mut cluster, serve[0]);
+    until("us waits for eu", async || {
+        printed_by(&admin(&cluster, "status")).contains("eu-1 may have it")
+    })
+    .await;
+    assert_eq!(admin(&cluster, "get city").status.code(), Some(2));
 }
 
 #[test]

@@ -12,8 +12,10 @@ mod key_comparison;
 mod keyspaces;
 mod monitoring;
 mod playground;
+mod recovery;
 mod topology_changes;
 mod traffic;
+mod two_clusters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -5,6 +5,8 @@ mod certificates;
 mod changes;
 pub(crate) mod chaos;
 mod cluster_state;
+mod force;
+mod identity;
 mod joining;
 mod listings;
 mod lost_region;

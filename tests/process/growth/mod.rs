@@ -303,7 +303,7 @@ async fn the_forced_removal_of_the_home_ends_a_growth() {
     let force = "topology apply next.toml --force";
     assert_has(
         &cluster.expect(2, "eu-1", force),
-        &["may have switched", "`ap` does not answer"],
+        &["nothing was changed", "`ap` does not answer"],
     );
     cluster.start("ap-1");
     cluster.retry("eu-1", force).await;

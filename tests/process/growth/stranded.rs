@@ -32,7 +32,9 @@ async fn a_region_that_begins_alone_keeps_its_writes_with_a_file_of_any_age() {
                 &format!("keyspace grow {name} --partitions {count} --yes"),
             );
         }
-        files.push(cluster.succeed("us-1", "topology get"));
+        // With this line, the region would not begin alone.
+        let file = cluster.succeed("us-1", "topology get");
+        files.push(file.replace("founded = true", ""));
     }
     for (file, round) in files.iter().zip(1..) {
         begin_alone(&mut cluster, file).await;
@@ -90,27 +92,28 @@ async fn a_home_that_begins_alone_does_not_undo_a_growth() {
     let mut cluster = ProcessCluster::launch(&topology("growth", &[("us", 1), ("eu", 1)])).await;
     cluster.succeed("eu-1", "put before growth");
     cluster.succeed("us-1", "keyspace grow default --partitions 8 --yes");
-    // First with fewer changes than the cluster has had, then with more.
-    for changes in [1, 6] {
-        cluster.retry("us-1", "verify").await;
-        until("eu has the growth", async || {
-            cluster.get("eu-1", "keyspaces")["keyspaces"][0]["partitions"] == 8
-        })
-        .await;
+    cluster.retry("us-1", "verify").await;
+
+    // With fewer changes than the cluster has had, with more, and with none.
+    for changes in [1, 6, 0] {
         cluster.kill(&["us-1", "eu-1"]);
         cluster.wipe("us-1");
         cluster.start("us-1");
-        cluster
-            .retry("us-1", &format!("put alone{changes} Boston"))
-            .await;
+        cluster.retry("us-1", "put alone Boston").await;
         for number in 0..changes {
             cluster.token(&format!("--name app{number} --read"));
         }
-        cluster.rejoin(&["eu-1"]).await;
-        cluster.retry("eu-1", &format!("get alone{changes}")).await;
-        cluster.retry("us-1", "get before").await;
-        cluster
-            .wait_for_log("eu-1", &format!("app{}", changes - 1))
-            .await;
+
+        cluster.start("eu-1");
+        if changes > 0 {
+            cluster.apart("us-1").await;
+        } else {
+            cluster.retry("eu-1", "get alone").await;
+            cluster.retry("us-1", "get before").await;
+        }
+
+        cluster.retry("eu-1", "get before").await;
+        let keyspaces = cluster.get("eu-1", "keyspaces");
+        assert_eq!(keyspaces["keyspaces"][0]["partitions"], 8);
     }
 }

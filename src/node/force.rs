@@ -1,0 +1,98 @@
+//! Finds the revision on which a forced change builds: the newest that any remaining region has.
+
+use futures_util::future::join_all;
+use sterna_core::{Duration, Etag, NodeId, RegionId};
+use tokio::time::{Instant, sleep};
+
+use crate::placement::{ChangeError, Region, Revision, Topology};
+
+use super::handle::Handle;
+use super::metadata::TopologyChangeError;
+
+/// By then, the connection to a node that has just died has timed out.
+const DISCONNECT_MAX: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// What a change builds on.
+pub(super) struct Base {
+    pub(super) revision: Revision,
+    /// The region in which the change is a compare-and-set.
+    pub(super) decider: RegionId,
+    /// The version of the topology's key in that region.
+    pub(super) etag: Option<Etag>,
+}
+
+impl Handle {
+    /// Asks the regions that are also in `next`. The first of them decides, so that of two forced changes only one succeeds.
+    pub(super) async fn forced_base(&self, next: &Topology) -> Result<Base, TopologyChangeError> {
+        let known = self.revision();
+        let topology = self.topology();
+        let regions = topology.regions.iter();
+        let mut asked: Vec<&Region> = regions.filter(|it| next.region(it.id).is_some()).collect();
+
+        // A home that remains has all changes, unless it has lost its disks. It decides, since it may be making one itself.
+        asked.sort_by_key(|region| region.id != known.home());
+        let is_home_intact = asked.first().is_some_and(|it| it.id == known.home())
+            && !self.may_lack_changes(&known.home);
+        if is_home_intact {
+            asked.truncate(1);
+        }
+
+        let answers = join_all(asked.iter().map(|it| self.read_revision(Some(it.id)))).await;
+
+        // The home may have connected only during the read.
+        if is_home_intact && self.may_lack_changes(&known.home) {
+            let home = known.home.clone();
+            return Err(TopologyChangeError::HomeIsNew { home });
+        }
+
+        let mut newest = Revision::clone(&known);
+        let mut first = None;
+        for (region, answer) in asked.into_iter().zip(answers) {
+            let found = answer.map_err(|error| silent(region, error))?;
+            first.get_or_insert((region.id, found.as_ref().and_then(|(_, etag)| *etag)));
+
+            if let Some((revision, _)) = found
+                && revision.epoch > newest.epoch
+                && !revision.has_other_origin(&known)
+            {
+                newest = revision;
+            }
+        }
+
+        let none_remains = "the file has none of the cluster's regions: is this the right file?";
+        let (decider, etag) = first.ok_or(ChangeError::Impossible(none_remains.to_owned()))?;
+        Ok(Base {
+            revision: newest,
+            decider,
+            etag,
+        })
+    }
+
+    /// Waits until the nodes that `next` lacks are disconnected, or have proven to be alive. A connected node is never given up.
+    pub(super) async fn await_disconnects(&self, next: &Topology) {
+        let until = Instant::now() + DISCONNECT_MAX;
+        let is_leaving = |node: NodeId| next.node(node).is_none();
+        while Instant::now() < until {
+            let mut peers = self.shared.network.stats().into_iter();
+            if !peers.any(|it| it.is_connected && is_leaving(it.peer)) {
+                return;
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Whether a region has new disks, and has not heard all others since.
+    pub(super) fn may_lack_changes(&self, region: &str) -> bool {
+        self.shared.membership.current().may_lack_changes(region)
+    }
+}
+
+fn silent(region: &Region, error: TopologyChangeError) -> TopologyChangeError {
+    if matches!(error, TopologyChangeError::Unreachable { .. }) {
+        let region = region.name.clone();
+        TopologyChangeError::SurvivorSilent { region }
+    } else {
+        error
+    }
+}

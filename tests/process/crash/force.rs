@@ -1,0 +1,89 @@
+//! Changes of the topology after the home region, or its disks, are lost.
+
+use crate::harness::{ProcessCluster, assert_has, topology, until, without};
+
+/// The home `us` and `eu` are down. They have revoked a token and created a keyspace, which `ap` has missed.
+async fn with_a_stale_region() -> ProcessCluster {
+    let text = topology("stale", &[("us", 1), ("eu", 1), ("ap", 1)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.token("--name leaked --read");
+    until("ap has the token", async || {
+        cluster.succeed("ap-1", "token list").contains("leaked")
+    })
+    .await;
+
+    cluster.stop("ap-1").await;
+    cluster.succeed("us-1", "token revoke leaked");
+    cluster.succeed("us-1", "keyspace create carts --replication 1");
+    until("eu has the keyspace", async || {
+        cluster.succeed("eu-1", "keyspace list").contains("carts")
+    })
+    .await;
+
+    cluster.kill(&["us-1", "eu-1"]);
+    cluster.start_all(&["ap-1"]).await;
+    cluster
+}
+
+fn assert_is_current(cluster: &ProcessCluster, node: &str) {
+    assert_has(&cluster.succeed(node, "keyspace list"), &["carts"]);
+    assert!(!cluster.succeed(node, "token list").contains("leaked"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_builds_on_the_newest_revision_of_all_survivors() {
+    let mut cluster = with_a_stale_region().await;
+    let force = "topology apply next.toml --force --yes";
+    cluster.write(
+        "next.toml",
+        without(&cluster.succeed("ap-1", "topology get"), "us"),
+    );
+    assert_has(&cluster.expect(2, "ap-1", force), &["`eu` does not answer"]);
+
+    cluster.start("eu-1");
+    until("ap finds the file outdated", async || {
+        let refused = cluster.run("ap-1", force);
+        assert!(!refused.status.success());
+        String::from_utf8_lossy(&refused.stderr).contains("lacks a keyspace")
+    })
+    .await;
+
+    cluster.write(
+        "next.toml",
+        without(&cluster.succeed("ap-1", "topology get"), "us"),
+    );
+    cluster.succeed("ap-1", force);
+    assert_is_current(&cluster, "ap-1");
+    assert_is_current(&cluster, "eu-1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_home_with_new_disks_changes_nothing_before_it_has_heard_all_regions() {
+    let mut cluster = with_a_stale_region().await;
+    cluster.wipe("us-1");
+    cluster.start("us-1");
+    cluster.ready_all(&["us-1", "ap-1"]).await;
+
+    let create = "token create --name app --read";
+    assert_has(&cluster.expect(2, "ap-1", create), &["has new disks"]);
+
+    cluster.start("eu-1");
+    cluster.retry("ap-1", create).await;
+    assert_is_current(&cluster, "ap-1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_ends_right_after_a_region_has_died() {
+    let text = topology("died", &[("us", 1), ("eu", 1)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.succeed("us-1", "put city Boston --consistency all_regions");
+    cluster.write("next.toml", without(&text, "us"));
+
+    cluster.kill(&["us-1"]);
+    cluster.spawn(
+        "force",
+        cluster.command("eu-1", "topology apply next.toml --force"),
+    );
+    assert!(cluster.ended("force").await.success());
+    cluster.succeed("eu-1", "put city Lisbon --consistency all_regions");
+}

@@ -1,0 +1,226 @@
+//! Wiped disks, foreign disks and old files: a second cluster never damages the first.
+
+use std::fs;
+
+use crate::harness::{ProcessCluster, assert_has, topology, until, without};
+
+const BOTH: [&str; 2] = ["us-1", "eu-1"];
+const LOCKS: &str =
+    "[[keyspace]]\nname = \"locks\"\nmerge = \"lww\"\nstrong = true\nreplication = 1\n";
+
+impl ProcessCluster {
+    /// Waits until a node warns of another cluster, and returns the warning.
+    pub(crate) async fn apart(&self, node: &str) -> String {
+        let mut found = None;
+        until(&format!("{node} meets another cluster"), async || {
+            let status = self.client(node).status().await;
+            let mut warnings = status.into_iter().flat_map(|it| it.warnings);
+            found = warnings.find(|it| it.contains("exchange nothing"));
+            found.is_some()
+        })
+        .await;
+        found.unwrap()
+    }
+
+    /// Waits until a node has stored the id of its cluster.
+    async fn stored_id(&self, node: &str) -> String {
+        let mut id = None;
+        until(&format!("{node} has an id"), async || {
+            let text = self.read(&format!("data-{node}/cluster.json"));
+            let stored: serde_json::Value = serde_json::from_str(&text).unwrap();
+            id = stored["lineage"]["id"].as_u64();
+            id.is_some()
+        })
+        .await;
+        format!("{:016x}", id.unwrap())
+    }
+
+    async fn start_listening(&mut self, node: &str) {
+        self.start(node);
+        until("it listens", async || {
+            self.client(node).status().await.is_ok()
+        })
+        .await;
+    }
+}
+
+/// A cluster that began with `us` alone. Returns it with that first file in place.
+async fn with_added_regions(options: &'static str, added: &[&str]) -> ProcessCluster {
+    let regions = Vec::from_iter(["us"].iter().chain(added).map(|name| (*name, 1)));
+    let mut text = topology("grown", &regions);
+    if added.len() > 1 {
+        text += LOCKS;
+    }
+    let first = added
+        .iter()
+        .fold(text.clone(), |it, name| without(&it, name));
+    let mut cluster = ProcessCluster::launch_with(&first, options).await;
+    cluster.succeed("us-1", "put city Boston");
+
+    cluster.options = "";
+    cluster.set_topology(&text);
+    cluster.certify("topology.toml", "certs");
+    cluster.start_each(&cluster.nodes()[1..]);
+    cluster.succeed("us-1", "topology apply topology.toml");
+    cluster.retry("eu-1", "get city").await;
+
+    cluster.write("all.toml", text);
+    cluster.write("topology.toml", first);
+    cluster
+}
+
+fn start_eu(cluster: &mut ProcessCluster) {
+    cluster.options = "";
+    cluster.spawn("eu-1", cluster.serve_with("eu-1", "all.toml", "certs"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_region_joins_with_new_disks_and_its_first_file() {
+    let mut cluster = with_added_regions("--roster us.roster", &["eu", "ap"]).await;
+    cluster.retry("eu-1", "put lock eu --keyspace locks").await;
+    let id = cluster.stored_id("eu-1").await;
+
+    cluster.kill(&["us-1"]);
+    cluster.wipe("us-1");
+    cluster.options = "--roster us.roster";
+    cluster.start("us-1");
+
+    // Exit code 1 would deny the key, and 0 would give out the lock.
+    until("us has the data", async || {
+        let read = cluster.run("us-1", "get city").status.code();
+        let locking = cluster.run("us-1", "put lock us --keyspace locks --if-none-match");
+        assert_ne!(read, Some(1));
+        assert!(!locking.status.success());
+        read == Some(0) && locking.status.code() == Some(1)
+    })
+    .await;
+    assert_eq!(cluster.stored_id("us-1").await, id);
+    cluster.retry("us-1", "verify").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cluster_joins_the_first_or_stops_serving() {
+    let mut cluster = with_added_regions("", &["eu"]).await;
+    let id = cluster.stored_id("eu-1").await;
+
+    cluster.kill(&BOTH);
+    cluster.wipe("us-1");
+    cluster.start("us-1");
+    cluster.retry("us-1", "put city Second").await;
+    let second = cluster.stored_id("us-1").await;
+    start_eu(&mut cluster);
+
+    for node in BOTH {
+        assert_has(&cluster.apart(node).await, &[&id, &second]);
+    }
+    assert_has(&cluster.expect(2, "us-1", "get city"), &[&id, &second]);
+    cluster.retry("eu-1", "get city").await;
+    assert_has(&cluster.succeed("eu-1", "get city"), &["Boston"]);
+
+    // Without writes, it has nothing to lose.
+    cluster.kill(&["us-1"]);
+    cluster.wipe("us-1");
+    cluster.start("us-1");
+    cluster.retry("us-1", "get city").await;
+    assert_has(&cluster.succeed("us-1", "get city"), &["Boston"]);
+    assert_eq!(cluster.stored_id("us-1").await, id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_foreign_volume_exchanges_nothing() {
+    let text = topology("shop", &[("us", 1), ("eu", 1), ("ap", 1)]);
+    let mut staging = ProcessCluster::launch(&text).await;
+    staging.succeed("us-1", "put test data");
+    for name in ["a", "b", "c"] {
+        staging.token(&format!("--name staging-{name} --read"));
+    }
+    let foreign = staging.stored_id("us-1").await;
+    staging.kill(&staging.nodes());
+
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.token("--name production --read");
+    cluster.succeed("us-1", "put city Boston --consistency all_regions");
+    let id = cluster.stored_id("us-1").await;
+    cluster.kill(&["us-1"]);
+    fs::rename(cluster.path("data-us-1"), cluster.path("right")).unwrap();
+    fs::rename(staging.path("data-us-1"), cluster.path("data-us-1")).unwrap();
+    cluster.start("us-1");
+
+    for node in cluster.nodes() {
+        assert_has(&cluster.apart(&node).await, &[&id, &foreign]);
+    }
+    for line in ["get test", "put k v", "token create --name more --read"] {
+        assert_has(&cluster.expect(2, "us-1", line), &[&id, &foreign]);
+    }
+    cluster.succeed("eu-1", "put meanwhile Lisbon");
+
+    // The same volume, as an earlier release would have left it.
+    cluster.kill(&["us-1"]);
+    fs::remove_file(cluster.path("data-us-1/cluster.json")).unwrap();
+    cluster.start("us-1");
+    assert_has(&cluster.apart("us-1").await, &[&id, "without an id"]);
+
+    cluster.kill(&["us-1"]);
+    cluster.wipe("us-1");
+    fs::rename(cluster.path("right"), cluster.path("data-us-1")).unwrap();
+    cluster.rejoin(&["us-1"]).await;
+    cluster.retry("us-1", "get meanwhile").await;
+    cluster.retry("eu-1", "verify").await;
+    cluster.expect(1, "eu-1", "get test");
+    let tokens = cluster.succeed("eu-1", "token list");
+    assert!(tokens.contains("production") && !tokens.contains("staging"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_region_keeps_what_the_cluster_cannot_take() {
+    let carts = "[[keyspace]]\nname = \"carts\"\nmerge = \"lww\"\nreplication = 1\n";
+    let text = topology("lone", &[("us", 1), ("eu", 1)]) + carts;
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.succeed("us-1", "keyspace drop carts --yes");
+    cluster.succeed("us-1", "keyspace create carts --replication 1");
+
+    cluster.kill(&BOTH);
+    cluster.wipe("eu-1");
+    cluster.start("eu-1");
+    cluster.retry("eu-1", "put ada milk --keyspace carts").await;
+    cluster.start("us-1");
+    for node in BOTH {
+        assert_has(&cluster.apart(node).await, &["keyspace `carts`"]);
+    }
+    cluster.expect(2, "eu-1", "put bob tea --keyspace carts");
+    cluster.retry("us-1", "put k v").await;
+
+    cluster.stop("eu-1").await;
+    cluster.options = "--export-only";
+    cluster.start("eu-1");
+    cluster
+        .retry("eu-1", "export kept.ndjson --keyspace carts")
+        .await;
+    assert_has(&cluster.read("kept.ndjson"), &["milk"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founded_cluster_begins_again_only_with_all_its_nodes() {
+    let mut cluster = ProcessCluster::launch(&topology("founded", &[("us", 1), ("eu", 1)])).await;
+    cluster.succeed("us-1", "put city Boston --consistency all_regions");
+    let file = cluster.succeed("us-1", "topology get");
+    cluster.set_topology(&file);
+    let plan = cluster.succeed("us-1", "topology plan topology.toml");
+    assert_has(&plan, &["nothing to change"]);
+
+    for is_all_lost in [false, true] {
+        cluster.kill(&BOTH);
+        cluster.wipe("us-1");
+        cluster.start_listening("us-1").await;
+        for line in ["get city", "put k v", "token create --name app --read"] {
+            assert_has(&cluster.expect(2, "us-1", line), &["eu-1 may have it"]);
+        }
+
+        if is_all_lost {
+            cluster.wipe("eu-1");
+        }
+        cluster.rejoin(&["eu-1"]).await;
+        cluster.retry("us-1", "put k v").await;
+        cluster.expect(i32::from(is_all_lost), "us-1", "get city");
+    }
+}
