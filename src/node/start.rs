@@ -81,7 +81,7 @@ pub struct StartOptions {
     /// Whether to recover from a loss.
     pub mode: StartMode,
     /// The names of the nodes that must answer before this one, if it has no data, founds a cluster.
-    pub witnesses: BTreeSet<String>,
+    pub roster: BTreeSet<String>,
     /// Its certificate and key.
     pub identity: Identity,
     /// Its UDP socket, which may emulate WAN links.
@@ -403,7 +403,7 @@ async fn open_membership(
             region: region.name.clone(),
         },
         spare_id: ClusterId(fastrand::u64(..)),
-        witnesses: options.witnesses.clone(),
+        roster: options.roster.clone(),
         // With other regions in its file, the node waits for those anyway.
         listens_first: !has_version && topology.regions.len() == 1,
         only_exports: options.mode == StartMode::ExportOnly,

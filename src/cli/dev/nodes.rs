@@ -145,7 +145,7 @@ impl DevCluster {
                     data,
                     cache: CacheSize::DEFAULT.shared_by(topology.nodes().count()),
                     mode: self.mode,
-                    witnesses: BTreeSet::new(),
+                    roster: BTreeSet::new(),
                     identity: identity(&self.ca, &name)?,
                     server: Options {
                         connections: self.connections.clone(),

@@ -158,7 +158,7 @@ impl ServeArgs {
     }
 
     /// The nodes that may have the data of the cluster, if this one has none.
-    fn witnesses(&self, text: &str, file: &Topology) -> Result<BTreeSet<String>> {
+    fn roster(&self, text: &str, file: &Topology) -> Result<BTreeSet<String>> {
         let roster = self.roster.as_deref().map(roster::read).transpose()?;
         let mut names = roster.unwrap_or_default();
         if self.founded || is_founded(text) {
@@ -241,7 +241,7 @@ impl ServeArgs {
             data,
             cache: self.cache_mib,
             mode: self.mode(),
-            witnesses: self.witnesses(&text, &file)?,
+            roster: self.roster(&text, &file)?,
             identity,
             server: Options {
                 security: self.security(tls.clone())?,

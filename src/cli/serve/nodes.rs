@@ -43,8 +43,8 @@ pub(crate) struct NodeOptions<'a> {
     pub(crate) data: DataDir,
     pub(crate) cache: CacheSize,
     pub(crate) mode: StartMode,
-    /// See [`StartOptions::witnesses`].
-    pub(crate) witnesses: BTreeSet<String>,
+    /// See [`StartOptions::roster`].
+    pub(crate) roster: BTreeSet<String>,
     pub(crate) identity: Identity,
     /// The options of the servers. [`start`] fills in `links`.
     pub(crate) server: Options,
@@ -125,7 +125,7 @@ pub(crate) async fn start(
         data: options.data,
         cache: options.cache,
         mode: options.mode,
-        witnesses: options.witnesses,
+        roster: options.roster,
         identity: options.identity,
         socket: socket.map_err(listen_error(node.peer_listen()))?,
     };

@@ -7,9 +7,9 @@ use sterna_consensus::{Config, ReplicaId};
 use crate::node::clock::RegionClock;
 use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::ProcessId;
+use crate::node::inventory::Witnessing;
 use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::NodeReport;
-use crate::node::witness::Witnessing;
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
 

@@ -10,6 +10,7 @@ mod context;
 mod event;
 mod fence;
 mod group_commit;
+mod inventory;
 mod layout;
 mod layout_change;
 mod leader_hints;
@@ -52,6 +53,7 @@ pub use clock::ClockDifferences;
 pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Fence, Fenced, ProcessId};
+pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use message::{
@@ -62,7 +64,6 @@ pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
 pub use view::{FlowView, RegionView, View};
-pub use witness::{Inventory, WitnessRecord};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::node::inventory::WitnessRecord;
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
-use crate::node::witness::WitnessRecord;
 use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
 /// What a node knows about its partitions and other regions.

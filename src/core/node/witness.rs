@@ -4,13 +4,12 @@
 //! which incarnation. The witnesses store that as *marks*, and tell them to the other regions. A partition that is younger than its mark
 //! has lost its data. It founds no Raft group and serves no clients, until another region has the data or an operator accepts the loss.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 use crate::node::Node;
 use crate::node::context::Context;
 use crate::node::event::{ClockReading, Output};
+use crate::node::inventory::{Inventory, WitnessRecord, Witnessing};
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::Message;
 use crate::node::replica::Replica;
@@ -23,40 +22,6 @@ use crate::{
 const WAIT_TICKS: u64 = 50;
 /// An unchanged inventory is sent again after this many ticks, because messages may be lost.
 const REPEAT_TICKS: u64 = 40;
-
-/// For each partition and region: the earliest incarnation in the data that it had there.
-type Marks = BTreeMap<(PartitionId, RegionId), u32>;
-
-/// What a node tells the other regions about the partitions that have witnesses.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Inventory {
-    /// The partitions that the sender leads and that have data, each with its earliest incarnation.
-    present: BTreeMap<PartitionId, u32>,
-    /// The partitions that the sender leads and that go on after a loss, each with the mark that no longer holds.
-    accepted: BTreeMap<PartitionId, u32>,
-    /// The marks of the sender.
-    marks: Marks,
-}
-
-/// What a node must remember across restarts about partitions that have witnesses.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct WitnessRecord {
-    marks: Marks,
-    /// The marks of this region whose loss is accepted. A witness that was away may still have them.
-    accepted: BTreeMap<PartitionId, u32>,
-}
-
-/// What a node knows as a witness, and from witnesses.
-#[derive(Debug, Default)]
-pub(super) struct Witnessing {
-    pub(super) record: WitnessRecord,
-    /// The last inventory of each node. It outlasts the connection, so that a partition goes on waiting if its witnesses stop.
-    received: BTreeMap<NodeId, Inventory>,
-    /// The marks in `received`, with the latest incarnation of each.
-    received_marks: Marks,
-    /// The last inventory that was sent to all, and in which tick.
-    sent: Option<(Inventory, u64)>,
-}
 
 /// The earliest incarnation that has left a trace in a state. Incarnations rise with time, so a replacement has a later one.
 fn earliest_incarnation(state: &State) -> Option<u32> {
@@ -320,35 +285,5 @@ impl Node {
             && !members.is_empty()
             && members.iter().all(has_nothing)
             && !context.has_survivor(partition)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec;
-
-    #[test]
-    fn the_stored_and_sent_bytes_never_change() {
-        let partition = PartitionId {
-            keyspace: KeyspaceId(2),
-            index: 3,
-        };
-        let record = WitnessRecord {
-            marks: Marks::from([((partition, RegionId(4)), 5)]),
-            accepted: BTreeMap::from([(partition, 6)]),
-        };
-        assert_eq!(
-            codec::encode(1, &record).unwrap(),
-            [1, 1, 2, 3, 4, 5, 1, 2, 3, 6]
-        );
-
-        let inventory = Inventory {
-            present: BTreeMap::from([(partition, 7)]),
-            accepted: record.accepted,
-            marks: record.marks,
-        };
-        let bytes = codec::encode(1, &inventory).unwrap();
-        assert_eq!(bytes, [1, 1, 2, 3, 7, 1, 2, 3, 6, 1, 2, 3, 4, 5]);
     }
 }

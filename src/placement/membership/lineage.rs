@@ -19,6 +19,7 @@ impl fmt::Display for ClusterId {
 
 /// Where the data of a node comes from. It is stored and sent as JSON, so that later releases can add fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Lineage {
     /// The id of the cluster. Once it is set, it never changes.
     pub id: Option<ClusterId>,

@@ -49,7 +49,7 @@ pub struct MembershipConfig {
     /// A random id, in case this node is the one to name the cluster.
     pub spare_id: ClusterId,
     /// These nodes may have the data of a cluster, so none is founded before they have answered.
-    pub witnesses: BTreeSet<String>,
+    pub roster: BTreeSet<String>,
     /// Whether to wait a moment for the nodes of a running cluster that the topology file lacks.
     pub listens_first: bool,
     /// The node runs only so that its data can be exported.

@@ -160,14 +160,14 @@ impl Membership {
         self.peers.values().chain(remembered)
     }
 
-    /// The witnesses that may still have the data of a cluster.
+    /// The nodes of the roster that may still have the data of a cluster.
     fn unanswered(&self, own: &Greeting) -> Vec<String> {
         let has_answered = |name: &String| {
             *name == self.config.me.node
                 || own.lineage.have_all_met && own.nodes.contains(&NodeId::of(name))
                 || self.kin().any(|peer| peer.member.node == *name)
         };
-        let witnesses = self.config.witnesses.iter();
-        witnesses.filter(|it| !has_answered(it)).cloned().collect()
+        let roster = self.config.roster.iter();
+        roster.filter(|it| !has_answered(it)).cloned().collect()
     }
 }

@@ -69,7 +69,7 @@ fn start(node: &str, lineage: Lineage, revision: Revision) -> Membership {
     let config = MembershipConfig {
         me: member(node),
         spare_id: ClusterId(number(node)),
-        witnesses: BTreeSet::new(),
+        roster: BTreeSet::new(),
         listens_first: false,
         only_exports: false,
     };
@@ -408,9 +408,9 @@ fn a_newcomer_is_held_from_the_first_greeting_until_it_has_the_epoch() {
 }
 
 #[test]
-fn an_empty_node_waits_for_its_witnesses() {
+fn an_empty_node_waits_for_its_roster() {
     let mut us = empty("us-1", THREE);
-    us.config.witnesses = THREE.split(' ').map(str::to_owned).collect();
+    us.config.roster = THREE.split(' ').map(str::to_owned).collect();
     us.on_write(carts());
 
     // By its older file, this peer has met all nodes.

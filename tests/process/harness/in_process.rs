@@ -142,7 +142,7 @@ impl Cluster {
         let options = StartOptions {
             cache: sterna::storage::CacheSize::MIN,
             mode: StartMode::Normal,
-            witnesses: BTreeSet::new(),
+            roster: BTreeSet::new(),
             topology: Arc::clone(&self.topology),
             revision: stored.unwrap_or_else(|| self.revision.clone()),
             file: Arc::clone(&self.topology),

@@ -43,7 +43,7 @@ impl World<'_> {
         let disk = self.disk(at)?;
         let fault = match disk.origin {
             None | Some(Origin::Second) if self.is_guarded && self.awaits_survivor(at) => {
-                "a second cluster, despite its witnesses"
+                "a second cluster, despite its roster"
             }
             Some(Origin::Main) if disk.epoch() < self.common_epoch as u64 => {
                 "without the keyspaces and tokens of its cluster"
@@ -59,7 +59,7 @@ impl World<'_> {
 
     pub(super) fn awaits_survivor(&self, at: usize) -> bool {
         let name = &self.machines[self.survivor].member.node;
-        self.disk(at).is_ok_and(|it| it.witnesses.contains(name))
+        self.disk(at).is_ok_and(|it| it.roster.contains(name))
     }
 
     /// Nobody revokes tokens here.

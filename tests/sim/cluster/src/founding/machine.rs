@@ -32,7 +32,7 @@ pub(super) struct Disk {
     pub(super) known: Parsed,
     pub(super) has_version: bool,
     pub(super) writes: BTreeMap<u64, KeyspaceId>,
-    pub(super) witnesses: BTreeSet<String>,
+    pub(super) roster: BTreeSet<String>,
     pub(super) runs_old_release: bool,
 }
 
@@ -44,7 +44,7 @@ impl Disk {
             known: file,
             has_version: false,
             writes: BTreeMap::new(),
-            witnesses: BTreeSet::new(),
+            roster: BTreeSet::new(),
             runs_old_release: false,
         }
     }
@@ -182,7 +182,7 @@ impl World<'_> {
         let config = MembershipConfig {
             me: member(at),
             spare_id,
-            witnesses: disk.witnesses.clone(),
+            roster: disk.roster.clone(),
             listens_first: !disk.has_version && known.topology.regions.len() == 1,
             only_exports: false,
         };

@@ -63,8 +63,8 @@ struct World<'a> {
     /// This machine keeps its disk, so that there is a cluster to return to.
     survivor: usize,
     /// The chance that a node on an empty disk has a roster or a founded file.
-    witnesses_percent: u8,
-    /// No node outside the cluster has taken a write unless the survivor was among its witnesses.
+    roster_percent: u8,
+    /// No node outside the cluster has taken a write unless the survivor was in its roster.
     is_guarded: bool,
     /// The volumes of another cluster with the same names.
     foreign: BTreeMap<usize, Disk>,
@@ -118,7 +118,7 @@ impl<'a> World<'a> {
             common_epoch: 0,
             acknowledged: BTreeMap::new(),
             surviving_epoch: 0,
-            witnesses_percent: 100,
+            roster_percent: 100,
             is_guarded: true,
             foreign: BTreeMap::new(),
         }

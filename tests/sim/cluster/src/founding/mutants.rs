@@ -94,7 +94,7 @@ const RULES: &[Rule] = &[
         "false",
     ),
     rule(
-        "an older file does not answer for witnesses",
+        "an older file does not answer for the roster",
         "mod.rs",
         "theirs.nodes.is_superset(&own.nodes)",
         "true",
@@ -106,7 +106,7 @@ const RULES: &[Rule] = &[
         "answers.count() > 0",
     ),
     rule(
-        "an empty node waits for its witnesses",
+        "an empty node waits for its roster",
         "serving.rs",
         "!unanswered.is_empty()",
         "false",

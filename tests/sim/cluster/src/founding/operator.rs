@@ -37,7 +37,7 @@ impl World<'_> {
 
         match self.rng.u8(..4) {
             0 => disk.runs_old_release = true,
-            1 => disk.witnesses = nodes.iter().map(|at| member(*at).node).collect(),
+            1 => disk.roster = nodes.iter().map(|at| member(*at).node).collect(),
             2 if absent != file.revision.home && absent != region(self.survivor) => {
                 nodes.retain(|at| region(*at) != absent)
             }
@@ -127,7 +127,7 @@ impl World<'_> {
         let members = Vec::from_iter(self.disks().map(|(at, _)| at));
         self.survivor = self.rng.choice(members).unwrap_or(self.survivor);
         self.common_epoch = self.history.len() - 1;
-        self.witnesses_percent = self.rng.choice([0, 20, 50, 100]).unwrap_or_default();
+        self.roster_percent = self.rng.choice([0, 20, 50, 100]).unwrap_or_default();
 
         if self.one_in(4) {
             self.lose_home()?;
@@ -327,17 +327,17 @@ impl World<'_> {
 
     /// Gives a machine an empty disk, and perhaps a roster or a founded file.
     pub(super) fn wipe(&mut self, at: usize, file: Parsed) {
-        let witnesses = if self.rng.u8(..100) >= self.witnesses_percent {
+        let roster = if self.rng.u8(..100) >= self.roster_percent {
             Vec::new()
         } else if self.one_in(2) {
             self.newest().nodes.to_vec()
         } else {
             file.nodes.to_vec()
         };
-        self.note("empty disks", (at, &file.nodes, &witnesses));
+        self.note("empty disks", (at, &file.nodes, &roster));
 
         let mut disk = Disk::empty(file);
-        disk.witnesses = witnesses.iter().map(|it| member(*it).node).collect();
+        disk.roster = roster.iter().map(|it| member(*it).node).collect();
 
         // Before an upgrade, new nodes get the release that the others have.
         if self.disks().all(|(_, it)| it.stored.is_none()) && self.machines[at].disk.is_none() {
