@@ -63,7 +63,8 @@ impl World<'_> {
             if !self.machines[from].is_running {
                 continue;
             }
-            for to in self.disk(from)?.known.nodes.to_vec() {
+            let peers = self.disk(from)?.known.nodes.to_vec();
+            for to in peers {
                 let connects = |it: &Connection| it.peer_of(from) == Some(to) && it.is_alive();
                 if !self.connections.iter().any(connects) && self.is_due() {
                     self.dial(from, to)?;

@@ -39,7 +39,7 @@ impl World<'_> {
             0 => disk.runs_old_release = true,
             1 => disk.roster = nodes.iter().map(|at| member(*at).node).collect(),
             2 if absent != file.revision.home && absent != region(self.survivor) => {
-                nodes.retain(|at| region(*at) != absent)
+                nodes.retain(|at| region(*at) != absent);
             }
             _ => {}
         }
@@ -104,7 +104,8 @@ impl World<'_> {
             self.step(&[Change::Token])?;
         }
 
-        for at in self.newest().nodes.to_vec() {
+        let nodes = self.newest().nodes.to_vec();
+        for at in nodes {
             if std::mem::take(&mut self.disk_mut(at)?.runs_old_release) {
                 self.stop(at);
             }
@@ -366,7 +367,7 @@ impl World<'_> {
         match self.rng.u8(..24) {
             0..6 if self.machines[at].is_running => self.begin_write(at)?,
             6..9 => {
-                self.machines[at].request = self.rng.choice(changes).copied().map(Request::Change)
+                self.machines[at].request = self.rng.choice(changes).copied().map(Request::Change);
             }
             9..11 if self.machines[at].origin() == Some(Origin::Main) && self.is_changing() => {
                 self.machines[at].request = Some(Request::Change(Change::Advance));
