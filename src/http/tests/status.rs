@@ -79,7 +79,7 @@ async fn status_lists_regions_nodes_and_counters() {
         "limits": {"key_bytes_max": 8192, "value_bytes_max": 1_048_576},
         "counters": {"store_commits_total": 6},
         "sent_bytes": {"eu-1": 100}, "received_bytes": {"eu-1": 200},
-        "stages": {},
+        "stages": {}, "cluster_id": null, "split": [],
     });
     assert_eq!(status, expected);
     let regions = server.get("/v1/regions").await.json();
@@ -95,7 +95,7 @@ async fn digests_are_listed() {
     let server = Server::start().await;
     let digests = server.get("/v1/digests").await.json();
     let root = "00000000000000000000000000000abc";
-    let expected = json!({"node": "us-1", "partitions": [
+    let expected = json!({"node": "us-1", "cluster_id": null, "split": [], "partitions": [
         {"keyspace": "default", "partition": 3, "root": root},
     ]});
     assert_eq!(digests, expected);

@@ -61,17 +61,32 @@ async fn an_accepting_node_with_a_new_port_dials_back() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_handshake_packets_do_not_slow_a_connection_down() {
-    let mut load = Load::start(link(50, 0.0), 1).await;
-    sleep(Duration::from_secs(2)).await;
-    load.cut_for(Duration::from_secs(5)).await;
-    for node in &mut load.pairs[0] {
-        node.disconnected().await;
-        node.connected(1).await;
-    }
+    // The length of the cut decides which node connects first, and how often it has repeated its packet.
+    for millis in (4000..6000).step_by(500) {
+        for sender in [0, 1] {
+            let mut load = Load::start(link(50, 0.0), 1).await;
+            sleep(Duration::from_secs(2)).await;
+            load.cut_for(Duration::from_millis(millis)).await;
+            for node in &mut load.pairs[0] {
+                node.disconnected().await;
+                node.connected(1).await;
+            }
 
-    // After a cut of this length, the second node connects first, with a packet that it has repeated several times.
-    load.pairs[0].reverse();
-    assert!(load.run(1).await.mbit > 25.0);
+            // If both have dialed at the same time, one connection replaces the other.
+            for node in &mut load.pairs[0] {
+                if timeout(3 * RTT, node.disconnected()).await.is_ok() {
+                    node.connected(1).await;
+                }
+            }
+
+            load.pairs[0].rotate_left(sender);
+            let mbit = load.run(1).await.mbit;
+            assert!(
+                mbit > 25.0,
+                "{mbit} Mbit/s from node {sender} after {millis} ms"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

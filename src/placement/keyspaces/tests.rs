@@ -113,8 +113,7 @@ fn commands_edit_files_as_people_save_them() {
 
 #[test]
 fn wrong_commands_say_why() {
-    let full = command(&cluster(), "a", create(json!({"partitions": 4096}))).unwrap();
-    let cluster = with_token(&full, "shop", "").unwrap();
+    let cluster = command(&cluster(), "a", create(json!({"partitions": 4096}))).unwrap();
     for (name, change, why) in [
         ("redis", create(json!({})), "exists"),
         ("x", KeyspaceChange::Drop, "does not exist"),
@@ -131,11 +130,6 @@ fn wrong_commands_say_why() {
             "not for Redis clients",
         ),
         ("x", create(json!({"partitions": 4096})), "may have 5000"),
-        (
-            "shop",
-            create(json!({"merge": "redis"})),
-            "revoke the token",
-        ),
         ("cache", set(json!({"generation": 7})), "cannot have"),
         ("cache", set(json!({"name": "x"})), "cannot have"),
         ("cache", set(json!({"partitions": 64})), "can never change"),

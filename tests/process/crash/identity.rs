@@ -48,12 +48,16 @@ impl ProcessCluster {
 async fn with_added_regions(options: &'static str, added: &[&str]) -> ProcessCluster {
     let regions = Vec::from_iter(["us"].iter().chain(added).map(|name| (*name, 1)));
     let mut text = topology("grown", &regions);
-    if added.len() > 1 {
-        text += LOCKS;
-    }
-    let first = added
+    let mut first = added
         .iter()
         .fold(text.clone(), |it, name| without(&it, name));
+
+    // A strong keyspace outlives one of three regions, but not one of two.
+    if added.len() > 1 {
+        first += &format!("{LOCKS}regions = [\"us\"]\n");
+        text += &format!("{LOCKS}regions = {:?}\n", [&["us"], added].concat());
+    }
+
     let mut cluster = ProcessCluster::launch_with(&first, options).await;
     cluster.succeed("us-1", "put city Boston");
 
