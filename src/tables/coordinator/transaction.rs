@@ -30,6 +30,12 @@ pub enum Snapshot {
 /// The keys in each partition, with their indexes in the request.
 type KeyShares = BTreeMap<u16, (Vec<usize>, Vec<(TableRef, ItemKey)>)>;
 
+/// Whether two versions of an item prove that a writer was there. An item with an intent has none. That of a missing item also changes
+/// with each garbage collection.
+fn has_met_write(before: Option<u64>, after: Option<u64>, exists: bool) -> bool {
+    before.is_none() || after.is_none() || exists && before != after
+}
+
 impl Coordinator<'_> {
     /// Reads items at one instant. It holds up no writer: their versions must be equal before and after, and none may have an intent.
     pub async fn snapshot(&self, keys: Vec<(TableRef, ItemKey)>) -> Result<Snapshot, Error> {
@@ -49,12 +55,12 @@ impl Coordinator<'_> {
             if !conflicts.contains(&true) {
                 return Ok(Snapshot::Items(items));
             }
-            // The version of a missing item also changes with each garbage collection.
-            is_certain = after.contains(&None)
-                || items
-                    .iter()
-                    .zip(&conflicts)
-                    .any(|(item, differs)| item.is_some() && *differs);
+
+            is_certain = before
+                .iter()
+                .zip(&after)
+                .zip(&items)
+                .any(|((old, new), item)| has_met_write(*old, *new, item.is_some()));
             before = after;
         }
         if !is_certain {
@@ -258,4 +264,19 @@ fn timed_out() -> Error {
         ErrorKind::ServiceUnavailable,
         "nothing happened: a partition of the transaction did not answer in time; try again",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_met_write;
+
+    #[test]
+    fn an_intent_on_a_missing_item_is_a_conflict_but_a_collection_is_none() {
+        assert!(has_met_write(None, Some(1), false));
+        assert!(has_met_write(Some(1), None, false));
+        assert!(has_met_write(Some(1), Some(2), true));
+
+        assert!(!has_met_write(Some(1), Some(2), false));
+        assert!(!has_met_write(Some(1), Some(1), true));
+    }
 }
