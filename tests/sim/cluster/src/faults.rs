@@ -319,6 +319,7 @@ impl Simulation {
                     let disk = std::mem::replace(&mut machine.disk, empty);
                     machine.set_aside = Some((disk, returns_at));
                     machine.lost.clone_from(&held);
+                    machine.lost.extend(partitions(&machine.layout));
                     self.start_after(node, LONGEST);
                 }
                 "regions without stores"

@@ -849,7 +849,12 @@ impl Simulation {
             .take_if(|(_, returns_at)| *returns_at <= now)
         {
             machine.disk = disk;
-            machine.lost.clear();
+
+            // A group that was founded on the temporary disks has ended with them. The next one has another log.
+            let region = machine.region;
+            let returned = std::mem::take(&mut machine.lost);
+            self.states
+                .retain(|(of, partition, _), _| *of != region || returned.contains(partition));
         }
         let config = self.node_config(id)?;
         let machine = self.machine(id)?;
