@@ -1,6 +1,6 @@
 //! What nodes send and store about the partitions that have witnesses. `witness.rs` has the rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,8 @@ pub(super) struct Witnessing {
     pub(super) received: BTreeMap<NodeId, Inventory>,
     /// The marks in `received`, with the latest incarnation of each.
     pub(super) received_marks: Marks,
+    /// The partitions that have lost nothing themselves, and wait with those of their keyspace that have.
+    pub(super) also_waiting: BTreeSet<PartitionId>,
     /// The last inventory that was sent to all, and in which tick.
     pub(super) sent: Option<(Inventory, u64)>,
 }

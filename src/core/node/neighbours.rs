@@ -81,6 +81,18 @@ impl Node {
         incomplete.map(|(id, _)| *id)
     }
 
+    /// Whether this node or a neighbour is known to have a replica that has never had a log.
+    pub(super) fn is_empty_on(&self, node: NodeId, partition: PartitionId) -> bool {
+        if node == self.context.config.layout.me {
+            return self
+                .replicas
+                .get(&partition)
+                .is_some_and(Replica::is_uninitialized);
+        }
+        let neighbour = self.context.neighbours.get(&node);
+        neighbour.is_some_and(|it| it.uninitialized.contains(&partition))
+    }
+
     fn hello(&self, now: Time, to: NodeId) -> Message {
         let config = &self.context.config;
         let receiver = self.context.neighbours.get(&to).into_iter();
@@ -179,6 +191,12 @@ impl Node {
             let answer = self.hello(clocks.time, from);
             self.services.outputs.push(Output::Send(from, answer));
         }
+
+        // The greeting that allows a partition to begin may also show that its keyspace has lost data.
+        if self.replicas.values().any(Replica::is_uninitialized) {
+            self.update_waiting_partitions();
+        }
+
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for (partition, replica) in &mut self.replicas {
             if replica.bootstrap(step) {

@@ -10,7 +10,7 @@ use crate::node::replica::Replica;
 use crate::node::view::View;
 use crate::replicate::ReplicationContext;
 use crate::state::LiveSize;
-use crate::{Feature, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
+use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
 /// The threshold of [`View::is_isolated`]. It counts ticks and not time, so that a pause of this process does not look like isolation.
 const ISOLATED_TICKS: u64 = 10;
@@ -43,7 +43,7 @@ impl Node {
         let silent = greeted.filter(|node| !self.context.is_alive(**node, clocks.time));
         view.silent = silent.copied().collect();
         view.is_isolated = self.isolated_ticks >= ISOLATED_TICKS;
-        view.without_data = self.partitions_without_data();
+        self.add_outages(&mut view, own.clone());
         view.witness_record
             .clone_from(&self.context.witnessing.record);
         view.strong_elsewhere = self.context.config.lost.clone();
@@ -168,6 +168,51 @@ impl Node {
             });
         view.steady_leaders = steady.collect();
         view
+    }
+
+    fn add_outages<'a>(&self, view: &mut View, own: impl Iterator<Item = &'a Replica>) {
+        view.without_data = self.partitions_without_data();
+        view.strong_without_quorum = self.strong_without_quorum();
+        view.out_of_service = own
+            .filter(|it| it.leader().is_none() || view.without_data.contains(&it.partition()))
+            .map(Replica::partition)
+            .collect();
+    }
+
+    fn strong_without_quorum(&self) -> BTreeSet<KeyspaceId> {
+        let config = &self.context.config;
+        if config.recovers_without_quorum {
+            return BTreeSet::new();
+        }
+
+        let strong = config.layout.strong_partitions();
+        strong
+            .filter(|(partition, members)| self.needs_empty_replicas(*partition, members))
+            .map(|(partition, _)| partition.keyspace)
+            .collect()
+    }
+
+    /// Whether a partition that has begun has no leader, and its members that are up make a majority only with empty replicas.
+    fn needs_empty_replicas(&self, partition: PartitionId, members: &[NodeId]) -> bool {
+        let up = members
+            .iter()
+            .filter(|node| self.context.replica_on(**node).is_some());
+        let with_data = Vec::from_iter(
+            up.clone()
+                .filter(|node| !self.is_empty_on(**node, partition)),
+        );
+        let is_leaderless = |node: &NodeId| match self.context.neighbours.get(node) {
+            Some(neighbour) => neighbour.leaderless.contains(&partition),
+            None => self
+                .replicas
+                .get(&partition)
+                .is_some_and(Replica::cannot_serve),
+        };
+
+        up.count() * 2 > members.len()
+            && with_data.len() * 2 <= members.len()
+            && !with_data.is_empty()
+            && with_data.into_iter().all(is_leaderless)
     }
 
     fn add_link_totals(&self, view: &mut View) {

@@ -22,10 +22,15 @@ pub struct View {
     pub is_isolated: bool,
     /// The nodes, this one among them, that should have replicas of strong partitions, and are silent or have not copied them yet.
     pub strong_incomplete: BTreeSet<NodeId>,
+    /// The strong keyspaces with a partition that has no leader, and whose nodes that are up make a majority only with empty replicas.
+    /// These cannot vote. The set is empty if the operator has allowed this node to recover without a quorum.
+    pub strong_without_quorum: BTreeSet<KeyspaceId>,
+    /// Those of its `partitions` that have no leader, or wait for lost data.
+    pub out_of_service: BTreeSet<PartitionId>,
     /// The strong partitions that are known to have begun while they had no replica here. They belong in
     /// [`NodeConfig::lost`](super::NodeConfig::lost) at the next start.
     pub strong_elsewhere: BTreeSet<PartitionId>,
-    /// The partitions that wait for an operator, because other regions know that they had data which this region has lost.
+    /// The partitions that wait for an operator, because other regions know that their keyspace had data which this region has lost.
     pub without_data: BTreeSet<PartitionId>,
     /// How many of them have a replica here that `with_leader` does not count.
     pub without_data_unavailable: usize,

@@ -363,3 +363,36 @@ fn an_idempotency_key_is_remembered_by_the_clock_of_the_leader() {
         cluster.advance(20 * SECOND);
     }
 }
+
+#[test]
+fn the_last_replica_recovers_after_one_disk_was_replaced_and_one_node_removed() {
+    let mut cluster = three_regions();
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
+    cluster.announce();
+    cluster.put(A, "k", "v");
+    cluster.advance(2 * SECOND);
+
+    cluster.stop(C);
+    cluster.stop(A);
+    cluster.start_on(A, DiskId(100), Memory::default());
+    cluster.advance(10 * SECOND);
+    for id in [A, B] {
+        let view = cluster.machines[&id].node.view(present(cluster.now, 0));
+        assert!(view.strong_without_quorum.contains(&PARTITION.keyspace));
+        assert!(view.out_of_service.contains(&PARTITION));
+    }
+
+    cluster.recovers_without_quorum = true;
+    cluster.restart(B);
+    cluster.advance(10 * SECOND);
+    assert_eq!(cluster.leader(), None, "the third node may return");
+
+    cluster.layout.nodes.remove(&C);
+    let regional = cluster.layout.keyspaces.get_mut(&REGIONAL).unwrap();
+    regional.replicas.get_mut(&0).unwrap().remove(&AP);
+    set_members(&mut cluster, &[A, B]);
+    cluster.announce();
+    cluster.delay = 0;
+    cluster.advance(20 * SECOND);
+    assert_eq!(cluster.value(A, "k"), Some("v".into()));
+}

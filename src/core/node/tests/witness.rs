@@ -169,3 +169,70 @@ fn an_accepted_loss_stays_accepted_and_the_next_one_is_noticed() {
     cluster.reconnect_all();
     assert!(cluster.waits_for_operator(A));
 }
+
+/// Starts a keyspace whose two partitions are on these nodes, and writes to the first. Returns a key of the second.
+fn with_an_empty_partition(first: NodeId, second: NodeId) -> (Cluster, String) {
+    let mut cluster = Cluster::down(&[first]);
+    let layout = &mut cluster.layout;
+    layout.nodes.extend([(second, US), (WITNESS, RegionId(3))]);
+    layout.cluster_version = CLUSTER_VERSION;
+    layout.partitions = 2;
+    let keyspace = layout.keyspaces.get_mut(&PARTITION.keyspace).unwrap();
+    keyspace
+        .replicas
+        .insert(1, BTreeMap::from([(US, vec![second])]));
+
+    let nodes = Vec::from_iter(layout.nodes.keys().copied());
+    cluster.start_all(&nodes);
+    cluster.reconnect_all();
+
+    let key_in = |index| {
+        let mut keys = (0..100).map(|number| format!("k{number}"));
+        keys.find(|key| crate::Token::of(key.as_bytes()).partition_index(2) == index)
+            .unwrap()
+    };
+    cluster.must_put(first, &key_in(0), "v");
+    (cluster, key_in(1))
+}
+
+#[test]
+fn a_partition_that_was_empty_waits_with_its_keyspace() {
+    for (nodes, begins_cut_off) in [(&[A][..], false), (&[A], true), (&[A, B], false)] {
+        let (mut cluster, key) = with_an_empty_partition(A, *nodes.last().unwrap());
+        cluster.lose_disks(nodes);
+        if begins_cut_off {
+            cluster.cut(WITNESS, nodes);
+            cluster.advance(9 * SECOND);
+        }
+        cluster.reconnect_all();
+
+        let write = cluster.put(A, &key, "v");
+        cluster.advance(SECOND);
+        assert!(
+            !matches!(cluster.outcome(write), Some(Outcome::Written(_))),
+            "{nodes:?}"
+        );
+        assert_eq!(cluster.present_view(A).without_data.len(), 2);
+        assert!(cluster.present_view(A).is_available());
+
+        cluster.starts_empty = true;
+        for id in nodes {
+            cluster.restart(*id);
+        }
+        cluster.reconnect_all();
+        cluster.must_put(A, &key, "v");
+    }
+}
+
+#[test]
+fn a_partition_that_has_kept_its_disk_does_not_wait() {
+    let (mut cluster, key) = with_an_empty_partition(A, B);
+    cluster.lose_disks(&[A]);
+    cluster.reconnect_all();
+
+    cluster.must_put(B, &key, "v");
+    assert_eq!(
+        cluster.present_view(B).without_data,
+        BTreeSet::from([PARTITION])
+    );
+}

@@ -124,7 +124,7 @@ impl Replica {
             || wanted.collect::<BTreeSet<_>>() != voters.collect::<BTreeSet<_>>()
     }
 
-    /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced. Otherwise empty.
+    /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced or removed. Otherwise empty.
     fn remaining_voters(&self, now: Time, context: &Context) -> Vec<ReplicaId> {
         let Some(raft) = &self.raft else {
             return Vec::new();
@@ -133,10 +133,23 @@ impl Replica {
         let current = |id: &ReplicaId| context.replica_on(node_of(*id));
         let is_alive = |id: &&ReplicaId| current(id) == Some(**id);
         let alive: Vec<ReplicaId> = voters.iter().filter(is_alive).copied().collect();
-        let are_all_up = voters.iter().all(|id| current(id).is_some());
+
+        // A removed node never returns. But these voters may be outdated, so the nodes that took its place must show their logs.
+        let layout = &context.config.layout;
+        let is_removed = |id: &ReplicaId| {
+            let mut members = layout.members(self.partition).iter();
+            !layout.nodes.contains_key(&node_of(*id))
+                && layout.is_own(self.partition)
+                && Feature::NodeReports.is_in(layout.cluster_version)
+                && members.all(|node| context.replica_on(*node).is_some())
+        };
+        let are_all_known = voters
+            .iter()
+            .all(|id| current(id).is_some() || is_removed(id));
+
         let has_lost_quorum = raft.leader().is_none()
             && now.since(self.leaderless_since) >= QUORUM_LOST_AFTER
-            && are_all_up
+            && are_all_known
             && alive.len() * 2 <= voters.len();
         if has_lost_quorum { alive } else { Vec::new() }
     }
