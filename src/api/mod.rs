@@ -10,6 +10,7 @@ mod audit;
 mod batch;
 mod budget;
 mod client_write;
+mod digests;
 mod error;
 mod evaluate;
 #[cfg(test)]
@@ -38,6 +39,7 @@ pub use audit::AuditLog;
 pub(crate) use audit::Entry;
 pub(crate) use budget::Budget;
 pub(crate) use client_write::ClientWrite;
+pub(crate) use digests::NodeDigests;
 pub(crate) use error::{Error, ErrorKind};
 pub(crate) use feed::{ChangesPage, ChangesQuery, KeyspacePosition, Progress};
 pub(crate) use identity::{Identified, SideEntry};

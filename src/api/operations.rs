@@ -339,7 +339,12 @@ impl<N: NodeHandle> Api<N> {
             return no_majority(request.keyspace, &self.topology, &self.node.view());
         }
         if *outcome == Outcome::Unavailable(Unavailable::NoLeader)
-            && let Some(error) = lost_data(request.keyspace, &self.node.view())
+            && let Some(error) = lost_data(
+                request.keyspace,
+                &self.node.view(),
+                &self.topology,
+                self.own_region,
+            )
         {
             return error;
         }

@@ -81,6 +81,15 @@ pub(super) fn outcome_error(
 ) -> Error {
     let limits = &topology.limits;
     match outcome {
+        Outcome::Refused(Refusal::KeyspaceElsewhere)
+            if request.keyspace.regions.contains(&here) =>
+        {
+            Error::new(
+                ErrorKind::KeyspaceElsewhere,
+                "this node accepts no writes to the keyspace: it runs with --export-only, or the keyspace is leaving its region. Ask a \
+             node of another region",
+            )
+        }
         Outcome::Refused(refusal) => refused(*refusal, request, topology),
         Outcome::Denied(denied) => self::denied(*denied, request.names, limits),
         Outcome::NotYet => not_yet(request, region_name(topology, here)),
@@ -218,13 +227,21 @@ pub(super) fn no_majority(keyspace: &Keyspace, topology: &Topology, view: &View)
 }
 
 /// The error for a keyspace that waits for its lost data. `None` if it does not.
-pub(super) fn lost_data(keyspace: &Keyspace, view: &View) -> Option<Error> {
+pub(super) fn lost_data(
+    keyspace: &Keyspace,
+    view: &View,
+    topology: &Topology,
+    here: RegionId,
+) -> Option<Error> {
     let is_waiting = view
         .without_data
         .iter()
         .any(|it| it.keyspace == keyspace.id);
     is_waiting.then(|| {
-        let message = format!("nothing happened: {}", lost_data_advice(&keyspace.name));
+        let message = format!(
+            "nothing happened: {}",
+            lost_data_advice(&keyspace.name, region_name(topology, here))
+        );
         Error::new(ErrorKind::Unavailable, message)
     })
 }

@@ -210,7 +210,11 @@ impl Connector {
     async fn open(&self, connection: Connection, began_at: Instant) -> Result<(), AttemptError> {
         let peer = &self.dialer.peer;
         let timeout = self.dialer.config.handshake_timeout;
-        if let Err(error) = self.trusted.check_version(peer.node, &connection) {
+
+        let version_check = self.trusted.check_version(peer.node, &connection);
+        peer.is_too_old
+            .store(version_check.is_err(), Ordering::Relaxed);
+        if let Err(error) = version_check {
             // The peer can read the reason only after the handshake. Its first lane shows that the handshake is complete.
             _ = tokio::time::timeout(timeout, connection.accept_uni()).await;
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());

@@ -32,6 +32,8 @@ pub(super) struct Peer {
     pub(super) reported_removal: AtomicBool,
     /// See [`NetStats::refuses_as_unlisted`].
     pub(super) refuses_as_unlisted: AtomicBool,
+    /// See [`NetStats::is_too_old`].
+    pub(super) is_too_old: AtomicBool,
     /// Cancelled when the node stops, or the peer is removed.
     pub(super) stop: CancellationToken,
     lanes: [LaneQueue; Lane::ALL.len()],
@@ -92,6 +94,7 @@ impl Peer {
             addresses: watch::Sender::new(info.addresses),
             last_address: watch::Sender::default(),
             reported_removal: AtomicBool::new(false),
+            is_too_old: AtomicBool::new(false),
             refuses_as_unlisted: AtomicBool::new(false),
             stop,
             lanes: Lane::ALL.map(queue),
@@ -161,6 +164,7 @@ impl Peer {
         add(&self.counters.connects, 1);
         self.reported_removal.store(false, Ordering::Relaxed);
         self.refuses_as_unlisted.store(false, Ordering::Relaxed);
+        self.is_too_old.store(false, Ordering::Relaxed);
         let address = canonical(connection.remote_address());
         self.last_address.send_replace(Some(address));
         let before = self.lock().connection.replace(connection.clone());
@@ -211,6 +215,7 @@ impl Peer {
             peer: self.node,
             is_connected: present.is_some(),
             refuses_as_unlisted: self.refuses_as_unlisted.load(Ordering::Relaxed),
+            is_too_old: self.is_too_old.load(Ordering::Relaxed),
             cluster_version: state.connection.as_ref().map(common_version),
             sent_bytes: count(&self.counters.sent_bytes),
             received_bytes: count(&self.counters.received_bytes),

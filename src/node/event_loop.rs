@@ -440,6 +440,14 @@ fn clock_warning(topology: &Topology, me: NodeId, found: &ClockDifferences) -> O
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
+fn diverged_warning(node: &str) -> String {
+    format!(
+        "replicas on {node} contradict the others and were excluded, for example because its volume was mounted late. First start all \
+         other nodes on their volumes. Then stop {node}, move its data directory aside, and start it again: see `A volume is missing` \
+         in docs/recovery.md"
+    )
+}
+
 /// Logs a report, or shows it as a warning for as long as it is true.
 fn log_report(shared: &NodeState, report: &Report) {
     let topology = &*shared.topology.load();
@@ -452,13 +460,15 @@ fn log_report(shared: &NodeState, report: &Report) {
     };
     let node = name(me);
     match report {
-        Report::Diverged(partition, why) => tracing::error!(
-            node,
-            partition = name_partition(partition),
-            why,
-            "this replica contradicts the others of its region and was excluded: stop the node, move its data directory aside, \
-             and start it again"
-        ),
+        Report::Diverged(partition, why) => {
+            tracing::error!(
+                node,
+                partition = name_partition(partition),
+                why,
+                "this replica contradicts the others of its region and was excluded"
+            );
+            shared.set_warning("diverged", Some(diverged_warning(node)));
+        }
         Report::InvalidMessage(partition, peer, why) => tracing::error!(
             node,
             partition = name_partition(partition),
@@ -473,8 +483,8 @@ fn log_report(shared: &NodeState, report: &Report) {
             let warning = (*count > 0).then(|| {
                 format!(
                     "{count} partitions have no leader, because they have lost a majority of their disks. If the old disks cannot \
-                     return, restart this node with --recover-without-quorum: see `A region has lost a majority of its disks` or `A \
-                     strong keyspace has lost its majority` in docs/recovery.md"
+                     return, restart {node} and the other nodes that have their data with --recover-without-quorum: see `A region has \
+                     lost a majority of its disks` or `A strong keyspace has lost its majority` in docs/recovery.md"
                 )
             });
             shared.set_warning("quorum", warning);
@@ -494,7 +504,7 @@ fn log_report(shared: &NodeState, report: &Report) {
         Report::Missing(count) => {
             let warning = (*count > 0).then(|| {
                 format!(
-                    "{count} partitions had data in this region, and no node of the region has it now. They wait, because it may still \
+                    "{count} partitions had data in the region of {node}, and no node there has it now. They wait, because it may still \
                      be in the old stores: see `All nodes of a region have set their stores aside` in docs/troubleshooting.md. To begin \
                      without it, restart all nodes of the region with --start-empty: other regions send what they have. For a strong \
                      keyspace, see `A strong keyspace has lost all its disks` in docs/recovery.md"

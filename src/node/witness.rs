@@ -20,9 +20,9 @@ const WITNESS_FILE: &str = "witness";
 const VERSION: u8 = 1;
 
 /// What operators and clients are told about a keyspace that waits for its lost data.
-pub(crate) fn lost_data_advice(keyspace: &str) -> String {
+pub(crate) fn lost_data_advice(keyspace: &str, region: &str) -> String {
     format!(
-        "keyspace `{keyspace}` had data in this region, but its nodes have started without it, and no other region offers a copy. If a \
+        "keyspace `{keyspace}` had data in {region}, but its nodes have started without it, and no other region offers a copy. If a \
          volume is not mounted, stop all nodes of the region, and start them on the right data directories. If the data is lost, restart \
          them once with --start-empty. See `A keyspace has lost all its disks` in docs/recovery.md"
     )
@@ -70,7 +70,8 @@ fn warning(handle: &Handle) -> Option<String> {
         .filter_map(|it| topology.keyspace(it.keyspace));
     let mut names = BTreeSet::from_iter(keyspaces.map(|it| it.name.as_str()));
 
-    let advice = lost_data_advice(names.pop_first()?);
+    let region = topology.region_of(handle.node())?;
+    let advice = lost_data_advice(names.pop_first()?, &region.name);
     if names.is_empty() {
         return Some(advice);
     }

@@ -37,6 +37,7 @@ impl Error {
             Self::Corrupt { .. } | Self::Lost { .. } | Self::Panicked { .. } => DataState::Damaged,
             Self::Engine { action, cause } => engine_data_state(action, cause),
             Self::Foreign { .. }
+            | Self::OtherNode(_)
             | Self::InUse
             | Self::Newer { .. }
             | Self::Unreadable { .. }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use sterna_core::StoreError;
+use sterna_core::{NodeId, StoreError};
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
@@ -53,7 +53,12 @@ pub enum Error {
         /// What was found.
         what: String,
     },
-    /// The directory belongs to another node, or was written with another number of partitions.
+    /// The directory belongs to another node.
+    #[error(
+        "it was written by another node: this data directory is not this node's. Check the configured directory and topology"
+    )]
+    OtherNode(NodeId),
+    /// The directory has other contents, such as another number of partitions.
     #[error(
         "{what}: this data directory is not this node's. Check the configured directory and topology"
     )]

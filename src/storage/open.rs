@@ -66,8 +66,7 @@ impl StoreFiles {
             }
         };
         if identity.node != node {
-            let what = "it was written by another node";
-            return Err(Error::Foreign { what });
+            return Err(Error::OtherNode(identity.node));
         }
         if identity.partitions != partitions {
             let what = "it was written with another number of partitions";

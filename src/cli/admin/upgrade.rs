@@ -129,7 +129,9 @@ impl Versions {
 /// A reminder, if an upgrade has not been finished.
 pub(super) fn reminder(status: &Status) -> Option<String> {
     let (cluster_version, known) = (status.level?, status.level_known?);
-    (cluster_version < known).then(|| {
+
+    // An empty node that waits for its cluster shows only the version that its file needs.
+    (status.ready && cluster_version < known).then(|| {
         format!(
             "the cluster version is {cluster_version} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
              status`"
@@ -178,6 +180,12 @@ impl Versions {
         });
         write(out, &["node", "region", ">supports version", ""], rows)?;
         writeln!(out, "\nThe cluster version is {}.", self.cluster)?;
+        if self.known < CLUSTER_VERSION {
+            writeln!(
+                out,
+                "This program supports version {CLUSTER_VERSION}. To use that, install its release on all nodes."
+            )?;
+        }
         if !is_finished && can_finish {
             writeln!(
                 out,
@@ -234,6 +242,7 @@ mod tests {
         let (exit, text) = run_to_exit(&fake, "upgrade status").await.unwrap();
         assert_eq!(exit, Exit::Success);
         assert!(!text.contains("upgrade finish"), "{text}");
+        assert!(text.contains("This program supports version"), "{text}");
         fake.state().cluster_versions = Some((CLUSTER_VERSION, CLUSTER_VERSION));
         let again = run(&fake, "upgrade finish").await.unwrap();
         assert!(again.contains("already"), "{again}");

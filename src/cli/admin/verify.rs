@@ -9,11 +9,11 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use serde_json::json;
 use sterna_client::Client;
-use sterna_wire::json::{Digests, KeyspaceEntry, NodeEntry, Status};
+use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
 
 use super::sides::Sides;
-use crate::api::Identified;
+use crate::api::{Identified, NodeDigests};
 use crate::cli::options::{NodeArgs, duration, warn_if_obsolete};
 use crate::cli::{Exit, Result};
 
@@ -32,7 +32,8 @@ const PRINTED_MAX: usize = 20;
 ///
 /// Compares the digests of every partition on every node. While they differ it compares again, because changes may be on
 /// their way. After --wait it names the nodes and partitions that differ, and the exit code is 1. A node that cannot be
-/// reached counts as different. So do nodes that have the data of another cluster, even if the topology lacks them.
+/// reached counts as different. So do nodes that have the data of another cluster, even if the topology lacks them,
+/// and keyspaces that have no leader or wait for lost data.
 ///
 /// Clients may go on writing: a partition is equal if all its replicas have shown the same digest, though not at the same
 /// moment. With very many writes that may not happen. If such partitions are left and no others differ, the exit code is 2.
@@ -89,6 +90,8 @@ struct Comparison {
     replicas: usize,
     /// Errors by node.
     unreachable: BTreeMap<String, String>,
+    /// By keyspace: the nodes at which it has no leader, or waits for lost data.
+    unavailable: BTreeMap<String, Vec<String>>,
     sides: Sides,
     missing: Vec<MissingReplicas>,
     differences: Vec<Difference>,
@@ -150,6 +153,7 @@ impl VerifyArgs {
                 "partitions": comparison.partitions,
                 "replicas": comparison.replicas,
                 "unreachable": comparison.unreachable,
+                "unavailable": comparison.unavailable,
                 "missing": comparison.missing,
                 "differences": comparison.differences,
                 "not_compared": comparison.not_compared,
@@ -168,7 +172,7 @@ impl History {
     async fn compare(&mut self, client: &Client, status: &Status) -> Comparison {
         let requests = status.nodes.iter().map(|node| async move {
             let client = client.at(&node.http);
-            let reply = client.get_json::<Identified<Digests>>("/v1/digests");
+            let reply = client.get_json::<Identified<NodeDigests>>("/v1/digests");
             let in_time = tokio::time::timeout(RESPONSE_TIMEOUT, reply).await;
             (node.node.clone(), in_time)
         });
@@ -183,11 +187,14 @@ impl History {
             match reply {
                 Ok(Ok(reply)) => {
                     comparison.sides.add_node(&node, reply.body.cluster_id);
-                    for side in reply.body.split {
-                        comparison.sides.add(side);
+                    comparison.sides.add_split(reply.body.split);
+
+                    for keyspace in reply.body.answer.unavailable {
+                        let nodes = comparison.unavailable.entry(keyspace).or_default();
+                        nodes.push(node.clone());
                     }
 
-                    for entry in reply.body.answer.partitions {
+                    for entry in reply.body.answer.digests.partitions {
                         let roots = found.entry((entry.keyspace, entry.partition)).or_default();
                         roots.insert(node.clone(), entry.root);
                     }
@@ -337,6 +344,7 @@ impl Comparison {
 
     fn exit(&self) -> Exit {
         let is_different = !self.unreachable.is_empty()
+            || !self.unavailable.is_empty()
             || self.is_split()
             || self.partitions == 0
             || !self.missing.is_empty()
@@ -355,6 +363,7 @@ impl Comparison {
         let counts = [
             (self.sides.split().len(), "different clusters"),
             (self.unreachable.len(), "unreachable nodes"),
+            (self.unavailable.len(), "unavailable keyspaces"),
             (self.differences.len(), "replicas that differ"),
             (self.missing.len(), "partitions that lack replicas"),
             (self.not_compared.len(), "partitions that clients write to"),
@@ -375,6 +384,8 @@ impl Comparison {
             }
         } else if self.differences.is_empty() && !self.unreachable.is_empty() && !self.is_split() {
             "cannot tell, because some nodes do not answer"
+        } else if self.differences.is_empty() && !self.unavailable.is_empty() && !self.is_split() {
+            "cannot tell, because some keyspaces are not available"
         } else {
             "NOT equal"
         };
@@ -393,6 +404,10 @@ impl Comparison {
             )?;
         }
         let unreachable = (self.unreachable.iter()).map(|(node, error)| format!("{node}: {error}"));
+        let unavailable = self.unavailable.iter().map(|(keyspace, nodes)| {
+            let nodes = nodes.join(", ");
+            format!("{keyspace}: not available at {nodes}. `sterna status` there says why")
+        });
         // Replicas on unreachable nodes are missing, too.
         let lacking = self.missing.iter().filter(|_| self.unreachable.is_empty());
         let missing = lacking.map(|it| {
@@ -409,7 +424,11 @@ impl Comparison {
                 it.keyspace
             )
         });
-        let lines: Vec<String> = unreachable.chain(missing).chain(differences).collect();
+        let lines: Vec<String> = unreachable
+            .chain(unavailable)
+            .chain(missing)
+            .chain(differences)
+            .collect();
         for line in lines.iter().take(PRINTED_MAX) {
             writeln!(out, "  {line}")?;
         }

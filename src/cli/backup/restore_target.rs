@@ -12,7 +12,7 @@ use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
 
-use crate::cli::transfer::backoff::Backoff;
+use crate::cli::transfer::backoff::{Backoff, explain_wait};
 use crate::cli::transfer::feed::{Feed, NOW, START, cut_off, nearest, nodes, request_timeout};
 use crate::cli::{CommandError, Result};
 
@@ -68,6 +68,10 @@ impl<'a> Target<'a> {
         let path = keyspace_path("changes", name);
         let write = client.post_items(&path, &[]).await.err();
         let read = client.get_text(&format!("{path}?after={NOW}")).await.err();
+        if let Some(error) = read.as_ref().filter(|it| it.is_code("unavailable")) {
+            explain_wait(error);
+        }
+
         for (error, need) in [(write, "`write`"), (read, "`read` and no prefix")] {
             if let Some(error) = error.filter(|error| error.is_code("forbidden")) {
                 return Err(CommandError::Stopped(format!(

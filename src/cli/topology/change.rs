@@ -20,7 +20,7 @@ use super::plan::Plan;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::write;
 use crate::cli::{CommandError, Exit, Result};
-use crate::placement::Topology;
+use crate::placement::{ALL_REGIONS, Topology};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
@@ -29,7 +29,9 @@ const RETRY_FOR: Duration = Duration::from_secs(10);
 #[derive(Subcommand, Clone, Debug)]
 pub(super) enum ChangeCommand {
     /// Print the topology of the running cluster as a file, to edit and apply
-    #[command(after_help = "Example:\n  sterna topology get > topology.toml")]
+    #[command(
+        after_help = "Example:\n  sterna topology get > topology.toml.new && mv topology.toml.new topology.toml"
+    )]
     Get(NodeArgs),
     /// Show what would change if a file became the topology of the running cluster
     Plan(PlanArgs),
@@ -68,7 +70,7 @@ pub(super) struct PlanArgs {
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Example:
-  sterna topology get > topology.toml      (then edit the file)
+  sterna topology get > topology.toml.new && mv topology.toml.new topology.toml      (then edit the file)
   sterna topology plan topology.toml
   sterna topology apply topology.toml")]
 pub(super) struct ApplyArgs {
@@ -382,7 +384,13 @@ pub(super) async fn await_all_nodes(client: &Client, now: &CurrentTopology) {
 fn progress(now: &CurrentTopology) -> String {
     let regions = now.unsettled.iter();
     let mut parts: Vec<String> = regions
-        .map(|(region, count)| format!("{count} partitions in {region}"))
+        .map(|(region, count)| match region.as_str() {
+            ALL_REGIONS => format!(
+                "{count} partitions of strong keyspaces ({})",
+                strong_keyspaces(now)
+            ),
+            _ => format!("{count} partitions in {region}"),
+        })
         .collect();
     if parts.is_empty() {
         return format!("change {}: in progress", now.epoch);
@@ -390,7 +398,19 @@ fn progress(now: &CurrentTopology) -> String {
     if !now.waiting_for.is_empty() {
         parts.push(format!("a report from {}", now.waiting_for.join(", ")));
     }
-    format!("change {}: waiting for {}", now.epoch, parts.join(", "))
+
+    let text = format!("change {}: waiting for {}", now.epoch, parts.join(", "));
+    if now.unsettled.keys().eq([ALL_REGIONS]) {
+        return format!("{text}; if this lasts, see `sterna status`");
+    }
+    text
+}
+
+fn strong_keyspaces(now: &CurrentTopology) -> String {
+    let topology = Topology::parse("the cluster's topology", &now.text);
+    let keyspaces = topology.into_iter().flat_map(|it| it.keyspaces);
+    let names = keyspaces.filter(|it| it.is_strong).map(|it| it.name);
+    Vec::from_iter(names).join(", ")
 }
 
 async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit> {

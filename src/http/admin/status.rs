@@ -13,7 +13,7 @@ use sterna_wire::json::{
 };
 use sterna_wire::{StageTotals, Utc};
 
-use crate::api::{Api, Identified, NodeHandle, millis, region_name};
+use crate::api::{Api, Identified, NodeDigests, NodeHandle, millis, region_name};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
 use crate::http::response::{json, with_type};
@@ -87,6 +87,13 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
             .node
             .warnings()
             .into_values()
+            .chain(
+                stats
+                    .peers
+                    .iter()
+                    .filter_map(|peer| release_warning(topology, peer)),
+            )
+            .chain(quorum_warnings(topology, &view))
             .chain(strong_warning(topology, &view))
             .collect(),
         partitions: view.partitions as u64,
@@ -110,6 +117,34 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         stages: StageTotals::of(&view.stages),
     };
     json(&Identified::new(&api.node, answer))
+}
+
+/// The peer itself cannot warn: it takes all other nodes for down.
+fn release_warning(topology: &Topology, peer: &NetStats) -> Option<String> {
+    let name = &topology.node(peer.peer)?.name;
+    peer.is_too_old.then(|| {
+        format!(
+            "{name} runs a release that is too old for this cluster, and may serve clients without the cluster's data. Stop it, and \
+             install the cluster's release: see `A new machine has an earlier release` in docs/recovery.md"
+        )
+    })
+}
+
+fn quorum_warnings(
+    topology: &Topology,
+    view: &sterna_core::node::View,
+) -> impl Iterator<Item = String> {
+    let keyspaces = view
+        .strong_without_quorum
+        .iter()
+        .filter_map(|id| topology.keyspace(*id));
+    keyspaces.map(|keyspace| {
+        format!(
+            "the strong keyspace `{}` has no majority, because nodes with new disks cannot vote. Bring back the nodes that have its \
+             data. If they are lost for good, see `A strong keyspace has lost its majority` in docs/recovery.md",
+            keyspace.name
+        )
+    })
 }
 
 /// Warns about incomplete strong replicas. Every node does, because an operator may ask any node before replacing a disk.
@@ -239,9 +274,18 @@ pub(crate) async fn digests<N: NodeHandle>(api: &Api<N>) -> Response {
         })
     });
 
-    let answer = Digests {
-        node: node_names(topology, api.node.node()).1,
-        partitions: partitions.collect(),
+    let view = api.node.view();
+    let unavailable = view
+        .out_of_service
+        .iter()
+        .filter_map(|it| topology.keyspace(it.keyspace));
+
+    let answer = NodeDigests {
+        digests: Digests {
+            node: node_names(topology, api.node.node()).1,
+            partitions: partitions.collect(),
+        },
+        unavailable: unavailable.map(|it| it.name.clone()).collect(),
     };
     json(&Identified::new(&api.node, answer))
 }

@@ -1,5 +1,7 @@
 //! Nodes of different releases.
 
+use std::time::Duration;
+
 use super::harness::{Cluster, Logs, TestNode, connected};
 
 /// Starts two nodes that know different cluster versions. The first connects to the second.
@@ -35,6 +37,15 @@ async fn nodes_that_do_not_know_the_version_of_the_cluster_are_refused() {
         let reason = "the upgrade to cluster version 2 is finished";
         logs.line_with(&format!("reason=\"{reason}")).await;
         logs.line_with(&format!("closed by peer: {reason}")).await;
+
+        let noted = async {
+            while !nodes[new].network.stats()[0].is_too_old {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), noted)
+            .await
+            .expect("the peer is too old");
         assert!(
             nodes
                 .iter()

@@ -107,7 +107,7 @@ after_a_region_has_lost_all_its_disks() { expect_value us-east-1 hello greeting;
 start_eu_without_its_orders() {
     on eu-west 'systemctl start sterna'
     use eu-west-1
-    await_output 'had data in this region' status
+    await_output 'had data in eu-west' status
     await eu-west
 }
 

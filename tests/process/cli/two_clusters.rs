@@ -15,7 +15,9 @@ async fn found_alone(cluster: &mut ProcessCluster, node: &str, text: &str) -> St
     let mut id = None;
     until("the status has the id", async || {
         let status = cluster.succeed(node, "status");
-        let line = status.lines().find_map(|line| line.strip_prefix("id: "));
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("cluster id: "));
         id = line.map(str::to_owned);
         id.is_some()
     })

@@ -26,7 +26,10 @@ async fn start_without_volume(cluster: &mut ProcessCluster) {
     })
     .await;
     let refusal = cluster.expect(2, "eu-1", READ);
-    assert_has(&refusal, &["`local` had data", "--start-empty"]);
+    assert_has(&refusal, &["`local` had data in eu", "--start-empty"]);
+
+    let verdict = cluster.expect(1, "us-1", "verify --wait 1ms");
+    assert_has(&verdict, &["local: not available at eu-1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,6 +37,11 @@ async fn a_keyspace_waits_until_its_volume_is_mounted_again() {
     let text = topology_with("volume", &[("us", 1), ("eu", 1)], "", LOCAL);
     let mut cluster = ProcessCluster::launch(&text).await;
     start_without_volume(&mut cluster).await;
+    let export = cluster.command("eu-1", "export local.ndjson --keyspace local");
+    cluster.spawn("export", export);
+    cluster.wait_for_log("export", "still trying").await;
+    cluster.kill(&["export"]);
+
     cluster.retry("eu-1", "put other meanwhile").await;
     cluster.retry("us-1", "get other").await;
 

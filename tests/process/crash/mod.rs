@@ -11,6 +11,7 @@ mod joining;
 mod listings;
 mod lost_region;
 mod missing_volume;
+mod new_disks;
 mod redis_keys;
 
 use std::collections::BTreeMap;
