@@ -49,6 +49,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         false
     }
 
+    fn is_inherited(&self) -> bool {
+        false
+    }
+
     fn may_be_behind(&self) -> bool {
         false
     }
@@ -172,6 +176,10 @@ impl NodeHandle for Handle {
 
     fn is_joining(&self) -> bool {
         Self::is_joining(self)
+    }
+
+    fn is_inherited(&self) -> bool {
+        Self::is_inherited(self)
     }
 
     fn may_be_behind(&self) -> bool {

@@ -186,7 +186,7 @@ impl Call {
 }
 
 /// Whether any command of a batch is not known to be read-only.
-pub(crate) fn may_write(batch: &CommandBatch) -> bool {
+pub fn may_write(batch: &CommandBatch) -> bool {
     let commands = batch.statements.iter().flat_map(|it| &it.commands);
     let mut names = commands.filter_map(|command| command.first());
     names.any(|name| find(name).is_none_or(|found| found.is_write || found.is_plain))

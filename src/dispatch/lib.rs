@@ -14,7 +14,7 @@ mod scripts;
 mod slots;
 
 pub use blocking::{BlockTimeout, block_timeout};
-pub use call::{Attempt, Call, TIMEOUT};
+pub use call::{Attempt, Call, TIMEOUT, may_write};
 pub use context::DispatchContext;
 pub use dispatcher::{Action, Dispatcher, RETRY_DELAY, RETRY_TIMEOUT};
 pub use failure::{Failure, FailureKind, replies_of};

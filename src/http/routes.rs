@@ -289,6 +289,13 @@ impl Route {
         let parameter = |name| self.parameter(name, uri).unwrap_or_default();
         let keyspace = self.parameter("{keyspace}", uri);
         let name = keyspace.map(decode_name).transpose()?;
+        // This comes first, because a backup goes on without the topology if that is forbidden.
+        if matches!(
+            endpoint,
+            Endpoint::Topology | Endpoint::ListKeyspaces | Endpoint::Tokens
+        ) {
+            topology::refuse_if_held(&api.node)?;
+        }
         caller.check(endpoint.privilege(http), name.as_deref())?;
         if !matches!(
             endpoint,

@@ -285,6 +285,7 @@ impl Acceptor {
             let status = PeerStatus {
                 is_node: true,
                 split: self.greeter.split(),
+                waiting: self.greeter.waiting(),
                 connected: self.inbound.connected(),
                 attempts: self.attempts.ages(),
                 ..PeerStatus::default()

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use sterna_core::{Duration, Feature};
 
 use super::connection::PeerError;
+use super::dial::Dialer;
 use super::tls::common_version;
 use crate::placement::membership::{Member, Verdict};
 
@@ -47,6 +48,11 @@ pub trait Greeter: fmt::Debug + Send + Sync {
 
     /// What to tell a doctor if this node has met another cluster.
     fn split(&self) -> Option<String> {
+        None
+    }
+
+    /// What to tell a doctor if this node is empty, and waits for others.
+    fn waiting(&self) -> Option<String> {
         None
     }
 }
@@ -149,6 +155,21 @@ impl Greetings {
 impl Drop for Greetings {
     fn drop(&mut self) {
         self.greeter.on_closed(self.number);
+    }
+}
+
+/// Lets two nodes hear of each other, without opening lanes.
+pub(super) async fn greet_once(dialer: Dialer, greeter: Arc<dyn Greeter>) {
+    if let Ok(connection) = dialer.connect().await
+        && Feature::Greetings.is_in(common_version(&connection))
+    {
+        let peer = Member {
+            node: dialer.peer.name.clone(),
+            region: dialer.peer.region.clone(),
+        };
+
+        // The greeter remembers what it has heard, whatever the verdict.
+        _ = Greetings::exchange(&greeter, &connection, peer, dialer.config.handshake_timeout).await;
     }
 }
 

@@ -19,7 +19,7 @@ use super::config::{NetConfig, NetEvent, NetStats, PeerInfo};
 use super::connection::EventSender;
 use super::connector::Connector;
 use super::dial::Dialer;
-use super::greeting::Greeter;
+use super::greeting::{Greeter, greet_once};
 use super::identity::{Expiries, Identity, PeerName};
 use super::lane::Lane;
 use super::liveness;
@@ -194,6 +194,20 @@ impl Network {
     /// Tells these nodes, if they connect, that they were removed from the cluster.
     pub fn set_removed(&self, names: BTreeSet<String>) {
         self.trusted.set_removed(names);
+    }
+
+    /// Tries once to exchange greetings with a removed node, in the background.
+    pub fn greet(&self, node: NodeId, info: PeerInfo) {
+        let stop = self.stop.child_token();
+        let dialer = Dialer {
+            config: Arc::clone(&self.config),
+            endpoint: self.endpoint.clone(),
+            tls: Arc::clone(&self.tls),
+            peer: Arc::new(Peer::new(node, info, &self.config, stop.clone())),
+        };
+
+        let greeted = greet_once(dialer, Arc::clone(&self.greeter));
+        self.tasks.spawn(stop.run_until_cancelled_owned(greeted));
     }
 
     /// Sets the cluster version. Nodes that do not support it are refused.

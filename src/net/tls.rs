@@ -212,7 +212,12 @@ impl TrustedPeers {
         certificate: &CertificateDer<'_>,
         expected: NodeId,
     ) -> Result<(), CertificateError> {
-        if self.identify(certificate)? == expected {
+        let found = match self.identify(certificate) {
+            // Such a node is dialed only to greet it.
+            Err(CertificateError::Removed { name }) => NodeId::of(&name.node),
+            identified => identified?,
+        };
+        if found == expected {
             return Ok(());
         }
         let name = PeerName::of(certificate).ok_or(CertificateError::Unnamed)?;

@@ -54,7 +54,7 @@ impl Handle {
 
             if let Some((revision, _)) = found
                 && revision.epoch > newest.epoch
-                && !revision.has_other_origin(&known)
+                && !revision.has_diverged_from(&known)
             {
                 newest = revision;
             }
@@ -80,6 +80,42 @@ impl Handle {
             }
             sleep(POLL_EVERY).await;
         }
+    }
+
+    /// With no node left to give up, force cannot help a strong partition that has no leader, so the change stays incomplete.
+    pub(super) fn check_strong_leaders(
+        &self,
+        current: &Revision,
+    ) -> Result<(), TopologyChangeError> {
+        let mut leaving = current.leaving().map_err(ChangeError::from)?;
+        let next = Topology::parse("topology", &current.text).map_err(ChangeError::from)?;
+        let view = self.view();
+        let mut stuck = view
+            .out_of_service
+            .iter()
+            .filter_map(|it| next.keyspace(it.keyspace));
+
+        if leaving.next().is_none() && stuck.any(|it| it.is_strong) {
+            return Err(TopologyChangeError::Moving);
+        }
+        Ok(())
+    }
+
+    /// Refuses to give up nodes while a strong keyspace needs them, because the other replicas are on new disks.
+    pub(super) fn check_strong_quorums(&self, next: &Revision) -> Result<(), ChangeError> {
+        let next = Topology::parse("topology", &next.text)?;
+        let view = self.view();
+        let mut stuck = view.strong_without_quorum.iter();
+        let Some(keyspace) = stuck.find_map(|id| next.keyspace(*id)) else {
+            return Ok(());
+        };
+
+        Err(ChangeError::Impossible(format!(
+            "the strong keyspace `{}` has no majority, because nodes with new disks cannot vote. If the missing nodes are lost for \
+             good, restart all remaining ones with --recover-without-quorum, and repeat this command: see `A strong keyspace has lost \
+             its majority` in docs/recovery.md",
+            keyspace.name
+        )))
     }
 
     /// Whether a region has new disks, and has not heard all others since.

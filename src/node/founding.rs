@@ -28,6 +28,7 @@ use crate::placement::Revision;
 use crate::storage::file;
 
 use super::handle::Handle;
+use super::membership::files::note_earlier_release;
 
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
@@ -55,7 +56,19 @@ pub fn stored_revision(data: &Path) -> io::Result<Option<Revision>> {
 /// # Errors
 /// The file cannot be written.
 pub fn store_revision(data: &Path, revision: &Revision) -> io::Result<()> {
-    file::replace(data, TOPOLOGY_FILE, &serde_json::to_vec(revision)?)
+    note_earlier_release(data)?;
+
+    let line = serde_json::to_string(revision)? + "\n";
+    file::replace(data, TOPOLOGY_FILE, line.as_bytes())
+}
+
+/// Whether an earlier release has stored the topology; blocks. Those do so at each change, and at each start before the first change. They
+/// would reject a further field, so the sign is that they write no newline at the end.
+pub(super) fn is_stored_by_earlier_release(data: &Path) -> io::Result<bool> {
+    match std::fs::read(data.join(TOPOLOGY_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        read => Ok(!read?.ends_with(b"\n")),
+    }
 }
 
 /// Whether the node with this data directory has yet to learn the cluster version; blocks.

@@ -21,7 +21,7 @@ use super::clock::Clock;
 use super::founding::Founding;
 use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
-use super::membership::SharedMembership;
+use super::membership::{SharedMembership, written_keyspace};
 use super::pubsub::PubSub;
 use super::ready::{DiskShortage, NotReady};
 use super::sizes::SizeEstimates;
@@ -190,8 +190,7 @@ impl Handle {
         let is_write = request.operation.may_write();
         let started_at = self.shared.clock.time();
         let deadline = started_at.after(timeout);
-        let writes_to = is_write.then_some(request.keyspace);
-        if may_be_held && !Box::pin(self.admit(writes_to, deadline)).await {
+        if may_be_held && !Box::pin(self.admit(written_keyspace(&request), deadline)).await {
             return Outcome::Unavailable(Unavailable::NoLeader);
         }
         if is_write {

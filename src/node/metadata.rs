@@ -121,7 +121,7 @@ pub enum TopologyChangeError {
     },
     /// A region that a forced change keeps does not answer.
     #[error(
-        "nothing was changed: region `{region}` does not answer, and may know later keyspaces and tokens. Try again when it is back or recovered, or remove it from the file, too"
+        "nothing was changed: region `{region}` does not answer, and may know later keyspaces and tokens. Try again when it is back or recovered. Only if its nodes are stopped for good, remove it from the file, too: a region that is merely cut off goes on serving"
     )]
     SurvivorSilent {
         /// That region.
@@ -134,6 +134,14 @@ pub enum TopologyChangeError {
     HomeIsNew {
         /// The home region.
         home: String,
+    },
+    /// The change would undo changes that another node has.
+    #[error(
+        "nothing was changed: node `{node}` has later keyspaces or tokens than the region that decides. Try again when `sterna topology status` shows the same change at both"
+    )]
+    Behind {
+        /// That node.
+        node: String,
     },
     /// This node is not sure of its cluster, or of the cluster version.
     #[error("nothing was changed: {0}")]
@@ -317,6 +325,7 @@ impl Handle {
                 (
                     Err(TopologyChangeError::Unreachable { .. }
                         | TopologyChangeError::SurvivorSilent { .. }
+                        | TopologyChangeError::Behind { .. }
                         | TopologyChangeError::HomeIsNew { .. }),
                     _
                 ) | (Err(TopologyChangeError::Conflict { .. }), None)
@@ -340,6 +349,8 @@ impl Handle {
             decider,
             etag,
         } = Box::pin(self.base_of(&change, is_forced)).await?;
+        self.check_newest(&current)?;
+
         let entry = ChangeEntry {
             epoch: 0,
             at_ms: self.now().0 / 1_000,
@@ -400,6 +411,7 @@ impl Handle {
                 // Check even if the lost nodes still seem connected: without majorities, the change could never complete.
                 if is_forced {
                     next.check_majorities(|node| working.contains(&node))?;
+                    self.check_strong_quorums(&next)?;
                 }
                 if is_forced && !has_working(&next)? {
                     next.without_lost().map_err(ChangeError::from)?
@@ -417,6 +429,8 @@ impl Handle {
                 }
                 if progress.is_none_or(|known| known.unsettled.contains_key(ALL_REGIONS)) {
                     current.check_majorities(|node| working.contains(&node))?;
+                    self.check_strong_quorums(&current)?;
+                    self.check_strong_leaders(&current)?;
                 }
                 current.finish(entry).map_err(ChangeError::from)?
             }
@@ -431,7 +445,11 @@ impl Handle {
                     return Ok(current);
                 }
                 self.check_version(&current, cluster_version)?;
-                current.raise(cluster_version, entry)
+                let mut next = current.raise(cluster_version, entry);
+                if !self.is_inherited() {
+                    next.kept_defaults.forget_version_7();
+                }
+                next
             }
             MetadataChange::CreateToken(name, token) => {
                 current.change_token(&name, Some(token), entry)?
@@ -489,14 +507,26 @@ impl Handle {
         }
     }
 
-    /// Refuses a revision that would take the cluster back to its first file. Greetings keep all but earlier releases from making one.
+    /// Refuses a base that another node has left behind: the home may have started on old disks.
+    fn check_newest(&self, base: &Revision) -> Result<(), TopologyChangeError> {
+        let membership = self.shared.membership.current();
+        match membership.node_ahead_of(base.epoch) {
+            Some(ahead) => Err(TopologyChangeError::Behind {
+                node: ahead.node.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a revision that would undo changes. Greetings keep it out, unless it was made while the nodes connected, or has come
+    /// through an earlier release or a node that had neither revision.
     pub(super) fn check_origin(&self, stored: &Revision) -> Result<(), TopologyChangeError> {
-        if !stored.has_other_origin(&self.revision()) {
+        if !stored.has_diverged_from(&self.revision()) {
             return Ok(());
         }
         Err(TopologyChangeError::Damaged(format!(
-            "region `{}` has lost its disks, and has made changes without knowing the cluster's topology, so they are ignored: stop it, \
-             remove it with `sterna topology apply --force`, and add it again",
+            "region `{}` has made changes without knowing the cluster's topology, perhaps on new or old disks, so they are ignored: stop \
+             it, remove it with `sterna topology apply --force`, and add it again",
             stored.home
         )))
     }

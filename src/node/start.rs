@@ -102,6 +102,16 @@ pub enum StartError {
         /// The cause.
         error: Error,
     },
+    /// The data directory is that of another node of the topology.
+    #[error(
+        "open {data}: it was written by node {owner}: this data directory is not this node's. Check --data and --node"
+    )]
+    OtherNode {
+        /// The data directory.
+        data: PathBuf,
+        /// The node that has written it.
+        owner: String,
+    },
     /// The topology file was edited in a way that would hide the data of a keyspace.
     #[error(
         "keyspace `{0}` has data that was stored with another value of `strong`, `partitions` or `merge`, which a file cannot change: undo \
@@ -227,7 +237,7 @@ impl RunningNode {
         .await;
         let (node, store) = match opened {
             Some(Ok(opened)) => opened?,
-            Some(Err(error)) => return Err(StartError::Store { data, error }),
+            Some(Err(error)) => return Err(store_error(data, error, &options.topology)),
             None => return Err(StartError::Interrupted),
         };
         tracing::info!(node = me.name, region = region.name, "store is open");
@@ -404,8 +414,8 @@ async fn open_membership(
         },
         spare_id: ClusterId(fastrand::u64(..)),
         roster: options.roster.clone(),
-        // With other regions in its file, the node waits for those anyway.
-        listens_first: !has_version && topology.regions.len() == 1,
+        // A new node waits for the regions in its file anyway, and one with data knows whether there are others.
+        listens_first: has_version == (topology.regions.len() > 1),
         only_exports: options.mode == StartMode::ExportOnly,
     };
     let revision = Arc::new(options.revision.clone());
@@ -420,6 +430,17 @@ async fn load_stranded(options: &StartOptions, layout: &Layout) -> Result<Strand
     let mut stranded = loaded.await.ok_or(StartError::Interrupted)??;
     stranded.retain(|it, _| !layout.keyspaces.contains_key(&it.keyspace));
     Ok(stranded)
+}
+
+/// Adds the name of the node that a store belongs to. The store knows only its id.
+fn store_error(data: PathBuf, error: Error, topology: &Topology) -> StartError {
+    if let Error::OtherNode(id) = error
+        && let Some(node) = topology.node(id)
+    {
+        let owner = node.name.clone();
+        return StartError::OtherNode { data, owner };
+    }
+    StartError::Store { data, error }
 }
 
 /// Claims the store for this build when it has run for a while.

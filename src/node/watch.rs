@@ -109,6 +109,7 @@ pub(super) async fn watch(
         if asked_at.elapsed() >= CHECK_REMOVAL_EVERY {
             asked_at = Instant::now();
             is_removed = handle.shared.network.was_removed();
+            handle.greet_removed();
         }
         let is_member = if founding.has_version() {
             !is_removed && watch.follow().await
@@ -212,6 +213,13 @@ impl Watch {
 
     /// Uses the newest topology. Returns whether this node is still in it.
     async fn follow(&mut self) -> bool {
+        let missed = self.handle.shared.membership.current().missed_revision();
+        if let Some(revision) = missed
+            && !self.follow_revision(revision).await
+        {
+            return false;
+        }
+
         let handle = &self.handle;
         let version = handle.shared.view.load().metadata_version;
         if version.is_some() && version == self.read_version {
@@ -233,6 +241,12 @@ impl Watch {
         let Some((revision, _)) = found else {
             return true;
         };
+        self.follow_revision(revision).await
+    }
+
+    /// Uses a revision if it descends from the present one. Returns whether this node is still in the topology.
+    async fn follow_revision(&mut self, revision: Revision) -> bool {
+        let handle = &self.handle;
         let origin = handle.check_origin(&revision);
         handle.set_warning("origin", origin.as_ref().err().map(ToString::to_string));
         if origin.is_err() {
@@ -372,6 +386,23 @@ impl Handle {
         });
         shared.founding.set_version(report, &shared.network);
         layout
+    }
+
+    /// Greets the removed nodes whose addresses the file still has. If two regions have removed each other by force, nobody else dials.
+    fn greet_removed(&self) {
+        let revision = self.revision();
+        if revision.epoch <= Revision::FORCED_EPOCHS {
+            return;
+        }
+
+        let shared = &self.shared;
+        let mut listed = Topology::clone(&shared.file);
+        listed.move_ports(shared.port_offset);
+        for (node, info) in peers(&listed, &shared.file, shared.port_offset, self.node()) {
+            if info.is_remote && revision.removed.contains(&info.name) {
+                shared.network.greet(node, info);
+            }
+        }
     }
 
     /// Whether the topology has other addresses for this node than the file with which it was started.

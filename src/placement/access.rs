@@ -203,8 +203,15 @@ impl Revision {
         let given = token.default_keyspace.take();
         let default = match given.as_deref() {
             Some(given) if !is_redis(&given) || !token.allows(given) => {
+                let names = topology.keyspaces.iter().map(|it| it.name.as_str());
+                let valid = Vec::from_iter(names.filter(|it| is_redis(it) && token.allows(it)));
+                let choices = if valid.is_empty() {
+                    "there is none".to_owned()
+                } else {
+                    valid.join(", ")
+                };
                 return refuse(format!(
-                    "the token cannot have `{}` as its default keyspace: choose one for Redis clients that it may use",
+                    "the token cannot have `{}` as its default keyspace: choose one for Redis clients that it may use ({choices})",
                     given.escape_debug()
                 ));
             }
@@ -258,8 +265,9 @@ impl Revision {
             before.keyspace_named(keyspace).is_none() && next.redis_keyspace(keyspace).is_some()
         };
 
-        // Revoking a token and then creating a keyspace of its name by command hands the name over to that keyspace.
-        if entry.is_by_command() {
+        // Revoking a token and then creating a keyspace of its name hands the name over to that keyspace. With a file, the release of
+        // version 7 did not.
+        if entry.is_by_command() || !self.has_defaults_of_version_7() {
             let names = next.keyspaces.iter().map(|it| it.name.as_str());
             for name in names.filter(|it| is_new(it) && !tokens.contains_key(*it)) {
                 kept.forget(name);

@@ -75,6 +75,10 @@ impl Topology {
         }
     }
 
+    pub(super) fn lacks_all_regions_of(&self, keyspace: &Keyspace) -> bool {
+        keyspace.regions.iter().all(|it| self.region(*it).is_none())
+    }
+
     /// Checks whether a running cluster can change to another topology.
     ///
     /// # Errors
@@ -356,6 +360,12 @@ impl Topology {
         let mut lines = Vec::new();
         for keyspace in &self.keyspaces {
             let name = &keyspace.name;
+            if next.lacks_all_regions_of(keyspace) {
+                lines.push(format!(
+                    "the data of keyspace {name} leaves the cluster with its regions, and no file brings it back once they have left. To keep it, export it first, or start their nodes with `sterna serve --export-only` afterwards. Nodes that go on running delete it after an hour"
+                ));
+                continue;
+            }
             let Some(after) = next.keyspace(keyspace.id) else {
                 lines.push(format!(
                     "the data of keyspace {name} is deleted after an hour. To undo this, apply a file that has it within 50 minutes; `sterna keyspace create` would replace it with an empty one"

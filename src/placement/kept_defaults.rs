@@ -44,6 +44,11 @@ impl Revision {
 }
 
 impl KeptDefaults {
+    /// For a cluster that had a low version only because nodes were absent at its first write.
+    pub fn forget_version_7(&mut self) {
+        self.skipped_version_8 = false;
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

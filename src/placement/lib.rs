@@ -4,6 +4,7 @@
 
 mod access;
 mod addresses;
+mod ancestry;
 mod change;
 mod check;
 mod cluster_version;

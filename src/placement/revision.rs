@@ -13,7 +13,7 @@ use super::{
 };
 use crate::cluster_version::{version_of, without_options_above};
 
-const HISTORY_MAX: usize = 100;
+pub(super) const HISTORY_MAX: usize = 100;
 /// Changes by command stay longer: `sterna topology apply` needs them to recognise an outdated file.
 const HISTORY_WITH_COMMANDS_MAX: usize = 2_000;
 
@@ -256,14 +256,6 @@ impl Revision {
         own.is_ok_and(|own| own.is_same(file))
     }
 
-    /// Whether the history of this revision begins later than that of `known`. Only a home region of an earlier release makes such a one,
-    /// after it has lost its disks. Forced changes, which skip epochs, do not count.
-    pub fn has_other_origin(&self, known: &Self) -> bool {
-        let firsts = self.history.first().zip(known.history.first());
-        self.epoch <= Self::FORCED_EPOCHS
-            && firsts.is_some_and(|(own, known)| own.epoch == 1 && own.at_ms > known.at_ms)
-    }
-
     /// The id of the home region.
     pub fn home(&self) -> RegionId {
         RegionId::of(&self.home)
@@ -285,6 +277,28 @@ impl Revision {
         if let Some(growth) = &self.growth {
             topology.growth = growth.with_copy(&self.text, &topology)?;
         }
+        Ok(topology)
+    }
+
+    /// The topology of a node that only exports. It also has the keyspaces that were dropped together with all their regions, since no
+    /// other node can bring these back.
+    ///
+    /// # Errors
+    /// A text is damaged, or of another release.
+    pub fn topology_for_export(&self) -> Result<Topology, TopologyError> {
+        let next = Topology::parse("topology", &self.text)?;
+        let mut topology = self.topology()?;
+        for text in self.unfinished.iter().rev() {
+            for keyspace in Topology::parse("topology", text)?.keyspaces {
+                if next.lacks_all_regions_of(&keyspace)
+                    && topology.keyspace_named(&keyspace.name).is_none()
+                {
+                    topology.keyspaces.push(keyspace);
+                }
+            }
+        }
+
+        topology.close_keyspaces();
         Ok(topology)
     }
 

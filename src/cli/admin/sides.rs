@@ -6,7 +6,11 @@ use crate::api::SideEntry;
 
 /// The clusters that the nodes have named.
 #[derive(Default)]
-pub(super) struct Sides(Vec<SideEntry>);
+pub(super) struct Sides {
+    by_id: Vec<SideEntry>,
+    /// Two sides that stay apart although they have the same id.
+    diverged: Vec<SideEntry>,
+}
 
 impl Sides {
     /// Notes the id of a node. Ids also show two clusters whose nodes cannot reach each other.
@@ -18,26 +22,43 @@ impl Sides {
         }
     }
 
+    /// Notes the split that a node reports, if any.
+    pub(super) fn add_split(&mut self, sides: Vec<SideEntry>) {
+        if matches!(&sides[..], [own, other] if own.cluster_id.is_some() && own.cluster_id == other.cluster_id)
+        {
+            self.diverged = sides;
+            return;
+        }
+
+        for side in sides {
+            self.add(side);
+        }
+    }
+
     /// Notes one side of a split that a node reports.
     pub(super) fn add(&mut self, side: SideEntry) {
-        let same = self.0.iter_mut().find(|known| {
+        let same = self.by_id.iter_mut().find(|known| {
             known.cluster_id == side.cluster_id
                 && (side.cluster_id.is_some() || !known.nodes.is_disjoint(&side.nodes))
         });
 
         match same {
             Some(known) => known.nodes.extend(side.nodes),
-            None => self.0.push(side),
+            None => self.by_id.push(side),
         }
     }
 
     /// All sides if there are several, otherwise none.
     pub(super) fn split(&self) -> &[SideEntry] {
-        if self.0.len() > 1 { &self.0 } else { &[] }
+        if self.by_id.len() > 1 {
+            &self.by_id
+        } else {
+            &self.diverged
+        }
     }
 
     pub(super) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        for side in &self.0 {
+        for side in self.split() {
             let nodes = Vec::from_iter(side.nodes.iter().map(String::as_str)).join(", ");
             match &side.cluster_id {
                 Some(id) => writeln!(out, "  cluster {id}: {nodes}")?,

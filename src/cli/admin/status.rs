@@ -126,7 +126,9 @@ impl StatusArgs {
         }
         let overview = Overview::read(&client).await;
         for warning in status.warnings.iter().cloned().chain(overview.warnings()) {
-            writeln!(out, "warning: {warning}")?;
+            if !status.not_ready.contains(&warning) {
+                writeln!(out, "warning: {warning}")?;
+            }
         }
         if let Some(text) = reminder(&status) {
             writeln!(out, "{text}")?;
@@ -135,7 +137,7 @@ impl StatusArgs {
             writeln!(out, "{line}")?;
         }
         if let Some(id) = reply.cluster_id {
-            writeln!(out, "id: {id}")?;
+            writeln!(out, "cluster id: {id}")?;
         }
         writeln!(out)?;
         write(

@@ -112,12 +112,14 @@ impl PeerCheck<'_> {
         let probes = self.probe_all(began_at + self.wait).await;
         let mut inbound = Inbound::default();
         let mut split = None;
+        let mut waiting = Vec::new();
         let local = match self.prober.probe_local(self.local.id, address).await {
             Reply::Status(status, _) if status.is_node => {
                 let recent = status.attempts.iter().filter(|(_, age)| *age < began_at.elapsed());
                 inbound.sources = recent.map(|(address, _)| *address).collect();
                 inbound.probed_by = status.connected.iter().map(|name| NodeId::of(name)).collect();
                 split = status.split;
+                waiting.extend(status.waiting.map(|why| Severity::Warning.of("cluster", why)));
                 Severity::Ok.of("ports", "the node runs")
             }
             Reply::EarlierRelease => Severity::Ok.of("ports", "the node runs an earlier release"),
@@ -135,7 +137,12 @@ impl PeerCheck<'_> {
                 )
             }
         };
-        [vec![local], self.judge(&probes, &inbound, split.as_deref())].concat()
+        [
+            vec![local],
+            waiting,
+            self.judge(&probes, &inbound, split.as_deref()),
+        ]
+        .concat()
     }
 
     async fn probe_all(&self, deadline: Instant) -> BTreeMap<NodeId, Probe> {

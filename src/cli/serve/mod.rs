@@ -72,7 +72,8 @@ pub(super) struct ServeArgs {
     /// Like `founded = true` in the topology file: without data, serve only after joining the cluster, or when all nodes are new
     #[arg(long, env = "STERNA_FOUNDED", value_parser = clap::builder::FalseyValueParser::new())]
     founded: bool,
-    /// Go on without data that is damaged or lost, even if no other node has a copy. What only this node had is lost
+    /// Go on without data that is damaged or lost, even if no other node has a copy. What only this node had is lost.
+    /// It also overrides --roster and --founded: an empty node does not wait for its cluster
     #[arg(long, group = "mode")]
     start_empty: bool,
     /// Continue after a region has lost a majority of its disks for good. Give this flag to all nodes that still have
@@ -171,6 +172,13 @@ impl ServeArgs {
         Ok(names)
     }
 
+    fn after_removal(&self) -> String {
+        format!(
+            "to add it again, start it with an empty data directory. To export the data in {}, add --export-only",
+            self.data.display()
+        )
+    }
+
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let data = lock(&self.data)?;
         let mut stop = pin!(stop_signal()?);
@@ -193,20 +201,20 @@ impl ServeArgs {
     ) -> Result<Ending> {
         if was_removed(&self.data) && !self.export_only {
             return Err(CommandError::Removed(format!(
-                "node {} was removed from the cluster: to add it again, start it with an empty data directory. To export the \
-                 data in {}, add --export-only",
+                "node {} was removed from the cluster: {}",
                 self.node,
-                self.data.display()
+                self.after_removal()
             )));
         }
         complete_joining(&self.data).map_err(CommandError::file("open", &self.data))?;
         let text = read_topology(&self.topology)?;
         let (file, revision) = open_revision(&self.topology, &text, &self.data, out)?;
-        let mut topology = revision.topology()?;
+        let mut topology = if self.export_only {
+            revision.topology_for_export()?
+        } else {
+            revision.topology()?
+        };
         topology.take_addresses(NodeId::of(&self.node), &file);
-        if self.export_only {
-            topology.close_keyspaces();
-        }
         let topology = Arc::new(topology);
         let region = topology
             .node_named(&self.node)
@@ -306,6 +314,7 @@ impl ServeArgs {
         run(out, vec![running], &greeting, stop, view).await?;
         if handle.is_removed() {
             writeln!(out, "this node was removed from the cluster")?;
+            writeln!(out, "{}", self.after_removal())?;
         }
 
         if ending == Ending::Restart {

@@ -12,7 +12,8 @@ use crate::console::await_adoption;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
-use crate::node::{ChangeProgress, MetadataChange, TopologyChangeError};
+use crate::node::{ChangeProgress, MetadataChange, NotReady, TopologyChangeError};
+use crate::placement::membership::Hold;
 use crate::placement::{ChangeEntry, Revision};
 
 /// Enough for thousands of nodes.
@@ -34,6 +35,17 @@ struct Change {
     /// The nodes and regions that are removed are lost, and the others decide without them.
     #[serde(default)]
     force: bool,
+}
+
+/// Refuses to show a topology, keyspaces or tokens that may not be those of the cluster.
+pub(crate) fn refuse_if_held(node: &impl NodeHandle) -> Result<(), Problem> {
+    for reason in node.not_ready() {
+        // A leaving node shows the progress of its own removal to the end.
+        if let NotReady::Held(Hold::Apart(_) | Hold::Joining | Hold::Unanswered(_)) = reason {
+            return Err(Problem::new(ErrorKind::Unavailable, reason.to_string()));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Response {
@@ -152,6 +164,7 @@ impl From<TopologyChangeError> for Problem {
             }
             TopologyChangeError::Unreachable { .. }
             | TopologyChangeError::SurvivorSilent { .. }
+            | TopologyChangeError::Behind { .. }
             | TopologyChangeError::HomeIsNew { .. }
             | TopologyChangeError::NotReady(_) => ErrorKind::Unavailable.into(),
             TopologyChangeError::Unknown => ErrorKind::UnknownOutcome.into(),

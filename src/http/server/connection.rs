@@ -41,10 +41,14 @@ pub(crate) struct HttpServer<N> {
 
 impl<N: NodeHandle> Protocol for HttpServer<N> {
     fn sni(&self) -> Sni {
+        let node = &self.api.node;
+
         // A proxy that verifies `http.pem` and a client of an IP address both send no name, so only one of them can be served.
         match self.sni {
             Some(chosen) => chosen,
-            None if self.api.node.revision().has_defaults_of_version_7() => Sni::Optional,
+            None if node.is_inherited() && node.revision().has_defaults_of_version_7() => {
+                Sni::Optional
+            }
             None => Sni::Reliable,
         }
     }

@@ -24,6 +24,8 @@ pub struct PeerStatus {
     pub attempts: Vec<(SocketAddr, Duration)>,
     /// The node's warning, if it has met another cluster.
     pub split: Option<String>,
+    /// For whom the node waits, if it is empty.
+    pub waiting: Option<String>,
     /// The wall clock, in seconds since 1970.
     pub(in crate::net) time_s: f64,
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::node::founding::{has_no_version, store_version};
+use crate::node::founding::{has_no_version, is_stored_by_earlier_release, store_version};
 use crate::placement::membership::{Lineage, StoredMembership};
 use crate::storage::file;
 
@@ -30,8 +30,32 @@ pub(super) fn write(data: &Path, stored: &StoredMembership) -> io::Result<()> {
     file::replace(data, MEMBERSHIP_FILE, &serde_json::to_vec(stored)?)
 }
 
+/// Notes if an earlier release has run here, perhaps after a rollback: the store may have writes that the lineage lacks.
+pub(in crate::node) fn note_earlier_release(data: &Path) -> io::Result<()> {
+    if !is_stored_by_earlier_release(data)? {
+        return Ok(());
+    }
+
+    let before = read(data)?;
+    let mut lineage = match &before {
+        Some(stored) => stored.lineage.clone(),
+        None => Lineage::empty(fastrand::u64(..)),
+    };
+    lineage.is_inherited = true;
+
+    let stored = StoredMembership {
+        lineage,
+        restart_with: None,
+    };
+    if before.as_ref() != Some(&stored) {
+        write(data, &stored)?;
+    }
+    Ok(())
+}
+
 /// The lineage of a data directory. Call this before the store is created: a store without a lineage is of an earlier release.
 pub(in crate::node) fn open_lineage(data: &Path, starts_empty: bool) -> io::Result<Lineage> {
+    note_earlier_release(data)?;
     if let Some(mut stored) = read(data)? {
         if starts_empty {
             stored.lineage.forget_joined_epoch();
@@ -61,6 +85,7 @@ pub(in crate::node) fn open_lineage(data: &Path, starts_empty: bool) -> io::Resu
 /// # Errors
 /// The data directory cannot be read or written.
 pub fn complete_joining(data: &Path) -> io::Result<()> {
+    note_earlier_release(data)?;
     let Some(mut stored) = read(data)? else {
         return Ok(());
     };
@@ -80,4 +105,34 @@ pub fn complete_joining(data: &Path) -> io::Result<()> {
 
     store_version(data, &revision)?;
     write(data, &stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::Revision;
+
+    #[test]
+    fn a_store_that_an_earlier_release_has_used_meanwhile_is_not_empty() {
+        let revision = Revision::first("f", include_str!("../../../regions/single.toml")).unwrap();
+        let starts_empty = false;
+
+        for is_stored_again in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let data = directory.path();
+            open_lineage(data, starts_empty).unwrap();
+            store_version(data, &revision).unwrap();
+            assert!(!open_lineage(data, starts_empty).unwrap().is_inherited);
+
+            fs::write(
+                data.join("topology.json"),
+                serde_json::to_vec(&revision).unwrap(),
+            )
+            .unwrap();
+            if is_stored_again {
+                store_version(data, &revision).unwrap();
+            }
+            assert!(open_lineage(data, starts_empty).unwrap().is_inherited);
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
-use sterna_core::{Duration, KeyspaceId, Time};
+use sterna_core::{Duration, KeyspaceId, Request, Time};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -130,6 +130,11 @@ impl Greeter for SharedMembership {
         self.current().split().map(|split| split.to_string())
     }
 
+    fn waiting(&self) -> Option<String> {
+        let hold = self.current().hold()?;
+        matches!(hold, Hold::Unanswered(_)).then(|| hold.to_string())
+    }
+
     fn hears_unlisted(&self) -> bool {
         !self.current().may_have_earlier_releases()
     }
@@ -138,6 +143,10 @@ impl Greeter for SharedMembership {
 /// Stores and publishes each change, until the node stops.
 pub(super) async fn run(node: Arc<NodeState>, data: PathBuf, stop: CancellationToken) {
     let shared = &node.membership;
+    if let Some(reason) = shared.waiting() {
+        tracing::info!("{reason}");
+    }
+
     let mut next_tick = Instant::now() + TICK;
     loop {
         let before = shared.current();
@@ -162,6 +171,11 @@ pub(super) async fn run(node: Arc<NodeState>, data: PathBuf, stop: CancellationT
         {
             tracing::debug!(%id, "the node has the id of its cluster");
         }
+        if latest.founds_despite_roster() && !before.founds_despite_roster() {
+            tracing::info!(
+                "all nodes are empty, so they found a new cluster. If there was one before, stop them and check their volumes"
+            );
+        }
         node.set_warning("apart", latest.split().map(|split| split.to_string()));
 
         shared.is_open.store(latest.is_open(), Ordering::Release);
@@ -180,10 +194,28 @@ async fn store(membership: &Membership, data: PathBuf) -> bool {
     matches!(written, Some(Ok(())))
 }
 
+/// The keyspace whose data a request may change. To the core, all Redis commands look like writes.
+pub(super) fn written_keyspace(request: &Request) -> Option<KeyspaceId> {
+    let operation = &request.operation;
+    let may_write =
+        operation.may_write() && operation.batch().is_none_or(sterna_dispatch::may_write);
+    may_write.then_some(request.keyspace)
+}
+
 impl Handle {
     /// The id of the cluster. It has one once it has data, and all its nodes have been connected.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.shared.membership.current().stored().lineage.id
+    }
+
+    /// Whether an earlier release has ever run in the cluster.
+    pub fn is_inherited(&self) -> bool {
+        self.shared
+            .membership
+            .current()
+            .stored()
+            .lineage
+            .is_inherited
     }
 
     /// The other cluster that this node has met in the last seconds, if any.
@@ -212,7 +244,7 @@ impl Handle {
         membership.current().hold()
     }
 
-    /// Waits out the first seconds of a new node. They do not count towards the timeout of a request.
+    /// Waits out the first seconds of a node. They do not count towards the timeout of a request.
     pub(super) async fn await_listening(&self) {
         let has_ended = |it: &Membership| it.hold() != Some(Hold::Listening);
         self.shared.membership.wait_until(has_ended).await;

@@ -333,14 +333,18 @@ fn replaced_default() -> String {
 #[test]
 fn a_token_that_is_made_again_leads_where_it_led() {
     let file = format!("{}{PAGES}", *FILE);
-    for version in [7, CLUSTER_VERSION] {
-        let first = with_token(&cluster().with_version(version), "pages", "").unwrap();
-        for revoked in [
-            revoke(&change(&first, &file).unwrap(), "pages"),
-            change(&revoke(&first, "pages"), &file).unwrap(),
-        ] {
-            assert_eq!(new_token_leads_to(&revoked, "pages"), "redis");
-        }
+    let old = cluster().with_version(7);
+    for (base, if_revoked_first) in [
+        (old.raise(CLUSTER_VERSION, at(0)), "redis"),
+        (old, "redis"),
+        (cluster().with_version(CLUSTER_VERSION), "pages"),
+    ] {
+        let first = with_token(&base, "pages", "").unwrap();
+        let rotated = revoke(&change(&first, &file).unwrap(), "pages");
+        assert_eq!(new_token_leads_to(&rotated, "pages"), "redis");
+
+        let handed_over = change(&revoke(&first, "pages"), &file).unwrap();
+        assert_eq!(new_token_leads_to(&handed_over, "pages"), if_revoked_first);
     }
 }
 

@@ -6,18 +6,23 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{Feature, NodeId};
 
 use super::lineage::Lineage;
+use crate::ancestry::Ancestry;
 
 /// What a node says about itself on each connection: first of all, and again whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Greeting {
+    pub(super) sender: NodeId,
     pub(super) lineage: Lineage,
     pub(super) epoch: u64,
+    pub(super) ancestry: Ancestry,
     pub(super) cluster_version: u16,
     /// The nodes of the sender's topology.
     pub(super) nodes: BTreeSet<NodeId>,
+    /// The nodes that were removed from it.
+    pub(super) removed: BTreeSet<NodeId>,
     /// The sender runs only so that its data can be exported.
     pub(super) only_exports: bool,
-    /// For a newcomer: the sender's revision, as it is stored.
+    /// For a newcomer, or a node that has missed that the sender was added: the sender's revision, as it is stored.
     pub(super) revision: Option<String>,
     /// From a newcomer: why it cannot join.
     pub(super) obstacle: Option<String>,
@@ -28,6 +33,10 @@ pub struct Greeting {
 pub(super) enum Relation {
     /// They belong to the same cluster.
     Kin,
+    /// They belonged to the same cluster, until one of them was removed.
+    Removed,
+    /// They belonged to the same cluster, but each has a change of the topology or of tokens that the other lacks.
+    Diverged,
     /// Both are newcomers, and become kin.
     BothNew,
     /// The node is a newcomer, and may join the cluster of the peer.
@@ -41,8 +50,15 @@ pub(super) enum Relation {
 impl Greeting {
     /// What the sender of `peer` is to the sender of this greeting.
     pub(super) fn relation(&self, peer: &Self) -> Relation {
-        if self.is_kin(peer) {
-            return Relation::Kin;
+        if self.has_same_origin(peer) {
+            // A forced change gives up the last changes of the regions that it removes.
+            return if self.has_removed(peer) || peer.has_removed(self) {
+                Relation::Removed
+            } else if self.ancestry.has_diverged_from(&peer.ancestry) {
+                Relation::Diverged
+            } else {
+                Relation::Kin
+            };
         }
 
         match (self.lineage.is_newcomer(), peer.lineage.is_newcomer()) {
@@ -53,16 +69,36 @@ impl Greeting {
         }
     }
 
-    fn is_kin(&self, peer: &Self) -> bool {
+    /// Whether the sender has removed the peer, and the peer has neither been added again nor removed the sender.
+    pub(super) fn has_removed(&self, peer: &Self) -> bool {
+        self.removed.contains(&peer.sender)
+            && !peer.removed.contains(&self.sender)
+            && self.epoch > peer.epoch.max(peer.lineage.joined_epoch)
+    }
+
+    /// Whether the sender has missed that its kin `peer` was added. It opens no lanes to that, so only a greeting can tell it.
+    pub(super) fn has_missed(&self, peer: &Self) -> bool {
+        self.epoch < peer.epoch
+            && self.epoch >= self.lineage.joined_epoch
+            && !self.nodes.contains(&peer.sender)
+            && peer.nodes.contains(&self.sender)
+    }
+
+    fn has_same_origin(&self, peer: &Self) -> bool {
         if let Some((own, other)) = self.lineage.id.zip(peer.lineage.id) {
             return own == other;
         }
 
         let have_met = !self.lineage.founders.is_disjoint(&peer.lineage.founders);
-        have_met || self.may_have_earlier_releases() && peer.may_have_earlier_releases()
+
+        // Earlier releases note no founders, so the data directories that they have made can only be trusted.
+        let are_both_inherited = [self, peer].iter().all(|it| it.lineage.is_inherited);
+        let is_plausible = are_both_inherited || self.ancestry.shares_a_change(&peer.ancestry);
+        have_met
+            || is_plausible && self.may_have_earlier_releases() && peer.may_have_earlier_releases()
     }
 
-    /// Whether the cluster may have nodes that have never greeted. It cannot tell these from the nodes of another cluster.
+    /// Whether the cluster may have nodes that have never greeted.
     pub(super) fn may_have_earlier_releases(&self) -> bool {
         if self.lineage.id.is_some() {
             !Feature::Greetings.is_in(self.cluster_version)

@@ -30,10 +30,10 @@ pub(super) fn decide(
         return Joining::Later;
     };
     let is_in_file = |node| file.node(node).is_some();
+    let have_all_met = !lineage.met.is_empty();
 
     // A node that knows only some of the others may have founded Raft groups that the cluster has, too.
-    let may_have_rival_groups =
-        lineage.have_all_met || !cluster.nodes().all(|node| is_in_file(node.id));
+    let may_have_rival_groups = have_all_met || !cluster.nodes().all(|node| is_in_file(node.id));
     let has_quorum = has_quorum(region, file);
     // At epoch 0, a restart would not help: the node would use its file again.
     let can_restart = revision.epoch > 0 || cluster.is_same(file);
@@ -42,7 +42,7 @@ pub(super) fn decide(
     }
 
     let knows_its_region = has_quorum && region.nodes.iter().all(|node| is_in_file(node.id));
-    if lineage.have_all_met || !knows_its_region && !lineage.is_blank() {
+    if have_all_met || !knows_its_region && !lineage.is_blank() {
         return Joining::Never("it has founded a cluster of its own".to_owned());
     }
     if !knows_another_region(region, file, cluster) && !lineage.is_blank() {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::KeyspaceId;
 use sterna_core::node::METADATA;
+use sterna_core::{KeyspaceId, NodeId};
 
 /// Tells clusters apart, also if they have the same name and the same certificates. It is random.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -19,7 +19,6 @@ impl fmt::Display for ClusterId {
 
 /// Where the data of a node comes from. It is stored and sent as JSON, so that later releases can add fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Lineage {
     /// The id of the cluster. Once it is set, it never changes.
     pub id: Option<ClusterId>,
@@ -28,9 +27,9 @@ pub struct Lineage {
     /// The keyspaces in which these may have accepted writes. [`METADATA`] stands for changes of the topology and of tokens.
     pub(super) written: BTreeSet<KeyspaceId>,
     /// An earlier release has taken part, so `founders` and `written` are incomplete.
-    pub(super) is_inherited: bool,
-    /// All nodes of this node's topology have met, so the Raft groups that span regions may exist.
-    pub(super) have_all_met: bool,
+    pub is_inherited: bool,
+    /// The nodes of each topology whose nodes have all met. If there are any, the Raft groups that span regions may exist.
+    pub(super) met: BTreeSet<NodeId>,
     /// The epoch of the cluster when this node joined it. Until it has that topology, it serves no clients.
     pub(super) joined_epoch: u64,
     /// The cluster version then. The node's own revision has it only later, and must not admit earlier releases meanwhile.
@@ -47,7 +46,7 @@ impl Lineage {
             founders: BTreeSet::from([random]),
             written: BTreeSet::new(),
             is_inherited: false,
-            have_all_met: false,
+            met: BTreeSet::new(),
             joined_epoch: 0,
             joined_version: 0,
             may_lack_changes: false,
@@ -89,6 +88,7 @@ impl Lineage {
 
     /// Adds what a node of the same side knows. The id ends that: a later node must not pass for a founder.
     pub(super) fn merge(&mut self, other: &Self) {
+        self.is_inherited |= other.is_inherited;
         if self.id.is_some() {
             return;
         }
@@ -96,7 +96,6 @@ impl Lineage {
         self.id = other.id;
         self.founders.extend(&other.founders);
         self.written.extend(&other.written);
-        self.is_inherited |= other.is_inherited;
     }
 
     /// The lineage of a newcomer that joins this one. Its own founders are forgotten, so that each of them is judged by its own writes.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sterna_core::{Duration, Feature, KeyspaceId, NodeId};
 
+use crate::ancestry::Ancestry;
 use crate::{Region, Revision, Topology};
 use greeting::Relation;
 use joining::Joining;
@@ -50,7 +51,7 @@ pub struct MembershipConfig {
     pub spare_id: ClusterId,
     /// These nodes may have the data of a cluster, so none is founded before they have answered.
     pub roster: BTreeSet<String>,
-    /// Whether to wait a moment for the nodes of a running cluster that the topology file lacks.
+    /// Whether to wait a moment for other regions: the topology file may lack them, or they may have removed this node.
     pub listens_first: bool,
     /// The node runs only so that its data can be exported.
     pub only_exports: bool,
@@ -77,6 +78,21 @@ struct Peer {
     greeting: Option<Arc<Greeting>>,
     /// Why this node cannot join the peer's cluster.
     obstacle: Option<String>,
+}
+
+impl Peer {
+    /// Whether it says that the sender of `own` was removed.
+    fn has_removed(&self, own: &Greeting) -> bool {
+        let greeting = self.greeting.as_ref();
+        greeting.is_some_and(|it| it.has_removed(own) && own.relation(it) == Relation::Removed)
+    }
+
+    /// Its revision, if it has sent that because the sender of `own` has missed it.
+    fn offer(&self, own: &Greeting) -> Option<&str> {
+        let theirs = self.greeting.as_ref()?;
+        let revision = theirs.revision.as_deref()?;
+        (own.has_missed(theirs) && own.relation(theirs) == Relation::Kin).then_some(revision)
+    }
 }
 
 /// The state of one node.
@@ -122,6 +138,10 @@ impl Membership {
 
     /// A greeting has arrived. `None`: a node of an earlier release has connected.
     pub fn on_greeting(&mut self, connection: u64, member: Member, greeting: Option<Greeting>) {
+        if self.topology.regions.len() > 1 && member.region != self.config.me.region {
+            self.listening_ticks = 0;
+        }
+
         let peer = Peer {
             member,
             greeting: greeting.map(Arc::new),
@@ -139,9 +159,10 @@ impl Membership {
         };
 
         let node = peer.member.id();
-        if verdict == Verdict::Apart {
+        let own = self.greeting();
+        if verdict == Verdict::Apart || peer.has_removed(&own) || peer.offer(&own).is_some() {
             self.remembered.insert(node, (peer, REMEMBERED_TICKS));
-        } else if self.is_older(&self.greeting(), &peer) {
+        } else if self.is_older(&own, &peer) {
             // An earlier connection may have got further.
             let entry = self.remembered.entry(node);
             entry.or_insert((peer, 0)).1 = REMEMBERED_TICKS;
@@ -206,8 +227,7 @@ impl Membership {
 
     fn learn_from(&mut self, own: &Greeting, peer: &mut Peer) {
         let Some(theirs) = peer.greeting.clone() else {
-            self.stored.lineage.is_inherited |=
-                own.lineage.id.is_none() && self.judge(own, peer) == Verdict::Replicate;
+            self.stored.lineage.is_inherited |= self.judge(own, peer) == Verdict::Replicate;
             return;
         };
 
@@ -217,8 +237,12 @@ impl Membership {
             Relation::PeerIsOlder if peer.obstacle.is_none() => {
                 peer.obstacle = self.join(&peer.member, &theirs).err();
             }
-            Relation::BothNew | Relation::PeerIsOlder | Relation::PeerIsNew | Relation::Foreign => {
-            }
+            Relation::BothNew
+            | Relation::PeerIsOlder
+            | Relation::PeerIsNew
+            | Relation::Removed
+            | Relation::Diverged
+            | Relation::Foreign => {}
         }
     }
 
@@ -227,7 +251,9 @@ impl Membership {
         lineage.merge(&theirs.lineage);
 
         // A peer with an older file has not asked the nodes that this one waits for.
-        lineage.have_all_met |= theirs.lineage.have_all_met && theirs.nodes.is_superset(&own.nodes);
+        if theirs.lineage.met.is_superset(&own.nodes) {
+            lineage.met.extend(&own.nodes);
+        }
     }
 
     /// Joins the cluster of a peer, once that has sent its revision. The error says why it cannot do so through this peer.
@@ -276,7 +302,7 @@ impl Membership {
         if own.lineage.id.is_some() || !own.nodes.iter().all(is_here) {
             return;
         }
-        self.stored.lineage.have_all_met = true;
+        self.stored.lineage.met.extend(&own.nodes);
 
         // Nodes with the same topology agree on the one that draws the id.
         let has_same_topology = |peer: &Peer| {
@@ -305,6 +331,16 @@ impl Membership {
         &self.revision
     }
 
+    /// A later revision that the node should use. It comes from a node that was added meanwhile; all others that have it may be lost.
+    pub fn missed_revision(&self) -> Option<Revision> {
+        let unlisted = self
+            .heard()
+            .filter(|peer| self.topology.node(peer.member.id()).is_none());
+        let offers = unlisted.filter_map(|peer| peer.offer(&self.greeting()));
+        let revisions = offers.filter_map(|it| Revision::parse(it.as_bytes()).ok());
+        revisions.max_by_key(|it| it.epoch)
+    }
+
     /// Whether anything depends on the time.
     pub fn needs_ticks(&self) -> bool {
         self.listening_ticks > 0 || !self.remembered.is_empty()
@@ -326,7 +362,11 @@ impl Membership {
         let is_invited = peer.greeting.as_ref().is_some_and(|theirs| {
             own.relation(theirs) == Relation::PeerIsNew && self.judge(&own, peer) != Verdict::NotNow
         });
-        if is_invited && self.is_current() {
+        let is_behind = peer
+            .greeting
+            .as_ref()
+            .is_some_and(|theirs| theirs.has_missed(&own) && own.relation(theirs) == Relation::Kin);
+        if is_invited && self.is_current() || is_behind {
             own.revision = serde_json::to_string(&*self.revision).ok();
         }
         own.obstacle.clone_from(&peer.obstacle);
@@ -342,10 +382,18 @@ impl Membership {
     fn greeting(&self) -> Greeting {
         let lineage = &self.stored.lineage;
         Greeting {
+            sender: self.config.me.id(),
             lineage: lineage.clone(),
             epoch: self.revision.epoch,
+            ancestry: Ancestry::of(&self.revision),
             cluster_version: self.revision.cluster_version.max(lineage.joined_version),
             nodes: self.topology.nodes().map(|node| node.id).collect(),
+            removed: self
+                .revision
+                .removed
+                .iter()
+                .map(|it| NodeId::of(it))
+                .collect(),
             only_exports: self.config.only_exports,
             revision: None,
             obstacle: None,
@@ -367,8 +415,12 @@ impl Membership {
         };
 
         let may_become_kin = match own.relation(theirs) {
+            Relation::Kin if own.has_missed(theirs) && theirs.revision.is_none() => {
+                return Verdict::Wait;
+            }
             Relation::Kin => return Verdict::Replicate,
-            Relation::Foreign => return Verdict::Apart,
+            Relation::Removed => return Verdict::NotNow,
+            Relation::Diverged | Relation::Foreign => return Verdict::Apart,
             Relation::BothNew => self.may_merge(own, peer, theirs),
             Relation::PeerIsOlder => theirs.nodes.contains(&self.config.me.id()),
             Relation::PeerIsNew => own.nodes.contains(&peer.member.id()),

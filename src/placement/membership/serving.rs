@@ -5,17 +5,20 @@ use std::fmt;
 
 use sterna_core::{KeyspaceId, NodeId, RegionId};
 
-use super::{ClusterId, Greeting, Membership, Peer, Side, Split, Verdict};
+use super::greeting::Relation;
+use super::{ClusterId, Greeting, Member, Membership, Peer, Side, Split, Verdict};
 
 /// Why a node serves no clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Hold {
-    /// It has just started without data.
+    /// It has just started, and has heard no other region.
     Listening,
     /// It has no data, and these nodes may have some.
     Unanswered(Vec<String>),
     /// It has found its cluster, and does not have its topology yet.
     Joining,
+    /// Another node says that this one was removed.
+    Removed,
     /// It has met another cluster.
     Apart(Box<Split>),
 }
@@ -23,16 +26,18 @@ pub enum Hold {
 impl fmt::Display for Hold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Listening => f.write_str("the node is new, and listens for a running cluster"),
+            Self::Listening => f.write_str("the node has just started, and listens for a running cluster"),
             Self::Unanswered(nodes) => write!(
                 f,
-                "the node has no data, but its cluster was founded before, and {} may have it: start these nodes, or restore the links to \
-                 them. If they are lost for good, see `A cluster is lost` in docs/recovery.md",
+                "the node is empty, and waits for {}, which may have the data of its cluster. If it is being added, type \
+                 `sterna topology apply` at a node of the cluster. Otherwise start these nodes, or restore the links to them; if they are \
+                 lost for good, see docs/recovery.md",
                 nodes.join(", ")
             ),
             Self::Joining => f.write_str(
                 "the node has found its cluster, and waits for its topology and tokens: that needs the other nodes of this region",
             ),
+            Self::Removed => f.write_str("the node was removed from the cluster: use another node"),
             Self::Apart(split) => split.fmt(f),
         }
     }
@@ -54,11 +59,15 @@ impl Membership {
         }
 
         let own = self.greeting();
+        if self.heard().any(|peer| peer.has_removed(&own)) {
+            return Some(Hold::Removed);
+        }
         if !self.is_current() || self.heard().any(|peer| self.is_older(&own, peer)) {
             return Some(Hold::Joining);
         }
         if !own.lineage.is_blank() {
-            return None;
+            let awaits_regions = self.listening_ticks > 0 && self.topology.regions.len() > 1;
+            return awaits_regions.then_some(Hold::Listening);
         }
 
         let unanswered = self.unanswered(&own);
@@ -104,6 +113,20 @@ impl Membership {
         !answers.is_empty() && answers.values().all(|lacks| *lacks)
     }
 
+    /// A node of this cluster that has a later epoch. A change that builds on `epoch` would undo what it knows.
+    pub fn node_ahead_of(&self, epoch: u64) -> Option<&Member> {
+        let own = self.greeting();
+        let is_ahead = |it: &Greeting| it.epoch > epoch && own.relation(it) == Relation::Kin;
+        let mut peers = self.heard();
+        let found = peers.find(|peer| peer.greeting.as_deref().is_some_and(is_ahead));
+        found.map(|peer| &peer.member)
+    }
+
+    /// Whether all nodes of the roster have answered, and none of them has data.
+    pub fn founds_despite_roster(&self) -> bool {
+        self.stored.lineage.is_blank() && !self.config.roster.is_empty() && self.hold().is_none()
+    }
+
     /// The other cluster that this node has met. Of several, one that stops it comes first.
     pub fn split(&self) -> Option<Split> {
         let own = self.greeting();
@@ -138,10 +161,13 @@ impl Membership {
             let only_exports = peer.greeting.as_ref().is_some_and(|it| it.only_exports);
             !only_exports && !self.revision.removed.contains(&peer.member.node)
         };
+        // Nor must a cluster stop one that was founded on machines which it has removed.
+        let has_left = theirs.removed.contains(&own.sender) && !own.nodes.contains(&theirs.sender);
         let stops_serving = if first.obstacle.is_some() {
             true
         } else {
             theirs.obstacle.is_none()
+                && !has_left
                 && others.iter().any(is_rival)
                 && here.weight(own, &there) <= there.weight(theirs, &here)
         };
@@ -149,13 +175,14 @@ impl Membership {
         Some(Split {
             own: here,
             other: there,
+            has_diverged: own.relation(theirs) == Relation::Diverged,
             obstacle: first.obstacle.clone().or_else(|| theirs.obstacle.clone()),
             stops_serving: stops_serving && !self.config.only_exports,
         })
     }
 
     /// The peers that are connected, or were a moment ago.
-    fn heard(&self) -> impl Iterator<Item = &Peer> {
+    pub(super) fn heard(&self) -> impl Iterator<Item = &Peer> {
         let remembered = self.remembered.values().map(|(peer, _)| peer);
         self.peers.values().chain(remembered)
     }
@@ -164,7 +191,7 @@ impl Membership {
     fn unanswered(&self, own: &Greeting) -> Vec<String> {
         let has_answered = |name: &String| {
             *name == self.config.me.node
-                || own.lineage.have_all_met && own.nodes.contains(&NodeId::of(name))
+                || own.lineage.met.contains(&NodeId::of(name))
                 || self.kin().any(|peer| peer.member.node == *name)
         };
         let roster = self.config.roster.iter();

@@ -74,6 +74,8 @@ pub struct Split {
     pub own: Side,
     /// The nodes of the other cluster.
     pub other: Side,
+    /// The sides were one cluster, until each made changes without the other.
+    pub has_diverged: bool,
     /// Why the side without an id cannot join.
     pub obstacle: Option<String>,
     /// Whether this node serves no clients, because its side does not outweigh the other.
@@ -87,6 +89,9 @@ impl fmt::Display for Split {
             f,
             "this node has the data of {own}, and has met {other}, so they exchange nothing"
         )?;
+        if self.has_diverged {
+            f.write_str(". They were one cluster, but each side has changed the topology or the tokens without the other")?;
+        }
         if let Some(obstacle) = &self.obstacle {
             write!(f, ". The side that began empty cannot join: {obstacle}")?;
         }

@@ -13,6 +13,8 @@ use super::{
     ClusterId, Greeting, Hold, Lineage, Member, Membership, MembershipConfig, StoredMembership,
     Verdict,
 };
+use crate::ancestry::Ancestry;
+use crate::tests::at;
 use crate::{ChangeEntry, KeyspaceChange, KeyspaceOptions, Revision, Topology, is_founded};
 
 const TWO: &str = "us-1 eu-1";
@@ -245,6 +247,7 @@ fn only_a_newcomer_in_the_topology_gets_the_revision() {
 fn volumes_of_earlier_releases_are_accepted_until_version_9() {
     for (version, verdict) in [(8, Replicate), (9, Apart)] {
         let mut us = of_cluster(1, "us-1", file(TWO).with_version(version));
+        us.stored.lineage.is_inherited = true;
         assert_eq!(meet(&mut us, &mut inherited("eu-1", TWO)), [verdict; 2]);
     }
 }
@@ -253,10 +256,9 @@ fn volumes_of_earlier_releases_are_accepted_until_version_9() {
 fn a_node_that_is_joining_goes_by_the_version_of_its_cluster() {
     for (version, for_volume, for_release) in [(8, Replicate, Replicate), (9, Apart, NotNow)] {
         let mut eu = empty("eu-1", THREE);
-        meet(
-            &mut eu,
-            &mut of_cluster(1, "us-1", file(THREE).with_version(version)),
-        );
+        let mut us = of_cluster(1, "us-1", file(THREE).with_version(version));
+        us.stored.lineage.is_inherited = true;
+        meet(&mut eu, &mut us);
         assert_eq!(
             meet(&mut eu, &mut inherited("ap-1", THREE)),
             [for_volume; 2]
@@ -265,6 +267,85 @@ fn a_node_that_is_joining_goes_by_the_version_of_its_cluster() {
         eu.on_greeting(0, member("ap-1"), None);
         assert_eq!(eu.verdict(0), for_release);
     }
+}
+
+#[test]
+fn volumes_of_earlier_releases_are_foreign_until_such_a_release_has_connected() {
+    let mut us = of_cluster(1, "us-1", file(THREE));
+    let mut eu = of_cluster(1, "eu-1", file(THREE));
+    assert_eq!(meet(&mut us, &mut inherited("ap-1", THREE)), [Apart; 2]);
+
+    eu.on_greeting(0, member("ap-1"), None);
+    meet(&mut us, &mut eu);
+    assert_eq!(meet(&mut us, &mut inherited("ap-1", THREE)), [Replicate; 2]);
+}
+
+#[test]
+fn a_disk_that_was_replaced_during_a_rollback_of_all_nodes_is_known_by_its_history() {
+    let revision = file(TWO).raise(8, at(1));
+    let mut us = of_cluster(1, "us-1", revision.clone());
+    let mut eu = start("eu-1", Lineage::inherited(2), revision);
+    assert_eq!(meet(&mut us, &mut eu), [Replicate; 2]);
+}
+
+// Changes that a node has missed.
+
+/// The revision after a change from [`THREE`] to these nodes is forced.
+fn forced(nodes: &str, at_ms: u64) -> Revision {
+    let next = changed(THREE).change("file", &text(nodes), at(at_ms), |_| true);
+    let mut next = next.unwrap().without_lost().unwrap();
+    next.epoch += Revision::FORCED_EPOCHS;
+    next
+}
+
+#[test]
+fn a_home_on_an_old_disk_is_behind_and_stays_apart_if_it_has_made_changes() {
+    let mut eu = of_cluster(1, "eu-1", changed(TWO).raise(9, at(1)));
+    let mut us = of_cluster(1, "us-1", changed(TWO));
+    assert_eq!(meet(&mut us, &mut eu), [Replicate; 2]);
+    assert_eq!(us.node_ahead_of(1), Some(&member("eu-1")));
+    assert_eq!(us.node_ahead_of(2), None);
+
+    adopt(&mut us, changed(TWO).raise(9, at(2)));
+    assert_eq!(meet(&mut us, &mut eu), [Apart; 2]);
+    assert!(eu.split().unwrap().has_diverged);
+}
+
+#[test]
+fn a_node_gets_the_revision_from_one_that_was_added_in_its_absence() {
+    let later = changed(THREE).raise(9, at(1));
+    let mut eu = of_cluster(1, "eu-1", changed(TWO));
+    let mut ap = of_cluster(1, "ap-1", later.clone());
+    assert_eq!(greet(&ap, &mut eu), Wait);
+
+    meet(&mut eu, &mut ap);
+    eu.on_closed(number("ap-1"));
+    assert_eq!(eu.node_ahead_of(1), Some(&member("ap-1")));
+    assert_eq!(eu.missed_revision().as_ref(), Some(&later));
+
+    adopt(&mut eu, later);
+    assert_eq!(eu.missed_revision(), None);
+}
+
+#[test]
+fn a_removed_node_serves_nothing_even_if_it_has_changes_of_its_own() {
+    let mut eu = of_cluster(1, "eu-1", forced("eu-1 ap-1", 1));
+    let mut us = of_cluster(1, "us-1", changed(THREE).raise(9, at(2)));
+    us.listening_ticks = 1;
+    assert_eq!(us.hold(), Some(Hold::Listening));
+
+    assert_eq!(meet(&mut us, &mut eu), [NotNow; 2]);
+    us.on_closed(number("eu-1"));
+    assert_eq!(us.hold(), Some(Hold::Removed));
+    assert_eq!(eu.split(), None);
+}
+
+#[test]
+fn regions_that_have_removed_each_other_warn_and_go_on() {
+    let mut eu = of_cluster(1, "eu-1", forced("eu-1", 1));
+    let mut ap = of_cluster(1, "ap-1", forced("ap-1", 2).finish(at(3)).unwrap());
+    assert_eq!(meet(&mut eu, &mut ap), [Apart; 2]);
+    assert!(eu.is_open() && ap.is_open());
 }
 
 // A newcomer finds its cluster.
@@ -423,6 +504,16 @@ fn an_empty_node_waits_for_its_roster() {
 }
 
 #[test]
+fn the_nodes_of_a_later_file_have_not_met() {
+    let mut first = empty("us-1", "us-1");
+    adopt(&mut first, file("us-1"));
+
+    let mut us = start("us-1", first.stored.lineage, file(TWO));
+    us.config.roster = ["eu-1".to_owned()].into();
+    assert_eq!(us.hold(), Some(Hold::Unanswered(vec!["eu-1".to_owned()])));
+}
+
+#[test]
 fn a_lone_region_listens_for_two_seconds() {
     let Membership {
         mut config,
@@ -511,7 +602,7 @@ fn pinned_lineage() -> (Lineage, serde_json::Value) {
     lineage.written = [METADATA, KeyspaceId(5)].into();
 
     let pinned = json!({
-        "id": u64::MAX, "founders": [7], "written": [0, 5], "is_inherited": false, "have_all_met": false,
+        "id": u64::MAX, "founders": [7], "written": [0, 5], "is_inherited": false, "met": [],
         "joined_epoch": 12, "joined_version": 9, "may_lack_changes": true,
     });
     (lineage, pinned)
@@ -539,7 +630,10 @@ fn the_stored_form_is_pinned_and_may_get_more_fields() {
 fn a_greeting_is_pinned_and_may_get_more_fields() {
     let (lineage, pinned) = pinned_lineage();
     let greeting = Greeting {
+        sender: NodeId(3),
         lineage,
+        ancestry: Ancestry([(13, 99)].into()),
+        removed: [NodeId(5)].into(),
         epoch: 13,
         cluster_version: 9,
         nodes: [NodeId(3), NodeId(4)].into(),
@@ -549,7 +643,7 @@ fn a_greeting_is_pinned_and_may_get_more_fields() {
     };
     let mut pinned = json!({
         "lineage": pinned, "epoch": 13, "cluster_version": 9, "nodes": [3, 4], "only_exports": false,
-        "revision": "{}", "obstacle": "why",
+        "revision": "{}", "obstacle": "why", "sender": 3, "ancestry": {"13": 99}, "removed": [5],
     });
     assert_eq!(json!(greeting), pinned);
 

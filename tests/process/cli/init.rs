@@ -122,7 +122,7 @@ async fn a_region_starts_alone_the_first_time_but_not_after_losing_its_data() {
     fs::remove_dir_all(cluster.path("sterna-cluster/data/us-1")).unwrap();
     start_nodes(&mut cluster, serve[0]);
     until("us waits for eu", async || {
-        printed_by(&admin(&cluster, "status")).contains("eu-1 may have it")
+        printed_by(&admin(&cluster, "status")).contains("eu-1, which may have")
     })
     .await;
     assert_eq!(admin(&cluster, "get city").status.code(), Some(2));

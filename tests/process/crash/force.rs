@@ -1,6 +1,6 @@
 //! Changes of the topology after the home region, or its disks, are lost.
 
-use crate::harness::{ProcessCluster, assert_has, topology, until, without};
+use crate::harness::{ProcessCluster, assert_has, printed_by, topology, until, without};
 
 /// The home `us` and `eu` are down. They have revoked a token and created a keyspace, which `ap` has missed.
 async fn with_a_stale_region() -> ProcessCluster {
@@ -86,4 +86,74 @@ async fn force_ends_right_after_a_region_has_died() {
     );
     assert!(cluster.ended("force").await.success());
     cluster.succeed("eu-1", "put city Lisbon --consistency all_regions");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_learns_of_one_that_the_lost_home_has_added() {
+    let text = topology("added", &[("us", 1), ("eu", 1), ("ap", 1)]);
+    let mut cluster = ProcessCluster::launch(&without(&text, "ap")).await;
+    cluster.token("--name leaked --read");
+    cluster.stop("eu-1").await;
+
+    cluster.set_topology(&text);
+    cluster.certify("topology.toml", "certs");
+    cluster.spawn(
+        "apply",
+        cluster.command("us-1", "topology apply topology.toml"),
+    );
+    cluster.start("ap-1");
+    cluster.ready("us-1", 1).await;
+    cluster.succeed("us-1", "token revoke leaked");
+    until("ap has that change", async || {
+        printed_by(&cluster.run("ap-1", "topology history")).contains("revoke")
+    })
+    .await;
+
+    cluster.kill(&["us-1", "apply"]);
+    cluster.start("eu-1");
+    cluster.ready("eu-1", 1).await;
+    cluster.write("next.toml", without(&text, "us"));
+    cluster.succeed("eu-1", "topology apply next.toml --force --yes");
+    assert!(!cluster.succeed("ap-1", "token list").contains("leaked"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_living_region_that_is_removed_exports_the_keyspace_that_only_it_had() {
+    let text = topology("living", &[("us", 1), ("eu", 1)]);
+    let carts = "[[keyspace]]\nname = 'carts'\nmerge = 'lww'\nreplication = 1\nregions = ['eu']\n";
+    let mut cluster = ProcessCluster::launch(&format!("{text}{carts}")).await;
+    cluster.succeed("eu-1", "put ada milk --keyspace carts");
+
+    cluster.write("next.toml", without(&text, "eu"));
+    let applied = cluster.succeed("us-1", "topology apply next.toml --yes");
+    assert_has(&applied, &["no file brings it back"]);
+    cluster.ended("eu-1").await;
+    assert_has(&cluster.log("eu-1"), &["--export-only"]);
+
+    cluster.options = "--export-only";
+    cluster.start("eu-1");
+    cluster
+        .retry("eu-1", "export kept.ndjson --keyspace carts")
+        .await;
+    assert_has(&cluster.read("kept.ndjson"), &["milk"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_that_have_removed_each_other_warn() {
+    let text = topology("halves", &[("us", 1), ("eu", 1)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.succeed("us-1", "put city Boston --consistency all_regions");
+
+    cluster.stop("eu-1").await;
+    cluster.write("next.toml", without(&text, "eu"));
+    cluster.succeed("us-1", "topology apply next.toml --force");
+    cluster.stop("us-1").await;
+
+    cluster.start_all(&["eu-1"]).await;
+    cluster.write("next.toml", without(&text, "us"));
+    cluster.succeed("eu-1", "topology apply next.toml --force");
+    cluster.start("us-1");
+    for node in ["us-1", "eu-1"] {
+        assert_has(&cluster.apart(node).await, &["They were one cluster"]);
+    }
 }

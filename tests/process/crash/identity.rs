@@ -2,9 +2,11 @@
 
 use std::fs;
 
-use crate::harness::{ProcessCluster, assert_has, topology, until, without};
+use crate::harness::{ProcessCluster, assert_has, printed_by, topology, until, without};
+use crate::upgrade::with_redis;
 
 const BOTH: [&str; 2] = ["us-1", "eu-1"];
+const WAITING: &str = "is empty, and waits for eu-1";
 const LOCKS: &str =
     "[[keyspace]]\nname = \"locks\"\nmerge = \"lww\"\nstrong = true\nreplication = 1\n";
 
@@ -153,9 +155,22 @@ async fn a_foreign_volume_exchanges_nothing() {
     for node in cluster.nodes() {
         assert_has(&cluster.apart(&node).await, &[&id, &foreign]);
     }
-    for line in ["get test", "put k v", "token create --name more --read"] {
+    for line in [
+        "get test",
+        "put k v",
+        "token create --name more --read",
+        "token list",
+        "topology get",
+        "backup backups",
+    ] {
         assert_has(&cluster.expect(2, "us-1", line), &[&id, &foreign]);
     }
+    let status = printed_by(&cluster.run("us-1", "status"));
+    assert_eq!(
+        status.matches("this node has the data of").count(),
+        1,
+        "{status}"
+    );
     cluster.succeed("eu-1", "put meanwhile Lisbon");
 
     // The same volume, as an earlier release would have left it.
@@ -217,14 +232,69 @@ async fn a_founded_cluster_begins_again_only_with_all_its_nodes() {
         cluster.wipe("us-1");
         cluster.start_listening("us-1").await;
         for line in ["get city", "put k v", "token create --name app --read"] {
-            assert_has(&cluster.expect(2, "us-1", line), &["eu-1 may have it"]);
+            assert_has(&cluster.expect(2, "us-1", line), &[WAITING]);
         }
+        assert_has(&cluster.log("us-1"), &[WAITING]);
 
         if is_all_lost {
+            let doctor = "doctor --dir . --node us-1 --data data-us-1 --wait 1s";
+            assert_has(&printed_by(&cluster.run("us-1", doctor)), &[WAITING]);
             cluster.wipe("eu-1");
         }
         cluster.rejoin(&["eu-1"]).await;
         cluster.retry("us-1", "put k v").await;
         cluster.expect(i32::from(is_all_lost), "us-1", "get city");
+        assert_eq!(
+            cluster.log("us-1").contains("found a new cluster"),
+            is_all_lost
+        );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_home_on_its_old_volume_undoes_no_change() {
+    let mut cluster = ProcessCluster::launch(&topology("forked", &[("us", 1), ("eu", 1)])).await;
+    cluster.token("--name leaked --read");
+    cluster.kill(&["us-1"]);
+    fs::rename(cluster.path("data-us-1"), cluster.path("old")).unwrap();
+    cluster.rejoin(&["us-1"]).await;
+    cluster.retry("us-1", "token revoke leaked").await;
+
+    cluster.kill(&BOTH);
+    cluster.wipe("us-1");
+    fs::rename(cluster.path("old"), cluster.path("data-us-1")).unwrap();
+    cluster.start("us-1");
+    cluster
+        .retry("us-1", "token create --name late --read")
+        .await;
+    cluster.start("eu-1");
+    for node in BOTH {
+        assert_has(&cluster.apart(node).await, &["They were one cluster"]);
+    }
+    assert_has(&cluster.expect(1, "eu-1", "verify"), &["exchange nothing"]);
+
+    cluster.kill(&["us-1"]);
+    cluster.wipe("us-1");
+    cluster.rejoin(&["us-1"]).await;
+    assert!(!cluster.succeed("us-1", "token list").contains("leaked"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_begins_with_one_region_notes_no_reads_and_gets_the_present_defaults() {
+    let shop = "[[keyspace]]\nname = \"shop\"\nmerge = \"redis\"\nreplication = 1\n";
+    let text = with_redis(&topology("early", &[("us", 1), ("eu", 1)])) + shop;
+    let mut cluster = ProcessCluster::new(&text);
+    cluster.start_all(&["us-1"]).await;
+
+    // A noted keyspace would keep the node out of a cluster that has dropped it.
+    for (command, is_noted) in [("GET k", false), ("SET k v", true)] {
+        cluster.redis("us-1").ok(command);
+        let stored = cluster.read("data-us-1/cluster.json");
+        assert_eq!(!stored.contains("\"written\":[]"), is_noted, "{stored}");
+    }
+
+    cluster.rejoin(&["eu-1"]).await;
+    assert_has(&cluster.succeed("us-1", "upgrade finish"), &["from now on"]);
+    let created = printed_by(&cluster.run("us-1", "token create --name shop --read"));
+    assert_has(&created, &["get keyspace `shop`"]);
 }

@@ -69,6 +69,12 @@ async fn what_only_a_lost_region_had_is_reported_and_can_be_exported() {
 
     // The region returns. Its node learns that it was removed, and does not start again.
     cluster.start("us-1");
+    until("us refuses writes", async || {
+        let written = cluster.run("us-1", "put late 1");
+        assert!(!written.status.success());
+        String::from_utf8_lossy(&written.stderr).contains("was removed")
+    })
+    .await;
     assert!(cluster.ended("us-1").await.success());
     cluster.start("us-1");
     assert_eq!(cluster.ended("us-1").await.code(), Some(4));

@@ -12,7 +12,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use fastrand::Rng;
-use sterna::node::store_revision;
 use sterna::placement::Revision;
 use sterna_core::{CLUSTER_VERSION, Feature};
 use tokio::task::JoinSet;
@@ -132,7 +131,9 @@ pub(crate) fn begin_at_version(cluster: &ProcessCluster, node: &str, cluster_ver
     let first = Revision::first("topology.toml", &cluster.read("topology.toml")).unwrap();
     let data = cluster.path(&format!("data-{node}"));
     fs::create_dir(&data).unwrap();
-    store_revision(&data, &first.with_version(cluster_version)).unwrap();
+
+    let stored = serde_json::to_vec(&first.with_version(cluster_version)).unwrap();
+    fs::write(data.join("topology.json"), stored).unwrap();
 }
 
 /// Starts a node with the old program.

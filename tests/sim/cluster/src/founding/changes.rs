@@ -88,10 +88,16 @@ impl World<'_> {
     }
 
     /// `None` if the cluster refuses the change.
-    fn next_revision(&mut self, at: usize, base: &Parsed, change: Change) -> Option<Revision> {
+    pub(super) fn next_revision(
+        &mut self,
+        at: usize,
+        base: &Parsed,
+        change: Change,
+    ) -> Option<Revision> {
         let revision = &base.revision;
         let entry = ChangeEntry {
-            at_ms: revision.epoch * PAUSE_MS,
+            // No two changes have the same time.
+            at_ms: revision.epoch * PAUSE_MS + self.rng.get_seed() % (PAUSE_MS / 2),
             ..ChangeEntry::default()
         };
         let is_level = |peer: &usize| {

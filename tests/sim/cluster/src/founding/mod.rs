@@ -98,7 +98,8 @@ pub(crate) fn run_seed(seed: u64, is_traced: bool, counts: &mut Counts) -> Check
     world.age()?;
     world.upgrade()?;
     world.suffer_losses(foreign)?;
-    world.repair()
+    world.repair()?;
+    world.fork()
 }
 
 impl<'a> World<'a> {

@@ -94,10 +94,16 @@ const RULES: &[Rule] = &[
         "false",
     ),
     rule(
+        "forked histories stay apart",
+        "greeting.rs",
+        "self.ancestry.has_diverged_from(&peer.ancestry)",
+        "false",
+    ),
+    rule(
         "an older file does not answer for the roster",
         "mod.rs",
-        "theirs.nodes.is_superset(&own.nodes)",
-        "true",
+        "theirs.lineage.met.is_superset(&own.nodes)",
+        "!theirs.lineage.met.is_empty()",
     ),
     rule(
         "a wiped home hears half of each region",

@@ -167,6 +167,7 @@ impl World<'_> {
         }
 
         for at in 0..MACHINES {
+            is_busy |= self.adopt_missed_revision(at)?;
             self.serve(at)?;
         }
         for at in 0..MACHINES {

@@ -168,6 +168,42 @@ impl World<'_> {
         }
         self.check_united()
     }
+
+    /// The home returns on volumes that lack its last change, and creates tokens while it is cut off. Then the operator empties it.
+    pub(super) fn fork(&mut self) -> Checked {
+        let mut forked = self.newest().clone();
+        let home = forked.nodes_in(&forked.revision.home);
+        if home.contains(&self.survivor) {
+            return Ok(());
+        }
+
+        let volumes = Vec::from_iter(home.iter().map(|at| self.machines[*at].disk.clone()));
+        self.request(Request::Change(Change::Token))?;
+        if self.newest().revision.epoch == forked.revision.epoch {
+            return Ok(());
+        }
+
+        for _ in 0..self.rng.u8(1..4) {
+            let next = self.next_revision(home[0], &forked, Change::Token);
+            forked = Parsed::new(next.ok_or("a token is refused")?)?;
+        }
+        self.note("forked histories", &home);
+        for (&at, volume) in home.iter().zip(volumes) {
+            self.mount(at, volume);
+            self.adopt(at, forked.clone())?;
+        }
+
+        self.settle()?;
+        if let Some(at) = home.iter().find(|at| self.reaches(**at, self.survivor)) {
+            return Err(format!("{at} replicates despite its forked history"));
+        }
+
+        for at in home {
+            self.wipe(at, Parsed::file(&self.newest().revision.text)?);
+        }
+        self.settle()?;
+        self.check_united()
+    }
 }
 
 /// Volumes.

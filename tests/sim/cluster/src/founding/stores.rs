@@ -3,6 +3,7 @@
 use sterna_core::node::METADATA;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, RegionId};
 use sterna_placement::Keyspace;
+use sterna_placement::membership::Membership;
 
 use super::changes::Change;
 use super::machine::Origin;
@@ -144,6 +145,26 @@ impl World<'_> {
             return Ok(false);
         };
         self.adopt(to, next)?;
+        Ok(true)
+    }
+
+    /// Returns whether a greeting has brought the node a new revision.
+    pub(super) fn adopt_missed_revision(&mut self, at: usize) -> Checked<bool> {
+        let Some(missed) = self.machines[at]
+            .durable()
+            .and_then(Membership::missed_revision)
+        else {
+            return Ok(false);
+        };
+
+        let epoch = self.disk(at)?.epoch();
+        let waits = epoch == 0 && missed.may_switch_without(RegionId::of(region(at)));
+        if waits || missed.epoch <= epoch {
+            return Ok(false);
+        }
+
+        self.note("revisions from added nodes", at);
+        self.adopt(at, Parsed::new(missed)?)?;
         Ok(true)
     }
 

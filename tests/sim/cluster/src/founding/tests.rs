@@ -15,6 +15,7 @@ const EVENTS: &[&str] = &[
     "finished upgrades",
     "foreign volumes of an earlier release",
     "foreign volumes",
+    "forked histories",
     "growths",
     "lost homes",
     "rebuilt clusters",
