@@ -25,7 +25,7 @@ async fn restart_to_recover(cluster: &mut ProcessCluster, node: &str) {
 async fn a_strong_keyspace_survives_a_new_disk_and_a_lost_region() {
     let text = topology("disks", &[("us", 1), ("eu", 1), ("ap", 1)]);
     let mut cluster = ProcessCluster::launch(&text).await;
-    cluster.succeed("us-1", "keyspace create locks --strong");
+    cluster.succeed("us-1", "keyspace create locks --strong --regions us,eu,ap");
     cluster
         .retry("eu-1", "put k precious --keyspace locks")
         .await;
@@ -33,7 +33,7 @@ async fn a_strong_keyspace_survives_a_new_disk_and_a_lost_region() {
 
     // `without` would drop a keyspace that names the region.
     let present = cluster.succeed("us-1", "topology get");
-    let next = present.replace(", \"ap\"", "").replace("\"ap\", ", "");
+    let next = present.replace(r#"["us", "eu", "ap"]"#, r#"["us", "eu"]"#);
     cluster.write("next.toml", without(&next, "ap"));
 
     cluster.kill(&["us-1", "ap-1"]);
