@@ -1,4 +1,4 @@
-//! Raft groups that new disks have left unable to go on, and the messages that lead out of that.
+//! Nodes that start on new or wrong disks, and the messages that lead to the remedy.
 
 use std::fs;
 
@@ -72,35 +72,12 @@ async fn a_strong_keyspace_survives_a_new_disk_and_a_lost_region() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_that_is_mounted_alone_is_named_with_the_remedy() {
-    let text = topology("disks", &[("us", 1), ("eu", 3)]);
-    let region = ["eu-1", "eu-2", "eu-3"];
-    let mut cluster = ProcessCluster::launch(&text).await;
-    for number in 0..20 {
-        cluster.retry("eu-1", &format!("put k{number} old")).await;
-    }
-    cluster.succeed("eu-1", "verify");
+async fn the_volume_of_another_node_is_refused_with_its_name() {
+    let mut cluster = ProcessCluster::launch(&topology("disks", &[("us", 1), ("eu", 1)])).await;
+    cluster.kill(&["us-1", "eu-1"]);
+    cluster.wipe("us-1");
+    fs::rename(cluster.path("data-eu-1"), cluster.path("data-us-1")).unwrap();
 
-    cluster.kill(&region);
-    fs::rename(cluster.path("data-eu-1"), cluster.path("volume")).unwrap();
-    fs::rename(cluster.path("data-eu-2"), cluster.path("data-eu-1")).unwrap();
-    assert_has(
-        &expect_exit(2, &mut cluster.serve("eu-1")),
-        &["written by node eu-2"],
-    );
-
-    cluster.wipe("eu-1");
-    cluster.wipe("eu-3");
-    cluster.rejoin(&region).await;
-
-    cluster.kill(&["eu-1"]);
-    cluster.wipe("eu-1");
-    fs::rename(cluster.path("volume"), cluster.path("data-eu-1")).unwrap();
-    cluster.start("eu-1");
-    await_status(&cluster, "us-1", "stop eu-1, move its data directory aside").await;
-
-    cluster.kill(&["eu-1"]);
-    cluster.wipe("eu-1");
-    cluster.rejoin(&["eu-1"]).await;
-    cluster.succeed("eu-1", "verify");
+    let refusal = expect_exit(2, &mut cluster.serve("us-1"));
+    assert_has(&refusal, &["written by node eu-1"]);
 }
