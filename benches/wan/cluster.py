@@ -96,6 +96,7 @@ class Cluster:
     absent: str = ""  # the region that waits for `join`
     partitions: int = 1
     has_short_log: bool = False
+    limits: str = ""  # more lines for the topology file
     keyspaces: tuple[str, ...] = ("data",)
 
     def __enter__(self) -> Self:
@@ -205,6 +206,7 @@ class Cluster:
         for name in self.keyspaces:
             merge = "lww" if name == "default" else "redis"
             lines += ["[[keyspace]]", f'name = "{name}"', f'merge = "{merge}"', f"partitions = {self.partitions}"]
+        lines += ["[limits]", self.limits]
         if self.has_short_log:
-            lines += ["[limits]", 'log_bytes_max = "1MiB"']
+            lines += ['log_bytes_max = "1MiB"']
         (self.folder / "topology.toml").write_text("\n".join(lines))

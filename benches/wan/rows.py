@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from clients import Watcher, Writer, outlast_log, quiet_bytes
+from clients import POLL_S, Connection, Watcher, Writer, outlast_log, quiet_bytes
 from cluster import RTT_MS, Cluster, require, wait
 
 
@@ -182,6 +182,35 @@ def busy_repair(options: Options) -> Figures:
             yield Figure("level after, s", wait(lambda: watcher.oldest_missing and watcher.is_level(), options.limit_s))
             yield Figure("sent, MB", (cluster.relay.sent_bytes() - before) / 1e6)
             yield Figure("longest lag afterwards, s", usual_lag_s(watcher), at_most=1)
+
+
+def reveal(options: Options) -> Figures:
+    """1,000 Mbit/s; the first key of a backlog is also its last, so all must be shown at once; no limit on the wait"""
+    for count, size in [(10_000, 25_000), (200_000, 1_000), (1_000_000, 100)]:
+        with Cluster(options.binary, options.nodes, limits="reveal_wait_ms = 600000") as cluster:
+            cluster.relay.shape(rtt_ms=20, mbit=1000)
+            writer = Writer(cluster)
+            cluster.cut()
+            require("the link is down", lambda: cluster.run("topology lost b", check=False).returncode == 0)
+            writer.write([*range(math.ceil(count * options.scale)), 0], size)
+
+            reader = Connection(cluster, "b", "data")
+            cluster.heal()
+            answered_at = time.monotonic()
+            deadline = answered_at + options.limit_s
+            longest_s = 0.0
+            shown = [b"", b""]
+            while not any(shown) and time.monotonic() < deadline:
+                time.sleep(POLL_S)
+                if replies := reader.call([writer.writes[0].read, writer.writes[-2].read]):
+                    shown = replies
+                    longest_s = max(longest_s, time.monotonic() - answered_at)
+                    answered_at = time.monotonic()
+
+            name = f"{count} values of {size} bytes"
+            yield Figure(f"{name}: of the first and the last, shown together", sum(map(bool, shown)), at_least=2)
+            yield Figure(f"{name}: longest wait of a client, s", longest_s)
+            yield Figure(f"{name}: receiver's memory, MB", peak_memory_mb(cluster, "b"))
 
 
 def digests(options: Options) -> Figures:
@@ -408,4 +437,4 @@ USUAL: list[Row] = [
     new_region, busy_repair, digests, loss, path_change, true_lag,
 ]
 WITH_OLD: list[Row] = [upgrade, healthy]
-ALL: list[Row] = [*USUAL, large, *WITH_OLD]
+ALL: list[Row] = [*USUAL, reveal, large, *WITH_OLD]

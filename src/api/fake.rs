@@ -307,6 +307,7 @@ impl NodeHandle for Arc<Fake> {
             scans: 1,
         };
         let eu = RegionView {
+            torn: [].into(),
             lag: Some(Duration::from_millis(41)),
             backlog: 5,
             repaired: 2,

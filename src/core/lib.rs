@@ -55,6 +55,8 @@ pub use state::{
     LiveValue, MembersPage, PageQuery, ReplicationBatch, Reply, Rules, State, StateMachine, Value,
     VisibleValue,
 };
-pub use store::{ColumnFamily, Disk, Memory, Order, Read, Span, Store, StoreError, Visit, overlay};
+pub use store::{
+    ColumnFamily, Disk, Memory, Order, Pinned, Read, Span, Store, StoreError, Visit, overlay,
+};
 pub use time::{Duration, Time, Timestamp, Wall};
 pub use traffic::{Priority, TrafficPolicy};

@@ -23,6 +23,10 @@ pub struct Limits {
     /// The most bytes of a partition's change log that are kept for regions that are behind. Regions that miss deleted changes
     /// catch up by a scan.
     pub log_bytes_max: u64,
+    /// The greatest backlog of a partition that is staged until it is whole. `None` for [`Limits::STAGED_BYTES_MAX`].
+    pub staged_bytes_max: Option<u64>,
+    /// How long clients wait while such a backlog is merged. `None` for [`Limits::REVEAL_WAIT`].
+    pub reveal_wait: Option<Duration>,
     /// How long changes are kept for readers of the change feed. `None` for [`Limits::CHANGES_KEPT`].
     pub changes_kept: Option<Duration>,
     /// The most bytes that the scrub reads per second.
@@ -42,6 +46,10 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// The default of [`Limits::staged_bytes_max`].
+    pub const STAGED_BYTES_MAX: u64 = 256 << 20;
+    /// The default of [`Limits::reveal_wait`]. It is below the default timeout of each protocol.
+    pub const REVEAL_WAIT: Duration = Duration::from_millis(1_500);
     /// The default of [`Limits::changes_kept`].
     pub const CHANGES_KEPT: Duration = Duration::from_mins(10);
     /// The maximum of [`Limits::value_bytes_max`].
@@ -64,6 +72,8 @@ impl Default for Limits {
             requests_max: 4096,
             batch_bytes_max: 256 << 10,
             log_bytes_max: 256 << 20,
+            staged_bytes_max: None,
+            reveal_wait: None,
             changes_kept: None,
             scrub_bytes_per_second: 16 << 20,
             scrub_every: Duration::from_hours(20),

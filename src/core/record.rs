@@ -505,17 +505,27 @@ impl Record {
 
     /// Whether `changes` includes every change that contributed to the record.
     pub fn is_within(&self, changes: &VersionVector) -> bool {
-        let mut is_within = match self {
-            Self::Siblings(siblings) => changes.includes(&siblings.removed),
-            Self::Counter(sums) => sums
-                .iter()
-                .filter_map(|sum| sum.reset)
-                .all(|it| changes.covers(it.by)),
-            Self::Clear(clear) => clear.observed().all(|it| changes.includes(&it.upto)),
-            Self::Latest(_) | Self::Conflict(_) | Self::Expired(_) => true,
-        };
-        self.for_each_version(|_, dot| is_within &= changes.covers(dot));
+        let mut is_within = true;
+        self.for_each_change(|dot| is_within &= changes.covers(dot));
         is_within
+    }
+
+    /// Visits the changes that the record names: those that wrote it, and those that it removes.
+    pub(crate) fn for_each_change(&self, mut visit: impl FnMut(Dot)) {
+        self.for_each_version(|_, dot| visit(dot));
+
+        match self {
+            Self::Siblings(siblings) => siblings.removed.iter().for_each(visit),
+            Self::Counter(sums) => {
+                let resets = sums.iter().filter_map(|sum| sum.reset);
+                resets.map(|reset| reset.by).for_each(visit);
+            }
+            Self::Clear(clear) => clear
+                .observed()
+                .flat_map(|it| it.upto.iter())
+                .for_each(visit),
+            Self::Latest(_) | Self::Conflict(_) | Self::Expired(_) => {}
+        }
     }
 
     /// Calls `version` with the timestamp and the dot of each version.

@@ -1,7 +1,9 @@
 //! The interface between the state machine and the storage engine: an ordered key-value store with checksums.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::{Bound, ControlFlow};
+use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut as _, Bytes};
 use serde::de::DeserializeOwned;
@@ -203,6 +205,53 @@ pub trait Read {
     fn scan_live(&self, span: &Span, order: Order, visit: Visit<'_>) -> Result<(), StoreError> {
         self.scan(ColumnFamily::Records, span, order, visit)
     }
+
+    /// Keeps the current values for later reads. `None` if this is no store that answers queries.
+    fn pin(&self) -> Option<Pinned> {
+        None
+    }
+}
+
+type SharedRead = Arc<dyn Read + Send + Sync>;
+
+/// A snapshot that outlives its query. Its store may revoke it to free memory.
+#[derive(Clone)]
+pub struct Pinned(Arc<Mutex<Option<SharedRead>>>);
+
+impl Pinned {
+    /// Wraps values that do not change.
+    pub fn new(snapshot: impl Read + Send + Sync + 'static) -> Self {
+        Self(Arc::new(Mutex::new(Some(Arc::new(snapshot)))))
+    }
+
+    /// The values, unless they are revoked.
+    pub fn get(&self) -> Option<SharedRead> {
+        self.0.lock().ok()?.clone()
+    }
+
+    /// Takes the values from all clones.
+    pub fn revoke(&self) {
+        // Freeing them may take long, so it happens outside the lock.
+        let values = self.0.lock().ok().and_then(|mut it| it.take());
+        drop(values);
+    }
+
+    /// Whether a clone exists.
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
+impl PartialEq for Pinned {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl fmt::Debug for Pinned {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Pinned")
+    }
 }
 
 /// Visits what `base` scans, with changes on top. Both must be sorted by `order`.
@@ -275,6 +324,10 @@ impl Disk for Memory {
 }
 
 impl Read for Memory {
+    fn pin(&self) -> Option<Pinned> {
+        Some(Pinned::new(self.clone()))
+    }
+
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let values = self.values.get(&space);
         Ok(values.and_then(|values| values.get(name)).cloned())

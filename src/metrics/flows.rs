@@ -13,6 +13,13 @@ impl Scrape {
             return;
         };
 
+        self.count(
+            "sterna_replication_staged_bytes",
+            "Changes of other regions that the replicas here keep hidden until they are whole.",
+            &[],
+            data.view.staged_bytes,
+        );
+
         for there in &topology.regions {
             let Some(view) = data.view.regions.get(&there.id) else {
                 continue;
@@ -24,6 +31,13 @@ impl Scrape {
                 .map(|(keyspace, flow)| recorder.backlog(there.id, *keyspace, flow));
             let labels = [("from", here.name.as_str()), ("to", &there.name)];
             self.link(&labels, &backlogs.sum(), topology.cap(here.id, there.id));
+
+            self.count(
+                "sterna_replication_torn_partitions",
+                "Partitions that show later writes of region `from` without earlier ones.",
+                &[("from", &there.name), ("to", &here.name)],
+                view.torn.len() as u64,
+            );
 
             let keyspaces = topology.keyspaces.iter();
             for keyspace in keyspaces.filter(|it| it.replicates_between(here.id, there.id)) {

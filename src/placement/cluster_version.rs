@@ -33,6 +33,12 @@ pub(super) fn without_options_above(
     {
         *bytes = limit.min(*bytes);
     }
+    if !Feature::Streaming.is_in(cluster_version)
+        && let Some(Value::Table(limits)) = file.get_mut("limits")
+    {
+        limits.remove("staged_bytes_max");
+        limits.remove("reveal_wait_ms");
+    }
     if !Feature::TrafficPolicy.is_in(cluster_version) {
         file.remove("cap");
         for keyspace in tables(&mut file, "keyspace") {

@@ -34,6 +34,8 @@ pub(super) struct RawLimits {
     pub(super) requests_max: Option<Spanned<i64>>,
     pub(super) batch_bytes_max: Option<Spanned<i64>>,
     pub(super) log_bytes_max: Option<Spanned<i64>>,
+    pub(super) staged_bytes_max: Option<Spanned<i64>>,
+    pub(super) reveal_wait_ms: Option<Spanned<i64>>,
     pub(super) changes_kept_ms: Option<Spanned<i64>>,
     pub(super) scrub_bytes_per_second: Option<Spanned<i64>>,
     pub(super) scrub_every_ms: Option<Spanned<i64>>,

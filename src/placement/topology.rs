@@ -302,6 +302,9 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
+        if self.limits.staged_bytes_max.is_some() || self.limits.reveal_wait.is_some() {
+            return Feature::Streaming.cluster_version();
+        }
         if !self.caps.is_empty() || self.keyspaces.iter().any(|it| it.priority.is_some()) {
             return Feature::TrafficPolicy.cluster_version();
         }

@@ -22,6 +22,7 @@ mod lock;
 mod lost;
 mod memory;
 mod open;
+mod pins;
 mod reader;
 mod recover;
 mod release;

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use sterna_core::node::{self, Input, Query, QueryAnswer};
+use sterna_core::replicate::StreamRead;
 use sterna_core::{NodeId, PartitionId};
 
 use super::store::StoreState;
@@ -44,6 +45,10 @@ impl StoreState {
             let answer = node::answer(partition, self.partitions, query, &*snapshot);
             if let QueryAnswer::Failed(error) = &answer {
                 failure = Some(error.clone());
+            }
+            if let QueryAnswer::Stream(StreamRead::Pinned(Some(pinned))) = &answer {
+                let written_bytes = self.counters.bytes.load(Relaxed);
+                self.pins.add(pinned.store.clone(), written_bytes);
             }
             answers.push(Input::Answered(number, partition, answer));
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit, overlay};
+use sterna_core::{ColumnFamily, Order, Pinned, Read, Span, StoreError, Visit, overlay};
 
 use super::buffer::WriteBuffer;
 use super::engine::EngineSnapshot;
@@ -44,6 +44,10 @@ impl Snapshot {
 }
 
 impl Read for Snapshot {
+    fn pin(&self) -> Option<Pinned> {
+        Some(Pinned::new(self.clone()))
+    }
+
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.accesses.lookups.fetch_add(1, Relaxed);
         let get = |buffer: &WriteBuffer| buffer.get(*self.batch, space, name);

@@ -22,6 +22,7 @@ use super::evaluate::Evaluators;
 use super::file::STORE;
 use super::lock::lock;
 use super::open::StoreFiles;
+use super::pins::Pins;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
 use super::snapshot::SnapshotPublisher;
@@ -132,6 +133,7 @@ pub(super) struct StoreState {
     pub(super) watchdog: Watchdog,
     events: Sender<Input>,
     pub(super) transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
+    pub(super) pins: Pins,
     pub(super) data_dir: PathBuf,
     on_failure: OnFailure,
     pub(super) limits: Limits,
@@ -199,6 +201,7 @@ impl Store {
             watchdog: Watchdog::default(),
             events,
             transfers: Mutex::default(),
+            pins: Pins::default(),
             data_dir: data.path().to_owned(),
             on_failure: options.on_failure,
             limits: options.limits,

@@ -195,7 +195,8 @@ impl WriterThread {
             .map(size)
             .sum();
         self.shared.snapshots.commit(parts);
-        self.shared.counters.bytes.fetch_add(bytes as u64, Relaxed);
+        let written_bytes = self.shared.counters.bytes.fetch_add(bytes as u64, Relaxed);
+        self.shared.pins.release(written_bytes);
         self.shared.counters.commits.fetch_add(1, Relaxed);
         self.checkpoint_within(CHECKPOINT_AFTER);
     }

@@ -259,6 +259,9 @@ pub struct RegionPartition {
     pub partition: u16,
     /// All writes that the region acknowledged before this time are here. In RFC 3339, so that the text sorts by time.
     pub complete_until: String,
+    /// Of its later writes, some are here without earlier ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub torn: bool,
 }
 
 /// `GET /v1/digests`.

@@ -1,6 +1,6 @@
 //! `sterna topology lost`: what may be missing when a region is lost for good.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use futures_util::future::join_all;
@@ -31,6 +31,7 @@ pub(super) async fn lost(
         reply.map(|reply| reply.body)
     });
     let mut latest: BTreeMap<(String, u16), RegionPartition> = BTreeMap::new();
+    let mut torn = BTreeSet::new();
     for state in join_all(requests).await {
         let state = match state {
             Err(error) if error.outcome() == Outcome::Refused => return Err(error.into()),
@@ -46,6 +47,10 @@ pub(super) async fn lost(
         }
         for found in state.partitions {
             let partition = (found.keyspace.clone(), found.partition);
+            if found.torn {
+                torn.insert(partition.clone());
+            }
+
             let known = latest.get(&partition);
             if known.is_none_or(|known| known.complete_until < found.complete_until) {
                 latest.insert(partition, found);
@@ -66,6 +71,12 @@ pub(super) async fn lost(
             latest.len()
         )));
     }
+
+    // What one region shows in part will reach the others.
+    for (partition, found) in &mut latest {
+        found.torn = torn.contains(partition);
+    }
+
     let partitions: Vec<RegionPartition> = latest.into_values().collect();
     if is_json {
         writeln!(out, "{}", json!({ "partitions": partitions }))?;
@@ -83,6 +94,18 @@ pub(super) async fn lost(
         ]
     });
     write(out, &["keyspace", ">partition", "complete until"], rows)?;
+
+    if !torn.is_empty() {
+        let names = torn
+            .iter()
+            .map(|(keyspace, number)| format!("{keyspace}/{number}"));
+        writeln!(
+            out,
+            "\nThese partitions have some later writes without earlier ones, so check their transactions: {}",
+            Vec::from_iter(names).join(", ")
+        )?;
+    }
+
     writeln!(
         out,
         "\nLater changes may be missing. To continue without {region}, delete it from the topology file, and run\n\

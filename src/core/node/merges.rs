@@ -56,13 +56,20 @@ impl Merges {
     pub(super) fn push(&mut self, partition: PartitionId, merge: Command) -> bool {
         let all_bytes: usize = self.waiting.values().map(|queue| queue.bytes).sum();
         let queue = self.waiting.entry(partition.keyspace).or_default();
-        if queue.bytes >= WAITING_BYTES_FULL || all_bytes >= ALL_WAITING_BYTES_FULL {
+        let is_full = queue.bytes >= WAITING_BYTES_FULL || all_bytes >= ALL_WAITING_BYTES_FULL;
+
+        // Clients and batches may be waiting for a step, so it goes before the batches.
+        let place = if merge.is_step() {
+            queue.merges.partition_point(|(_, it, _)| it.is_step())
+        } else if is_full {
             return false;
-        }
+        } else {
+            queue.merges.len()
+        };
 
         let bytes = merge.size_hint();
         queue.bytes += bytes;
-        queue.merges.push_back((partition, merge, bytes));
+        queue.merges.insert(place, (partition, merge, bytes));
         true
     }
 

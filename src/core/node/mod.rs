@@ -362,7 +362,14 @@ impl Node {
         let window = self.context.config.regions.merge_window;
         merges.propose(now, window, |partition, merge| {
             self.dirty.insert(partition);
+
+            let has_turn = |it: &Replica| {
+                it.partition().keyspace == partition.keyspace && it.has_turn_to_reveal()
+            };
+            let is_turn_taken = merge.is_step() && self.replicas.values().any(has_turn);
+
             match self.replicas.get_mut(&partition) {
+                Some(replica) if is_turn_taken && !replica.has_turn_to_reveal() => Proposal::Later,
                 Some(replica) if replica.must_wait(merge) => Proposal::Later,
                 Some(replica) => replica
                     .propose(merge)

@@ -113,6 +113,7 @@ impl Node {
                     .or_default();
                 *fullest = percent.max(*fullest);
             }
+            view.staged_bytes += replica.applied().state.staging.bytes();
             view.moving += usize::from(replica.is_moving(&self.context));
             let Some(replicator) = replica.replicator() else {
                 continue;
@@ -138,6 +139,13 @@ impl Node {
                     .backlog_bytes
                     .saturating_add(replicator.backlog_bytes(region, state));
                 flow.scans += usize::from(replicator.scan_source() == Some(region));
+
+                let mut torn = replicator.torn(now.time, state);
+                if Feature::Streaming.is_in(state.cluster_version)
+                    && torn.any(|it| it.region == region)
+                {
+                    seen.torn.insert(replica.partition());
+                }
 
                 if replicator.is_reachable(now.time, region) {
                     seen.is_reachable = true;

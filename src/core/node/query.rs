@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::expired::{ExpiredPage, ExpiredQuery};
 use crate::replicate::{
     CompareResponse, DigestData, DigestRequest, DigestResponse, StreamQuery, StreamRead,
+    StreamSnapshot,
 };
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
 use crate::state::ranges;
@@ -16,7 +17,7 @@ use crate::state::{
 };
 use crate::store::{Read, StoreError};
 use crate::tables::TableRead;
-use crate::{Dot, Element, KeyspaceId, PartitionId, VersionVector, Wall};
+use crate::{Dot, Element, KeyspaceId, PartitionId, Pinned, VersionVector, Wall};
 
 /// The most bytes of members in one answer, which has to fit into a message.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
@@ -52,6 +53,13 @@ pub enum Query {
 }
 
 impl Query {
+    fn pinned(&self) -> Option<&Pinned> {
+        let Self::Stream(StreamQuery::PinnedChanges(_, pinned)) = self else {
+            return None;
+        };
+        Some(pinned)
+    }
+
     /// Whether it reads a single value.
     pub fn is_short(&self) -> bool {
         if let Self::Client(_, Operation::TableRead(_, read), _) = self {
@@ -81,6 +89,8 @@ pub enum QueryAnswer {
     Candidates(CandidatesPage),
     /// Keys that expire.
     Deadlines(Vec<Deadline>),
+    /// A client must wait, because the partition is between two whole states.
+    Revealing,
     /// The store cannot be read.
     Failed(StoreError),
 }
@@ -92,16 +102,19 @@ pub fn answer(
     query: Query,
     rows: &dyn Read,
 ) -> QueryAnswer {
+    let pinned = query.pinned().and_then(Pinned::get);
+    let rows = pinned.as_deref().map_or(rows, |pinned| pinned);
+
     let store = &match state::Records::open(partition, rows) {
         Ok(records) => records,
         Err(error) => return QueryAnswer::Failed(error),
     };
     let found = match query {
         Query::Client(keyspace, operation, now) => {
-            client(partition, partitions, keyspace, operation, now, store).map(QueryAnswer::Client)
+            client(partition, partitions, keyspace, operation, now, store)
         }
         Query::Stream(query) => {
-            stream(partition, partitions, query, store).map(QueryAnswer::Stream)
+            stream(partition, partitions, query, rows, store).map(QueryAnswer::Stream)
         }
         Query::Page(query) => State::load(partition, store)
             .and_then(|state| state.page(partition, query, store))
@@ -138,8 +151,12 @@ fn client(
     operation: Operation,
     now: Wall,
     store: &impl Read,
-) -> Result<Outcome, StoreError> {
+) -> Result<QueryAnswer, StoreError> {
     let state = State::load(partition, store)?;
+    if state.staging.is_revealing() {
+        return Ok(QueryAnswer::Revealing);
+    }
+
     let time = KeyTime::at(now, &state);
     let data = match operation {
         Operation::Read { key, what } => read(keyspace, &key, what, now, store)?,
@@ -185,10 +202,15 @@ fn client(
         | Operation::Evaluate(_)
         | Operation::StopWaiting(..)
         | Operation::Task(..) => {
-            return Ok(Outcome::Unavailable(Unavailable::NoLeader));
+            return Ok(QueryAnswer::Client(Outcome::Unavailable(
+                Unavailable::NoLeader,
+            )));
         }
     };
-    Ok(Outcome::Read(data, state.coverage.latest))
+    Ok(QueryAnswer::Client(Outcome::Read(
+        data,
+        state.coverage.latest,
+    )))
 }
 
 fn read(
@@ -238,17 +260,28 @@ fn stream(
     partition: PartitionId,
     partitions: u16,
     query: StreamQuery,
+    rows: &dyn Read,
     store: &impl Read,
 ) -> Result<StreamRead, StoreError> {
     let state = State::load(partition, store)?;
+    let is_revealing = state.staging.is_within_cut();
+
     Ok(match query {
-        StreamQuery::Changes(query) => match state.page(partition, query, store)? {
-            Some(page) if page.upto > query.after => StreamRead::Changes(page),
-            Some(_) | None => StreamRead::Unsendable(Dot {
-                origin: query.origin,
-                number: query.after + 1,
-            }),
-        },
+        StreamQuery::Pin if is_revealing => StreamRead::Pinned(None),
+        _ if is_revealing => StreamRead::Revealing,
+        StreamQuery::Pin => StreamRead::Pinned(rows.pin().map(|store| StreamSnapshot {
+            store,
+            coverage: state.coverage,
+        })),
+        StreamQuery::Changes(query) | StreamQuery::PinnedChanges(query, _) => {
+            match state.page(partition, query, store)? {
+                Some(page) if page.upto > query.after => StreamRead::Changes(page),
+                Some(_) | None => StreamRead::Unsendable(Dot {
+                    origin: query.origin,
+                    number: query.after + 1,
+                }),
+            }
+        }
         StreamQuery::Scan(query) => {
             let batch = state.scan_batch(partition, partitions, query, store)?;
             let (_, count) = partition.range(partitions);

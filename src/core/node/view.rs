@@ -62,6 +62,8 @@ pub struct View {
     pub fill_percent: BTreeMap<KeyspaceId, u64>,
     /// The keys that this node has evicted since its start.
     pub evicted: BTreeMap<KeyspaceId, u64>,
+    /// The size of the batches of other regions that the replicas here have staged.
+    pub staged_bytes: u64,
     /// Where the time of writes has gone.
     pub stages: Stages,
 }
@@ -89,6 +91,8 @@ pub struct RegionView {
     pub is_reachable: bool,
     /// For each partition that cannot reach the region: all writes that it acknowledged before this time are here.
     pub complete_until: BTreeMap<PartitionId, Wall>,
+    /// The partitions led here that show later changes of the region without earlier ones.
+    pub torn: BTreeSet<PartitionId>,
     /// The replication of each keyspace.
     pub keyspaces: BTreeMap<KeyspaceId, FlowView>,
 }

@@ -1,7 +1,7 @@
 //! Decides when to run anti-entropy, and proposes the repairs that the [`Comparison`] finds.
 
 use crate::RegionId;
-use crate::state::Command;
+use crate::state::{Command, State, needs_of_repair};
 
 use super::{
     CompareResponse, Comparison, Effect, LocalState, Peer, ReplicationContext, Replicator, Status,
@@ -21,13 +21,18 @@ impl Replicator {
         &mut self,
         from: RegionId,
         answer: CompareResponse,
+        state: &State,
         effects: &mut Vec<Effect>,
     ) {
         let Some(comparison) = self.comparison.as_mut().filter(|it| it.peer() == from) else {
             return;
         };
 
-        let records = comparison.on_answer(answer.id, answer.findings);
+        // A record with changes that have not arrived comes with its log.
+        let records = comparison.on_answer(answer.id, answer.findings, |record| {
+            let needs = needs_of_repair(record, &answer.sender);
+            state.coverage.applied.includes(&needs)
+        });
         if !records.is_empty() {
             effects.push(Effect::Propose(Command::Repair {
                 records,

@@ -84,7 +84,7 @@ impl Peer {
     /// How many changes of an origin the region lacks.
     fn lacks(&self, origin: Origin, state: &State) -> u64 {
         let has = match self.status {
-            Some(_) => self.applied(origin),
+            Some(_) => self.received(origin),
             // Usually all regions have the changes that were truncated.
             None => state.logs.get(&origin).map_or(0, |log| log.start),
         };
@@ -101,7 +101,7 @@ impl Replicator {
 
         let backlog = &peer.backlog;
         let lacking = peer.lacks(origin, state);
-        let by_scan = lacking.min(peer.provided(origin) - peer.applied(origin));
+        let by_scan = lacking.min(peer.provided(origin) - peer.received(origin));
         let from_log = backlog.size_of(lacking - by_scan);
         if !peer.scan().is_some_and(|scan| scan.is_source) {
             return from_log;

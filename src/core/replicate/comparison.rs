@@ -79,11 +79,13 @@ impl Comparison {
         CompareRequest { id, summaries }
     }
 
-    /// Returns the other region's records that differ. If there are any, [`Comparison::on_repaired`] must follow.
+    /// Returns the other region's records that differ and may be repaired. If there are any,
+    /// [`Comparison::on_repaired`] must follow.
     pub(super) fn on_answer(
         &mut self,
         id: u64,
         mut findings: Vec<Finding>,
+        may_repair: impl Fn(&Record) -> bool,
     ) -> Vec<(RecordKey, Option<Record>)> {
         let mut repairs = Vec::new();
         if !self.ids.contains(&id) {
@@ -103,6 +105,7 @@ impl Comparison {
             }
         }
 
+        repairs.retain(|(_, record)| record.as_ref().is_none_or(&may_repair));
         self.unapplied_repairs += usize::from(!repairs.is_empty());
         repairs
     }

@@ -107,7 +107,7 @@ impl Replicator {
                 incarnation,
             };
             let is_removed = region != self.region && !self.peers.contains_key(&region);
-            if is_removed && coverage.applied.get(old) > 0 && self.retired.insert(region) {
+            if is_removed && state.received(old) > 0 && self.retired.insert(region) {
                 let next = coverage.new_origin(region, wall).incarnation;
                 let incarnations = BTreeMap::from([(region, next)]);
                 effects.push(Effect::Propose(Command::Incarnations(incarnations)));

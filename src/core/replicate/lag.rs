@@ -6,6 +6,7 @@ use crate::state::{ReplicationBatch, State};
 use crate::time::micros;
 use crate::{Dot, Duration, RegionId, Time, VersionVector, Wall};
 
+use super::staging::Filling;
 use super::{Peer, ReplicationContext, Replicator, Status};
 
 /// A lag is overestimated by at most one part in this many. So a backlog of a day costs about 250 milestones.
@@ -212,10 +213,11 @@ impl Replicator {
         })
     }
 
-    /// Whether this region has all changes that the others had when this leader began.
+    /// Whether this region has all changes that the others had when this leader began, and shows them.
     pub(crate) fn has_caught_up(&self, state: &State) -> bool {
         self.peers.values().all(|peer| peer.status.is_some())
             && state.coverage.applied.includes(&self.first_seen)
+            && self.staging.filling == Filling::Done
     }
 
     /// Whether a new region has all data that it should have. One that `is_joining` must have heard from another region. `may_answer`
@@ -232,7 +234,8 @@ impl Replicator {
         };
         let mut statuses = self.peers.values().map(|peer| &peer.status);
         let hears_nobody = !self.peers.is_empty() && statuses.all(Option::is_none);
-        if !state.coverage.applied.includes(&self.first_seen) {
+        if !state.coverage.applied.includes(&self.first_seen) || self.awaits_whole_state(now, state)
+        {
             Completeness::Missing
         } else if is_joining && hears_nobody || self.peers.iter().any(is_silent) {
             Completeness::Unknown

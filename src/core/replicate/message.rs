@@ -59,11 +59,18 @@ pub enum RegionMessage {
 
 /// What a status says about the streams between two regions.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Subscription {
     /// The number of the last [`StreamMessage`] that the sender has handled.
     pub handled: Option<u64>,
-    /// Changes that it has accepted, but not merged yet.
+    /// Changes that it has accepted, but neither merged nor staged yet.
     pub merging: VersionVector,
+    /// Changes that it has staged.
+    pub staged: VersionVector,
+    /// When this rises, the receiver shall take a snapshot, and send its backlog from that.
+    pub snapshot_round: u64,
+    /// The sender holds such a snapshot for the receiver.
+    pub has_snapshot: bool,
     /// The scan that fills the sender's region.
     pub scan: Option<ScanStatus>,
     /// What scans have brought it beyond its version vector.

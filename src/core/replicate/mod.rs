@@ -18,7 +18,9 @@ mod outlines;
 mod receive;
 mod scan;
 mod send;
+mod snapshots;
 mod sources;
+mod staging;
 mod status;
 mod truncate;
 
@@ -28,7 +30,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::expired::{ExpiredQuery, ExpiredValues};
 use crate::state::{Command, PageQuery, Reply, Rules, State, SweepProgress};
-use crate::{Duration, Feature, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{Duration, Feature, Limits, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use backlog::Backlog;
 use comparison::Comparison;
@@ -38,6 +40,7 @@ use legacy::{Legacy, LegacyPeer};
 use scan::Scan;
 use send::Stream;
 use sources::Detour;
+use staging::StagingWatch;
 use truncate::KeptChanges;
 
 pub use lag::Completeness;
@@ -47,6 +50,7 @@ pub use message::{
     StreamMessage, Subscription,
 };
 pub use send::{StreamQuery, StreamRead};
+pub use snapshots::StreamSnapshot;
 #[cfg(test)]
 pub(crate) use truncate::TRUNCATE_STEP;
 
@@ -79,6 +83,12 @@ pub struct Settings {
     pub truncate_bytes_min: u64,
     /// A record of this size is sent once, even if several batches of a backlog have a change of it.
     pub outline_bytes_min: usize,
+    /// A backlog of up to this many bytes is staged until it is whole.
+    pub staged_bytes_max: u64,
+    /// One command merges about this many staged bytes. If a whole state takes more, clients wait for the last command.
+    pub reveal_step_bytes: u64,
+    /// They wait for so long at most.
+    pub reveal_wait: Duration,
     /// How long changes are kept for readers of the change feed, if the log does not become too large.
     pub changes_kept: Duration,
     /// How long the digest of another region with the same version vector must differ before the records are compared.
@@ -109,6 +119,9 @@ impl Default for Settings {
             log_reserve_bytes: 64 << 20,
             truncate_bytes_min: 1 << 20,
             outline_bytes_min: 256,
+            staged_bytes_max: Limits::STAGED_BYTES_MAX,
+            reveal_step_bytes: 512 << 10,
+            reveal_wait: Limits::REVEAL_WAIT,
             changes_kept: Duration::ZERO,
             compare_every: Duration::from_secs(10),
             max_offset: Duration::from_millis(500),
@@ -173,6 +186,8 @@ pub enum Effect {
     ReadOwn(DigestRequest),
     /// Search the store for expired values, and pass them to [`Replicator::on_expired`].
     ReadExpired(ExpiredQuery),
+    /// Answer [`StreamQuery::Pin`] at once, and pass the result to [`Replicator::on_read`] for that region.
+    Pin(RegionId),
     /// Tell the operator that a region was given up. It may be the local one.
     GivenUp(RegionId),
     /// Propose a command. If it gets lost, it is proposed again.
@@ -202,6 +217,10 @@ struct Peer {
     handled: Option<u64>,
     /// The stream to the region.
     stream: Stream,
+    /// What the stream reads its backlog from.
+    snapshot: Option<StreamSnapshot>,
+    /// The last [`Subscription::snapshot_round`] that was handled.
+    snapshot_round: u64,
     backlog: Backlog,
     milestones: Milestones,
     link: LinkState,
@@ -223,16 +242,22 @@ impl Peer {
         status.map_or(0, |status| status.coverage.applied.get(origin))
     }
 
-    /// The last change of an origin that the region has, or is merging.
+    /// The last change of an origin that the region has merged or staged.
+    fn received(&self, origin: Origin) -> u64 {
+        let staged = self.subscription.as_ref().map(|it| it.staged.get(origin));
+        self.applied(origin).max(staged.unwrap_or(0))
+    }
+
+    /// The last change of an origin that the region has received, or is merging.
     fn accepted(&self, origin: Origin) -> u64 {
         let merging = self.subscription.as_ref().map(|it| it.merging.get(origin));
-        self.applied(origin).max(merging.unwrap_or(0))
+        self.received(origin).max(merging.unwrap_or(0))
     }
 
     /// The last change of an origin that the region will not need from a log.
     fn provided(&self, origin: Origin) -> u64 {
         let target = self.scan().map(|scan| scan.target.get(origin));
-        self.applied(origin).max(target.unwrap_or(0))
+        self.received(origin).max(target.unwrap_or(0))
     }
 
     /// The scan that fills the region.
@@ -268,6 +293,7 @@ pub struct Replicator {
     /// The region from which the changes of each origin come.
     sources: BTreeMap<Origin, RegionId>,
     scan: Scan,
+    staging: StagingWatch,
     /// Until when statuses say that [a client is waiting](Subscription::is_waiting).
     waiting_until: Time,
     legacy: Legacy,
@@ -323,6 +349,7 @@ impl Replicator {
             acknowledged: VersionVector::default(),
             sources: BTreeMap::new(),
             scan: Scan::default(),
+            staging: StagingWatch::default(),
             waiting_until: Time(0),
             legacy: Legacy::default(),
             truncated: VersionVector::default(),
@@ -368,6 +395,8 @@ impl Replicator {
         self.update_as_of(state);
         self.retire_regions(moment.wall, state, effects);
         self.give_up_regions(moment, state, effects);
+        self.continue_staging(moment.time, state, effects);
+        self.update_snapshots(moment.time, state, effects);
         self.continue_scan(moment.time, state, effects);
         self.send_status(moment, local, effects);
         self.update_backlogs(local);
@@ -413,7 +442,6 @@ impl Replicator {
     /// A proposed command was rejected.
     pub(crate) fn on_proposal_rejected(&mut self) {
         self.on_merge_dropped();
-        self.scan.adopting = None;
         self.given_up.clear();
         self.truncated = VersionVector::default();
         self.sweeps.unapplied = 0;

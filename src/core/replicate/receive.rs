@@ -1,6 +1,6 @@
 //! Handles the messages of other regions. Those with timestamps that are ahead wait for this region's clock.
 
-use crate::state::{Command, ReplicationBatch, State};
+use crate::state::{Command, Inbound, ReplicationBatch, State};
 use crate::time::micros;
 use crate::{Dot, Duration, Origin, Record, RecordKey, RegionId, VersionVector};
 
@@ -60,14 +60,15 @@ impl Replicator {
     pub(crate) fn on_merge_dropped(&mut self) {
         self.proposed = VersionVector::default();
         self.scan.proposed = None;
+        self.scan.adopting = None;
+        self.staging.proposed_step = None;
         self.legacy.proposed.clear();
         self.tell_all();
     }
 
     /// The last change of an origin that this region has, or is merging.
     pub(super) fn accepted(&self, origin: Origin, state: &State) -> u64 {
-        let applied = state.coverage.applied.get(origin);
-        applied.max(self.proposed.get(origin))
+        state.received(origin).max(self.proposed.get(origin))
     }
 
     pub(super) fn handle(
@@ -92,6 +93,7 @@ impl Replicator {
             RegionMessage::StreamStatus(status, subscription) => {
                 self.follow_incarnations(moment, &status, state, effects);
                 self.on_status(moment, from, status, Some(subscription), state);
+                self.update_snapshots(moment.time, state, effects);
             }
             RegionMessage::Stream(message) => self.on_stream(moment, from, message, state, effects),
             RegionMessage::Page(_)
@@ -187,7 +189,7 @@ impl Replicator {
             }
             StreamItem::Scan(batch) => self.propose_scan(batch, state, effects),
             StreamItem::Compare(request) => peer.stream.on_request(request),
-            StreamItem::Compared(answer) => self.on_compared(from, answer, effects),
+            StreamItem::Compared(answer) => self.on_compared(from, answer, state, effects),
         }
     }
 
@@ -235,16 +237,7 @@ impl Replicator {
             writer.milestones.on_changes(&page);
         }
 
-        let rules = self.rules;
-        effects.push(Effect::Propose(if outlines.is_empty() {
-            Command::Merge { page, rules }
-        } else {
-            Command::MergeAbridged {
-                page,
-                outlines,
-                rules,
-            }
-        }));
+        self.propose_inbound(Inbound::Changes(page, outlines), effects);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Has this region filled by a [scan](crate::state::ScanBatch) while it is behind a change log: chooses the source, proposes the batches,
 //! and adopts their changes at the end.
 
-use crate::state::{Command, ScanBatch, ScanCursor, ScanProgress, State};
+use crate::state::{Inbound, ScanBatch, ScanCursor, ScanProgress, State};
 use crate::{Coverage, Dot, Duration, Origin, RegionId, Time};
 
 use super::truncate::may_adopt;
@@ -43,16 +43,18 @@ impl Replicator {
 
         // A scan is over, too, if logs have brought its changes meanwhile.
         let is_over = |scan: &&ScanProgress| {
-            scan.cursor == ScanCursor::End || state.coverage.applied.includes(&scan.target.applied)
+            scan.cursor == ScanCursor::End || state.has_received(&scan.target.applied)
         };
         let Some(scan) = state.scan.as_ref().filter(is_over) else {
             self.scan.adopting = None;
             return;
         };
         self.scan.proposed = None;
-        if self.scan.adopting.as_ref() != Some(&scan.target) && may_adopt(&scan.target, state) {
+
+        let may_end = state.has_received(&scan.target.applied) || may_adopt(&scan.target, state);
+        if may_end && self.scan.adopting.as_ref() != Some(&scan.target) {
             self.scan.adopting = Some(scan.target.clone());
-            effects.push(Effect::Propose(Command::Adopt(scan.target.clone())));
+            self.propose_inbound(Inbound::EndScan, effects);
         }
     }
 
@@ -65,8 +67,7 @@ impl Replicator {
     ) {
         if self.scan.source.is_some() && batch.continues(&self.accepted_cursor(state)) {
             self.scan.proposed = Some(batch.to.clone());
-            let rules = self.rules;
-            effects.push(Effect::Propose(Command::Scan { batch, rules }));
+            self.propose_inbound(Inbound::Scan(batch), effects);
         }
     }
 
@@ -123,8 +124,8 @@ impl Replicator {
             // A source that lacks a part of the target lowers it. The current one may be ahead of its last status.
             let is_current = self.scan.source == Some(region);
             let mut target = state.scan.iter().flat_map(|it| it.target.applied.iter());
-            let lowers_target =
-                !is_current && target.any(|dot| !has(&dot) && !state.coverage.applied.covers(dot));
+            let lowers_target = !is_current
+                && target.any(|dot| !has(&dot) && dot.number > state.received(dot.origin));
             let lacking = missing.iter().filter(|dot| !has(dot)).count();
 
             // A switch repeats what is in flight, so it must be worth it.

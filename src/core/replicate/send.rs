@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::state::ranges::{Scope, Summaries};
 use crate::state::{PageQuery, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery, State};
-use crate::{Dot, Duration, Origin, RegionId, Time, VersionVector};
+use crate::{Dot, Duration, Origin, Pinned, RegionId, Time, VersionVector};
 
 use super::outlines::{SentEarly, abridge_scanned};
 use super::{
     CompareRequest, CompareResponse, Effect, Peer, RegionMessage, Replicator, StreamItem,
-    StreamMessage,
+    StreamMessage, StreamSnapshot,
 };
 
 /// A stream that has been silent for this long, and whose end is not confirmed, sends a probe.
@@ -27,6 +27,10 @@ const REQUESTS_MAX: usize = 64;
 pub enum StreamQuery {
     /// A batch of a change log.
     Changes(PageQuery),
+    /// The same from an earlier snapshot, unless that is revoked.
+    PinnedChanges(PageQuery, Pinned),
+    /// A snapshot for later batches.
+    Pin,
     /// A batch of a scan.
     Scan(ScanQuery),
     /// The summaries for a request of anti-entropy.
@@ -48,6 +52,10 @@ pub enum StreamRead {
     Summaries(Summaries),
     /// The answer to such a request.
     Compared(CompareResponse),
+    /// The result of [`StreamQuery::Pin`]. `None` if there is no whole state to keep.
+    Pinned(Option<StreamSnapshot>),
+    /// Nothing, because the partition is between two whole states.
+    Revealing,
 }
 
 #[derive(Debug, Default)]
@@ -198,7 +206,8 @@ impl Peer {
         };
 
         for (origin, log) in &mut self.stream.logs {
-            let merged = status.coverage.applied.get(*origin);
+            let applied = status.coverage.applied.get(*origin);
+            let merged = applied.max(subscription.staged.get(*origin));
             let accepted = merged.max(subscription.merging.get(*origin));
             log.sent_early.forget_upto(merged);
             if log.in_flight.acknowledge(now, handled, &merged, &accepted) {
@@ -362,7 +371,7 @@ impl Replicator {
         let peer = self.peers.get_mut(&to)?;
 
         let query = match work {
-            Work::Changes(origin) => StreamQuery::Changes(PageQuery {
+            Work::Changes(origin) => peer.query_for(PageQuery {
                 origin,
                 after: peer.sent_upto(origin),
                 bytes_max,
@@ -405,8 +414,14 @@ impl Replicator {
             return;
         };
 
-        peer.stream.is_reading = false;
         let item = match read {
+            // This is read beside the stream.
+            StreamRead::Pinned(snapshot) => {
+                peer.snapshot = snapshot;
+                peer.is_status_due = true;
+                return;
+            }
+            StreamRead::Revealing => None,
             StreamRead::Changes(page) => peer.send_changes(page, self.settings.outline_bytes_min),
             StreamRead::Unsendable(change) => {
                 let log = peer.stream.logs.entry(change.origin).or_default();
@@ -424,6 +439,7 @@ impl Replicator {
             StreamRead::Compared(answer) => Some(StreamItem::Compared(answer)),
         };
 
+        peer.stream.is_reading = false;
         if let Some(item) = item {
             effects.push(Effect::Send(to, peer.stream.wrap(now, item)));
         }
@@ -460,6 +476,7 @@ impl Replicator {
             || !peer.streams(state)
             || !self.may_be_reachable(now, to)
             || state.cache.is_emptying()
+            || state.staging.is_within_cut()
         {
             return None;
         }

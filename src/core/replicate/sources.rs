@@ -161,22 +161,19 @@ impl Replicator {
             return 0;
         }
 
-        let ahead = |peer: &Peer| {
-            peer.applied(origin)
-                .saturating_sub(state.coverage.applied.get(origin))
-        };
+        let ahead = |peer: &Peer| peer.applied(origin).saturating_sub(state.received(origin));
         let missing = self.peers.get(&origin.region).map_or(0, ahead);
         ahead(peer).saturating_mul(100) / missing.max(1)
     }
 
     /// Whether an origin is the current one of a reachable region.
-    fn is_direct(&self, now: Time, origin: Origin, state: &State) -> bool {
+    pub(super) fn is_direct(&self, now: Time, origin: Origin, state: &State) -> bool {
         is_current(origin, state) && self.is_reachable(now, origin.region)
     }
 
     /// The region that has most changes of an origin. The last one stays while it has any to give, because a switch repeats what is in flight.
     fn relay(&self, now: Time, origin: Origin, state: &State) -> Option<RegionId> {
-        let applied = state.coverage.applied.get(origin);
+        let received = state.received(origin);
         let last = self.sources.get(&origin);
 
         // The origin's own region may be about to answer. Then both would send the same changes.
@@ -189,8 +186,8 @@ impl Replicator {
             }
         });
         let best = reachable.max_by_key(|(region, peer)| {
-            let has_more = peer.applied(origin) > applied;
-            let has_log = peer.truncated(origin) <= applied;
+            let has_more = peer.applied(origin) > received;
+            let has_log = peer.truncated(origin) <= received;
             (
                 has_more,
                 has_log,
@@ -203,7 +200,7 @@ impl Replicator {
 }
 
 /// Whether no later incarnation of an origin's region is known.
-fn is_current(origin: Origin, state: &State) -> bool {
+pub(super) fn is_current(origin: Origin, state: &State) -> bool {
     let current = state.coverage.incarnations.get(&origin.region);
     current.is_none_or(|current| *current <= origin.incarnation)
 }

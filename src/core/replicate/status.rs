@@ -108,6 +108,15 @@ impl Replicator {
     /// Only the sender of merged changes, and regions with a waiting client, hear of them at once. To all regions, the statuses for a fast
     /// link could fill a slow one.
     fn acknowledge_merges(&mut self, state: &State) {
+        let staged = state.staging.changes();
+        for dot in staged.iter() {
+            let source = self.sources.get(&dot.origin);
+            if let Some(peer) = source.and_then(|it| self.peers.get_mut(it)) {
+                peer.is_status_due |= !self.staging.acknowledged.covers(dot);
+            }
+        }
+        self.staging.acknowledged = staged;
+
         for dot in state.coverage.applied.iter() {
             if Some(dot.origin) == state.origin || self.acknowledged.covers(dot) {
                 continue;
@@ -135,10 +144,13 @@ impl Replicator {
         }
 
         let proposed = self.proposed.iter();
-        let merging = proposed.filter(|dot| !state.coverage.applied.covers(*dot));
+        let merging = proposed.filter(|dot| dot.number > state.received(dot.origin));
         Some(Subscription {
             handled: peer.handled,
             merging: merging.collect(),
+            staged: state.staging.changes(),
+            snapshot_round: self.staging.snapshot_round,
+            has_snapshot: peer.snapshot.is_some(),
             scan: self.scan_status(region, state),
             scanned: state.scanned.clone(),
             truncated: peer.unsendable(state),

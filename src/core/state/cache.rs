@@ -102,8 +102,11 @@ impl StateMachine {
         }
         self.set_scan(None, store);
         self.clear_slices(store);
-        self.merge_incarnations(&sender.incarnations);
-        self.merge_incarnations(&BTreeMap::from([(origin.region, origin.incarnation)]));
+        self.merge_incarnations(&sender.incarnations, store);
+        self.merge_incarnations(
+            &BTreeMap::from([(origin.region, origin.incarnation)]),
+            store,
+        );
         let old = std::mem::take(&mut self.state);
         let emptying = Emptying {
             known: sender.applied.clone(),
@@ -122,6 +125,7 @@ impl StateMachine {
             },
             closed_timestamp: emptying.floor,
             live: old.live,
+            staging: old.staging,
             cache: CacheState {
                 garbage_bytes: 0,
                 emptying: Some(emptying),

@@ -95,11 +95,18 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Keeps the latest known incarnation of each region.
-    pub(super) fn merge_incarnations(&mut self, incarnations: &BTreeMap<RegionId, u32>) {
+    /// Keeps the latest known incarnation of each region. A new one makes the staged batches outdated, like those in flight.
+    pub(super) fn merge_incarnations(
+        &mut self,
+        incarnations: &BTreeMap<RegionId, u32>,
+        store: &mut impl Store,
+    ) {
         for (region, incarnation) in incarnations {
-            let known = self.state.coverage.incarnations.entry(*region).or_default();
-            *known = (*known).max(*incarnation);
+            let known = &mut self.state.coverage.incarnations;
+            if known.get(region) < Some(incarnation) {
+                known.insert(*region, *incarnation);
+                self.discard_staged(store);
+            }
         }
     }
 }

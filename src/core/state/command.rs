@@ -8,7 +8,7 @@ use crate::growth::Page;
 use crate::request::{Denied, Write, Written};
 use crate::{Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector};
 
-use super::ScanBatch;
+use super::{Inbound, StagingLimits};
 
 /// A command of one log entry.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -43,8 +43,7 @@ pub enum Command {
         /// The keyspace's rules.
         rules: Rules,
     },
-    /// A scan is complete, or a comparison up to cluster version 8: this region now has all changes that the other one had at its
-    /// beginning.
+    /// A comparison is complete: this region now has all changes that the other one had at its beginning. Up to cluster version 8.
     Adopt(Coverage),
     /// Every region has these changes and everything written before them, so their tombstones can be collected.
     Collect {
@@ -85,21 +84,14 @@ pub enum Command {
     },
     /// Rows of this partition's parent. Since cluster version 8.
     Import(Box<Page>),
-    /// Like [`Command::Merge`], without the values that an earlier batch has brought. Since cluster version 9.
-    MergeAbridged {
-        /// The changes, with the other records.
-        page: ReplicationBatch,
-        /// The [outlines](Record::outline) of those records. The batch is ignored if this region lacks one of their versions.
-        outlines: Vec<(RecordKey, Record)>,
+    /// Replaces [`Command::Merge`] and [`Command::Adopt`], and shows only whole states. Since cluster version 9.
+    Receive {
+        /// What has arrived from another region, or what to do with earlier batches.
+        inbound: Inbound,
         /// The keyspace's rules.
         rules: Rules,
-    },
-    /// Records for a region that is behind the change log. Since cluster version 9.
-    Scan {
-        /// The records, and their range.
-        batch: Box<ScanBatch>,
-        /// The keyspace's rules.
-        rules: Rules,
+        /// The limits of staging.
+        limits: StagingLimits,
     },
 }
 
@@ -116,10 +108,18 @@ impl Command {
     pub(crate) fn is_merge(&self) -> bool {
         matches!(
             self,
-            Self::Merge { .. }
-                | Self::MergeAbridged { .. }
-                | Self::Scan { .. }
-                | Self::Repair { .. }
+            Self::Merge { .. } | Self::Receive { .. } | Self::Repair { .. }
+        )
+    }
+
+    /// Whether it is an [`Inbound::Step`].
+    pub(crate) fn is_step(&self) -> bool {
+        matches!(
+            self,
+            Self::Receive {
+                inbound: Inbound::Step(..),
+                ..
+            }
         )
     }
 
@@ -133,13 +133,7 @@ impl Command {
                     .sum()
             }
             Self::Merge { page, .. } => page.size(),
-            Self::MergeAbridged { page, outlines, .. } => {
-                let outlines = outlines
-                    .iter()
-                    .map(|(key, outline)| key.size() + outline.size());
-                page.size() + outlines.sum::<usize>()
-            }
-            Self::Scan { batch, .. } => size_of_records(&batch.records),
+            Self::Receive { inbound, .. } => inbound.size(),
             Self::Repair { records, .. } => size_of_records(records),
             Self::Import(page) => size_of_records(&page.records),
             Self::StartIncarnation { .. }
@@ -207,7 +201,7 @@ impl ReplicationBatch {
 pub enum Reply {
     /// The result of each write, in order.
     Written(Vec<Result<Written, Denied>>),
-    /// A page was merged, or had been merged before.
+    /// Batches were merged or staged, or had been merged before.
     Merged {
         /// Versions of this region that lost to concurrent ones, by the winning region.
         lost: BTreeMap<RegionId, u64>,
@@ -223,14 +217,14 @@ pub enum Reply {
         /// The compared records, in a Redis keyspace.
         changed: Vec<RecordKey>,
     },
-    /// A [`Command::Scan`] was applied.
+    /// An [`Inbound::Scan`] was applied.
     Scanned {
         /// The changed records, in a Redis keyspace.
         changed: Vec<RecordKey>,
         /// Whether the scan goes on at the end of the batch. If not, the batches that follow do not fit.
         is_whole: bool,
     },
-    /// Any key may have changed: after a [`Command::Empty`], or a [`Command::Adopt`] that has closed [`Gaps`](super::Gaps).
+    /// Any key may have changed: after a [`Command::Empty`], or an adoption that has closed [`Gaps`](super::Gaps).
     AllKeysChanged,
     /// The command was applied.
     Done,

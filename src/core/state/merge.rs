@@ -15,7 +15,7 @@ use crate::{
     Wall,
 };
 
-use super::key_view::{KeyTime, KeyView, expiry, latest};
+use super::key_view::{Gaps, KeyTime, KeyView, expiry, latest};
 use super::read::{read_record, without_cleared};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
@@ -95,11 +95,12 @@ fn with_ends(
 }
 
 impl StateMachine {
-    /// Merges a page of another region, unless it would leave a gap or was merged before.
+    /// Merges a page of another region, unless it would leave a gap or was merged before. The `outlined` records belong to it, and
+    /// are merged already.
     pub(super) fn merge_page(
         &mut self,
         page: &ReplicationBatch,
-        outlines: &[(RecordKey, Record)],
+        outlined: &[RecordKey],
         rules: &Rules,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
@@ -120,11 +121,6 @@ impl StateMachine {
                 lost: BTreeMap::new(),
                 changed: Vec::new(),
             });
-        }
-        for (key, outline) in outlines {
-            if !self.has_merged(key, outline, sender, store)? {
-                return Ok(Reply::Ignored);
-            }
         }
 
         let mut merging = Merging::new(sender, rules);
@@ -148,11 +144,10 @@ impl StateMachine {
             }
         }
 
-        let outlined = outlines.iter().map(|(key, _)| key.clone());
-        keys.extend(outlined.clone());
+        keys.extend_from_slice(outlined);
         if self.partition.kind() == KeyspaceKind::Redis {
             // What has arrived early may become visible only now.
-            merging.changed.extend(outlined);
+            merging.changed.extend_from_slice(outlined);
         }
 
         // Log the page as a whole, because a region that gets these changes from here needs all of it.
@@ -174,7 +169,7 @@ impl StateMachine {
     }
 
     /// Whether merging the record of this outline would change nothing.
-    fn has_merged(
+    pub(super) fn has_merged(
         &self,
         key: &RecordKey,
         outline: &Record,
@@ -346,16 +341,17 @@ impl StateMachine {
         Ok(revived)
     }
 
-    /// Applies [`Command::Adopt`](super::Command::Adopt).
+    /// Takes over the version vector of a region whose records are merged.
     pub(super) fn adopt(
         &mut self,
         peer: &Coverage,
         store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        self.finish_scan(peer, store);
+    ) -> Result<Reply, StoreError> {
         if self.is_outdated(peer) {
-            return Ok(());
+            return Ok(Reply::Done);
         }
+
+        let gaps = Gaps::of(self.partition, &self.state);
         for dot in peer.applied.iter() {
             let applied = self.state.coverage.applied.get(dot.origin);
             if dot.number > applied {
@@ -367,7 +363,11 @@ impl StateMachine {
         }
         self.prune_slices(store);
         self.collect(&peer.collected, peer.collected_at);
-        Ok(())
+
+        if gaps == Gaps::of(self.partition, &self.state) {
+            return Ok(Reply::Done);
+        }
+        Ok(Reply::AllKeysChanged)
     }
 
     /// Whether this region knows an incarnation that the sender does not.

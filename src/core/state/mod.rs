@@ -30,6 +30,7 @@ pub mod ranges;
 mod read;
 mod scan;
 mod slices;
+mod staging;
 mod survey;
 mod sweep;
 pub mod tables;
@@ -92,6 +93,8 @@ pub use read::{
 };
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub use slices::ScannedSlices;
+pub(crate) use staging::needs_of_repair;
+pub use staging::{Inbound, Queue, Staging, StagingLimits, Step};
 pub use survey::TrimSurvey;
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
@@ -127,14 +130,22 @@ pub struct State {
     /// What scans have brought beyond `coverage`. It is stored and loaded like [`State::scan`].
     #[serde(skip)]
     pub scanned: ScannedSlices,
+    /// The batches that are not merged yet. It is stored apart. Readers load it only if the partition may be revealing.
+    #[serde(skip)]
+    pub staging: Staging,
 }
 
 impl State {
     /// Loads the state of a partition.
     pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
         let state = load(store, ColumnFamily::Meta, &names::state(partition))?;
-        let state = state.unwrap_or_else(Self::empty);
+        let mut state = state.unwrap_or_else(Self::empty);
         check_version(state.cluster_version)?;
+
+        if !state.coverage.applied.includes(&state.ahead) {
+            state.staging = Staging::load(partition, store)?;
+        }
+
         let live = LiveSize::load(partition, store)?;
         let cache = CacheState::load(partition, store)?;
         Ok(Self {
@@ -223,6 +234,7 @@ impl StateMachine {
             state: State {
                 scan: ScanProgress::load(partition, store)?,
                 scanned: ScannedSlices::load(partition, store)?,
+                staging: Staging::load(partition, store)?,
                 ..State::load(partition, store)?
             },
             written_bytes: 0,
@@ -336,7 +348,8 @@ impl StateMachine {
                 // Two leaders may both have proposed one.
                 if self.state.origin.is_none_or(|own| own < *origin) {
                     self.state.origin = Some(*origin);
-                    self.merge_incarnations(&BTreeMap::from([(origin.region, origin.incarnation)]));
+                    let own = BTreeMap::from([(origin.region, origin.incarnation)]);
+                    self.merge_incarnations(&own, store);
                 }
                 Reply::Done
             }
@@ -349,12 +362,11 @@ impl StateMachine {
                 Reply::Written(self.apply_writes(*clock, rules, writes, store)?)
             }
             Command::Merge { page, rules } => self.merge_page(page, &[], rules, store)?,
-            Command::MergeAbridged {
-                page,
-                outlines,
+            Command::Receive {
+                inbound,
                 rules,
-            } => self.merge_page(page, outlines, rules, store)?,
-            Command::Scan { batch, rules } => self.merge_scan(batch, rules, store)?,
+                limits,
+            } => self.receive(inbound, rules, *limits, store)?,
             Command::Repair {
                 records,
                 sender,
@@ -364,15 +376,7 @@ impl StateMachine {
                     self.merge_records(records, sender, rules, Arrival::Repair, store)?;
                 Reply::Repaired { records, changed }
             }
-            Command::Adopt(peer) => {
-                let gaps = Gaps::of(self.partition, &self.state);
-                self.adopt(peer, store)?;
-                if gaps == Gaps::of(self.partition, &self.state) {
-                    Reply::Done
-                } else {
-                    Reply::AllKeysChanged
-                }
-            }
+            Command::Adopt(peer) => self.adopt(peer, store)?,
             Command::Empty { origin, sender } => self.begin_emptying(*origin, sender, store),
             Command::Collect { .. } if self.state.cache.is_emptying() => Reply::Done,
             Command::Collect { collected, at } => {
@@ -396,7 +400,7 @@ impl StateMachine {
                 Reply::Done
             }
             Command::Incarnations(incarnations) => {
-                self.merge_incarnations(incarnations);
+                self.learn_incarnations(incarnations, store);
                 Reply::Done
             }
             Command::Raise { cluster_version } => {
@@ -405,6 +409,15 @@ impl StateMachine {
                 Reply::Done
             }
         };
+
+        // During an upgrade, staged batches may wait for changes that come by the old protocol.
+        if matches!(command, Command::Merge { .. } | Command::Adopt(_))
+            && self.state.staging.bytes() > 0
+        {
+            self.request_step();
+            self.save_staging(store);
+        }
+
         self.derivations.flush(self.partition, store);
         self.garbage.refill(store)?;
         Ok(reply)
@@ -551,6 +564,7 @@ pub fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span
     let mut spans = vec![
         (ColumnFamily::Records, records),
         (ColumnFamily::Logs, names::all_changes(partition)),
+        (ColumnFamily::Logs, names::all_staged(partition)),
     ];
     spans.extend(names::all_meta(partition).map(|span| (ColumnFamily::Meta, span)));
     spans

@@ -26,6 +26,8 @@ const SCAN: u8 = b'Z';
 const COPY_PROGRESS: u8 = b'Y';
 /// In [`ColumnFamily::Logs`](crate::ColumnFamily::Logs).
 const CHANGE: u8 = b'c';
+/// There, too.
+const STAGED: u8 = b'w';
 
 fn tagged(tag: u8, partition: PartitionId) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
@@ -68,6 +70,25 @@ pub(super) fn scanned_slices(partition: PartitionId) -> Vec<u8> {
     let mut out = scan(partition);
     out.push(b'S');
     out
+}
+
+/// The [`Staging`](super::Staging). [`scan`] is its prefix, too.
+pub(super) fn staging(partition: PartitionId) -> Vec<u8> {
+    let mut out = scan(partition);
+    out.push(b'W');
+    out
+}
+
+/// The prefix of the rows of staged batches.
+pub(super) fn staged(partition: PartitionId, generation: u64) -> Vec<u8> {
+    let mut out = tagged(STAGED, partition);
+    out.extend(generation.to_be_bytes());
+    out
+}
+
+/// The rows of staged and of discarded batches.
+pub(super) fn all_staged(partition: PartitionId) -> Span {
+    Span::prefix(&tagged(STAGED, partition))
 }
 
 /// How far this replica has converted its records to [head rows](super::heads). It is not part of a snapshot.

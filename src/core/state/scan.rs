@@ -19,7 +19,7 @@ use super::merge::{Arrival, Outgoing, partition_span};
 use super::read::load_record;
 use super::slices::{SLICES, ScannedSlices};
 use super::walk::{Next, token_of, walk};
-use super::{Reply, Rules, State, StateMachine, names};
+use super::{Reply, Rules, StagingLimits, State, StateMachine, names};
 
 /// A batch ends after this [`read_cost`], even if it has found nothing to send. That takes a reader thread about 10 ms.
 const READ_COST_MAX: usize = 16_384;
@@ -211,11 +211,12 @@ impl State {
 }
 
 impl StateMachine {
-    /// Applies [`Command::Scan`](super::Command::Scan).
-    pub(super) fn merge_scan(
+    /// Applies [`Inbound::Scan`](super::Inbound::Scan).
+    pub(super) fn receive_scan(
         &mut self,
         batch: &ScanBatch,
         rules: &Rules,
+        limits: StagingLimits,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
         // A repetition is no refusal: that would make the source repeat the batches behind it, too.
@@ -233,12 +234,27 @@ impl StateMachine {
             return Ok(Reply::Ignored);
         }
 
-        let mut records = batch.records.clone();
-        let mut cursor = batch.to.clone();
-        if !applied.includes(&sender.collected) {
-            cursor = self.add_unlisted(batch, &mut records, store)?;
+        // A region that has missed a collection is new or has lost data, so it has no whole state to keep.
+        let has_missed_collection = !applied.includes(&sender.collected);
+        if has_missed_collection && self.state.staging.has_scan() {
+            self.discard_staged(store);
+            return Ok(Reply::Ignored);
         }
-        let (_, changed) = self.merge_records(&records, sender, rules, Arrival::Scan, store)?;
+
+        let may_begin = self.state.scan.is_none() && limits.may_stage && !has_missed_collection;
+        let mut cursor = batch.to.clone();
+        let mut changed = Vec::new();
+        if may_begin || self.state.staging.has_scan() {
+            self.stage_scan(batch, limits, store);
+        } else {
+            let mut records = batch.records.clone();
+            if has_missed_collection {
+                cursor = self.add_unlisted(batch, &mut records, store)?;
+            }
+
+            self.show_early(&sender.applied);
+            (_, changed) = self.merge_records(&records, sender, rules, Arrival::Scan, store)?;
+        }
 
         let in_slice = self.pass_slices(&cursor, &sender.applied, store);
         let mut target = sender.clone();
@@ -247,14 +263,17 @@ impl StateMachine {
         }
 
         // The rest of an old scan, or of one whose sources have little in common, may bring no change. Then a new one must begin.
-        let is_useful = !self.state.coverage.applied.includes(&target.applied);
+        let is_useful = !self.state.has_received(&target.applied);
         let is_whole = is_useful && cursor == batch.to;
         let progress = ScanProgress {
             target,
             cursor,
             in_slice,
         };
-        self.set_scan(is_useful.then_some(progress), store);
+        self.set_scan(Some(progress), store);
+        if !is_useful {
+            self.end_scan(store)?;
+        }
 
         Ok(Reply::Scanned { changed, is_whole })
     }
@@ -317,6 +336,7 @@ impl StateMachine {
     pub(super) fn coverage_of(&self, key: &RecordKey) -> Cow<'_, Coverage> {
         let mut coverage = Cow::Borrowed(&self.state.coverage);
         if let Some(scan) = &self.state.scan
+            && !self.state.staging.has_scan()
             && ScanCursor::At(key.stored(self.partition.records()).into()) < scan.cursor
         {
             coverage.to_mut().applied.join(&scan.target.applied);
@@ -324,25 +344,37 @@ impl StateMachine {
         coverage
     }
 
-    /// Ends the scan whose target is being adopted. If an incarnation has begun since its last batch, the source must confirm the target
-    /// by one more, which is empty.
-    pub(super) fn finish_scan(&mut self, target: &Coverage, store: &mut impl Store) {
-        if self
-            .state
-            .scan
-            .as_ref()
-            .is_none_or(|it| it.target != *target)
-        {
-            return;
+    /// Applies [`Inbound::EndScan`](super::Inbound::EndScan).
+    pub(super) fn end_scan(&mut self, store: &mut impl Store) -> Result<Reply, StoreError> {
+        let Some(ScanProgress { target, cursor, .. }) = self.state.scan.clone() else {
+            return Ok(Reply::Done);
+        };
+        let is_useful = !self.state.has_received(&target.applied);
+        if is_useful && cursor != ScanCursor::End {
+            return Ok(Reply::Done);
         }
 
-        let is_useful = !self.state.coverage.applied.includes(&target.applied);
-        let unconfirmed = (is_useful && self.is_outdated(target)).then(|| ScanProgress {
-            target: target.clone(),
-            cursor: ScanCursor::At(Bytes::from_static(&[u8::MAX; HASH_END])),
-            in_slice: target.applied.clone(),
-        });
-        self.set_scan(unconfirmed, store);
+        // If an incarnation has begun since the last batch, the source must confirm the target by one more, which is empty.
+        if is_useful && self.is_outdated(&target) {
+            let unconfirmed = ScanProgress {
+                in_slice: target.applied.clone(),
+                cursor: ScanCursor::At(Bytes::from_static(&[u8::MAX; HASH_END])),
+                target,
+            };
+            self.set_scan(Some(unconfirmed), store);
+            return Ok(Reply::Done);
+        }
+
+        self.set_scan(None, store);
+        let mut reply = Reply::Done;
+        if self.state.staging.has_scan() {
+            self.stage_scan_end(is_useful.then_some(target), store);
+        } else if is_useful {
+            reply = self.adopt(&target, store)?;
+        }
+
+        self.request_step();
+        Ok(reply)
     }
 
     /// Stores the state of the scan, or ends it.

@@ -13,6 +13,7 @@ mod pages;
 mod recorded;
 mod retries;
 mod streams;
+mod whole_states;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -23,9 +24,9 @@ use sterna_consensus::Position;
 use crate::node::{Query, QueryAnswer, answer};
 use crate::replicate::{
     DigestRequest, DigestResponse, Effect, LocalState, RegionMessage, ReplicationContext,
-    Replicator, Settings, StreamRead,
+    Replicator, Settings, StreamQuery, StreamRead,
 };
-use crate::state::{expired_values, read_record, value};
+use crate::state::{Inbound, expired_values, read_record, value};
 use crate::{
     ColumnFamily, Command, DIGEST_LEAVES, Denied, Element, KeyspaceId, Memory, Origin, PartitionId,
     Read as _, Record, RecordKey, RegionId, Reply, Rules, Span, State, StateMachine, Store as _,
@@ -79,6 +80,8 @@ struct Cluster {
     repaired_records: usize,
     /// How often a region has adopted new changes after a comparison.
     adoptions: usize,
+    /// Whether any region has let clients see a part of a state.
+    was_torn: bool,
     is_send_window_full: bool,
     /// The most entries of change logs that one command has deleted.
     truncated_max: usize,
@@ -128,6 +131,7 @@ impl Cluster {
             blocked: BTreeSet::new(),
             repaired_records: 0,
             adoptions: 0,
+            was_torn: false,
             is_send_window_full: false,
             truncated_max: 0,
             unsendable_reads: 0,
@@ -211,6 +215,14 @@ impl Cluster {
             let has_all = self.state(id).coverage.applied.includes(&peer.applied);
             self.adoptions += usize::from(!has_all);
         }
+        if let Command::Receive {
+            inbound: Inbound::EndScan,
+            ..
+        } = command
+            && let Some(scan) = &self.state(id).scan
+        {
+            self.adoptions += usize::from(!self.state(id).has_received(&scan.target.applied));
+        }
         let truncates = matches!(command, Command::TruncateLog { .. } | Command::Adopt(_));
         let before = if truncates { self.log_entries(id) } else { 0 };
         let region = self.region(id);
@@ -221,6 +233,8 @@ impl Cluster {
             .unwrap();
         region.machine.save(&mut region.store);
         region.replicator.on_reply(&reply);
+        let is_torn = self.state(id).torn().next().is_some();
+        self.was_torn |= is_torn;
         if let Reply::Repaired { records, .. } = reply {
             self.repaired_records += records;
         }
@@ -348,6 +362,15 @@ impl Cluster {
                     let found = self.answer(id, request);
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(found)));
                 }
+                Effect::Pin(to) => {
+                    let region = self.region(id);
+                    let found =
+                        answer(PARTITION, 1, Query::Stream(StreamQuery::Pin), &region.store);
+                    let QueryAnswer::Stream(read) = found else {
+                        panic!("{found:?}");
+                    };
+                    region.replicator.on_read(now.time, to, read, &mut more);
+                }
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let region = self.region(id);
@@ -412,6 +435,11 @@ impl Cluster {
         };
         region.replicator.on_state(now, &local, &mut effects);
         self.run_effects(id, effects);
+
+        // A leader goes on as soon as a step is applied.
+        if self.state(id).staging.has_work() {
+            self.tick(id);
+        }
     }
 
     /// Delivers the first message of a link. Returns `false` if there is none.

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::replicate::{LinkLoad, LinkState, StreamItem, StreamMessage};
-use crate::state::{ScanCursor, ScannedSlices};
+use crate::state::{ScanCursor, ScannedSlices, StagingLimits};
 use crate::{Collection, Duration};
 
-fn upgraded(ids: &[RegionId]) -> Cluster {
+pub(super) fn upgraded(ids: &[RegionId]) -> Cluster {
     let mut cluster = Cluster::new(ids, LWW);
     for &id in ids {
         cluster.apply(id, &UPGRADE);
@@ -18,6 +18,20 @@ fn sized(bytes: usize) -> WriteOp {
     WriteOp::Put {
         value: vec![7; bytes].into(),
         context: None,
+    }
+}
+
+/// As in a region that stages nothing.
+fn receive(inbound: Inbound) -> Command {
+    let limits = StagingLimits {
+        may_stage: false,
+        step_bytes: u64::MAX,
+        outline_bytes_min: 0,
+    };
+    Command::Receive {
+        inbound,
+        rules: LWW,
+        limits,
     }
 }
 
@@ -188,11 +202,7 @@ fn an_outline_of_a_missing_version_is_refused() {
     let mut page = sent.find_map(RegionMessage::page).unwrap().clone();
     let (key, record) = page.records.remove(0);
     let outlines = vec![(key, record.unwrap().outline().unwrap())];
-    let merge = Command::MergeAbridged {
-        page,
-        outlines,
-        rules: LWW,
-    };
+    let merge = receive(Inbound::Changes(page, outlines));
     assert_eq!(cluster.apply(EU, &merge), Reply::Ignored);
 }
 
@@ -269,7 +279,7 @@ fn a_scan_with_a_gap_is_ignored() {
         sender: cluster.state(US).coverage.clone(),
     });
     assert_eq!(
-        cluster.apply(EU, &Command::Scan { batch, rules: LWW }),
+        cluster.apply(EU, &receive(Inbound::Scan(batch))),
         Reply::Ignored
     );
 }
@@ -422,10 +432,7 @@ impl Cluster {
         let batch = self
             .state(US)
             .scan_batch(PARTITION, 1, query, &self.regions[&US].store);
-        Command::Scan {
-            batch: Box::new(batch.unwrap()),
-            rules: LWW,
-        }
+        receive(Inbound::Scan(Box::new(batch.unwrap())))
     }
 }
 
@@ -607,7 +614,11 @@ fn a_second_scan_brings_what_was_overwritten_anywhere_behind_the_cursor() {
 fn a_scan_that_leaves_out_slices_which_the_region_has_lost_is_ignored() {
     let mut cluster = half_scanned();
     let mut scan = cluster.first_scan_batch();
-    if let Command::Scan { batch, .. } = &mut scan {
+    if let Command::Receive {
+        inbound: Inbound::Scan(batch),
+        ..
+    } = &mut scan
+    {
         batch.scanned = cluster.state(EU).scanned.clone();
     }
 
@@ -673,6 +684,8 @@ fn the_first_region_to_answer_after_a_cut_is_not_asked_to_relay() {
 #[test]
 fn a_set_that_is_cleared_while_a_scan_is_in_it_does_not_stay_in_part() {
     let mut cluster = upgraded(&[US, EU]);
+    cluster.settings.staged_bytes_max = 0;
+    cluster.elect(EU);
     cluster.settings.page_bytes_max = 1_000;
     cluster.settings.pages_in_flight_max = 1;
     cluster.elect(US);
@@ -690,4 +703,17 @@ fn a_set_that_is_cleared_while_a_scan_is_in_it_does_not_stay_in_part() {
     cluster.write(US, "set", WriteOp::Clear(Collection::Set));
     cluster.hop_until(|it| it.adoptions == 1);
     assert_eq!(cluster.record(EU, &first), None);
+}
+
+#[test]
+fn a_staged_scan_begins_again_after_a_new_incarnation() {
+    let mut cluster = half_scanned();
+    assert!(cluster.state(EU).staging.has_scan());
+
+    cluster.apply(EU, &Command::Incarnations([(SA, 2)].into()));
+    assert_eq!(cluster.state(EU).scan, None);
+
+    cluster.run(8);
+    assert!(cluster.has_converged());
+    assert_eq!(cluster.repaired_records, 0);
 }

@@ -95,6 +95,7 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
             )
             .chain(quorum_warnings(topology, &view))
             .chain(strong_warning(topology, &view))
+            .chain(torn_warnings(topology, &view))
             .collect(),
         partitions: view.partitions as u64,
         available: view.with_leader as u64,
@@ -160,6 +161,27 @@ fn strong_warning(topology: &Topology, view: &sterna_core::node::View) -> Option
              If that lasts, ask `sterna status` there: a replica that has lost the only copy waits for you",
             names.join(", ")
         )
+    })
+}
+
+/// Warns about partitions that show a state of another region which never existed there.
+fn torn_warnings(
+    topology: &Topology,
+    view: &sterna_core::node::View,
+) -> impl Iterator<Item = String> {
+    view.regions.iter().filter_map(|(region, seen)| {
+        let region = &topology.region(*region)?.name;
+        let keyspaces = seen.torn.iter().filter_map(|it| topology.keyspace(it.keyspace));
+        let mut names: Vec<&str> = keyspaces.map(|it| it.name.as_str()).collect();
+        names.dedup();
+
+        (!names.is_empty()).then(|| {
+            format!(
+                "until they have caught up, partitions of `{}` show some later writes of {region} without earlier ones, and parts of \
+                 transactions: their backlog has exceeded `staged_bytes_max` or `reveal_wait_ms`, or this region is being filled",
+                names.join("`, `")
+            )
+        })
     })
 }
 
@@ -254,6 +276,7 @@ pub(crate) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Respo
             keyspace: name_of(partition.keyspace).to_owned(),
             partition: partition.number(),
             complete_until: Utc(*until).to_string(),
+            torn: state.is_some_and(|state| state.torn.contains(partition)),
         });
     Ok(json(&RegionState {
         reachable: state.map(|state| state.is_reachable),

@@ -30,6 +30,13 @@ pub(super) fn limits(source: &Source<'_>, raw: &RawLimits) -> Result<Limits, Top
     source.set("batch_bytes_max", at, 16 << 20, &mut to.batch_bytes_max)?;
     let at = &raw.log_bytes_max;
     source.set("log_bytes_max", at, 1 << 40, &mut to.log_bytes_max)?;
+    if let Some(at) = &raw.staged_bytes_max {
+        to.staged_bytes_max = Some(source.integer("staged_bytes_max", at, 0, 1 << 40)?);
+    }
+    if let Some(at) = &raw.reveal_wait_ms {
+        let wait = source.integer("reveal_wait_ms", at, 0, DAY_MS)?;
+        to.reveal_wait = Some(Duration::from_millis(wait));
+    }
     if let Some(at) = &raw.changes_kept_ms {
         let kept = source.integer("changes_kept_ms", at, 1, 30 * DAY_MS)?;
         to.changes_kept = Some(Duration::from_millis(kept));

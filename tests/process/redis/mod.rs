@@ -9,6 +9,7 @@ mod region;
 mod subscribers;
 mod tracking;
 mod true_replies;
+mod whole_states;
 
 use std::ops::Range;
 

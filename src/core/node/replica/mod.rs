@@ -16,7 +16,7 @@ mod writes;
 use std::collections::BTreeMap;
 
 use sterna_consensus::{
-    Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
+    Config, Error, LogIndex, LogWrite, Persist, Position, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
 use crate::evaluation::RoundOutcome;
@@ -105,6 +105,8 @@ pub(super) struct Replica {
     queries: Queries,
     /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
     raised_to: Timestamp,
+    /// The last [step](crate::state::Step) that this replica has proposed.
+    last_step: Position,
     /// The last cluster version that this replica has proposed, and in which term.
     proposed_version: Option<(u16, Term)>,
     leaderless_since: Time,
@@ -141,6 +143,7 @@ impl Replica {
             region_waits: RegionWaits::new(partition),
             queries: Queries::new(partition),
             raised_to: Timestamp::ZERO,
+            last_step: Position::default(),
             proposed_version: None,
             leaderless_since: Time(0),
             leaving: Leaving::No,
@@ -492,6 +495,10 @@ impl Replica {
             pending.reply(SEND_AGAIN, &mut step.services.outputs);
             return None;
         }
+        if self.may_be_revealing() {
+            self.region_waits.hold(pending);
+            return None;
+        }
         if pending.request.operation.is_task() {
             self.evaluations.push(pending);
             return None;
@@ -557,6 +564,7 @@ impl Replica {
             && self.can_serve_reads(context)
             && !self.is_replaying(context)
             && !self.may_lack_copy(context)
+            && !self.may_be_revealing()
     }
 
     /// Whether this replica can answer `eventual` reads. One on a new disk becomes a voter when it has the log, and can answer when
@@ -770,6 +778,10 @@ impl Replica {
     /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far
     /// behind.
     pub(super) fn must_wait(&self, command: &Command) -> bool {
+        if let Some(must_wait) = self.must_wait_for_steps(command) {
+            return must_wait;
+        }
+
         let is_overfull = self.evictions.must_merges_wait(self.applied.state.live);
         (self.evaluations.must_merges_wait() || is_overfull)
             && (command.is_merge()

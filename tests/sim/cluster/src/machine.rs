@@ -87,6 +87,10 @@ impl Disk {
 }
 
 impl Read for Disk {
+    fn pin(&self) -> Option<sterna_core::Pinned> {
+        self.written.pin()
+    }
+
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.written.get(space, name)
     }

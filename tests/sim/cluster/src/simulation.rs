@@ -779,6 +779,10 @@ impl Simulation {
             .iter()
             .filter(|done| done.state.last_applied.index > 0);
         for done in complete {
+            if done.state.staging.is_revealing() {
+                self.count("steps of reveals");
+            }
+
             let is_strong = self.layout.is_strong(done.partition.keyspace);
             let group = if is_strong { RegionId::ALL } else { region };
             let key = (group, done.partition, done.state.last_applied.index);
@@ -940,6 +944,9 @@ impl Simulation {
                 truncate_bytes_min: if self.has_short_logs { 500 } else { 1 << 20 },
                 outline_bytes_min: 100,
                 page_bytes_max: 1_000,
+                reveal_step_bytes: 3_000,
+                // Disks may hang for longer than the default, and clients check that transactions are whole.
+                reveal_wait: sterna_core::Duration::MAX,
                 send_window: 2_000,
                 merge_window: 1_000,
                 backlog_min: 2,

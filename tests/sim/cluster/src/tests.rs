@@ -59,6 +59,7 @@ const EVENTS: &[&str] = &[
     "unknown",
     "wake-ups",
     "wiped disks",
+    "steps of reveals",
     "wrong clocks of a region",
     "wrong clocks",
 ];

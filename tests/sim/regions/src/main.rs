@@ -8,6 +8,7 @@ mod network;
 mod reader;
 mod simulation;
 mod tables;
+mod whole_states;
 
 use std::process::ExitCode;
 
@@ -23,8 +24,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// recovered from an old state. When all faults have ended, all regions must be equal and match the history of
 /// acknowledged writes.
 ///
-/// Each seed runs four times: with writes of HTTP clients, with commands of Redis clients, with tables in up to four partitions, and with
-/// transfers between accounts in 16.
+/// Each seed runs five times: with writes of HTTP clients, with commands of Redis clients, with tables in up to four partitions, with
+/// transfers between accounts in 16, and with transactions of which other regions must show a prefix.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 struct Arguments {
@@ -55,6 +56,7 @@ enum Protocol {
     Redis,
     Tables,
     Transfers,
+    WholeStates,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
@@ -82,11 +84,13 @@ fn main() -> ExitCode {
             Some(Protocol::Redis) => keys::run_seed(seed, output),
             Some(Protocol::Tables) => tables::run_seed(seed, output),
             Some(Protocol::Transfers) => tables::transfers::run_seed(seed, output),
+            Some(Protocol::WholeStates) => whole_states::run_seed(seed, output),
             None => [
                 keys::run_seed,
                 simulation::run_seed,
                 tables::run_seed,
                 tables::transfers::run_seed,
+                whole_states::run_seed,
             ]
             .iter()
             .try_for_each(|run| run(seed, output)),
@@ -117,8 +121,8 @@ mod tests {
 
     #[test]
     fn fixed_seeds_hold() {
-        // In the last one, a region needs 90 seconds to catch up.
-        for seed in (0..400).chain([304_118]) {
+        // In 304,118, a region needs 90 seconds to catch up. In the last, a staged batch waits for one of the old protocol.
+        for seed in (0..400).chain([304_118, 93_000_229]) {
             if let Err(why) = simulation::run_seed(seed, Output::Nothing) {
                 panic!("seed {seed}: {why}");
             }

@@ -8,7 +8,7 @@ use sterna_consensus::Position;
 use sterna_core::node::{Query, QueryAnswer, answer, encode};
 use sterna_core::replicate::{
     DigestData, DigestRequest, DigestResponse, Effect, LinkLoad, LinkState, LocalState,
-    RegionMessage, ReplicationContext, Replicator, Settings,
+    RegionMessage, ReplicationContext, Replicator, Settings, StreamQuery,
 };
 use sterna_core::state::{
     HEAD_BYTES_MAX, Outgoing, Records, expired_values, leaf_records, read_record,
@@ -64,12 +64,16 @@ pub(crate) struct Network {
 }
 
 /// Small limits, so that logs are trimmed and pages are full.
-pub(crate) fn settings() -> Settings {
+pub(crate) fn settings(rng: &Rng) -> Settings {
+    // Above the limit of staging, records arrive early and in any order. The rules of merging must hold then, too.
+    let staged_bytes_max = rng.clone().choice([0, 2_000, u64::MAX]).unwrap_or(0);
+
     Settings {
         log_bytes_max: 600,
         log_reserve_bytes: 0,
         outline_bytes_min: 0,
         page_bytes_max: 60,
+        staged_bytes_max,
         pages_in_flight_max: 3,
         compare_every: Duration::from_secs(3),
         place: (1, 2),
@@ -308,6 +312,7 @@ impl Network {
                     let answer = self.region(id)?.answer(request)?;
                     more.push(Effect::Send(to, RegionMessage::DigestResponse(answer)));
                 }
+                Effect::Pin(to) => more = self.region(id)?.read(now.time, to, StreamQuery::Pin)?,
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
                     let Region {
@@ -525,6 +530,10 @@ impl Region {
         else {
             return Ok(None);
         };
+        self.read(now, to, query).map(Some)
+    }
+
+    fn read(&mut self, now: Time, to: RegionId, query: StreamQuery) -> SimResult<Vec<Effect>> {
         let found = answer(self.partition, 1, Query::Stream(query), &self.store);
         let QueryAnswer::Stream(read) = found else {
             return Err(format!("{found:?}"));
@@ -532,7 +541,7 @@ impl Region {
 
         let mut effects = Vec::new();
         self.replicator.on_read(now, to, read, &mut effects);
-        Ok(Some(effects))
+        Ok(effects)
     }
 
     fn answer(&self, request: DigestRequest) -> SimResult<DigestResponse> {

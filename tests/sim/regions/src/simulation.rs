@@ -73,7 +73,7 @@ impl Simulation {
         let settings = Settings {
             log_bytes_max,
             truncate_bytes_min: log_bytes_max,
-            ..settings()
+            ..settings(&rng)
         };
 
         let mut network = Network::new(rng, PARTITION, count, settings, output)?;

@@ -49,6 +49,8 @@ const MERGES_MAX: usize = 8;
 const ENTRY_BYTES_MAX: usize = 18 << 20;
 /// Merges pause for a round once they have changed this many records since the last one.
 const MERGED_RECORDS_THRESHOLD: usize = 10_000;
+/// No round begins during a reveal. If that changes more records, the evaluator starts afresh, and sends no notifications of them.
+const MERGED_RECORDS_MAX: usize = 1 << 18;
 
 /// A round that is being evaluated or written.
 #[derive(Debug)]
@@ -338,7 +340,8 @@ impl Evaluations {
         // The evaluator knows the unapplied effects of its own rounds, but must wait until a merge or other entry is applied.
         let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
-        if is_busy || !has_work || !is_current || applied.cache.is_emptying() {
+        let is_whole = !applied.cache.is_emptying() && !applied.staging.is_revealing();
+        if is_busy || !has_work || !is_current || !is_whole {
             return;
         }
         let (count, may_grow) = self.next_round(tuning);
@@ -597,6 +600,8 @@ impl Evaluations {
         if let Some(changed) = &mut self.changed {
             changed.extend_from_slice(records);
         }
+        self.changed.take_if(|it| it.len() > MERGED_RECORDS_MAX);
+
         for records in records.chunk_by(|one, next| one.key == next.key) {
             let is_element =
                 |it: &&RecordKey| matches!(it.element, Element::Item(_) | Element::Score(_));

@@ -3,6 +3,7 @@
 
 pub(super) mod change_times;
 pub(super) mod readiness;
+mod reveals;
 mod streams;
 pub(super) mod waits;
 
@@ -12,12 +13,14 @@ use sterna_consensus::{LogIndex, Payload, Raft};
 
 use crate::node::applier::{decode, encode};
 use crate::node::context::Context;
-use crate::node::event::{ClockReading, Report};
+use crate::node::event::{ClockReading, DiskSpace, Report};
 use crate::node::message::Message;
 use crate::node::pending::Pending;
 use crate::node::query::{Query, QueryAnswer};
 use crate::node::services::StepContext;
-use crate::replicate::{Completeness, Effect, RegionMessage, ReplicationContext, Replicator};
+use crate::replicate::{
+    Completeness, Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery,
+};
 use crate::request::{Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply, State};
 use crate::{Feature, NodeId, RegionId, Time, Timestamp, VersionVector};
@@ -124,11 +127,14 @@ impl Replica {
 
     fn update_readiness(&mut self, now: Time, context: &Context) {
         let leader_serves = self.leader_serves(context);
-        match &self.replicator {
+        match &mut self.replicator {
             Some(replicator) => {
                 let state = &self.applied.state;
                 self.readiness
                     .update(now, self.partition, replicator, state, context);
+
+                replicator.set_new(now, self.readiness.is_new(), state);
+                replicator.set_space_low(context.disk_space > DiskSpace::Enough);
             }
             None => self.readiness.follow(leader_serves),
         }
@@ -236,11 +242,7 @@ impl Replica {
         for effect in effects {
             match effect {
                 Effect::Send(region, message) => self.send_to_region(region, message, step),
-                Effect::Propose(
-                    merge @ (Command::Merge { .. }
-                    | Command::MergeAbridged { .. }
-                    | Command::Scan { .. }),
-                ) => {
+                Effect::Propose(merge @ (Command::Merge { .. } | Command::Receive { .. })) => {
                     if !step.services.merges.push(self.partition, merge)
                         && let Some(replicator) = &mut self.replicator
                     {
@@ -272,6 +274,10 @@ impl Replica {
                 Effect::ReadOwn(request) => {
                     let query = Query::Compare(request);
                     self.queries.send(QueryPurpose::Compare, query, step);
+                }
+                Effect::Pin(region) => {
+                    let query = Query::Stream(StreamQuery::Pin);
+                    self.queries.send(QueryPurpose::Stream(region), query, step);
                 }
                 Effect::GivenUp(region) => step.report(Report::GivenUp(self.partition, region)),
                 Effect::ReadExpired(query) => {
@@ -347,6 +353,11 @@ impl Replica {
         if proposed.is_some() && command.is_merge() {
             self.evaluations.on_merge_proposed();
         }
+        if let Some(position) = proposed
+            && command.is_step()
+        {
+            self.last_step = position;
+        }
         if proposed.is_none()
             && let Some(replicator) = &mut self.replicator
         {
@@ -369,6 +380,9 @@ impl Replica {
         match (purpose, answer, &mut self.replicator) {
             (QueryPurpose::Client(pending), QueryAnswer::Client(outcome), _) => {
                 pending.reply(outcome, &mut step.services.outputs);
+            }
+            (QueryPurpose::Client(pending), QueryAnswer::Revealing, _) => {
+                step.services.to_route.push(*pending);
             }
             (QueryPurpose::Client(pending), _, _) => {
                 pending.fail(Unavailable::Damaged, &mut step.services.outputs);
@@ -423,8 +437,7 @@ impl Replica {
 
     /// Executes the requests whose changes have arrived, and gives up on late ones.
     pub(super) fn check_region_waits(&mut self, step: &mut StepContext<'_>) {
-        let applied = &self.applied.state.coverage.applied;
-        for pending in self.region_waits.take_arrived(applied) {
+        for pending in self.region_waits.take_arrived(&self.applied.state) {
             let returned = self.execute(pending, step);
             step.services.to_route.extend(returned);
         }

@@ -6,7 +6,7 @@ use crate::node::pending::{Pending, ReplyTo};
 use crate::node::services::StepContext;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Request, Session, WhenBehind};
-use crate::{Duration, PartitionId, RegionId, Time, Timestamp, VersionVector};
+use crate::{Duration, PartitionId, RegionId, State, Time, Timestamp, VersionVector};
 
 /// A request that waits until this region has received changes of other regions.
 #[derive(Debug)]
@@ -132,6 +132,24 @@ impl RegionWaits {
         None
     }
 
+    /// Lets a request wait for the end of a reveal.
+    pub(crate) fn hold(&mut self, pending: Pending) {
+        self.last_id += 1;
+        self.incoming.push(IncomingWait {
+            id: self.last_id,
+            needed: VersionVector::default(),
+            unanswered: Vec::new(),
+            until: pending.deadline,
+            pending,
+        });
+    }
+
+    /// Whether a request waits for nothing else.
+    pub(super) fn has_held(&self) -> bool {
+        let mut incoming = self.incoming.iter();
+        incoming.any(|wait| wait.needed.is_empty() && wait.unanswered.is_empty())
+    }
+
     /// Another region has answered which changes it has.
     pub(super) fn on_version_vector(&mut self, id: u64, region: RegionId, has: &VersionVector) {
         if let Some(wait) = self.incoming.iter_mut().find(|wait| wait.id == id) {
@@ -141,7 +159,12 @@ impl RegionWaits {
     }
 
     /// Takes back the requests whose changes have arrived.
-    pub(super) fn take_arrived(&mut self, applied: &VersionVector) -> Vec<Pending> {
+    pub(super) fn take_arrived(&mut self, state: &State) -> Vec<Pending> {
+        if state.staging.is_revealing() {
+            return Vec::new();
+        }
+
+        let applied = &state.coverage.applied;
         let is_over =
             |wait: &mut IncomingWait| wait.unanswered.is_empty() && applied.includes(&wait.needed);
         let over = self.incoming.extract_if(.., is_over);

@@ -91,7 +91,7 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
         garbage_bytes_max: may_forget.then(|| rng.u64(..2_000)),
         log_bytes_max,
         truncate_bytes_min: log_bytes_max,
-        ..settings()
+        ..settings(&rng)
     };
     let mut commands = Commands::new(&mut rng);
     if plan == Plan::Races {

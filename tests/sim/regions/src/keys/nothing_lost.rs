@@ -43,7 +43,7 @@ pub(super) fn run(seed: u64, output: Output) -> SimResult {
     let settings = Settings {
         // Short logs lead to anti-entropy.
         log_bytes_max: if rng.bool() { 300 } else { 1 << 20 },
-        ..settings()
+        ..settings(&rng)
     };
     let (count, steps) = (rng.u32(2..=3), rng.u32(200..900));
     let network = Network::new(rng, PARTITION, count, settings, output)?;

@@ -51,7 +51,7 @@ impl Partition {
     ) -> SimResult<Self> {
         let settings = Settings {
             page_bytes_max: rng.usize(60..2_000),
-            ..settings()
+            ..settings(&rng)
         };
         let mut partition = Self {
             id,
@@ -319,6 +319,10 @@ impl Partition {
             left.retain(|name| !matches!(name.first(), Some(b'P' | b'L' | b'A')));
             // The row of the mandate stays.
             left.retain(|name| !matches!(name[..], [b'N', _, _, _, _, _, _, b'm']));
+            // So do the counters of staging.
+            if region.machine.state().staging.bytes() == 0 {
+                left.retain(|name| !matches!(name[..], [b'Z', _, _, _, _, _, _, b'W']));
+            }
             let (keys, count) = (stored.keys()?, tables::table_count(self.id, &region.store));
             if !left.is_empty() || !keys.is_empty() || count != Ok(0) {
                 return Err(format!(

@@ -1,0 +1,65 @@
+//! Reads a backlog from a snapshot when the other region asks for that, so that its batches add up to a whole state.
+//!
+//! This only serves progress. If the snapshot is lost, the stream reads the newest state, and the region asks again.
+
+use crate::state::{PageQuery, State};
+use crate::{Coverage, Origin, Pinned, Time, VersionVector};
+
+use super::{Effect, Peer, Replicator, StreamQuery};
+
+/// The state of a partition at one instant.
+#[derive(Clone, PartialEq, Debug)]
+pub struct StreamSnapshot {
+    /// The store.
+    pub store: Pinned,
+    /// The changes in it.
+    pub coverage: Coverage,
+}
+
+impl Peer {
+    /// Reads a batch from the snapshot if that has its first change.
+    pub(super) fn query_for(&self, query: PageQuery) -> StreamQuery {
+        match &self.snapshot {
+            Some(snapshot) if snapshot.coverage.applied.get(query.origin) > query.after => {
+                StreamQuery::PinnedChanges(query, snapshot.store.clone())
+            }
+            Some(_) | None => StreamQuery::Changes(query),
+        }
+    }
+
+    /// Whether the region waits for any of these changes from a log here.
+    fn awaits_any(&self, changes: &VersionVector, state: &State) -> bool {
+        let is_awaited = |origin: &Origin| {
+            let start = state.logs.get(origin).map_or(0, |log| log.start);
+            (start..changes.get(*origin)).contains(&self.received(*origin))
+        };
+        self.status.iter().flat_map(|it| &it.wants).any(is_awaited)
+    }
+}
+
+impl Replicator {
+    /// Takes the snapshots that regions have asked for, and releases those that are of no more use.
+    pub(super) fn update_snapshots(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
+        for (region, peer) in &mut self.peers {
+            let is_reachable = now.since(peer.heard_at) < self.settings.silence_max;
+            let is_useful = |snapshot: &StreamSnapshot| {
+                is_reachable
+                    && snapshot.store.get().is_some()
+                    && snapshot.coverage.knows_incarnations_of(&state.coverage)
+                    && peer.awaits_any(&snapshot.coverage.applied, state)
+            };
+            if peer.snapshot.as_ref().is_some_and(|it| !is_useful(it)) {
+                peer.snapshot = None;
+            }
+
+            let round = peer.subscription.as_ref().map_or(0, |it| it.snapshot_round);
+            let is_asked = std::mem::replace(&mut peer.snapshot_round, round) < round;
+            if is_asked
+                && peer.snapshot.is_none()
+                && peer.awaits_any(&state.coverage.applied, state)
+            {
+                effects.push(Effect::Pin(*region));
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Which changes must be shown together with some records.
+//!
+//! Nothing needs more than its sender has. What a record has beyond that may never arrive.
+
+use crate::state::ReplicationBatch;
+use crate::{Coverage, Dot, Record, RecordKey, VersionVector};
+
+/// What a batch of a change log needs, its own changes included.
+pub(super) fn needs_of_page(
+    page: &ReplicationBatch,
+    outlines: &[(RecordKey, Record)],
+) -> VersionVector {
+    let records = page.records.iter().map(|(_, record)| record.as_ref());
+    let outlined = outlines.iter().map(|(_, outline)| Some(outline));
+
+    let mut needs = VersionVector::default();
+    needs.add(Dot {
+        origin: page.origin,
+        number: page.upto,
+    });
+
+    for record in records.chain(outlined) {
+        let mut shows_page = false;
+        if let Some(record) = record {
+            record.for_each_change(|dot| {
+                needs.add(dot);
+                shows_page |= dot.origin == page.origin && dot.number > page.after;
+            });
+        }
+
+        // A clear or a dropped table removes versions without a trace, and merged clears keep only one of their dots.
+        let has_unknown_change = match record {
+            None | Some(Record::Clear(_)) => true,
+            Some(Record::Siblings(_)) => !shows_page,
+            Some(_) => false,
+        };
+        if has_unknown_change {
+            return page.sender.applied.clone();
+        }
+    }
+
+    needs.meet(&page.sender.applied)
+}
+
+/// What a record from anti-entropy needs.
+pub(crate) fn needs_of_repair(record: &Record, sender: &Coverage) -> VersionVector {
+    if matches!(record, Record::Clear(_)) {
+        return sender.applied.clone();
+    }
+
+    let mut needs = VersionVector::default();
+    record.for_each_change(|dot| needs.add(dot));
+    needs.meet(&sender.applied)
+}

@@ -1,0 +1,201 @@
+//! What is staged, without the batches themselves.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::state::{State, names};
+use crate::store::{ColumnFamily, StoreError, load};
+use crate::{Dot, Origin, PartitionId, Read, RegionId, VersionVector};
+
+/// Staged batches that are merged in order. A scan goes before the logs that continue it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Queue {
+    /// The batches of scans, numbered as they arrive.
+    Scan,
+    /// The batches of a change log, each with the number of its last change.
+    Log(Origin),
+}
+
+/// A number in each queue. Like a version vector, it includes all lower ones.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Cut(BTreeMap<Queue, u64>);
+
+impl Cut {
+    pub(super) fn of(changes: &VersionVector) -> Self {
+        let numbers = changes.iter().map(|it| (Queue::Log(it.origin), it.number));
+        Self(numbers.collect())
+    }
+
+    pub(super) fn get(&self, queue: Queue) -> u64 {
+        self.0.get(&queue).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, queue: Queue, number: u64) {
+        self.0.insert(queue, number.max(self.get(queue)));
+    }
+
+    /// Returns the number that the queue had.
+    pub(super) fn replace(&mut self, queue: Queue, number: u64) -> u64 {
+        self.0.insert(queue, number).unwrap_or(0)
+    }
+
+    pub(super) fn join(&mut self, other: &Self) {
+        for (queue, number) in other.iter() {
+            self.add(queue, number);
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Queue, u64)> {
+        self.0.iter().map(|(queue, number)| (*queue, *number))
+    }
+
+    pub(super) fn changes(&self) -> VersionVector {
+        let logs = self.iter().filter_map(|(queue, number)| match queue {
+            Queue::Scan => None,
+            Queue::Log(origin) => Some(Dot { origin, number }),
+        });
+        logs.collect()
+    }
+}
+
+/// Describes a staged batch together with all before it in its queue.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) number: u64,
+    pub(super) needs: Cut,
+    pub(super) bytes: u64,
+    pub(super) batches: u64,
+}
+
+/// A queue that is not empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Extent {
+    /// The batch before its first.
+    pub(super) merged: Header,
+    pub(super) last: Header,
+    /// What the first batch is known to need, directly or through others.
+    pub(super) wanted: Cut,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// A cut is merged when it is closed.
+    #[default]
+    Gathering,
+    /// A closed cut is merged in steps. Clients wait for the last.
+    Revealing(Cut),
+    /// That has taken too long. Clients see the remaining steps.
+    Overdue(Cut),
+    /// Too much was staged. All is merged in steps, and clients see each.
+    Overflowing,
+}
+
+/// The staged batches of a partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Staging {
+    pub(super) queues: BTreeMap<Queue, Extent>,
+    pub(super) phase: Phase,
+    /// The last number in [`Queue::Scan`].
+    pub(super) scan_batches: u64,
+    /// Whether a cut may be closed.
+    pub(super) may_reveal: bool,
+    /// Incarnations that became known during a reveal. They would make its remaining batches outdated.
+    pub(super) incarnations: BTreeMap<RegionId, u32>,
+    /// While discarded rows are left: the last that was deleted.
+    pub(super) garbage_after: Option<Vec<u8>>,
+    /// How often the queues were discarded.
+    pub(crate) generation: u64,
+    /// How many [steps](super::Step) were applied.
+    pub(crate) steps: u64,
+}
+
+impl Staging {
+    pub(in crate::state) fn load(
+        partition: PartitionId,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        Ok(load(store, ColumnFamily::Meta, &names::staging(partition))?.unwrap_or_default())
+    }
+
+    /// Whether a part of a closed cut is merged. Other regions get no records meanwhile.
+    pub(crate) fn is_within_cut(&self) -> bool {
+        matches!(self.phase, Phase::Revealing(_) | Phase::Overdue(_))
+    }
+
+    /// Whether clients must wait, because the records are between two whole states.
+    pub fn is_revealing(&self) -> bool {
+        matches!(self.phase, Phase::Revealing(_))
+    }
+
+    /// The approximate size of the staged batches.
+    pub fn bytes(&self) -> u64 {
+        let extents = self.queues.values();
+        extents.map(|it| it.last.bytes - it.merged.bytes).sum()
+    }
+
+    /// Whether steps are merging a cut or an overflow.
+    pub(crate) fn is_merging(&self) -> bool {
+        self.phase != Phase::Gathering
+    }
+
+    /// Whether a step may have something to do.
+    pub(crate) fn has_work(&self) -> bool {
+        self.may_reveal || self.is_merging() || self.garbage_after.is_some()
+    }
+
+    /// Whether batches of a scan are staged.
+    pub(crate) fn has_scan(&self) -> bool {
+        self.queues.contains_key(&Queue::Scan)
+    }
+
+    /// The last staged change of each origin.
+    pub(crate) fn changes(&self) -> VersionVector {
+        let mut ends = Cut::default();
+        for (queue, extent) in &self.queues {
+            ends.add(*queue, extent.last.number);
+        }
+        ends.changes()
+    }
+}
+
+impl State {
+    /// The last change of an origin that is merged or staged.
+    pub(crate) fn received(&self, origin: Origin) -> u64 {
+        self.received_in(Queue::Log(origin))
+    }
+
+    /// Whether all these changes are merged or staged.
+    pub(crate) fn has_received(&self, changes: &VersionVector) -> bool {
+        let mut dots = changes.iter();
+        dots.all(|dot| dot.number <= self.received(dot.origin))
+    }
+
+    /// The origins of which clients may see later changes without earlier ones.
+    pub fn torn(&self) -> impl Iterator<Item = Origin> {
+        let is_torn =
+            |dot: &Dot| !self.coverage.applied.covers(*dot) && !self.staging.is_revealing();
+        self.ahead.iter().filter(is_torn).map(|dot| dot.origin)
+    }
+
+    /// Each queue, with each position that must arrive before its next batch can be shown.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = (Queue, (Queue, u64))> {
+        let queues = self.staging.queues.iter();
+        queues.flat_map(|(queue, extent)| self.missing(&extent.wanted).map(|it| (*queue, it)))
+    }
+
+    /// The parts of a cut that have not arrived.
+    pub(super) fn missing(&self, cut: &Cut) -> impl Iterator<Item = (Queue, u64)> {
+        cut.iter()
+            .filter(|(queue, number)| *number > self.received_in(*queue))
+    }
+
+    pub(super) fn received_in(&self, queue: Queue) -> u64 {
+        let Queue::Log(origin) = queue else {
+            return self.staging.scan_batches;
+        };
+
+        let staged = self.staging.queues.get(&queue).map(|it| it.last.number);
+        self.coverage.applied.get(origin).max(staged.unwrap_or(0))
+    }
+}

@@ -1,0 +1,195 @@
+//! Checks a batch of another region, and merges or stages it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::state::{ReplicationBatch, Reply, Rules, ScanBatch, StateMachine, size_of_records};
+use crate::store::{Store, StoreError};
+use crate::{Coverage, Dot, Read, Record, RecordKey};
+
+use super::needs::needs_of_page;
+use super::queues::{Cut, Phase, Queue};
+use super::reveal::{Revealed, Step};
+use super::rows::Body;
+
+/// The content of a [`Command::Receive`](crate::Command::Receive).
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Inbound {
+    /// Changes from a log, and the [outlines](Record::outline) of their records that an earlier batch has brought. The batch is ignored if
+    /// this region lacks one of those.
+    Changes(ReplicationBatch, Vec<(RecordKey, Record)>),
+    /// Records for a region that is behind the log.
+    Scan(Box<ScanBatch>),
+    /// Ends the scan if it is complete or needless.
+    EndScan,
+    /// Work on the staged batches. It is ignored unless the number of earlier steps is this one, so the leader has seen their results.
+    Step(u64, Step),
+}
+
+impl Inbound {
+    /// Its approximate size, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Changes(page, outlines) => {
+                let outlines = outlines.iter().map(|(key, it)| key.size() + it.size());
+                page.size() + outlines.sum::<usize>()
+            }
+            Self::Scan(batch) => size_of_records(&batch.records),
+            Self::EndScan | Self::Step(..) => 0,
+        }
+    }
+}
+
+/// The leader's [settings](crate::replicate::Settings) for staging. Commands carry them, like [`Rules`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StagingLimits {
+    /// If not, a batch is merged even if it is not whole, unless it follows staged ones.
+    pub may_stage: bool,
+    /// About this much is merged by one command.
+    pub step_bytes: u64,
+    /// Records of this size may come again as outlines.
+    pub outline_bytes_min: usize,
+}
+
+impl StateMachine {
+    /// Applies [`Command::Receive`](crate::Command::Receive).
+    pub(in crate::state) fn receive(
+        &mut self,
+        inbound: &Inbound,
+        rules: &Rules,
+        limits: StagingLimits,
+        store: &mut impl Store,
+    ) -> Result<Reply, StoreError> {
+        let before = self.state.staging.clone();
+
+        let reply = match inbound {
+            Inbound::Changes(page, outlines) => {
+                self.receive_page(page, outlines, rules, limits, store)?
+            }
+            Inbound::Scan(batch) => self.receive_scan(batch, rules, limits, store)?,
+            Inbound::EndScan => self.end_scan(store)?,
+            Inbound::Step(earlier, _) if *earlier != before.steps => Reply::Done,
+            Inbound::Step(_, step) => self.step(*step, rules, limits, store)?,
+        };
+
+        if self.state.staging != before {
+            self.save_staging(store);
+        }
+        Ok(reply)
+    }
+
+    fn receive_page(
+        &mut self,
+        page: &ReplicationBatch,
+        outlines: &[(RecordKey, Record)],
+        rules: &Rules,
+        limits: StagingLimits,
+        store: &mut impl Store,
+    ) -> Result<Reply, StoreError> {
+        let origin = page.origin;
+        let received = self.state.received(origin);
+        if page.after > received || self.is_outdated(&page.sender) {
+            return Ok(Reply::Ignored);
+        }
+        if page.upto <= received {
+            return Ok(Reply::Done);
+        }
+        let Some(mut needs) = self.needs(page, outlines, store)? else {
+            return Ok(Reply::Ignored);
+        };
+
+        // Clients see only a part of this origin already, so waiting for the rest of it would gain nothing.
+        let queue = Queue::Log(origin);
+        let is_within_cut = self.state.staging.is_within_cut();
+        if !is_within_cut
+            && self.state.torn().any(|it| it == origin)
+            && needs.get(queue) > page.upto
+        {
+            let number = needs.replace(queue, page.upto);
+            self.state.ahead.add(Dot { origin, number });
+        }
+
+        let changes = needs.changes();
+        let is_whole = changes.iter().all(|dot| {
+            self.state.coverage.applied.covers(dot)
+                || dot.origin == origin && dot.number <= page.upto
+        });
+        let is_next = !self.state.staging.queues.contains_key(&queue)
+            && needs.get(Queue::Scan) == 0
+            && !is_within_cut;
+
+        let mut revealed = Revealed::default();
+        let outlined: Vec<_> = outlines.iter().map(|(key, _)| key.clone()).collect();
+        if is_next && (is_whole || !limits.may_stage) {
+            self.show_early(&changes);
+            revealed.add(self.merge_page(page, &outlined, rules, store)?);
+        } else {
+            let body = Body::Changes(page.clone(), outlined);
+            let position = (queue, page.upto);
+            self.push_staged(position, &needs, &body, limits.outline_bytes_min, store);
+        }
+
+        if self.state.staging.phase == Phase::Gathering {
+            self.reveal_small_cuts(rules, limits, &mut revealed, store)?;
+        }
+        Ok(revealed.into_reply())
+    }
+
+    /// What a batch needs. `None` if the record of an outline is neither merged nor staged before it.
+    fn needs(
+        &self,
+        page: &ReplicationBatch,
+        outlines: &[(RecordKey, Record)],
+        store: &impl Read,
+    ) -> Result<Option<Cut>, StoreError> {
+        let mut needs = Cut::of(&needs_of_page(page, outlines));
+        for outline in outlines {
+            if self.has_staged(Queue::Log(page.origin), outline, store)? {
+                continue;
+            }
+
+            if self.has_staged(Queue::Scan, outline, store)? {
+                needs.add(Queue::Scan, self.state.staging.scan_batches);
+            } else if !self.has_merged(&outline.0, &outline.1, &page.sender, store)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(needs))
+    }
+
+    /// Stages a batch of a scan. Its range may lack records because of any change of the sender, and it needs the rest of the scan.
+    pub(in crate::state) fn stage_scan(
+        &mut self,
+        batch: &ScanBatch,
+        limits: StagingLimits,
+        store: &mut impl Store,
+    ) {
+        let number = self.state.staging.scan_batches + 1;
+        let mut needs = Cut::of(&batch.sender.applied);
+        needs.add(Queue::Scan, number + 1);
+
+        let body = Body::Scanned(batch.records.clone(), batch.sender.clone());
+        let position = (Queue::Scan, number);
+        self.push_staged(position, &needs, &body, limits.outline_bytes_min, store);
+    }
+
+    /// Ends a staged scan. If it has brought the changes of a target, the logs go on after them.
+    pub(in crate::state) fn stage_scan_end(
+        &mut self,
+        target: Option<Coverage>,
+        store: &mut impl Store,
+    ) {
+        let number = self.state.staging.scan_batches + 1;
+        let mut needs = Cut::default();
+        needs.add(Queue::Scan, number);
+
+        for dot in target.iter().flat_map(|it| it.applied.iter()) {
+            if dot.number > self.state.received(dot.origin) {
+                let position = (Queue::Log(dot.origin), dot.number);
+                self.push_staged(position, &needs, &Body::Marker, 0, store);
+            }
+        }
+
+        let body = target.map_or(Body::Marker, Body::Adoption);
+        self.push_staged((Queue::Scan, number), &needs, &body, 0, store);
+    }
+}

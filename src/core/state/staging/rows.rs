@@ -1,0 +1,262 @@
+//! Stores staged batches. Each has a header, a body, and a row for each record that a later batch may bring as an outline.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::state::{ReplicationBatch, StateMachine, entries, names, size_of_records};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
+use crate::{Coverage, Read, Record, RecordKey, RegionId, codec};
+
+use super::queues::{Cut, Extent, Header, Phase, Queue};
+
+const SPACE: ColumnFamily = ColumnFamily::Logs;
+const HEADER: u8 = b'h';
+const BODY: u8 = b'b';
+const OUTLINE: u8 = b'o';
+/// What a batch or an outline counts beside its records and keys.
+const OVERHEAD_BYTES: usize = 128;
+
+/// A staged batch.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Body {
+    /// Changes from a log, and the records that came as outlines.
+    Changes(ReplicationBatch, Vec<RecordKey>),
+    /// Records from a scan, and what their sender had.
+    Scanned(Vec<(RecordKey, Option<Record>)>, Coverage),
+    /// The end of a scan that has brought these changes.
+    Adoption(Coverage),
+    /// The end of a needless scan, or in a log the changes that a scan brings.
+    Marker,
+}
+
+impl Body {
+    fn records(&self) -> &[(RecordKey, Option<Record>)] {
+        match self {
+            Self::Changes(page, _) => &page.records,
+            Self::Scanned(records, _) => records,
+            Self::Adoption(_) | Self::Marker => &[],
+        }
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        let mut bytes = OVERHEAD_BYTES + size_of_records(self.records());
+        if let Self::Changes(_, outlined) = self {
+            let sizes = outlined.iter().map(|key| OVERHEAD_BYTES + key.size());
+            bytes += sizes.sum::<usize>();
+        }
+        bytes as u64
+    }
+
+    /// The hashes of the outlines of its records of some size.
+    fn outline_hashes(&self, bytes_min: usize) -> Vec<u128> {
+        let hashes = self.records().iter().filter_map(|(key, record)| {
+            let large = record.as_ref().filter(|it| it.size() >= bytes_min)?;
+            Some(outline_hash(key, &large.outline()?))
+        });
+        hashes.collect()
+    }
+}
+
+fn outline_hash(key: &RecordKey, outline: &Record) -> u128 {
+    xxh3_128(&codec::encode(0, &(key, outline)).unwrap_or_default())
+}
+
+impl StateMachine {
+    /// Appends a batch to a queue.
+    pub(super) fn push_staged(
+        &mut self,
+        (queue, number): (Queue, u64),
+        needs: &Cut,
+        body: &Body,
+        outline_bytes_min: usize,
+        store: &mut impl Store,
+    ) {
+        let start = Header {
+            number: self.state.received_in(queue),
+            ..Header::default()
+        };
+        let staging = &mut self.state.staging;
+        let extent = staging.queues.entry(queue).or_insert_with(|| Extent {
+            merged: start,
+            ..Extent::default()
+        });
+
+        extent.last.number = number;
+        extent.last.batches += 1;
+        extent.last.bytes += body.size();
+        extent.last.needs.join(needs);
+        extent.last.needs.add(queue, number);
+        let header = extent.last.clone();
+        if queue == Queue::Scan {
+            // Each batch of a scan needs the next, so no search is needed.
+            if extent.wanted.get(queue) >= number || header.batches == 1 {
+                extent.wanted.join(&header.needs);
+            }
+            staging.scan_batches = number;
+        }
+
+        let hashes = body.outline_hashes(outline_bytes_min);
+        for hash in &hashes {
+            store.set(SPACE, self.row(OUTLINE, queue, *hash), Some(Bytes::new()));
+        }
+        save(store, SPACE, self.row(HEADER, queue, number), &header);
+        save(store, SPACE, self.row(BODY, queue, number), &(body, hashes));
+    }
+
+    /// Removes the first batch of a queue.
+    pub(super) fn pop_staged(
+        &mut self,
+        queue: Queue,
+        store: &mut impl Store,
+    ) -> Result<(Header, Body), StoreError> {
+        let extent = self.state.staging.queues.remove(&queue).unwrap_or_default();
+        let header = self.staged_header(queue, extent.merged.number + 1, store)?;
+
+        let name = self.row(BODY, queue, header.number);
+        let Some((body, hashes)) = load::<(Body, Vec<u128>)>(store, SPACE, &name)? else {
+            return Err(StoreError::Damaged { space: SPACE, name });
+        };
+
+        store.set(SPACE, name, None);
+        store.set(SPACE, self.row(HEADER, queue, header.number), None);
+        for hash in hashes {
+            store.set(SPACE, self.row(OUTLINE, queue, hash), None);
+        }
+
+        if header.number < extent.last.number {
+            let rest = Extent {
+                merged: header.clone(),
+                last: extent.last,
+                wanted: Cut::default(),
+            };
+            self.state.staging.queues.insert(queue, rest);
+        }
+        Ok((header, body))
+    }
+
+    /// The header of the staged batch that includes a number.
+    pub(super) fn staged_header(
+        &self,
+        queue: Queue,
+        number: u64,
+        store: &impl Read,
+    ) -> Result<Header, StoreError> {
+        let span = Span {
+            from: self.row(HEADER, queue, number),
+            to: Some(self.row(HEADER, queue, u128::MAX)),
+        };
+
+        let mut first = None;
+        entries(store, SPACE, &span, |_, header| {
+            first = Some(header);
+            ControlFlow::Break(())
+        })?;
+        first.ok_or(StoreError::Damaged {
+            space: SPACE,
+            name: span.from,
+        })
+    }
+
+    /// Whether a queue has the record of an outline.
+    pub(super) fn has_staged(
+        &self,
+        queue: Queue,
+        (key, outline): &(RecordKey, Record),
+        store: &impl Read,
+    ) -> Result<bool, StoreError> {
+        if !self.state.staging.queues.contains_key(&queue) {
+            return Ok(false);
+        }
+
+        let name = self.row(OUTLINE, queue, outline_hash(key, outline));
+        Ok(store.get(SPACE, &name)?.is_some())
+    }
+
+    /// Forgets all staged batches, so that they are fetched again. Steps delete their rows.
+    pub(in crate::state) fn discard_staged(&mut self, store: &mut impl Store) {
+        if self.state.staging.queues.is_empty() {
+            return;
+        }
+        if self.state.staging.has_scan() {
+            self.set_scan(None, store);
+            self.clear_slices(store);
+        }
+
+        let staging = &mut self.state.staging;
+        staging.queues.clear();
+        staging.phase = Phase::Gathering;
+        staging.generation += 1;
+        staging.garbage_after.get_or_insert_default();
+        self.save_staging(store);
+    }
+
+    /// Applies [`Command::Incarnations`](crate::Command::Incarnations). During a reveal, they take effect at its end.
+    pub(in crate::state) fn learn_incarnations(
+        &mut self,
+        incarnations: &BTreeMap<RegionId, u32>,
+        store: &mut impl Store,
+    ) {
+        if !self.state.staging.is_within_cut() {
+            return self.merge_incarnations(incarnations, store);
+        }
+
+        for (region, incarnation) in incarnations {
+            let known = self.state.staging.incarnations.entry(*region).or_default();
+            *known = (*known).max(*incarnation);
+        }
+        self.save_staging(store);
+    }
+
+    /// Deletes about so many bytes of discarded rows.
+    pub(super) fn delete_discarded(
+        &mut self,
+        bytes_max: u64,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let Some(after) = &self.state.staging.garbage_after else {
+            return Ok(());
+        };
+        let current = names::staged(self.partition, self.state.staging.generation);
+        let span = names::all_staged(self.partition).before(&current);
+
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        store.range(SPACE, &span.after(after), &mut |name, stored| {
+            found.push(name.to_vec());
+            bytes += (OVERHEAD_BYTES + stored.len()) as u64;
+            continue_if(bytes < bytes_max)
+        })?;
+
+        self.state.staging.garbage_after = found.last().cloned();
+        for name in found {
+            store.set(SPACE, name, None);
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn save_staging(&self, store: &mut impl Store) {
+        let name = names::staging(self.partition);
+        save(store, ColumnFamily::Meta, name, &self.state.staging);
+    }
+
+    fn row(&self, kind: u8, queue: Queue, number: impl Into<u128>) -> Vec<u8> {
+        let mut name = names::staged(self.partition, self.state.staging.generation);
+        name.push(kind);
+
+        match queue {
+            Queue::Scan => name.push(0),
+            Queue::Log(origin) => {
+                name.push(1);
+                name.extend(origin.region.0.to_be_bytes());
+                name.extend(origin.incarnation.to_be_bytes());
+            }
+        }
+
+        name.extend(number.into().to_be_bytes());
+        name
+    }
+}

@@ -1,0 +1,360 @@
+//! Transactions in several regions, with faults. After each command, a region must show exactly what a prefix of each region's
+//! transactions leads to, or report that it does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use fastrand::Rng;
+use sterna_core::node::{Query, QueryAnswer, answer};
+use sterna_core::replicate::Settings;
+use sterna_core::{
+    CLUSTER_VERSION, Collection, Command, Data, Dot, Duration, Operation, Outcome, PartitionId,
+    ReadWhat, RegionId, Reply, StateMachine, Timestamp, VersionVector, Wall, Write, WriteOp,
+};
+
+use crate::network::{KEYSPACE, Network, Output, SimResult, rules, settings, text};
+
+const PARTITION: PartitionId = PartitionId {
+    keyspace: KEYSPACE,
+    index: 0,
+};
+const STEPS: u64 = 1_000;
+/// Keys are values, counters and sets in turn.
+const KEYS: u8 = 9;
+
+/// What a key shows.
+#[derive(Clone, PartialEq, Debug, Default)]
+struct Shown {
+    /// The value, or the members.
+    items: BTreeSet<Bytes>,
+    sum: i128,
+}
+
+/// An acknowledged write.
+struct Change {
+    key: u8,
+    op: WriteOp,
+    timestamp: Timestamp,
+    dot: Dot,
+    /// The key before it, in its region.
+    before: Shown,
+}
+
+struct Simulation {
+    network: Network,
+    transactions: Vec<Vec<Change>>,
+    /// Whether backlogs may exceed the limits.
+    may_overflow: bool,
+    /// What a region writes while it shows a part of a state is beyond the model.
+    has_overflowed: bool,
+    /// The region that is lost for good.
+    lost: Option<RegionId>,
+}
+
+pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
+    let mut simulation = Simulation::new(seed, output)?;
+    for _ in 0..STEPS {
+        simulation.step()?;
+    }
+    simulation.settle()
+}
+
+impl Simulation {
+    fn new(seed: u64, output: Output) -> SimResult<Self> {
+        let mut rng = Rng::with_seed(seed);
+        let count = rng.u32(2..=4);
+        let may_overflow = rng.u8(..4) == 0;
+
+        // Short logs lead to scans.
+        let log_bytes_max = if rng.bool() { rng.u64(..600) } else { 1 << 20 };
+        let settings = Settings {
+            log_bytes_max,
+            truncate_bytes_min: log_bytes_max,
+            staged_bytes_max: if may_overflow {
+                rng.u64(..5_000)
+            } else {
+                u64::MAX
+            },
+            reveal_step_bytes: rng.u64(1..4_000),
+            reveal_wait: if may_overflow {
+                Duration::from_millis(rng.u64(..500))
+            } else {
+                Duration::MAX
+            },
+            ..settings(&rng)
+        };
+
+        let mut network = Network::new(rng, PARTITION, count, settings, output)?;
+        network.may_need_repairs = false;
+        for id in network.ids() {
+            let cluster_version = CLUSTER_VERSION;
+            network
+                .region(id)?
+                .log
+                .push_back(Command::Raise { cluster_version });
+            while network.commit(id)?.is_some() {}
+        }
+
+        // These were sent before the upgrade.
+        network.messages.clear();
+        Ok(Self {
+            network,
+            transactions: Vec::new(),
+            may_overflow,
+            has_overflowed: false,
+            lost: None,
+        })
+    }
+
+    fn step(&mut self) -> SimResult {
+        let network = &mut self.network;
+        network.now += network.rng.u64(..40_000);
+        let id = network.any_region();
+        let other = network.any_region();
+        if self.lost == Some(id) {
+            return Ok(());
+        }
+
+        match network.rng.u32(..1_000) {
+            0..450 => (0..network.regions.len()).try_for_each(|_| network.deliver())?,
+            450..750 => drop(self.commit(id)?),
+            750..850 => network.tick(id)?,
+            850..950 => self.write(id)?,
+            950..965 => drop(network.cuts.insert((id, other))),
+            965..990 if self.lost != Some(other) => drop(network.cuts.remove(&(id, other))),
+            990..999 => self.restart(id)?,
+            999 if self.lost.is_none() => {
+                self.lost = Some(id);
+                for other in network.ids() {
+                    network.cuts.extend([(id, other), (other, id)]);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The proposals are lost, also in the middle of a reveal.
+    fn restart(&mut self, id: RegionId) -> SimResult {
+        let region = self.network.region(id)?;
+        region.log.clear();
+
+        let reopened = StateMachine::open(PARTITION, 1, &region.store).map_err(text)?;
+        if reopened.state().staging != region.machine.state().staging {
+            return Err(format!("{} has not stored what it has staged", id.0));
+        }
+
+        region.machine = reopened;
+        self.network.elect(id)
+    }
+
+    fn commit(&mut self, id: RegionId) -> SimResult<bool> {
+        if self.network.commit(id)?.is_none() {
+            return Ok(false);
+        }
+        self.check(id).map(|()| true)
+    }
+
+    fn write(&mut self, id: RegionId) -> SimResult {
+        while self.commit(id)? {}
+        let Some(mut before) = self.read(id)? else {
+            return Ok(());
+        };
+
+        let rng = &mut self.network.rng;
+        let keys: BTreeSet<u8> = (0..3).map(|_| rng.u8(..KEYS)).collect();
+        let unique = Bytes::from(self.transactions.len().to_string());
+        let ops: Vec<_> = keys
+            .iter()
+            .map(|key| (*key, draw(*key, &unique, rng)))
+            .collect();
+
+        let writes = ops
+            .iter()
+            .map(|(key, op)| Write::new(vec![*key].into(), op.clone()));
+        let command = Command::Write {
+            clock: self.network.clock(id)?,
+            rules: rules(false),
+            writes: writes.collect(),
+        };
+        self.network.region(id)?.log.push_back(command);
+        let Some(Reply::Written(results)) = self.network.commit(id)? else {
+            return Err("a write was not answered".to_owned());
+        };
+
+        let changes = ops
+            .into_iter()
+            .zip(results)
+            .filter_map(|((key, op), result)| {
+                let written = result.ok()?;
+                Some(Change {
+                    key,
+                    op,
+                    timestamp: written.timestamp,
+                    dot: written.dot?,
+                    before: before.remove(&key)?,
+                })
+            });
+        self.transactions.push(changes.collect());
+        Ok(())
+    }
+
+    /// All keys, as a client reads them. `None` if it must wait.
+    fn read(&mut self, id: RegionId) -> SimResult<Option<BTreeMap<u8, Shown>>> {
+        let store = &self.network.region(id)?.store;
+        let mut all = BTreeMap::new();
+        for number in 0..KEYS {
+            let key = vec![number].into();
+            let what = match number % 3 {
+                0 => ReadWhat::Value,
+                1 => ReadWhat::Counter,
+                _ => ReadWhat::Members {
+                    after: None,
+                    limit: 1_000,
+                },
+            };
+
+            let query = Query::Client(KEYSPACE, Operation::Read { key, what }, Wall(0));
+            let found = answer(PARTITION, 1, query, store);
+            if found == QueryAnswer::Revealing {
+                return Ok(None);
+            }
+            let QueryAnswer::Client(Outcome::Read(data, _)) = found else {
+                return Err(format!("{found:?}"));
+            };
+
+            let mut shown = Shown::default();
+            if let Data::Value(value) = data {
+                shown
+                    .items
+                    .extend(value.live.into_iter().map(|it| it.value));
+            } else if let Data::Members(page) = data {
+                shown.items.extend(page.items);
+            } else if let Data::Counter(sum) = data {
+                shown.sum = sum;
+            }
+            all.insert(number, shown);
+        }
+        Ok(Some(all))
+    }
+
+    fn check(&mut self, id: RegionId) -> SimResult {
+        let state = self.network.region(id)?.machine.state();
+        let applied = state.coverage.applied.clone();
+        self.has_overflowed |= self.may_overflow && state.torn().next().is_some();
+        if self.has_overflowed {
+            return Ok(());
+        }
+
+        let Some(shown) = self.read(id)? else {
+            return Ok(());
+        };
+        for (key, shown) in shown {
+            let expected = self.expected(key, &applied);
+            if shown != expected {
+                let id = id.0;
+                return Err(format!(
+                    "{id} shows {shown:?} in key {key}, not {expected:?}"
+                ));
+            }
+        }
+
+        match self.network.region(id)?.machine.state().torn().next() {
+            Some(origin) => Err(format!("{} reports a part of {origin:?}", id.0)),
+            None => Ok(()),
+        }
+    }
+
+    /// A key after the whole of each transaction that has a change in a version vector.
+    fn expected(&self, key: u8, applied: &VersionVector) -> Shown {
+        let has_begun = |changes: &&Vec<Change>| changes.iter().any(|it| applied.covers(it.dot));
+        let begun = self.transactions.iter().filter(has_begun);
+        let mut changes: Vec<_> = begun.flatten().filter(|it| it.key == key).collect();
+        changes.sort_by_key(|it| (it.timestamp, it.dot));
+
+        let mut shown = Shown::default();
+        for change in changes {
+            if let WriteOp::Put { value, .. } = &change.op {
+                shown.items = [value.clone()].into();
+            } else if let WriteOp::Delete { .. } = change.op {
+                shown.items.clear();
+            } else if let WriteOp::Add(delta) = change.op {
+                shown.sum += i128::from(delta);
+            } else if let WriteOp::ChangeSet { add, .. } = &change.op {
+                shown.items.extend(add.iter().cloned());
+            } else {
+                shown.items.retain(|it| !change.before.items.contains(it));
+            }
+        }
+        shown
+    }
+
+    /// Without faults, the remaining regions become equal.
+    fn settle(&mut self) -> SimResult {
+        let lost = self.lost;
+        self.network.is_lossy = false;
+        self.network
+            .cuts
+            .retain(|(from, to)| [Some(*from), Some(*to)].contains(&lost));
+
+        let mut remaining = self.network.ids();
+        remaining.retain(|id| Some(*id) != lost);
+        for _ in 0..1_000 {
+            self.network.now += 100_000;
+            for _ in 0..self.network.messages.len() {
+                self.network.deliver_oldest()?;
+            }
+
+            let mut states = BTreeSet::new();
+            let mut staged_bytes = 0;
+            for &id in &remaining {
+                self.network.tick(id)?;
+                while self.commit(id)? {}
+
+                let machine = &self.network.region(id)?.machine;
+                states.insert((
+                    machine.digest().root(),
+                    machine.state().coverage.applied.clone(),
+                ));
+                staged_bytes += machine.state().staging.bytes();
+            }
+
+            if states.len() == 1 && (staged_bytes == 0 || lost.is_some()) {
+                return Ok(());
+            }
+        }
+        Err(format!(
+            "the regions stay different: {}",
+            self.network.describe()
+        ))
+    }
+}
+
+fn draw(key: u8, unique: &Bytes, rng: &mut Rng) -> WriteOp {
+    let removes = rng.u8(..4) == 0;
+    match key % 3 {
+        0 if removes => WriteOp::Delete { context: None },
+        0 => WriteOp::Put {
+            value: unique.clone(),
+            context: None,
+        },
+        1 => WriteOp::Add(rng.i64(1..1_000)),
+        _ if removes => WriteOp::Clear(Collection::Set),
+        _ => WriteOp::ChangeSet {
+            add: vec![unique.clone()],
+            remove: Vec::new(),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fixed_seeds_hold() {
+        for seed in 0..200 {
+            assert_eq!(run_seed(seed, Output::Nothing), Ok(()), "seed {seed}");
+        }
+    }
+}
