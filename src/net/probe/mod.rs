@@ -251,7 +251,7 @@ impl Prober {
         let connecting = (self.endpoint.connect_with(config, to, SERVER_NAME))
             .map_err(|error| Reply::NoAddress(error.to_string()))?;
         let connected = timeout(TIMEOUT, connecting).await;
-        connected.map_or(Err(Reply::Silence), |ended| ended.map_err(reply_of))
+        connected.or(Err(Reply::Silence))?.map_err(reply_of)
     }
 
     /// Asks the node that listens on this address of this machine.

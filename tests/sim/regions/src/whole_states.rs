@@ -125,6 +125,9 @@ impl Simulation {
             990..999 => self.restart(id)?,
             999 if self.lost.is_none() => {
                 self.lost = Some(id);
+
+                // A torn region may lack a member because of a clear that now never arrives. Anti-entropy brings it back.
+                network.may_need_repairs = self.may_overflow;
                 for other in network.ids() {
                     network.cuts.extend([(id, other), (other, id)]);
                 }
