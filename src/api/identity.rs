@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use sterna_wire::json::Status;
 
 use super::node_handle::NodeHandle;
 use crate::placement::membership::Side;
@@ -16,6 +17,15 @@ pub(crate) struct Identified<T> {
     /// If the node has met another cluster: its own side, and the other. Otherwise empty.
     #[serde(default)]
     pub(crate) split: Vec<SideEntry>,
+}
+
+/// The answer of `GET /v1/status`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FullStatus {
+    #[serde(flatten)]
+    pub(crate) identified: Identified<Status>,
+    /// The node's partitions of strong keyspaces that wait for other regions. Earlier releases do not send it.
+    pub(crate) unavailable_strong: Option<u64>,
 }
 
 /// Nodes that have the data of the same cluster.

@@ -14,7 +14,7 @@ use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 use super::replication::{self, Link};
 use super::upgrade::reminder;
 use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};
-use crate::api::Identified;
+use crate::api::FullStatus;
 use crate::cli::options::NodeArgs;
 use crate::cli::table::{or_dash, write};
 use crate::cli::{Exit, Result};
@@ -105,8 +105,8 @@ impl StatusArgs {
             return Ok(Exit::success_if(is_ready));
         }
 
-        let reply: Identified<Status> = client.get_json("/v1/status").await?.body;
-        let status = reply.answer;
+        let reply: FullStatus = client.get_json("/v1/status").await?.body;
+        let status = reply.identified.answer;
         writeln!(
             out,
             "cluster {}, seen from {} in {}: {}, {} of {} partitions are available, this node leads {}",
@@ -121,7 +121,7 @@ impl StatusArgs {
         for reason in &status.not_ready {
             writeln!(out, "not ready: {reason}")?;
         }
-        if let Some(text) = strong_warning(&status) {
+        if let Some(text) = strong_warning(&status, reply.unavailable_strong) {
             writeln!(out, "warning: {text}")?;
         }
         let overview = Overview::read(&client).await;
@@ -136,7 +136,7 @@ impl StatusArgs {
         for line in overview.regions.iter().filter_map(redis_line) {
             writeln!(out, "{line}")?;
         }
-        if let Some(id) = reply.cluster_id {
+        if let Some(id) = reply.identified.cluster_id {
             writeln!(out, "cluster id: {id}")?;
         }
         writeln!(out)?;
@@ -237,10 +237,12 @@ fn redis_line(region: &RegionActivity) -> Option<String> {
         .then(|| format!("Redis in {}: {}", region.name, parts.join(", ")))
 }
 
-/// Only strong partitions can be unavailable on a node that is ready.
-fn strong_warning(status: &Status) -> Option<&'static str> {
+fn strong_warning(status: &Status, unavailable: Option<u64>) -> Option<&'static str> {
+    // In the releases that do not count them, only strong partitions can be unavailable on a node that is ready.
+    let unavailable = unavailable.unwrap_or(status.partitions.saturating_sub(status.available));
+
     let has_strong = status.keyspaces.iter().any(|keyspace| keyspace.strong);
-    (has_strong && status.ready && status.available < status.partitions).then_some(
+    (has_strong && status.ready && unavailable > 0).then_some(
         "partitions of strong keyspaces are not available here: they need a majority of their replicas in all regions together",
     )
 }
@@ -343,9 +345,13 @@ mod tests {
         (keyspace.strong, keyspace.replication) = (true, 3);
         keyspace.regions = vec!["eu".to_owned(), "us".to_owned()];
         assert_eq!(replicas(&status.keyspaces[0], &status), "3 in all");
-        assert_eq!(strong_warning(&status), None);
+        assert_eq!(strong_warning(&status, None), None);
         status.available -= 1;
-        assert!(strong_warning(&status).is_some());
+        assert!(strong_warning(&status, None).is_some());
+        assert!(strong_warning(&status, Some(1)).is_some());
+
+        // The partition belongs to another keyspace, which waits for its lost data.
+        assert_eq!(strong_warning(&status, Some(0)), None);
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use sterna_wire::json::{
 };
 use sterna_wire::{StageTotals, Utc};
 
-use crate::api::{Api, Identified, NodeDigests, NodeHandle, millis, region_name};
+use crate::api::{Api, FullStatus, Identified, NodeDigests, NodeHandle, millis, region_name};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
 use crate::http::response::{json, with_type};
@@ -117,7 +117,10 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         received_bytes: bytes(|peer| peer.received_bytes),
         stages: StageTotals::of(&view.stages),
     };
-    json(&Identified::new(&api.node, answer))
+    json(&FullStatus {
+        identified: Identified::new(&api.node, answer),
+        unavailable_strong: Some(view.strong_unavailable as u64),
+    })
 }
 
 /// The peer itself cannot warn: it takes all other nodes for down.

@@ -79,7 +79,7 @@ async fn status_lists_regions_nodes_and_counters() {
         "limits": {"key_bytes_max": 8192, "value_bytes_max": 1_048_576},
         "counters": {"store_commits_total": 6},
         "sent_bytes": {"eu-1": 100}, "received_bytes": {"eu-1": 200},
-        "stages": {}, "cluster_id": null, "split": [],
+        "stages": {}, "unavailable_strong": 0, "cluster_id": null, "split": [],
     });
     assert_eq!(status, expected);
     let regions = server.get("/v1/regions").await.json();
