@@ -28,7 +28,7 @@ impl Raft {
         match phase {
             // Pre-votes disturb nobody, so repeat them soon.
             ElectionPhase::PreVote => self.election_at = self.now + self.retry_ticks(),
-            ElectionPhase::Vote => self.set_term_and_vote(self.term() + 1, Some(self.me)),
+            ElectionPhase::Vote => self.set_term_and_vote(self.next_term(), Some(self.me)),
         }
         let last = self.log.last();
         for id in others {

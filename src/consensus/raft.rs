@@ -171,6 +171,8 @@ pub struct Raft {
     /// How often the election timer was reset. Each time the timeout is slightly different.
     pub(crate) timer_resets: u64,
     pub(crate) snapshot_from: Option<ReplicaId>,
+    /// The term that follows term 0.
+    first_term: Term,
     hard_state: HardState,
     /// The write that contains the current hard state. `None` before [`Raft::take_ready`] has returned it.
     hard_state_write: Option<WriteId>,
@@ -221,6 +223,7 @@ impl Raft {
             election_at: 0,
             timer_resets: 0,
             snapshot_from: None,
+            first_term: 1,
             hard_state,
             hard_state_write: Some(0),
             last_write: 0,
@@ -244,6 +247,19 @@ impl Raft {
     /// Asks for pre-votes at the next tick, unless a leader is heard first. If a group starts together, this replica wins.
     pub fn campaign_early(&mut self) {
         self.election_at = self.now + 1;
+    }
+
+    /// Sets the term of a new group's first election, which is 1 otherwise. Terms must rise, but they may have gaps.
+    pub fn set_first_term(&mut self, term: Term) {
+        self.first_term = term.clamp(1, MAX_TERM_STEP);
+    }
+
+    /// The term in which this replica would stand for election.
+    pub fn next_term(&self) -> Term {
+        match self.term() {
+            0 => self.first_term,
+            term => term + 1,
+        }
     }
 
     /// Advances the time by one tick.

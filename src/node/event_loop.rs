@@ -448,6 +448,14 @@ fn diverged_warning(node: &str) -> String {
     )
 }
 
+fn foreign_group_warning(node: &str) -> String {
+    format!(
+        "replicas on {node} were created separately from those on the other nodes and do not join them, for example because only some \
+         volumes are mounted. Start all nodes on their volumes. If these are lost, stop {node}, move its data directory aside, and start \
+         it again: see `A volume is missing` in docs/recovery.md"
+    )
+}
+
 /// Logs a report, or shows it as a warning for as long as it is true.
 fn log_report(shared: &NodeState, report: &Report) {
     let topology = &*shared.topology.load();
@@ -468,6 +476,10 @@ fn log_report(shared: &NodeState, report: &Report) {
                 "this replica contradicts the others of its region and was excluded"
             );
             shared.set_warning("diverged", Some(diverged_warning(node)));
+        }
+        Report::ForeignGroup(is_heard) => {
+            let warning = is_heard.then(|| foreign_group_warning(node));
+            shared.set_warning("foreign group", warning);
         }
         Report::InvalidMessage(partition, peer, why) => tracing::error!(
             node,

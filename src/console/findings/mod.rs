@@ -319,7 +319,7 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "data_unavailable",
                 "Partitions wait for lost disks",
             ),
-            "diverged" => (Critical, "data_unavailable", "Replicas are excluded"),
+            "diverged" | "foreign group" => (Critical, "data_unavailable", "Replicas are excluded"),
             "growth" => (Critical, "data_unavailable", "A keyspace stays closed"),
             _ => (Info, "node_warning", "A setting should be changed"),
         };

@@ -132,6 +132,8 @@ pub enum Output {
 pub enum Report {
     /// A replica's data contradicts its Raft group. It no longer takes chunk.
     Diverged(PartitionId, String),
+    /// Whether other nodes have bootstrapped a partition separately, so that this node's replica ignores them. Reported when it changes.
+    ForeignGroup(bool),
     /// A node has sent an impossible Raft message, which was ignored.
     InvalidMessage(PartitionId, NodeId, String),
     /// Clocks differ in another way than before, or agree again.

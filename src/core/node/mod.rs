@@ -106,6 +106,8 @@ pub struct Node {
     leader_hints: LeaderHints,
     /// Partitions that had lost their quorum for good at the last check.
     without_quorum: usize,
+    /// The last value of [`Report::ForeignGroup`].
+    hears_foreign_group: bool,
     ticked_at: Time,
     /// When deadlines were last checked.
     retried_at: Time,
@@ -143,6 +145,7 @@ impl Node {
             leaders: BTreeMap::new(),
             leader_hints: LeaderHints::default(),
             without_quorum: 0,
+            hears_foreign_group: false,
             ticked_at: clocks.time,
             retried_at: clocks.time,
             isolated_ticks: 0,
@@ -416,6 +419,7 @@ impl Node {
             self.send_hello(clocks.time, is_far_due || !self.only_follows());
             self.send_leader_hints(clocks.time);
             self.tick_witnessing(clocks);
+            self.report_foreign_group(clocks.time);
         }
         let replicators = self.replicas.values().filter_map(Replica::replicator);
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);

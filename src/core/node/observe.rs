@@ -281,13 +281,28 @@ impl Node {
         self.context.clock.is_confirmed()
     }
 
+    /// Reports when replicas begin or cease to hear from a group that was bootstrapped separately.
+    pub(super) fn report_foreign_group(&mut self, now: Time) {
+        let is_heard = self.replicas.values().any(|it| it.hears_foreign_group(now));
+        if is_heard != self.hears_foreign_group {
+            self.hears_foreign_group = is_heard;
+            let report = Report::ForeignGroup(is_heard);
+            self.services.outputs.push(Output::Report(report));
+        }
+    }
+
     /// Reports partitions whose data nobody has, and those that have lost their quorum for good.
     pub(super) fn report_missing(&mut self, now: Time) {
         let replicas = || self.replicas.values();
         let missing = replicas().filter(|replica| replica.is_missing(&self.context));
         let missing = missing.count();
         let stuck = replicas().filter(|replica| replica.has_lost_quorum(now, &self.context));
-        let stuck = stuck.count();
+        // The advice to recover is wrong while the other nodes have a working group: the partition would get two leaders.
+        let stuck = if self.hears_foreign_group {
+            0
+        } else {
+            stuck.count()
+        };
         let outputs = &mut self.services.outputs;
         if missing > 0 {
             outputs.push(Output::Report(Report::Missing(missing)));

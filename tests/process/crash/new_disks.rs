@@ -81,3 +81,31 @@ async fn the_volume_of_another_node_is_refused_with_its_name() {
     let refusal = expect_exit(2, &mut cluster.serve("us-1"));
     assert_has(&refusal, &["written by node eu-1"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_that_is_mounted_alone_is_named_with_the_remedy() {
+    let text = topology("disks", &[("us", 1), ("eu", 3)]);
+    let region = ["eu-1", "eu-2", "eu-3"];
+    let mut cluster = ProcessCluster::launch(&text).await;
+    for number in 0..20 {
+        cluster.retry("eu-1", &format!("put k{number} old")).await;
+    }
+    cluster.succeed("eu-1", "verify");
+
+    cluster.kill(&region);
+    fs::rename(cluster.path("data-eu-1"), cluster.path("volume")).unwrap();
+    cluster.wipe("eu-2");
+    cluster.wipe("eu-3");
+    cluster.rejoin(&region).await;
+
+    cluster.kill(&["eu-1"]);
+    cluster.wipe("eu-1");
+    fs::rename(cluster.path("volume"), cluster.path("data-eu-1")).unwrap();
+    cluster.start("eu-1");
+    await_status(&cluster, "us-1", "stop eu-1, move its data directory aside").await;
+
+    cluster.kill(&["eu-1"]);
+    cluster.wipe("eu-1");
+    cluster.rejoin(&["eu-1"]).await;
+    cluster.succeed("eu-1", "verify");
+}

@@ -36,6 +36,7 @@ use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall}
 
 use evaluation::Evaluations;
 use eviction::Evictions;
+use group::foreign::first_term;
 use group::leadership::Handover;
 #[cfg(test)]
 pub(super) use group::leaving::DELETE_AFTER;
@@ -110,6 +111,8 @@ pub(super) struct Replica {
     /// The last cluster version that this replica has proposed, and in which term.
     proposed_version: Option<(u16, Term)>,
     leaderless_since: Time,
+    /// When this replica last ignored the leader of a [foreign group](group::foreign).
+    foreign_heard_at: Option<Time>,
     leaving: Leaving,
 }
 
@@ -146,6 +149,7 @@ impl Replica {
             last_step: Position::default(),
             proposed_version: None,
             leaderless_since: Time(0),
+            foreign_heard_at: None,
             leaving: Leaving::No,
         };
         // Without a log, the store may have half a snapshot, or what is left of a deleted replica.
@@ -182,6 +186,8 @@ impl Replica {
         let me = replica_id(config.layout.me, config.disk);
         match Raft::new(me, self.raft_config(step.context), saved) {
             Ok(mut raft) => {
+                raft.set_first_term(first_term(raft.membership()));
+
                 // Another leader would hand over to the preferred one soon, which delays the changes for other regions.
                 if config.layout.members(self.partition).first() == Some(&config.layout.me) {
                     raft.campaign_early();
@@ -405,8 +411,14 @@ impl Replica {
         let Some(neighbour) = step.context.neighbours.get(&from) else {
             return;
         };
+        let sender = replica_id(from, neighbour.disk);
+        if self.is_foreign(sender, &message) {
+            self.on_foreign_message(&message, step.clocks.time);
+            return;
+        }
+
         let Some(raft) = &mut self.raft else { return };
-        if let Err(error) = raft.on_message(replica_id(from, neighbour.disk), message) {
+        if let Err(error) = raft.on_message(sender, message) {
             match error {
                 Error::Diverged { .. } | Error::Damaged(_) => {
                     // A replica that has lost log entries must not vote.

@@ -5,6 +5,7 @@ mod away;
 mod clocks;
 mod evaluations;
 mod fences;
+mod foreign;
 mod growth;
 mod idle;
 mod logs;

@@ -570,6 +570,9 @@ impl Simulation {
             Report::Diverged(partition, why) => {
                 return Err(format!("{} has stopped {partition}: {why}", id.0));
             }
+            Report::ForeignGroup(_) => {
+                return Err(format!("{} takes a Raft group for foreign", id.0));
+            }
             Report::InvalidMessage(partition, from, why) => {
                 return Err(format!(
                     "{} refuses a message of {} about {partition}: {why}",

@@ -204,7 +204,7 @@ impl Replica {
         let Some(log_start) = raft.snapshot_at(start.index) else {
             return;
         };
-        let term = raft.term().max(last.term) + 1;
+        let term = raft.next_term();
         let mut entries: Vec<Entry> = (start.index + 1..=last.index)
             .filter_map(|index| raft.entry(index).cloned())
             .collect();

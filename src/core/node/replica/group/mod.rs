@@ -1,5 +1,6 @@
 //! The Raft group of a replica: its members, its preferred leader, and how a replica leaves it.
 
+pub(super) mod foreign;
 pub(super) mod leadership;
 pub(super) mod leaving;
 mod members;
