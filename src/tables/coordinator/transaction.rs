@@ -43,27 +43,25 @@ impl Coordinator<'_> {
         if self.partitions.count() == 1 {
             return self.items(&shares).await.map(Snapshot::Items);
         }
-        let (mut before, mut conflicts) = (self.versions(&shares).await?, Vec::new());
-        let mut is_certain = false;
+
+        let mut before = self.versions(&shares).await?;
+        let mut conflicts = vec![false; before.len()];
         for _ in 0..READS_MAX {
             let items = self.items(&shares).await?;
             let after = self.versions(&shares).await?;
-            let pairs = before.iter().zip(&after);
-            conflicts = pairs
-                .map(|(old, new)| old != new || new.is_none())
-                .collect();
-            if !conflicts.contains(&true) {
+            if before == after && !after.contains(&None) {
                 return Ok(Snapshot::Items(items));
             }
 
-            is_certain = before
-                .iter()
-                .zip(&after)
-                .zip(&items)
-                .any(|((old, new), item)| has_met_write(*old, *new, item.is_some()));
+            // A writer in any round is a conflict, even if the last round has failed only because of a collection.
+            let readings = before.iter().zip(&after).zip(&items);
+            for (conflict, ((old, new), item)) in conflicts.iter_mut().zip(readings) {
+                *conflict |= has_met_write(*old, *new, item.is_some());
+            }
             before = after;
         }
-        if !is_certain {
+
+        if !conflicts.contains(&true) {
             let message = "An item that does not exist may have been written during the transaction. Try again";
             return Err(Error::new(ErrorKind::ServiceUnavailable, message));
         }

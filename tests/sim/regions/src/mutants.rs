@@ -409,13 +409,13 @@ const RULES: &[Rule] = &[
     rule(
         "transactions: a read sees intents",
         "tables/coordinator/transaction.rs",
-        "new.is_none()",
+        "after.contains(&None)",
         "false",
     ),
     rule(
         "transactions: a read sees changes",
         "tables/coordinator/transaction.rs",
-        "old != new",
-        "false",
+        "before == after",
+        "true",
     ),
 ];
