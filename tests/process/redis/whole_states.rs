@@ -31,7 +31,7 @@ async fn catching_up(limits: &str) -> ProcessCluster {
         us.ok(&format!(
             "MULTI|DECR bank|INCR account:{number}|SET newest {number}"
         ));
-        us.call_with(&format!("SET post:{number}"), &post);
+        us.call_with(&format!("SET post:{number} $"), &post);
         us.ok("EXEC");
     }
 
