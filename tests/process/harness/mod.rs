@@ -7,6 +7,7 @@ mod lifecycle;
 pub(crate) mod lossy_links;
 mod process;
 mod redis;
+mod tables;
 mod topology;
 mod wait;
 
@@ -15,6 +16,7 @@ pub(crate) use http::HttpClient;
 pub(crate) use process::ProcessCluster;
 pub(crate) use redis::{NIL, RedisClient, leaves, text_of};
 pub(crate) use sterna_test_support::programs::{lacks, search_path, skip};
+pub(crate) use tables::{TABLES_KEYSPACE, call_head, table_declaration};
 pub(crate) use topology::{
     KEYSPACE, REDIS_KEYSPACE, free_port, local_topology, node_entry, topology, topology_with,
     with_ports, without,

@@ -1,28 +1,42 @@
 //! What a region shows while a backlog of transactions comes over a slow link.
 
+use serde_json::{Value, json};
 use sterna_evaluator::parse_integer;
 
 use crate::harness::{
-    ProcessCluster, REDIS_KEYSPACE, RedisClient, assert_has, leaves, seeded_rng, topology_with,
-    until, with_ports,
+    ProcessCluster, REDIS_KEYSPACE, RedisClient, TABLES_KEYSPACE, assert_has, leaves, seeded_rng,
+    topology_with, until, with_ports,
 };
 
 const TRANSACTIONS: i64 = 150;
 
-/// The backlog of `us` has just begun to flow, and takes the link three seconds.
-async fn catching_up(limits: &str) -> ProcessCluster {
-    let text = topology_with("whole", &[("us", 1), ("eu", 1)], limits, REDIS_KEYSPACE);
+/// Two regions with a link of 4 Mbit/s.
+async fn launch(limits: &str, keyspace: &str) -> ProcessCluster {
+    let text = topology_with("whole", &[("us", 1), ("eu", 1)], limits, keyspace);
     let text = text.replace("rtt_ms = 4", "rtt_ms = 4\nbandwidth_mbit = 4");
-    let cluster =
-        ProcessCluster::launch_with(&with_ports(&text, &["redis"]), "--emulate-links").await;
+    ProcessCluster::launch_with(&with_ports(&text, &["redis"]), "--emulate-links").await
+}
 
-    let mut us = cluster.redis("us-1");
-    us.ok("MSET bank 0 newest 0 account:0 0 post:0 first|STERNA.WAIT 0");
+async fn cut(cluster: &ProcessCluster) {
     cluster.link("cut us eu");
     until("the link is down", async || {
         cluster.run("eu-1", "topology lost us").status.success()
     })
     .await;
+}
+
+/// The backlog of `us` has just begun to flow, and takes the link three seconds.
+async fn catching_up(limits: &str) -> ProcessCluster {
+    let cluster = launch(limits, REDIS_KEYSPACE).await;
+    send_backlog(&cluster, "PING").await;
+    cluster
+}
+
+/// Makes a backlog, and lets it flow. Its first transaction includes the commands `first`.
+async fn send_backlog(cluster: &ProcessCluster, first: &str) {
+    let mut us = cluster.redis("us-1");
+    us.ok("MSET bank 0 newest 0 account:0 0 post:0 first|STERNA.WAIT 0");
+    cut(cluster).await;
 
     let mut rng = seeded_rng();
     let mut post = [0; 10_000];
@@ -32,11 +46,28 @@ async fn catching_up(limits: &str) -> ProcessCluster {
             "MULTI|DECR bank|INCR account:{number}|SET newest {number}"
         ));
         us.call_with(&format!("SET post:{number} $"), &post);
+        if number == 1 {
+            us.ok(first);
+        }
         us.ok("EXEC");
     }
 
     cluster.link("heal");
-    cluster
+}
+
+/// Cuts the link when `eu` has a part of the backlog.
+async fn interrupt(cluster: &ProcessCluster) {
+    let mut eu = cluster.redis("eu-1");
+    until("a part is staged or shown", async || {
+        let metrics = cluster.http("eu-1", "GET /metrics", "").body;
+        let staged = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("sterna_replication_staged_bytes "));
+        staged.is_some_and(|bytes| bytes != "0") || eu.call("EXISTS post:1") == "1"
+    })
+    .await;
+
+    cluster.link("cut us eu");
 }
 
 /// Checks that the accounts add up to 0, and that the newest post exists. Returns its number.
@@ -92,4 +123,94 @@ async fn a_backlog_above_the_limit_is_reported() {
         &cluster.succeed("eu-1", "topology lost us"),
         &["check their transactions: redis/0"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_and_exports_have_a_whole_state_while_a_backlog_is_staged() {
+    let cluster = catching_up("reveal_wait_ms = 60000\n").await;
+    interrupt(&cluster).await;
+    cluster.succeed("eu-1", "backup backups --consistency regional");
+    let exported = cluster.succeed("eu-1", "export - -k redis");
+
+    let text = topology_with("restored", &[("us", 1)], "", REDIS_KEYSPACE);
+    let target = ProcessCluster::launch(&with_ports(&text, &["redis"])).await;
+    let restore = format!("restore {} --replace", cluster.path("backups").display());
+    target.succeed("us-1", &restore);
+    assert_eq!(check(&mut target.redis("us-1")), 0);
+    assert_eq!(exported.matches("account:").count(), 1);
+
+    // The next backup continues the first, so the position of that must not include what was staged.
+    cluster.link("heal");
+    let mut eu = cluster.redis("eu-1");
+    until("all is shown", async || check(&mut eu) == TRANSACTIONS).await;
+    cluster.succeed("eu-1", "backup backups --consistency regional");
+    target.succeed("us-1", &restore);
+    assert_eq!(check(&mut target.redis("us-1")), TRANSACTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_expires_while_it_is_staged_is_never_shown() {
+    let cluster = launch("reveal_wait_ms = 60000\n", REDIS_KEYSPACE).await;
+    let mut us = cluster.redis("us-1");
+    us.ok("SET offer old");
+    send_backlog(
+        &cluster,
+        "SET offer new EX 4|HSET cart item 1|EXPIRE cart 4",
+    )
+    .await;
+    interrupt(&cluster).await;
+
+    let mut eu = cluster.redis("eu-1");
+    until("the keys expire in us", async || {
+        us.call("EXISTS offer cart") == "0"
+    })
+    .await;
+    assert_eq!(eu.call("GET offer|TTL offer|EXISTS cart"), "old|-1|0");
+
+    cluster.link("heal");
+    until("all is shown", async || check(&mut eu) == TRANSACTIONS).await;
+    assert_eq!(eu.call("EXISTS offer cart"), "0");
+    until("the keys are not counted", async || {
+        eu.call("DBSIZE") == (2 * TRANSACTIONS + 4).to_string()
+    })
+    .await;
+    cluster.retry("eu-1", "verify").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_of_tables_stay_whole_through_a_backlog() {
+    // All items fit into one page of a scan, which is read from one snapshot.
+    const TRANSFERS: usize = 80;
+
+    let cluster = launch("reveal_wait_ms = 60000\n", TABLES_KEYSPACE).await;
+    cluster.create_table("eu-1", "tables", "accounts").await;
+    cut(&cluster).await;
+
+    let mut rng = seeded_rng();
+    for number in 1..=TRANSFERS {
+        let note = String::from_iter((0..10_000).map(|_| rng.alphanumeric()));
+        let bank = json!({"id": {"S": "bank"}, "n": {"N": format!("-{number}")}});
+        let account =
+            json!({"id": {"S": number.to_string()}, "n": {"N": "1"}, "note": {"S": note}});
+        let puts =
+            [bank, account].map(|item| json!({"Put": {"TableName": "accounts", "Item": item}}));
+        cluster
+            .call_tables(
+                "us-1",
+                "TransactWriteItems",
+                &json!({"TransactItems": puts}),
+            )
+            .success();
+    }
+    cluster.link("heal");
+
+    let scan = json!({"TableName": "accounts", "ProjectionExpression": "n"});
+    let balance = |item: &Value| item["n"]["N"].as_str().unwrap().parse::<i64>().unwrap();
+    until("all is shown", async || {
+        let page = cluster.call_tables("eu-1", "Scan", &scan).success().json();
+        let items = page["Items"].as_array().unwrap();
+        assert_eq!(items.iter().map(balance).sum::<i64>(), 0);
+        items.len() == TRANSFERS + 1
+    })
+    .await;
 }
