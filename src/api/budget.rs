@@ -3,50 +3,71 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use crate::node::{Account, Permit, Quota};
 
 use super::error::{Error, ErrorKind};
 
 /// How long a read waits for others to end.
 const READ_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Limits the bytes of all requests and responses in flight.
+/// Limits the bytes of requests and responses in flight. It charges them to one account of the node's [`Quota`].
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
-    free: Arc<Semaphore>,
-    /// As many bytes again, for the worst cases of running reads. Most reads need far less, so they must not keep other requests out.
-    reads: Arc<Semaphore>,
+    quotas: Arc<Quotas>,
     bytes_max: usize,
+    account: Account,
+}
+
+#[derive(Debug, Default)]
+struct Quotas {
+    bytes: Quota,
+    /// As many bytes again, for the worst cases of running reads. Most reads need far less, so they must not keep other requests out.
+    reads: Quota,
 }
 
 impl Budget {
+    /// A budget that charges no keyspace.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
-            free: Arc::new(Semaphore::new(bytes_max)),
-            reads: Arc::new(Semaphore::new(bytes_max)),
+            quotas: Arc::default(),
             bytes_max,
+            account: Account::default(),
         }
     }
 
+    /// The same budget, for another account.
+    pub(crate) fn charging(&self, account: Account) -> Self {
+        Self {
+            account,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn account(&self) -> Account {
+        self.account
+    }
+
     /// Reserves bytes, or refuses at once: a waiting request would hold even more memory.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.free).try_acquire_many_owned(bytes);
-        permit.map_err(|_full| Self::refusal())
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Permit, Error> {
+        let permit = self
+            .quotas
+            .bytes
+            .try_take(self.account, bytes, self.bytes_max);
+        permit.ok_or_else(Self::refusal)
     }
 
     /// Reserves the most that a read can fetch. It may wait for that, because it holds little memory so far.
-    pub(crate) async fn admit_read(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
-        let bytes = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.reads).acquire_many_owned(bytes);
+    pub(crate) async fn admit_read(&self, bytes: usize) -> Result<Permit, Error> {
+        let bytes = bytes.min(self.bytes_max);
+        let permit = self.quotas.reads.take(self.account, bytes, self.bytes_max);
         let permit = tokio::time::timeout(READ_WAIT_MAX, permit).await;
-        permit.ok().and_then(Result::ok).ok_or_else(Self::refusal)
+        permit.map_err(|_late| Self::refusal())
     }
 
     /// Reserves bytes in addition to those that `permit` holds.
     pub(crate) fn reserve_more(
         &self,
-        permit: &mut Option<OwnedSemaphorePermit>,
+        permit: &mut Option<Permit>,
         bytes: usize,
     ) -> Result<(), Error> {
         let more = self.reserve(bytes)?;
@@ -59,7 +80,7 @@ impl Budget {
 
     /// Refuses bytes that would not fit now, without reserving anything.
     pub(crate) fn check(&self, bytes: usize) -> Result<(), Error> {
-        if bytes > self.free.available_permits() {
+        if bytes > self.free() {
             return Err(Self::refusal());
         }
         Ok(())
@@ -67,15 +88,25 @@ impl Budget {
 
     /// Bytes that would fit now.
     pub(crate) fn free(&self) -> usize {
-        self.free.available_permits()
+        self.quotas.bytes.free(self.account, self.bytes_max)
     }
 
-    /// Bytes in flight now.
+    /// Bytes in flight now, of all accounts.
+    pub(crate) fn total(&self) -> usize {
+        self.quotas.bytes.total()
+    }
+
+    /// Bytes in flight now in the account's pool.
     pub(crate) fn used(&self) -> usize {
-        self.bytes_max.saturating_sub(self.free.available_permits())
+        self.quotas.bytes.used(self.account.dependency)
     }
 
-    /// Whether more than half of the budget is used. Slow uploads are then aborted.
+    /// Whether the bytes would fit now for every account of the pool.
+    pub(crate) fn fits_for_all(&self, bytes: usize) -> bool {
+        self.used() + bytes <= self.bytes_max
+    }
+
+    /// Whether more than half of the pool's limit is used. Slow uploads are then aborted.
     pub(crate) fn is_scarce(&self) -> bool {
         self.used() > self.bytes_max / 2
     }

@@ -22,8 +22,8 @@ use tokio::sync::Semaphore;
 use super::node_handle::NodeHandle;
 use crate::net::NetStats;
 use crate::node::{
-    ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats, NotReady,
-    PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
+    Account, ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
+    NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
 };
 use crate::placement::{
     ChangeEntry, ChangeError, Keyspace, Listen, MergePolicy, NodeDescriptor, Region, Revision,
@@ -265,7 +265,7 @@ impl NodeHandle for Arc<Fake> {
         scripted.unwrap_or_else(|| self.node.lock().unwrap().execute(wall, request, timeout))
     }
 
-    fn is_full(&self) -> bool {
+    fn is_full(&self, _: Account) -> bool {
         self.is_full.load(Ordering::SeqCst)
     }
 

@@ -5,10 +5,10 @@ use sterna_core::{
     Consistency, Data, Feature, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation,
     RecordKey, Session,
 };
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::metrics::Op;
+use crate::node::Permit;
 
 use super::objects::has_evaluator;
 use super::{Api, Error, NodeHandle, RequestContext};
@@ -54,7 +54,7 @@ pub(crate) struct Listing<T> {
     pub(crate) next: Option<Cursor>,
     pub(crate) session: Session,
     /// Reserves the page's memory.
-    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) permit: Permit,
 }
 
 impl Cursor {
@@ -99,7 +99,7 @@ impl<N: NodeHandle> Api<N> {
             let lack = "cannot list by prefix, nor counters, sets and maps";
             self.require(Feature::ListKeys, lack)?;
         }
-        let permit = self.budget.reserve(PAGE_BYTES_MAX)?;
+        let permit = self.budget_for(request).reserve(PAGE_BYTES_MAX)?;
         let partitions = self.partition_count(request.keyspace);
         let mut session = request.session.clone();
         let (mut items, mut bytes) = (Vec::new(), 0);

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sterna_core::node::{Publication, Topic, TopicKind, View};
-use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, Request, Wall};
+use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, Request, Wall};
 
 use crate::node::{
-    ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
-    NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
+    Account, ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer,
+    NodeStats, NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
 };
 use crate::placement::membership::{ClusterId, Split};
 use crate::placement::{Revision, Topology};
@@ -20,7 +20,11 @@ use crate::storage::ScrubStats;
 pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
     fn call(&self, request: Request, timeout: Duration) -> impl Future<Output = Outcome> + Send;
 
-    fn is_full(&self) -> bool;
+    fn is_full(&self, account: Account) -> bool;
+
+    fn reaches_majority(&self, _partition: PartitionId, _region: RegionId) -> bool {
+        true
+    }
 
     fn publish(&self, publication: Publication) -> usize;
 
@@ -126,8 +130,12 @@ impl NodeHandle for Handle {
         Self::call(self, request, timeout)
     }
 
-    fn is_full(&self) -> bool {
-        Self::is_full(self)
+    fn is_full(&self, account: Account) -> bool {
+        Self::is_full(self, account)
+    }
+
+    fn reaches_majority(&self, partition: PartitionId, region: RegionId) -> bool {
+        Self::reaches_majority(self, partition, region)
     }
 
     fn publish(&self, publication: Publication) -> usize {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::metrics::{Metrics, Op, ScrapeData};
 use crate::net::AdminCertificate;
-use crate::node::{DiskShortage, NotReady};
+use crate::node::{Account, Dependency, DiskShortage, NotReady};
 use crate::placement::{Keyspace, Topology};
 
 use super::access::{Caller, Privilege};
@@ -40,6 +40,7 @@ pub(crate) struct Api<N> {
     pub(crate) own_region: RegionId,
     keyspaces: BTreeMap<String, Keyspace>,
     pub(crate) metrics: Arc<Metrics>,
+    /// For memory that belongs to no keyspace. Requests for data use [`Api::budget_for`].
     pub(crate) budget: Budget,
     /// Whether requests need a token or the certificate of an administrator.
     pub(crate) is_controlled: bool,
@@ -52,7 +53,7 @@ pub(crate) struct Api<N> {
 }
 
 impl<N: NodeHandle> Api<N> {
-    /// `bytes_in_flight_max` limits the memory of all requests and responses together.
+    /// `bytes_in_flight_max` is the limit of the [`Budget`].
     pub(crate) fn new(
         node: N,
         bytes_in_flight_max: usize,
@@ -175,7 +176,7 @@ impl<N: NodeHandle> Api<N> {
         let reasons = self.node.not_ready();
         let mut texts: Vec<String> = reasons.iter().map(ToString::to_string).collect();
         let value_bytes_max = self.topology.limits.value_bytes_max;
-        if self.budget.check(value_bytes_max).is_err() {
+        if !self.budget.fits_for_all(value_bytes_max) {
             let used = self.budget.used();
             texts.push(format!(
                 "{used} bytes of requests and responses are in flight: long values are refused"
@@ -199,16 +200,33 @@ impl<N: NodeHandle> Api<N> {
             stats: &self.node.stats(),
             sizes: &sizes,
             uptime: self.uptime(),
-            bytes_in_flight: self.budget.used(),
+            bytes_in_flight: self.budget.total(),
         })
     }
 
     /// Refuses a request before its data is read if the node is overloaded.
-    pub(crate) fn refuse_if_full(&self) -> Result<(), Error> {
-        if self.node.is_full() {
+    pub(crate) fn refuse_if_full(&self, request: &RequestContext<'_>) -> Result<(), Error> {
+        if self.node.is_full(self.account(request)) {
             return Err(unavailable(Unavailable::Overloaded));
         }
         Ok(())
+    }
+
+    /// The budget for the memory of a request and its response.
+    pub(crate) fn budget_for(&self, request: &RequestContext<'_>) -> Budget {
+        self.budget.charging(self.account(request))
+    }
+
+    fn account(&self, request: &RequestContext<'_>) -> Account {
+        let keyspace = request.keyspace;
+        let consistency = request.consistency.unwrap_or(keyspace.consistency);
+        let of_level = Dependency::of_level(consistency, keyspace.is_strong);
+        let of_session =
+            Dependency::of_session(&request.session, request.fresh_as_of, self.own_region);
+        Account {
+            keyspace: Some(keyspace.id),
+            dependency: of_level.max(of_session),
+        }
     }
 
     /// Executes a write. The returned session includes it.

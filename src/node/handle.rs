@@ -1,13 +1,13 @@
 //! The handle through which the HTTP server, the command `dev` and tests use a node.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use sterna_core::node::{Layout, METADATA, View};
 use sterna_core::{
-    CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, Request, Time,
+    CLUSTER_VERSION, Duration, Feature, NodeId, Outcome, PartitionId, RegionId, Request, Time,
     Unavailable, Wall,
 };
 use tokio::sync::mpsc::error::TrySendError;
@@ -17,12 +17,14 @@ use crate::net::{Expiries, Identity, NetStats, Network, NetworkError};
 use crate::placement::{Revision, Topology};
 use crate::storage::{ScrubStats, Store};
 
+use super::account::{Account, Dependency};
 use super::clock::Clock;
 use super::founding::Founding;
 use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
 use super::membership::{SharedMembership, written_keyspace};
 use super::pubsub::PubSub;
+use super::quota::{Permit, Quota};
 use super::ready::{DiskShortage, NotReady};
 use super::sizes::SizeEstimates;
 use super::trackers::Trackers;
@@ -77,9 +79,9 @@ pub(super) struct NodeState {
     /// See [`Handle::warnings`].
     pub(super) warnings: Mutex<BTreeMap<&'static str, String>>,
     /// Requests without an answer, except blocking commands.
-    pub(super) in_flight: AtomicUsize,
+    pub(super) in_flight: Quota,
     /// The part of `in_flight` that is for strong keyspaces.
-    pub(super) strong_in_flight: AtomicUsize,
+    pub(super) strong_in_flight: Quota,
     pub(super) writes: LatencyRecorder,
     pub(super) reads: LatencyRecorder,
 }
@@ -120,30 +122,30 @@ impl NodeStats {
 /// Counts a request as in flight until it is dropped.
 #[derive(Debug)]
 pub(super) struct InFlightPermit {
-    shared: Arc<NodeState>,
-    is_strong: bool,
+    _request: Permit,
+    _strong: Option<Permit>,
 }
 
 impl InFlightPermit {
-    /// `None` if `requests_max` requests are in flight. Strong keyspaces get at most half, so that others work in a cut-off region.
-    fn take(shared: &Arc<NodeState>, keyspace: KeyspaceId) -> Option<Self> {
+    /// `None` if the request's account has used up its share of `requests_max`. For strong keyspaces, the limit is half of that.
+    fn take(shared: &NodeState, request: &Request) -> Option<Self> {
         let layout = shared.layout.load();
-        let (limit, is_strong) = (layout.limits.requests_max, layout.is_strong(keyspace));
-        let is_below_limit = shared.in_flight.fetch_add(1, Ordering::Relaxed) < limit;
-        let has_share = !is_strong
-            || shared.strong_in_flight.fetch_add(1, Ordering::Relaxed) < limit.div_ceil(2);
-        let shared = Arc::clone(shared);
-        let permit = Self { shared, is_strong };
-        (is_below_limit && has_share).then_some(permit)
-    }
-}
+        let limit = layout.limits.requests_max;
+        let account = Account::of(request, &layout);
 
-impl Drop for InFlightPermit {
-    fn drop(&mut self) {
-        self.shared.in_flight.fetch_sub(1, Ordering::Relaxed);
-        if self.is_strong {
-            self.shared.strong_in_flight.fetch_sub(1, Ordering::Relaxed);
-        }
+        let strong = if layout.is_strong(request.keyspace) {
+            Some(
+                shared
+                    .strong_in_flight
+                    .try_take(account, 1, limit.div_ceil(2))?,
+            )
+        } else {
+            None
+        };
+        Some(Self {
+            _request: shared.in_flight.try_take(account, 1, limit)?,
+            _strong: strong,
+        })
     }
 }
 
@@ -175,7 +177,7 @@ impl Handle {
             None
         } else {
             // If the node is overloaded, refuse the request before it costs the event loop time.
-            let Some(permit) = InFlightPermit::take(&self.shared, request.keyspace) else {
+            let Some(permit) = InFlightPermit::take(&self.shared, &request) else {
                 return Outcome::Unavailable(Unavailable::Overloaded);
             };
             Some(permit)
@@ -220,9 +222,19 @@ impl Handle {
     }
 
     /// Whether the node would refuse a request now because too many are in flight. If so, its body need not be read.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self, account: Account) -> bool {
         let limit = self.shared.topology.load().limits.requests_max;
-        self.shared.in_flight.load(Ordering::Relaxed) >= limit
+        self.shared.in_flight.free(account, limit) == 0
+    }
+
+    /// Whether this node is connected to a majority of a partition's replicas in another region.
+    pub(crate) fn reaches_majority(&self, partition: PartitionId, region: RegionId) -> bool {
+        let layout = self.shared.layout.load();
+        let replicas = layout.replicas(partition, region);
+        let peers = replicas
+            .iter()
+            .filter_map(|node| self.shared.network.stats_of(*node));
+        peers.filter(|peer| peer.is_connected).count() > replicas.len() / 2
     }
 
     /// The state of the cluster as this node sees it. Refreshed several times a second.
@@ -466,6 +478,8 @@ impl Handle {
             all: view.partitions,
             with_leader: view.with_leader,
         };
+        // Requests that wait for other regions must not take the node out of its load balancer.
+        let is_overloaded = self.shared.in_flight.used(Dependency::Local) >= limits.requests_max;
         let overloaded = NotReady::Overloaded {
             requests_max: limits.requests_max,
         };
@@ -476,7 +490,7 @@ impl Handle {
             self.is_founding(&view).then_some(NotReady::Founding),
             DiskShortage::of(limits, self.disk_free()).map(NotReady::Disk),
             is_outdated.then_some(NotReady::Topology),
-            self.is_full().then_some(overloaded),
+            is_overloaded.then_some(overloaded),
         ];
         reasons.into_iter().flatten().collect()
     }

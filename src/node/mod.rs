@@ -1,5 +1,6 @@
 //! A running node: the event loop that connects core, store and network, and the [`Handle`] that sends requests to it.
 
+mod account;
 mod backlog;
 mod clock;
 mod disk;
@@ -14,6 +15,7 @@ mod latency;
 mod membership;
 mod metadata;
 mod pubsub;
+mod quota;
 mod ready;
 mod sizes;
 mod start;
@@ -24,6 +26,7 @@ mod trackers;
 mod watch;
 mod witness;
 
+pub(crate) use account::{Account, Dependency};
 pub use clock::Clock;
 pub use founding::{has_no_version, store_revision, stored_revision};
 pub use handle::{Handle, NodeStats, PartitionDigest};
@@ -32,6 +35,7 @@ pub use inquiry::{IncomingQuestion, NoAnswer, PeerAnswer};
 pub use latency::LatencySummary;
 pub use membership::files::complete_joining;
 pub use metadata::{MetadataChange, TopologyChangeError};
+pub(crate) use quota::{Permit, Quota};
 pub use ready::{DiskShortage, NotReady};
 pub use sizes::KeyspaceSizes;
 pub(crate) use start::EXPORT_ONLY;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
@@ -30,6 +30,7 @@ use super::inquiry::Inquiries;
 use super::latency::LatencyRecorder;
 use super::membership::{self, SharedMembership};
 use super::pubsub::{self, PubSub};
+use super::quota::{self, Quota};
 use super::sizes::{self, SizeEstimates};
 use super::stranded::{self, STRANDED_FILE, Stranded};
 use super::tasks::Tasks;
@@ -282,8 +283,8 @@ impl RunningNode {
             digests: sync::watch::Sender::default(),
             is_stopping: AtomicBool::new(false),
             warnings: Mutex::default(),
-            in_flight: AtomicUsize::new(0),
-            strong_in_flight: AtomicUsize::new(0),
+            in_flight: Quota::default(),
+            strong_in_flight: Quota::default(),
             writes: LatencyRecorder::new(),
             reads: LatencyRecorder::new(),
             topology: ArcSwap::new(Arc::clone(&topology)),
@@ -291,7 +292,7 @@ impl RunningNode {
             layout: ArcSwap::from_pointee(layout),
             file: options.file,
         });
-        let (calls, receiver) = mpsc::channel(topology.limits.requests_max);
+        let (calls, receiver) = mpsc::channel(quota::total_max(topology.limits.requests_max));
         let (layouts, new_layouts) = mpsc::channel(1);
         #[expect(
             clippy::disallowed_methods,

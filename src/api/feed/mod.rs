@@ -17,10 +17,10 @@ use sterna_core::{
     Operation, Outcome, Session, VersionVector,
 };
 use sterna_wire::change_record::{ChangeRecord, NewestTables};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::metrics::Op;
+use crate::node::Permit;
 use crate::placement::MergePolicy;
 
 use super::objects::has_evaluator;
@@ -142,7 +142,7 @@ pub(crate) struct ChangesPage {
     /// The request's session, extended by what was read.
     pub(crate) session: Session,
     /// Reserves the page's memory.
-    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) permit: Permit,
 }
 
 impl<N: NodeHandle> Api<N> {
@@ -159,7 +159,7 @@ impl<N: NodeHandle> Api<N> {
         let ahead: Vec<usize> = position.ahead.keys().copied().collect();
         self.rewind(&mut position, ahead, request).await?;
         loop {
-            let mut permit = self.budget.reserve(PAGE_BYTES_MAX)?;
+            let mut permit = self.budget_for(request).reserve(PAGE_BYTES_MAX)?;
             let mut page = PageBuilder {
                 session: request.session.clone(),
                 ..PageBuilder::default()
@@ -178,7 +178,10 @@ impl<N: NodeHandle> Api<N> {
             };
             position = next;
             if page.bytes > PAGE_BYTES_MAX {
-                permit.merge(self.budget.reserve(page.bytes - PAGE_BYTES_MAX)?);
+                permit.merge(
+                    self.budget_for(request)
+                        .reserve(page.bytes - PAGE_BYTES_MAX)?,
+                );
             }
             let is_over = start.elapsed() + POLL_INTERVAL > query.wait;
             if !page.records.is_empty()

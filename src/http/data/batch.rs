@@ -12,10 +12,9 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{Data, Etag, Limits, RegionId, Timestamp, Value, WriteOp};
 use sterna_wire::json::{PutItem, Results};
 use sterna_wire::{Blob, Utc};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::{
-    ClientWrite, Error, ErrorKind, NodeHandle, RequestContext, check_sizes, region_name,
+    Budget, ClientWrite, Error, ErrorKind, NodeHandle, RequestContext, check_sizes, region_name,
 };
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, EtagHex, Problem};
@@ -23,6 +22,7 @@ use crate::http::request::body::{BodyLimit, with_permit};
 use crate::http::request::bounded_list::BoundedList;
 use crate::http::request::options::{LONG_DURATIONS, parse_long_duration};
 use crate::http::response::{encode, json_bytes};
+use crate::node::Permit;
 use crate::placement::Topology;
 
 use super::causal_context;
@@ -72,7 +72,7 @@ pub(crate) async fn get<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (batch, _permit) = read_batch::<GetJson, N>(http, body, BODY_BYTES_MAX).await?;
+    let (batch, _permit) = read_batch::<GetJson, N>(http, &request, body, BODY_BYTES_MAX).await?;
     check_count(batch.keys.count)?;
     let keys = batch.keys.items.into_iter().map(|key| key.0);
     let mut answers = pin!(http.api.read_batch(keys.collect(), &request));
@@ -101,7 +101,7 @@ pub(crate) async fn put<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (batch, _permit) = read_batch::<PutJson, N>(http, body, BODY_BYTES_MAX).await?;
+    let (batch, _permit) = read_batch::<PutJson, N>(http, &request, body, BODY_BYTES_MAX).await?;
     check_count(batch.items.count)?;
     let items = batch.items.items.into_iter().enumerate();
     let writes = items
@@ -163,17 +163,13 @@ fn to_write(
 }
 
 /// Reserves memory for more values of a response.
-fn reserve<N: NodeHandle>(
-    http: &HttpApi<N>,
-    permit: &mut Option<OwnedSemaphorePermit>,
-    bytes: usize,
-) -> Result<(), Problem> {
-    let used = permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+fn reserve(budget: &Budget, permit: &mut Option<Permit>, bytes: usize) -> Result<(), Problem> {
+    let used = permit.as_ref().map_or(0, Permit::amount);
     if used + bytes > BODY_BYTES_MAX {
         let message = "the response is full: read the remaining keys in another batch";
         return Err(Problem::new(ErrorKind::Overloaded, message));
     }
-    Ok(http.api.budget.reserve_more(permit, bytes)?)
+    Ok(budget.reserve_more(permit, bytes)?)
 }
 
 impl<'a> ItemResult<'a> {
@@ -195,7 +191,7 @@ impl<'a> ItemResult<'a> {
 
     fn read<N: NodeHandle>(
         http: &'a HttpApi<N>,
-        permit: &mut Option<OwnedSemaphorePermit>,
+        permit: &mut Option<Permit>,
         key: &Bytes,
         value: &Value,
         request: &RequestContext<'_>,
@@ -207,7 +203,11 @@ impl<'a> ItemResult<'a> {
         let Some(first) = value.live.first() else {
             return Ok(result);
         };
-        reserve(http, permit, siblings::size(&value.live))?;
+        reserve(
+            &http.api.budget_for(request),
+            permit,
+            siblings::size(&value.live),
+        )?;
         let topology = &http.api.topology;
         result.set_version(topology, first.timestamp, first.region, value.etag);
         if value.live.len() == 1 {
@@ -238,12 +238,13 @@ impl<'a> ItemResult<'a> {
 
 pub(crate) async fn read_batch<T: DeserializeOwned, N: NodeHandle>(
     http: &HttpApi<N>,
+    request: &RequestContext<'_>,
     body: Body,
     bytes_max: usize,
-) -> Result<(T, Option<OwnedSemaphorePermit>), Problem> {
+) -> Result<(T, Option<Permit>), Problem> {
     let limit = BodyLimit::new(bytes_max, "batch");
-    http.api.refuse_if_full()?;
-    limit.read_json(body, &http.api.budget).await
+    http.api.refuse_if_full(request)?;
+    limit.read_json(body, &http.api.budget_for(request)).await
 }
 
 pub(crate) fn check_count(items: usize) -> Result<(), Problem> {

@@ -146,7 +146,8 @@ pub(crate) async fn write<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (records, _permit) = read_batch::<RecordsJson, N>(http, body, BODY_BYTES_MAX).await?;
+    let (records, _permit) =
+        read_batch::<RecordsJson, N>(http, &request, body, BODY_BYTES_MAX).await?;
     check_count(records.items.count)?;
     let records = records.items.items;
     let keys: Vec<Blob> = records.iter().map(|record| record.key.clone()).collect();

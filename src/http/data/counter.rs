@@ -44,7 +44,7 @@ pub(crate) async fn answer<N: NodeHandle>(
             let request = key_request.context(&allowed)?;
             let key = key_request.key()?;
             let idempotency_key = key_request.options.idempotency_key()?;
-            let (AddJson { add }, _permit) = key_request.json(body, BODY_LIMIT).await?;
+            let (AddJson { add }, _permit) = key_request.json(&request, body, BODY_LIMIT).await?;
             let write = ClientWrite {
                 idempotency_key,
                 ..ClientWrite::new(key, WriteOp::Add(add))

@@ -52,14 +52,14 @@ pub(crate) async fn answer<N: NodeHandle>(
             let request = key_request.context(PUT_OPTIONS)?;
             let key = key_request.key()?;
             let limit = BodyLimit::new(api.topology.limits.value_bytes_max, "value");
-            api.refuse_if_full()?;
+            api.refuse_if_full(&request)?;
             let context = causal_context::of_write(request.keyspace, &key, options)?;
             let ttl = options.ttl()?;
             let condition = options.condition()?;
             let BufferedBody {
                 bytes,
                 permit: _permit,
-            } = limit.read(body, &api.budget).await?;
+            } = limit.read(body, &api.budget_for(&request)).await?;
             let op = WriteOp::Put {
                 value: bytes,
                 context,
@@ -139,11 +139,12 @@ async fn read<N: NodeHandle>(
             response
         }
         [first, _, ..] if mode == SiblingMode::All => {
-            let mut response = siblings::response(http, &key_request.parts.headers, &live)?;
+            let mut response =
+                siblings::response(http, &request, &key_request.parts.headers, &live)?;
             http.put_version(response.headers_mut(), first.timestamp, first.region, etag);
             response
         }
-        [first, ..] => value_response(http, first.clone(), etag)?,
+        [first, ..] => value_response(http, &request, first.clone(), etag)?,
     };
     let headers = response.headers_mut();
     let token = context
@@ -157,11 +158,12 @@ async fn read<N: NodeHandle>(
 
 fn value_response<N: NodeHandle>(
     http: &HttpApi<N>,
+    request: &RequestContext<'_>,
     entry: LiveValue,
     etag: Option<Etag>,
 ) -> Result<Response, Problem> {
     let permit = if entry.value.len() > SMALL_BYTES {
-        Some(http.api.budget.reserve(entry.value.len())?)
+        Some(http.api.budget_for(request).reserve(entry.value.len())?)
     } else {
         None
     };

@@ -6,7 +6,6 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use sterna_core::WriteOp;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::{Caller, ClientWrite, NodeHandle, RequestContext};
 use crate::http::http_api::HttpApi;
@@ -16,6 +15,7 @@ use crate::http::request::options::{OptionHeader, OptionHeaders};
 use crate::http::request::path::{KeyPath, refuse_query};
 use crate::http::request::unread_body::RequestBody;
 use crate::http::response::empty;
+use crate::node::Permit;
 
 /// Bytes of a body for names, base64 and escapes, beside the values.
 const ELEMENTS_OVERHEAD_BYTES: usize = 1 << 20;
@@ -43,11 +43,14 @@ impl<'a, N: NodeHandle> KeyRequest<'a, N> {
     /// Parses a JSON body; see [`BodyLimit::read_json`].
     pub(crate) async fn json<T: DeserializeOwned>(
         &self,
+        request: &RequestContext<'_>,
         body: RequestBody,
         limit: BodyLimit,
-    ) -> Result<(T, Option<OwnedSemaphorePermit>), Problem> {
-        self.http.api.refuse_if_full()?;
-        limit.read_json(body, &self.http.api.budget).await
+    ) -> Result<(T, Option<Permit>), Problem> {
+        self.http.api.refuse_if_full(request)?;
+        limit
+            .read_json(body, &self.http.api.budget_for(request))
+            .await
     }
 
     /// The limit of a body that changes members or fields. One value of maximum size fits in any encoding.

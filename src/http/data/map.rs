@@ -62,7 +62,9 @@ pub(super) async fn change<N: NodeHandle>(
     let ttl = key_request.options.ttl()?;
     let idempotency_key = key_request.options.idempotency_key()?;
     let limit = key_request.elements_limit("change of a map");
-    let (change, _permit) = key_request.json::<ChangeJson>(body, limit).await?;
+    let (change, _permit) = key_request
+        .json::<ChangeJson>(&request, body, limit)
+        .await?;
     if ttl.is_some() && !change.add.items.is_empty() {
         let message = "counters never expire: leave out Sterna-TTL, or change registers and counters in two requests";
         return Err(Problem::new(Code::BadHeader, message));
@@ -106,7 +108,7 @@ pub(super) async fn page<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let bytes_max = http.api.topology.limits.batch_bytes_max;
-    let _permit = http.api.budget.reserve(bytes_max)?;
+    let _permit = http.api.budget_for(&request).reserve(bytes_max)?;
     let what = ReadWhat::Fields {
         after: query.after,
         limit: query.limit,
@@ -121,7 +123,7 @@ pub(super) async fn page<N: NodeHandle>(
         Some((_, FieldValue::Value(entry))) => entry.value.len(),
         Some((_, FieldValue::Counter(_))) | None => 0,
     };
-    let _last_permit = http.api.budget.reserve(last_bytes)?;
+    let _last_permit = http.api.budget_for(&request).reserve(last_bytes)?;
     let is_redis = request.keyspace.merge == MergePolicy::Redis;
     let field_json = |(name, value): (Bytes, FieldValue)| {
         let (value, counter) = match value {

@@ -48,7 +48,9 @@ pub(super) async fn change<N: NodeHandle>(
     let key = key_request.key()?;
     let ttl = key_request.options.ttl()?;
     let limit = key_request.elements_limit("change of a set");
-    let (change, _permit) = key_request.json::<ChangeJson>(body, limit).await?;
+    let (change, _permit) = key_request
+        .json::<ChangeJson>(&request, body, limit)
+        .await?;
     if change.add.is_truncated() || change.remove.is_truncated() {
         return Err(too_many_elements(&key_request.http.api.topology.limits).into());
     }
@@ -79,7 +81,10 @@ pub(super) async fn page<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let limits = &http.api.topology.limits;
-    let _permit = http.api.budget.reserve(limits.batch_bytes_max)?;
+    let _permit = http
+        .api
+        .budget_for(&request)
+        .reserve(limits.batch_bytes_max)?;
     let what = ReadWhat::Members {
         after: query.after,
         limit: query.limit,

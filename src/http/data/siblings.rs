@@ -12,7 +12,7 @@ use serde::Serialize;
 use sterna_core::LiveValue;
 use sterna_wire::Utc;
 
-use crate::api::{NodeHandle, region_name};
+use crate::api::{NodeHandle, RequestContext, region_name};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::Problem;
 use crate::http::request::body::with_permit;
@@ -52,11 +52,13 @@ pub(super) fn to_json<'a>(topology: &'a Topology, entries: &[LiveValue]) -> Vec<
 /// A response with status 300 and all values: JSON, or multipart if the client accepts that.
 pub(super) fn response<N: NodeHandle>(
     http: &HttpApi<N>,
+    request: &RequestContext<'_>,
     headers: &HeaderMap,
     entries: &[LiveValue],
 ) -> Result<Response, Problem> {
     // The values are in memory twice: as read, and encoded.
-    let permit = http.api.budget.reserve(size(entries).saturating_mul(2))?;
+    let budget = http.api.budget_for(request);
+    let permit = budget.reserve(size(entries).saturating_mul(2))?;
     let (body, content_type) = if accepts_multipart(headers) {
         let boundary = format!("sterna-{:032x}", fastrand::u128(..));
         let content_type = format!("multipart/mixed; boundary={boundary}");

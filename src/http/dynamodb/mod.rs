@@ -12,11 +12,11 @@ use axum::response::Response;
 use hyper::body::Body as _;
 use serde::Serialize;
 use sterna_tables::{Call, Error, ErrorKind, ITEM_BYTES_MAX, Operation};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::api::{self, Api, Budget, Caller, NodeHandle, Privilege, RequestOptions, region_name};
 use crate::metrics::{Op, OutcomeLabel};
+use crate::node::Permit;
 use crate::placement::{Keyspace, MergePolicy, Topology};
 
 use super::problem::{Code, Problem};
@@ -47,7 +47,7 @@ pub(super) struct CallSummary<'a> {
 }
 
 /// A response with its share of the memory budget.
-type Reply = (sterna_tables::Response, Option<OwnedSemaphorePermit>);
+type Reply = (sterna_tables::Response, Option<Permit>);
 
 /// Whether a request is meant for this endpoint, even if its path or operation is wrong.
 pub(super) fn is_call<B>(request: &Request<B>) -> bool {
@@ -191,14 +191,15 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             keyspace,
             RequestOptions::for_tables(),
         )?;
-        let body = read_body(body, &api.budget).await?;
+        let budget = api.budget_for(&request);
+        let body = read_body(body, &budget).await?;
         let _read = if operation.is_write() {
             // A write may return an item, and can only be throttled before it happens.
-            api.budget.check(ITEM_BYTES_MAX)?;
+            budget.check(ITEM_BYTES_MAX)?;
             None
         } else {
             Some(
-                api.budget
+                budget
                     .admit_read(read_bytes_max(operation, &body.bytes))
                     .await?,
             )
@@ -218,7 +219,7 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             start.elapsed(),
         );
         drop(body);
-        let permit = (reply.body.len() > SMALL_BYTES).then(|| api.budget.reserve(reply.body.len()));
+        let permit = (reply.body.len() > SMALL_BYTES).then(|| budget.reserve(reply.body.len()));
         match permit.transpose() {
             Ok(permit) => Ok((reply, permit)),
             Err(full) if operation.is_write() => Err(Error::new(

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
 use serde::de::DeserializeOwned;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::api::{Budget, ErrorKind};
 use crate::http::problem::{Code, Problem};
+use crate::node::Permit;
 
 /// Time limit for receiving a whole body.
 const READ_MAX: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ pub(crate) struct BodyLimit {
 pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
     /// `None` if the body is small.
-    pub(crate) permit: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<Permit>,
 }
 
 impl BodyLimit {
@@ -55,7 +55,7 @@ impl BodyLimit {
         self,
         body: impl Body<Data = Bytes, Error: Display> + Unpin,
         budget: &Budget,
-    ) -> Result<(T, Option<OwnedSemaphorePermit>), Problem> {
+    ) -> Result<(T, Option<Permit>), Problem> {
         let BufferedBody { bytes, mut permit } = self.read(body, budget).await?;
         if let Some(permit) = &mut permit {
             permit.merge(budget.reserve(bytes.len())?);
@@ -159,7 +159,7 @@ fn parse_object<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Prob
 struct BodyBuffer<'a> {
     bytes: Vec<u8>,
     bytes_max: usize,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
     budget: &'a Budget,
 }
 
@@ -174,7 +174,7 @@ impl BodyBuffer<'_> {
                 .min(self.bytes_max)
                 .max(length);
             let permit = self.permit.as_ref();
-            let reserved = permit.map_or(0, OwnedSemaphorePermit::num_permits);
+            let reserved = permit.map_or(0, Permit::amount);
             let more = capacity.saturating_sub(reserved);
             self.budget.reserve_more(&mut self.permit, more)?;
             self.bytes
@@ -224,7 +224,7 @@ impl RateWindow {
 }
 
 /// Response bytes that count as in flight until the socket has taken them.
-pub(crate) fn with_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
+pub(crate) fn with_permit(bytes: Bytes, permit: Option<Permit>) -> Bytes {
     match permit {
         None => bytes,
         Some(permit) => Bytes::from_owner(BytesWithPermit {
@@ -236,7 +236,7 @@ pub(crate) fn with_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) ->
 
 struct BytesWithPermit {
     bytes: Bytes,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl AsRef<[u8]> for BytesWithPermit {

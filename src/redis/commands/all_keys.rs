@@ -180,7 +180,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 if bytes >= KEYS_BYTES_MAX {
                     return Ok(error("ERR the keys would take more than 256 MiB: use SCAN"));
                 }
-                if memory.try_resize(&api.budget, bytes).is_err() {
+                if memory.try_resize(&self.state.budget(api), bytes).is_err() {
                     return Ok(error(NO_MEMORY));
                 }
                 keys.extend(found);

@@ -5,6 +5,7 @@ use sterna_dispatch::Slots;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, Caller, Error, ErrorKind, NodeHandle, Privilege};
+use crate::node::{Account, Dependency};
 use crate::placement::Keyspace;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{api_error, error, failure, is_retryable};
@@ -104,6 +105,10 @@ impl ClientState {
         self.caller = found.unwrap_or_else(|why| Caller::Unauthenticated(Box::new(why)));
         let keyspace = api.find_redis_keyspace(&self.caller);
         self.last_keyspace = keyspace.map(|it| it.first_id).or(self.last_keyspace);
+        self.account = keyspace.map_or_else(Account::default, |it| Account {
+            keyspace: Some(it.id),
+            dependency: Dependency::of_level(it.consistency, it.is_strong),
+        });
         let first = keyspace.map(|it| it.partition(0));
         self.slots = Slots::new(first, self.slots.port, self.record.id);
         if keyspace.is_some_and(|it| it.splits_transactions) {

@@ -11,8 +11,8 @@ use sterna_dispatch::{BlockTimeout, COMMAND_BYTES_MAX, CROSS_SLOT, Slots, block_
 use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
-use crate::api::{Api, Caller, Client, NodeHandle};
-use crate::node::Subscriber;
+use crate::api::{Api, Budget, Caller, Client, NodeHandle};
+use crate::node::{Account, Subscriber};
 use crate::redis::clients::ClientRecord;
 use crate::redis::commands::all_keys::AllKeysCommand;
 use crate::redis::commands::auth::Login;
@@ -42,6 +42,8 @@ pub(crate) struct ClientState {
     pub(crate) login: Login,
     /// The first id of the client's keyspace, even after that was dropped.
     pub(crate) last_keyspace: Option<sterna_core::KeyspaceId>,
+    /// The account of the client's commands and replies.
+    pub(crate) account: Account,
     /// The RESP version, 2 or 3.
     pub(crate) protocol: u8,
     pub(crate) database: u8,
@@ -98,6 +100,7 @@ impl ClientState {
             caller: Caller::Anybody,
             login: Login::None,
             last_keyspace: None,
+            account: Account::default(),
             protocol: 2,
             database: 0,
             transaction: None,
@@ -138,6 +141,11 @@ impl ClientState {
 
     pub(crate) fn user(&self) -> &str {
         self.caller.name().unwrap_or("default")
+    }
+
+    /// The budget for the memory of the client's commands and replies.
+    pub(crate) fn budget<N>(&self, api: &Api<N>) -> Budget {
+        api.budget.charging(self.account)
     }
 
     /// The memory used by queued commands and watched keys.

@@ -71,6 +71,11 @@ impl<S: AsyncRead> Input<S> {
             .await
     }
 
+    /// Charges what is reserved to the budget's account. Fails if that has no room now.
+    pub(super) fn move_memory(&mut self, budget: &Budget) -> Result<(), ()> {
+        self.memory.move_to(budget)
+    }
+
     /// Reads until the client disconnects, the buffer reaches `bytes_max`, or the memory budget is exhausted.
     pub(super) async fn read_ahead(
         &mut self,

@@ -1,12 +1,11 @@
 //! A connection's reservation in the node's memory budget.
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::api::Budget;
+use crate::node::Permit;
 
 /// The error for a command whose reservation has failed.
 pub(crate) const NO_MEMORY: &str =
@@ -20,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Reserved memory, which is released on drop.
 #[derive(Debug, Default)]
 pub(crate) struct Reservation {
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
 }
 
 impl Reservation {
@@ -36,23 +35,38 @@ impl Reservation {
         Ok(())
     }
 
+    /// Moves the reservation to the budget's account. Fails if that has no room now.
+    pub(super) fn move_to(&mut self, budget: &Budget) -> Result<(), ()> {
+        if let Some(permit) = &mut self.permit
+            && permit.account() != budget.account()
+        {
+            *permit = budget.reserve(permit.amount()).map_err(drop)?;
+        }
+        Ok(())
+    }
+
     /// Like [`Self::resize`], but fails at once. Shrinking never fails.
+    ///
+    /// The reservation moves to the budget's account, if that has room.
     pub(crate) fn try_resize(&mut self, budget: &Budget, bytes: usize) -> Result<(), ()> {
-        let bytes = if bytes > UNRESERVED_BYTES { bytes } else { 0 };
-        let reserved = self
-            .permit
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        match bytes.cmp(&reserved) {
-            Ordering::Equal => {}
-            Ordering::Less if bytes == 0 => self.permit = None,
-            Ordering::Less => {
-                let permit = self.permit.as_mut();
-                drop(permit.and_then(|permit| permit.split(reserved - bytes)));
+        if bytes <= UNRESERVED_BYTES {
+            self.permit = None;
+            return Ok(());
+        }
+        let Some(permit) = &mut self.permit else {
+            return budget.reserve_more(&mut self.permit, bytes).map_err(drop);
+        };
+
+        permit.shrink_to(bytes);
+        let missing = bytes - permit.amount();
+        if permit.account() != budget.account() {
+            match budget.reserve(bytes) {
+                Ok(moved) => *permit = moved,
+                Err(_) if missing == 0 => {}
+                Err(_) => return Err(()),
             }
-            Ordering::Greater => budget
-                .reserve_more(&mut self.permit, bytes - reserved)
-                .map_err(drop)?,
+        } else if missing > 0 {
+            permit.merge(budget.reserve(missing).map_err(drop)?);
         }
         Ok(())
     }

@@ -24,15 +24,15 @@ use sterna_core::evaluation::Statement;
 use sterna_dispatch::{COMMAND_BYTES_MAX, Dispatcher};
 use sterna_evaluator::{Reply, find};
 use tokio::io::{AsyncRead, AsyncWrite, WriteHalf};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Api, Client, NodeHandle};
-use crate::node::{Subscriber, TIME_SLICE};
+use crate::node::{Account, Dependency, Permit, Subscriber, TIME_SLICE};
 
 use super::clients::Registration;
+use super::commands::distributed::DistributedCommand;
 use super::commands::limits::limited;
 use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
@@ -64,7 +64,7 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) state: ClientState,
     pub(super) dispatcher: Dispatcher,
     /// The memory reservation for the replies that the dispatcher buffers.
-    pub(super) reply_reservation: Option<OwnedSemaphorePermit>,
+    pub(super) reply_reservation: Option<Permit>,
     _registration: Registration<'a>,
 }
 
@@ -170,7 +170,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             };
             // Replies are written even if they exceed the budget, because their commands have run.
             let is_large = replies.len() > UNRESERVED_REPLY_BYTES;
-            let _reservation = is_large.then(|| api.budget.reserve(replies.len()));
+            let _reservation = is_large.then(|| self.state.budget(&api).reserve(replies.len()));
             api.rates
                 .count_bytes(&self.state.caller, replies.len() as u64);
             self.write(&replies, &api).await?;
@@ -274,6 +274,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             }
         };
         let must_reauthenticate = self.state.expects_pushes() && self.state.caller.name().is_some();
+        let budget = self.state.budget(api);
         let count = tokio::select! {
             biased;
             received = received => {
@@ -285,7 +286,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 return Ok(true);
             }
             () = self.state.wait_for_invalidations() => return Ok(true),
-            count = self.input.read(&api.budget) => count?,
+            count = self.input.read(&budget) => count?,
             () = self.shutdown.cancelled() => return Ok(false),
             () = async { sleep(READ_TIMEOUT).await }, if has_timeout => return Err(Disconnect),
             () = async { sleep(REAUTH_INTERVAL).await }, if must_reauthenticate && !has_timeout => return Ok(true),
@@ -303,13 +304,35 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
 
     async fn reserve_memory(&mut self, api: &Api<N>) -> Result<(), ()> {
         let state_bytes = self.state.bytes();
-        self.input.reserve_memory(&api.budget, state_bytes).await
+        self.input
+            .reserve_memory(&self.state.budget(api), state_bytes)
+            .await
+    }
+
+    /// If a command waits for other regions, moves the connection's memory out of the pool for local requests. The buffer may still
+    /// hold the large values that were written before. Fails if the other pool has no room.
+    fn charge_wait(&mut self, command: DistributedCommand, api: &Api<N>) -> Result<(), ()> {
+        let dependency = match command {
+            DistributedCommand::Wait => Dependency::Answer,
+            DistributedCommand::Session => Dependency::Changes,
+            DistributedCommand::Client | DistributedCommand::Config => return Ok(()),
+        };
+
+        let account = Account {
+            dependency,
+            ..self.state.account
+        };
+        self.input.move_memory(&api.budget.charging(account))
     }
 
     /// Reads while a command waits. Returns when the client disconnects, or when a full buffer would hide a disconnect.
     pub(super) async fn read_ahead(&mut self, api: &Api<N>) {
         self.input
-            .read_ahead(&api.budget, self.state.bytes(), COMMAND_BYTES_MAX)
+            .read_ahead(
+                &self.state.budget(api),
+                self.state.bytes(),
+                COMMAND_BYTES_MAX,
+            )
             .await;
     }
 
@@ -344,7 +367,10 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             StatementKind::Distributed(kind) => {
                 // The command may need no other node, and then never waits.
                 yield_now().await;
-                vec![Box::pin(self.run_distributed(*kind, &statements, api)).await]
+                match self.charge_wait(*kind, api) {
+                    Ok(()) => vec![Box::pin(self.run_distributed(*kind, &statements, api)).await],
+                    Err(()) => vec![error(NO_MEMORY)],
+                }
             }
             StatementKind::Plain
             | StatementKind::Watch(_)
@@ -375,7 +401,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                     && let Some(result) = results.get_mut(*index)
                 {
                     let reply = Box::pin(self.run_after_exec(command, api)).await;
-                    *result = limited(reply, local_bytes, &api.budget);
+                    *result = limited(reply, local_bytes, &self.state.budget(api));
                     local_bytes += result.size();
                     yield_now().await;
                 }

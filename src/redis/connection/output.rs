@@ -46,7 +46,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             let reading = async {
                 sleep(READ_AHEAD_DELAY).await;
                 input
-                    .read_ahead(&api.budget, state.bytes(), bytes_max)
+                    .read_ahead(&state.budget(api), state.bytes(), bytes_max)
                     .await;
                 if input.is_disconnected {
                     pending::<()>().await;
@@ -60,7 +60,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 }
                 loop {
                     sleep(STALL_CHECK_INTERVAL).await;
-                    if needs_auth || api.budget.is_scarce() {
+                    if needs_auth || state.budget(api).is_scarce() {
                         return;
                     }
                 }
@@ -111,7 +111,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 command.map_err(|_why| Disconnect)?;
                 unanswered += 1;
             }
-            let reserved = self.input.reserve_memory(&api.budget, 0).await;
+            let budget = self.state.budget(api);
+            let reserved = self.input.reserve_memory(&budget, 0).await;
             reserved.map_err(|()| Disconnect)?;
             if bytes.is_empty() && unanswered > 0 {
                 let count = unanswered.min(ERRORS_PER_WRITE);
@@ -131,7 +132,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             tokio::select! {
                 biased;
                 written = write_some(&mut self.output, &mut bytes), if !is_flushed => is_flushed = written? == Progress::Done,
-                count = self.input.read(&api.budget), if !self.input.is_disconnected => self.input.is_disconnected = count? == 0,
+                count = self.input.read(&budget), if !self.input.is_disconnected => self.input.is_disconnected = count? == 0,
                 () = sleep_until(until) => return Ok(()),
             }
         }

@@ -129,7 +129,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             now: Time(0).after(self.server.started.elapsed()),
             wall: api.node.now(),
             cluster_version: api.node.revision().cluster_version,
-            free_bytes: api.budget.free(),
+            free_bytes: self.state.budget(api).free(),
             is_disconnected: self.input.is_disconnected,
             has_more_input: !self.input.buffer.is_empty()
                 || self.next_command.is_some()
@@ -145,7 +145,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     fn reserve_buffered_replies(&mut self, api: &Api<N>) {
         self.reply_reservation = None;
         if let bytes @ 1.. = self.dispatcher.buffered_bytes() {
-            self.reply_reservation = api.budget.reserve(bytes).ok();
+            self.reply_reservation = self.state.budget(api).reserve(bytes).ok();
         }
     }
 
