@@ -30,6 +30,8 @@ const REPAIR_EVERY: Duration = Duration::from_secs(2);
 const CONCURRENT_REPAIRS: usize = 16;
 /// The time limit of each request to a partition. It outlasts an election in a strong keyspace.
 const TIMEOUT: Duration = Duration::from_secs(4);
+/// For this long after its start, a node may lack connections to healthy regions.
+const CONNECTING_MAX: Duration = Duration::from_secs(3);
 
 /// The clients of tables have none of these options, so no error names them.
 const OPTION_NAMES: OptionNames = OptionNames {
@@ -209,6 +211,12 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
         region
             .or_else(|| self.regions().next())
             .filter(|region| *region != self.api.own_region)
+    }
+
+    fn is_decider_away(&self) -> bool {
+        let catalog = self.request.keyspace.partition(0);
+        let is_away = |region| !self.api.node.reaches_majority(catalog, region);
+        self.api.uptime() > CONNECTING_MAX && self.deciding_region().is_some_and(is_away)
     }
 
     fn other_regions(&self) -> Vec<RegionId> {

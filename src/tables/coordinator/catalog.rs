@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use sterna_core::tables::{
     Count, Definition, TableData, TableOutcome, TableRead, TableRef, TableTask, TableVersion,
     Ticket,
@@ -22,6 +22,9 @@ use super::{
 /// Where a node looks for tables first.
 pub(super) const OWN_CATALOG: Target = (None, 0);
 
+/// Makes the next description of a table from the present one, if it exists.
+type Change<'a> = dyn Fn(Option<Description>) -> Result<Description, Error> + Sync + 'a;
+
 /// A table in the own region.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Status {
@@ -33,13 +36,57 @@ pub struct Status {
 
 impl Coordinator<'_> {
     /// Creates or changes a table. `change` gets its present description, if it exists.
-    pub async fn define(
+    ///
+    /// If the deciding region is unavailable, the own region answers a call that changes nothing.
+    pub async fn define(&self, name: &str, change: &Change<'_>) -> Result<Arc<Table>, Error> {
+        if self.partitions.is_decider_away()
+            && let Some(table) = self.unchanged(name, change).await?
+        {
+            return Ok(table);
+        }
+
+        let decided = self.ensure_mandate().and_then(|()| self.decided(name));
+        match decided.await {
+            Ok(present) => self.redefine(name, present, change).await,
+            Err(cause)
+                if cause.kind == ErrorKind::ServiceUnavailable
+                    && !self.partitions.other_regions().is_empty() =>
+            {
+                self.unchanged(name, change).await?.ok_or(cause)
+            }
+            Err(cause) => Err(cause),
+        }
+    }
+
+    /// The table in the own region, if a change would leave it as it is. Fails if `change` refuses that table.
+    async fn unchanged(
         &self,
         name: &str,
-        change: &(dyn Fn(Option<Description>) -> Result<Description, Error> + Sync),
+        change: &Change<'_>,
+    ) -> Result<Option<Arc<Table>>, Error> {
+        let own = self.definition(OWN_CATALOG, name).await?;
+        if !own.table.version.is_live() {
+            return Ok(None);
+        }
+
+        // If an earlier attempt has made this definition, the call has succeeded.
+        if own.request != self.attempt.request {
+            let changed = change(Some(Table::of(own.clone())?.description))?;
+            let next = changed.to_definition(own.table.clone(), self.attempt.request);
+            if next.description != own.description {
+                return Ok(None);
+            }
+        }
+        self.publish(own).await.map(Some)
+    }
+
+    /// Has the deciding region change the definition that it has reported.
+    async fn redefine(
+        &self,
+        name: &str,
+        mut present: Definition,
+        change: &Change<'_>,
     ) -> Result<Arc<Table>, Error> {
-        self.ensure_mandate().await?;
-        let mut present = self.decided(name).await?;
         for _ in 0..RESTARTS_MAX {
             if present.request == self.attempt.request {
                 break;
@@ -183,6 +230,15 @@ impl Coordinator<'_> {
         if own.table.version.is_live() || self.decider() == OWN_CATALOG {
             return Ok(own);
         }
+
+        // While it waited in vain, the call would hold memory that the other tables of the keyspace need.
+        if self.partitions.is_decider_away() {
+            let message = format!(
+                "The region that decides about tables does not answer about {name}, which this region does not know. See `sterna status`"
+            );
+            return Err(Error::new(ErrorKind::ServiceUnavailable, message));
+        }
+
         let decided = self.decided(name).await?;
         if decided.table.version <= own.table.version {
             return Ok(own);

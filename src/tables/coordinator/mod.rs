@@ -40,6 +40,11 @@ pub trait Partitions: Sync {
     /// The region that decides about definitions. In a strong keyspace, that is the own one.
     fn deciding_region(&self) -> Option<RegionId>;
 
+    /// Whether the deciding region is known to be down or cut off, so that a request to it would only time out.
+    fn is_decider_away(&self) -> bool {
+        false
+    }
+
     /// The other regions with a Raft group for each partition. A strong keyspace has none.
     fn other_regions(&self) -> Vec<RegionId>;
 
