@@ -13,6 +13,7 @@ mod damage;
 mod growth;
 mod harness;
 mod hostile;
+mod local_work;
 mod migrate;
 mod redis;
 mod strong;

@@ -32,10 +32,7 @@ impl HttpClient {
 
     /// Like [`HttpClient::send`], for a node that may die.
     pub(crate) fn try_send(&mut self, head: &str, body: &str) -> io::Result<Response> {
-        let (host, length) = (self.0.get_ref().peer_addr()?, body.len());
-        let head = format!("{head}\nhost: {host}\ncontent-length: {length}\n\n");
-        let request = head.replacen('\n', " HTTP/1.1\n", 1).replace('\n', "\r\n") + body;
-        self.0.get_mut().write_all(request.as_bytes())?;
+        self.begin(head, body)?;
         let mut response = Response::default();
         while !response.head.ends_with("\r\n\r\n") {
             if self.0.read_line(&mut response.head)? == 0 {
@@ -48,6 +45,14 @@ impl HttpClient {
         let mut body = self.0.by_ref().take(length.parse().unwrap());
         body.read_to_string(&mut response.body)?;
         Ok(response)
+    }
+
+    /// Sends a request, and does not wait for its response.
+    pub(crate) fn begin(&mut self, head: &str, body: &str) -> io::Result<()> {
+        let host = self.0.get_ref().peer_addr()?;
+        let head = format!("{head}\nhost: {host}\ncontent-length: {}\n\n", body.len());
+        let request = head.replacen('\n', " HTTP/1.1\n", 1).replace('\n', "\r\n") + body;
+        self.0.get_mut().write_all(request.as_bytes())
     }
 }
 
