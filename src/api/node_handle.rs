@@ -10,7 +10,8 @@ use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, 
 
 use crate::node::{
     Account, ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer,
-    NodeStats, NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
+    NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError,
+    Trackers,
 };
 use crate::placement::membership::{ClusterId, Split};
 use crate::placement::{Revision, Topology};
@@ -48,6 +49,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
     fn node(&self) -> NodeId;
 
     fn not_ready(&self) -> Vec<NotReady>;
+
+    fn outage(&self, _keyspace: KeyspaceId) -> Option<Outage> {
+        None
+    }
 
     fn is_joining(&self) -> bool {
         false
@@ -180,6 +185,10 @@ impl NodeHandle for Handle {
 
     fn not_ready(&self) -> Vec<NotReady> {
         Self::not_ready(self)
+    }
+
+    fn outage(&self, keyspace: KeyspaceId) -> Option<Outage> {
+        Self::outage(self, keyspace)
     }
 
     fn is_joining(&self) -> bool {

@@ -18,6 +18,7 @@ use crate::net::{Lane, NetEvent};
 use crate::placement::Topology;
 
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
+use super::outage::{Outage, OutageDetector, present_outages};
 use super::ready::{DiskShortage, space};
 
 /// Events that are handled before the outputs are executed.
@@ -60,6 +61,7 @@ pub(super) struct LoopState {
     last_request: u64,
     last_tick: Time,
     last_view: Time,
+    outages: OutageDetector,
     space: DiskSpace,
     is_slow: bool,
     /// The keyspaces with `CLIENT TRACKING`, as last reported to the [`Node`].
@@ -167,6 +169,7 @@ impl EventLoop {
         if now.time >= self.state.last_view.next_multiple_of(VIEW_EVERY) {
             self.state.last_view = now.time;
             self.publish(now);
+            self.publish_outages(now.time);
             let (view, network) = (self.shared.view.load(), &self.shared.network);
             self.shared.founding.on_view(now.time, &view, network);
             self.tell_membership(view.settled.epoch);
@@ -363,6 +366,27 @@ impl EventLoop {
             Some(shortage) => tracing::error!("writes are refused: {shortage}"),
         }
         self.node.step(now, Input::Disk(space));
+    }
+
+    fn publish_outages(&mut self, now: Time) {
+        let shared = &self.shared;
+        let layout = shared.layout.load();
+        let is_held = !shared.membership.is_open() && shared.membership.current().hold().is_some();
+
+        let present = if !shared.founding.has_version() {
+            // A script that sets up a new cluster may wait for each node's `PONG` before it starts the next.
+            BTreeMap::new()
+        } else if is_held {
+            let keyspaces = layout.keyspaces.keys();
+            keyspaces.map(|id| (*id, Outage::Held)).collect()
+        } else {
+            present_outages(&layout, &shared.view.load())
+        };
+
+        let confirmed = self.state.outages.confirm(now, present);
+        if **shared.outages.load() != confirmed {
+            shared.outages.store(Arc::new(confirmed));
+        }
     }
 
     fn publish(&self, now: ClockReading) {

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use sterna_core::node::{Layout, METADATA, View};
 use sterna_core::{
-    CLUSTER_VERSION, Duration, Feature, NodeId, Outcome, PartitionId, RegionId, Request, Time,
-    Unavailable, Wall,
+    CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, RegionId,
+    Request, Time, Unavailable, Wall,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -23,6 +23,7 @@ use super::founding::Founding;
 use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
 use super::membership::{SharedMembership, written_keyspace};
+use super::outage::Outage;
 use super::pubsub::PubSub;
 use super::quota::{Permit, Quota};
 use super::ready::{DiskShortage, NotReady};
@@ -73,6 +74,8 @@ pub(super) struct NodeState {
     /// Free bytes of the data directory's file system at the last check.
     pub(super) disk_free: AtomicU64,
     pub(super) view: ArcSwap<View>,
+    /// See [`Handle::outage`]. Refreshed together with `view`.
+    pub(super) outages: ArcSwap<BTreeMap<KeyspaceId, Outage>>,
     /// The digests of all partitions of this node, refreshed together with `view` while somebody waits for them.
     pub(super) digests: watch::Sender<Arc<Vec<PartitionDigest>>>,
     pub(super) is_stopping: AtomicBool,
@@ -460,6 +463,11 @@ impl Handle {
     /// Replaces the warning about a topic. Logs it if it is new.
     pub fn set_warning(&self, topic: &'static str, warning: Option<String>) {
         self.shared.set_warning(topic, warning);
+    }
+
+    /// Why the clients of a keyspace should go to another node or region. `None` if they should stay, also during an election.
+    pub(crate) fn outage(&self, keyspace: KeyspaceId) -> Option<Outage> {
+        self.shared.outages.load().get(&keyspace).copied()
     }
 
     /// Whether the node accepts all writes of its clients.

@@ -280,6 +280,7 @@ impl RunningNode {
             store: Arc::new(store),
             disk_free: AtomicU64::new(free.unwrap_or(u64::MAX)),
             view: ArcSwap::from_pointee(node.view(now)),
+            outages: ArcSwap::default(),
             digests: sync::watch::Sender::default(),
             is_stopping: AtomicBool::new(false),
             warnings: Mutex::default(),

@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod crash;
 mod damage;
+mod failover;
 mod growth;
 mod harness;
 mod hostile;

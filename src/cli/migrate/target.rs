@@ -157,7 +157,8 @@ impl Target {
                 )));
             }
             Some(token) => vec!["AUTH", token],
-            None => vec!["PING"],
+            // With a message, it also succeeds during an outage, which the commands then wait out.
+            None => vec!["PING", "sterna"],
         };
         Ok(Self {
             keyspace: keyspace.clone(),

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::api::{self, Api, Budget, Caller, NodeHandle, Privilege, RequestOptions, region_name};
 use crate::metrics::{Op, OutcomeLabel};
 use crate::node::Permit;
-use crate::placement::{Keyspace, MergePolicy, Topology};
+use crate::placement::{Keyspace, MergePolicy};
 
 use super::problem::{Code, Problem};
 use super::request::body::{BodyLimit, BufferedBody, SMALL_BYTES, with_permit};
@@ -57,17 +57,31 @@ pub(super) fn is_call<B>(request: &Request<B>) -> bool {
 }
 
 /// Answers `GET /` as DynamoDB does, if the cluster has a keyspace for tables. `None` for any other request.
-pub(super) fn health(topology: &Topology, request: &Parts) -> Option<Response> {
-    let has_tables = || {
-        topology
-            .keyspaces
-            .iter()
-            .any(|it| it.merge == MergePolicy::Tables)
-    };
-    (request.uri.path() == "/" && request.method == Method::GET && has_tables()).then(|| {
-        let host = target(&request.uri, &request.headers).unwrap_or_default();
-        with_type(Body::from(format!("healthy: {host}\n")), "text/plain")
-    })
+///
+/// The request names no keyspace, so the node is healthy while it can serve any tables.
+pub(super) fn health<N: NodeHandle>(api: &Api<N>, request: &Parts) -> Option<Response> {
+    if request.uri.path() != "/" || request.method != Method::GET {
+        return None;
+    }
+    let keyspaces = api.topology.keyspaces.iter();
+    let mut with_tables = keyspaces
+        .filter(|it| it.merge == MergePolicy::Tables)
+        .peekable();
+    with_tables.peek()?;
+
+    let served_here = with_tables.filter(|it| it.is_strong || it.regions.contains(&api.own_region));
+    let outages: Option<Vec<_>> = served_here.map(|it| api.node.outage(it.id)).collect();
+    if let Some([outage, ..]) = outages.as_deref() {
+        let mut response = with_type(Body::from(format!("unavailable: {outage}\n")), "text/plain");
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        return Some(response);
+    }
+
+    let host = target(&request.uri, &request.headers).unwrap_or_default();
+    Some(with_type(
+        Body::from(format!("healthy: {host}\n")),
+        "text/plain",
+    ))
 }
 
 /// Refuses to treat a keyspace for tables as one with keys and values.

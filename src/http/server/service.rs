@@ -218,7 +218,7 @@ impl<N: NodeHandle> Dispatcher<N> {
         if let Some(answer) = serve_page(&parts, &caller) {
             return answer;
         }
-        if let Some(healthy) = dynamodb::health(&self.http.api.topology, &parts) {
+        if let Some(healthy) = dynamodb::health(&self.http.api, &parts) {
             return Ok(healthy);
         }
         let options = OptionHeaders::parse(&parts.method, &parts.headers)?;

@@ -22,6 +22,8 @@ pub(crate) enum DistributedCommand {
     Client,
     /// `CONFIG GET` or `SET` that includes `notify-keyspace-events`.
     Config,
+    /// `PING` during an outage. It does not wait, but its error depends on the commands around it.
+    HealthCheck,
 }
 
 impl DistributedCommand {
@@ -57,6 +59,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             DistributedCommand::Session => self.session_command(arguments, api).await,
             DistributedCommand::Client => self.distributed_client(arguments, api).await,
             DistributedCommand::Config => return self.distributed_config(arguments, api).await,
+            DistributedCommand::HealthCheck => return self.health_check(api),
         };
         reply.unwrap_or_else(|error| error)
     }

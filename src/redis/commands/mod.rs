@@ -10,6 +10,7 @@ mod command_docs;
 mod command_info;
 pub(super) mod config;
 pub(super) mod distributed;
+mod health;
 mod info;
 pub(super) mod limits;
 pub(super) mod pubsub;

@@ -268,6 +268,15 @@ impl ClientState {
                             Err(refusal) => self.reply(&refusal, pipeline),
                         }
                     }
+                    // Behind commands on data, the reply would be out of date, and those commands report an outage themselves.
+                    b"ping"
+                        if pipeline.statements.is_empty()
+                            && self.fails_health_check(&command, api) =>
+                    {
+                        pipeline.last_kind =
+                            StatementKind::Distributed(DistributedCommand::HealthCheck);
+                        pipeline.push(self.statement(command));
+                    }
                     b"quit" => {
                         self.reply(&Reply::OK, pipeline);
                         pipeline.next = NextAction::Close;

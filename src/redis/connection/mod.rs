@@ -315,7 +315,9 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         let dependency = match command {
             DistributedCommand::Wait => Dependency::Answer,
             DistributedCommand::Session => Dependency::Changes,
-            DistributedCommand::Client | DistributedCommand::Config => return Ok(()),
+            DistributedCommand::Client
+            | DistributedCommand::Config
+            | DistributedCommand::HealthCheck => return Ok(()),
         };
 
         let account = Account {

@@ -56,11 +56,11 @@ async fn haproxy_uses_only_nodes_that_can_serve() {
     until("two nodes serve", serves).await;
     cluster.kill(&["us-2"]);
     until("the last node is left out", async || {
-        !call(&port, "PING").contains("PONG")
+        !call(&port, "ECHO alive").contains("alive")
     })
     .await;
     let (_, last) = addresses[0].split_once(':').unwrap();
-    assert!(call(last, "PING").contains("PONG"));
+    assert!(call(last, "ECHO alive").contains("alive"));
     cluster.start("us-2");
     until("two nodes serve again", serves).await;
 }
