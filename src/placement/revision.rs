@@ -50,6 +50,9 @@ pub struct Revision {
     /// What keeps clients working that rely on a default. Since cluster version 9.
     #[serde(default, skip_serializing_if = "KeptDefaults::is_empty")]
     pub kept_defaults: KeptDefaults,
+    /// A hash of each change, for far longer than `history` has it. Since cluster version 9.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<u32>,
     /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the version is raised.
     #[serde(skip)]
     pub deferred_text: Option<String>,
@@ -144,6 +147,7 @@ impl Revision {
             cluster_version: topology.cluster_version(),
             growth: None,
             kept_defaults: KeptDefaults::default(),
+            ancestors: Vec::new(),
             deferred_text: None,
         })
     }
@@ -497,6 +501,8 @@ impl Revision {
     }
 
     pub(super) fn with_entry(mut self, entry: ChangeEntry) -> Self {
+        self.add_ancestor(&entry);
+
         let excess = (self.history.len() + 1).saturating_sub(HISTORY_MAX);
         self.history
             .extract_if(..excess, |old| !old.is_by_command())

@@ -632,7 +632,10 @@ fn a_greeting_is_pinned_and_may_get_more_fields() {
     let greeting = Greeting {
         sender: NodeId(3),
         lineage,
-        ancestry: Ancestry([(13, 99)].into()),
+        ancestry: Ancestry {
+            times: [(13, 99)].into(),
+            hashes: vec![7],
+        },
         removed: [NodeId(5)].into(),
         epoch: 13,
         cluster_version: 9,
@@ -643,7 +646,7 @@ fn a_greeting_is_pinned_and_may_get_more_fields() {
     };
     let mut pinned = json!({
         "lineage": pinned, "epoch": 13, "cluster_version": 9, "nodes": [3, 4], "only_exports": false,
-        "revision": "{}", "obstacle": "why", "sender": 3, "ancestry": {"13": 99}, "removed": [5],
+        "revision": "{}", "obstacle": "why", "sender": 3, "ancestry": {"times": {"13": 99}, "hashes": [7]}, "removed": [5],
     });
     assert_eq!(json!(greeting), pinned);
 
