@@ -1,6 +1,6 @@
 //! What nodes send and store about the partitions that have witnesses. `witness.rs` has the rules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ type Marks = BTreeMap<(PartitionId, RegionId), u32>;
 /// What a node tells the other regions about the partitions that have witnesses.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Inventory {
-    /// The partitions that the sender leads and that have data, each with its earliest incarnation.
+    /// The partitions that the sender leads and whose keyspace has data, each with its earliest incarnation.
     pub(super) present: BTreeMap<PartitionId, u32>,
     /// The partitions that the sender leads and that go on after a loss, each with the mark that no longer holds.
     pub(super) accepted: BTreeMap<PartitionId, u32>,
@@ -36,8 +36,6 @@ pub(super) struct Witnessing {
     pub(super) received: BTreeMap<NodeId, Inventory>,
     /// The marks in `received`, with the latest incarnation of each.
     pub(super) received_marks: Marks,
-    /// The partitions that have lost nothing themselves, and wait with those of their keyspace that have.
-    pub(super) also_waiting: BTreeSet<PartitionId>,
     /// The last inventory that was sent to all, and in which tick.
     pub(super) sent: Option<(Inventory, u64)>,
 }

@@ -192,11 +192,6 @@ impl Node {
             self.services.outputs.push(Output::Send(from, answer));
         }
 
-        // The greeting that allows a partition to begin may also show that its keyspace has lost data.
-        if self.replicas.values().any(Replica::is_uninitialized) {
-            self.update_waiting_partitions();
-        }
-
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for (partition, replica) in &mut self.replicas {
             if replica.bootstrap(step) {

@@ -3,7 +3,7 @@
 //! The nodes of the regions that do not have the keyspace are its *witnesses*. Leaders tell them which partitions have data, and since
 //! which incarnation. The witnesses store that as *marks*, and tell them to the other regions. A partition that is younger than its mark
 //! has lost its data. It founds no Raft group and serves no clients, until another region has the data or an operator accepts the loss.
-//! The keyspace's other partitions on the new disks wait with it, because their writes would vanish when the old disks return.
+//! The empty partitions of such a keyspace have marks, too: what they took on new disks would vanish when the old disks return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,14 +62,8 @@ impl Layout {
 }
 
 impl Context {
-    /// Whether a partition must wait for lost data: its own, or that of another partition of its keyspace.
-    pub(super) fn has_lost_data(&self, partition: PartitionId, state: &State) -> bool {
-        self.lacks_marked_data(partition, state)
-            || self.witnessing.also_waiting.contains(&partition)
-    }
-
     /// Whether a witness knows of data that this state lacks, and the loss is not accepted.
-    fn lacks_marked_data(&self, partition: PartitionId, state: &State) -> bool {
+    pub(super) fn has_lost_data(&self, partition: PartitionId, state: &State) -> bool {
         self.open_mark(partition)
             .is_some_and(|mark| is_younger(state, mark))
             && self.config.layout.has_witnesses(partition.keyspace)
@@ -144,7 +138,6 @@ impl Node {
     /// Accepts the losses that need no further decision, and tells the other regions what has changed.
     pub(super) fn tick_witnessing(&mut self, clocks: ClockReading) {
         self.accept_losses();
-        self.update_waiting_partitions();
         self.broadcast_inventory();
 
         // Other nodes try again with each `Hello` that they get.
@@ -212,6 +205,7 @@ impl Node {
             ..Inventory::default()
         };
 
+        let used = self.keyspaces_with_data();
         for (&partition, replica) in &self.replicas {
             if !replica.is_leader() || !layout.has_witnesses(partition.keyspace) {
                 continue;
@@ -221,7 +215,9 @@ impl Node {
                 continue;
             };
 
-            if !state.coverage.applied.is_empty() {
+            // A partition that is still being filled must not pass for a survivor.
+            let is_in_use = used.contains(&partition.keyspace) && !replica.cannot_serve();
+            if is_in_use || !state.coverage.applied.is_empty() {
                 inventory.present.insert(partition, earliest);
             }
             if let Some(&mark) = record.accepted.get(&partition)
@@ -231,6 +227,23 @@ impl Node {
             }
         }
         inventory
+    }
+
+    /// The keyspaces that have data on this node, or a mark in this region.
+    fn keyspaces_with_data(&self) -> BTreeSet<KeyspaceId> {
+        let mut keyspaces = BTreeSet::new();
+        for (partition, replica) in &self.replicas {
+            if !replica.applied().state.coverage.applied.is_empty() {
+                keyspaces.insert(partition.keyspace);
+            }
+        }
+
+        for (partition, region) in self.context.witnessing.received_marks.keys() {
+            if *region == self.context.config.layout.region {
+                keyspaces.insert(partition.keyspace);
+            }
+        }
+        keyspaces
     }
 
     pub(super) fn on_inventory(&mut self, from: NodeId, inventory: Inventory) {
@@ -256,42 +269,11 @@ impl Node {
         if witnessing.received.get(&from) != Some(&inventory) {
             witnessing.received.insert(from, inventory);
             witnessing.merge_received_marks();
-            self.update_waiting_partitions();
         }
-    }
-
-    /// Extends the wait of lost partitions to the rest of their keyspaces. A partition that still has an old disk goes on.
-    pub(super) fn update_waiting_partitions(&mut self) {
-        let layout = &self.context.config.layout;
-        let lost = self.lost_partitions();
-
-        let mut new_disks: BTreeMap<KeyspaceId, BTreeSet<NodeId>> = BTreeMap::new();
-        for partition in &lost {
-            let nodes = new_disks.entry(partition.keyspace).or_default();
-            nodes.extend(layout.members(*partition));
-        }
-
-        let mut waiting = BTreeSet::new();
-        for (&keyspace, nodes) in &new_disks {
-            let placed = layout.keyspaces.get(&keyspace).into_iter();
-            for &index in placed.flat_map(|it| it.replicas.keys()) {
-                let partition = PartitionId { keyspace, index };
-                let is_new =
-                    |node: &NodeId| nodes.contains(node) || self.is_empty_on(*node, partition);
-                if !lost.contains(&partition) && layout.members(partition).iter().all(is_new) {
-                    waiting.insert(partition);
-                }
-            }
-        }
-        self.context.witnessing.also_waiting = waiting;
     }
 
     /// The partitions of this region that wait for the lost data of their keyspace.
     pub(super) fn partitions_without_data(&self) -> BTreeSet<PartitionId> {
-        &self.lost_partitions() | &self.context.witnessing.also_waiting
-    }
-
-    fn lost_partitions(&self) -> BTreeSet<PartitionId> {
         let marked = self.context.witnessing.received_marks.keys();
         marked
             .map(|(partition, _)| *partition)
@@ -310,7 +292,7 @@ impl Node {
         if let Some(state) = replica.map(|it| &it.applied().state)
             && state.origin.is_some()
         {
-            return context.lacks_marked_data(partition, state);
+            return context.has_lost_data(partition, state);
         }
 
         // One new disk is no loss: its group fills it.

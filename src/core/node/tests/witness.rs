@@ -197,7 +197,12 @@ fn with_an_empty_partition(first: NodeId, second: NodeId) -> (Cluster, String) {
 
 #[test]
 fn a_partition_that_was_empty_waits_with_its_keyspace() {
-    for (nodes, begins_cut_off) in [(&[A][..], false), (&[A], true), (&[A, B], false)] {
+    for (nodes, begins_cut_off) in [
+        (&[A][..], false),
+        (&[A], true),
+        (&[A, B], false),
+        (&[A, B], true),
+    ] {
         let (mut cluster, key) = with_an_empty_partition(A, *nodes.last().unwrap());
         cluster.lose_disks(nodes);
         if begins_cut_off {
@@ -212,7 +217,10 @@ fn a_partition_that_was_empty_waits_with_its_keyspace() {
             !matches!(cluster.outcome(write), Some(Outcome::Written(_))),
             "{nodes:?}"
         );
-        assert_eq!(cluster.present_view(A).without_data.len(), 2);
+        let waiting = nodes
+            .iter()
+            .flat_map(|id| cluster.present_view(*id).without_data);
+        assert_eq!(BTreeSet::from_iter(waiting).len(), 2);
         assert!(cluster.present_view(A).is_available());
 
         cluster.starts_empty = true;
