@@ -22,8 +22,9 @@ use tokio::sync::Semaphore;
 use super::node_handle::NodeHandle;
 use crate::net::NetStats;
 use crate::node::{
-    Account, ChangeProgress, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer, NodeStats,
-    NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError, Trackers,
+    Account, ChangeProgress, ClientWrites, IncomingQuestion, KeyspaceSizes, MetadataChange,
+    NoAnswer, NodeStats, NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError,
+    Trackers,
 };
 use crate::placement::{
     ChangeEntry, ChangeError, Keyspace, Listen, MergePolicy, NodeDescriptor, Region, Revision,
@@ -269,7 +270,7 @@ impl NodeHandle for Arc<Fake> {
         self.is_full.load(Ordering::SeqCst)
     }
 
-    fn publish(&self, _: Publication) -> usize {
+    fn publish(&self, _: Publication, _: &mut ClientWrites) -> usize {
         0
     }
 

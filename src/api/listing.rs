@@ -125,7 +125,7 @@ impl<N: NodeHandle> Api<N> {
                 Err(_) if has_advanced => break,
                 Err(error) => return Err(error),
             };
-            self.extend_session(&mut session, &seen);
+            session.join(&seen);
             let page = PartitionPage::new(data).ok_or_else(Error::wrong_answer)?;
             for (key, item) in page.items {
                 if let Some((item, size)) = convert(key, item) {

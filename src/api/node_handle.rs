@@ -9,9 +9,9 @@ use sterna_core::node::{Publication, Topic, TopicKind, View};
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, Request, Wall};
 
 use crate::node::{
-    Account, ChangeProgress, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange, NoAnswer,
-    NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError,
-    Trackers,
+    Account, ChangeProgress, ClientWrites, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange,
+    NoAnswer, NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, Subscriber,
+    TopologyChangeError, Trackers,
 };
 use crate::placement::membership::{ClusterId, Split};
 use crate::placement::{Revision, Topology};
@@ -27,7 +27,7 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         true
     }
 
-    fn publish(&self, publication: Publication) -> usize;
+    fn publish(&self, publication: Publication, writes: &mut ClientWrites) -> usize;
 
     fn add_subscriber(&self, keyspace: KeyspaceId) -> Subscriber;
 
@@ -143,8 +143,8 @@ impl NodeHandle for Handle {
         Self::reaches_majority(self, partition, region)
     }
 
-    fn publish(&self, publication: Publication) -> usize {
-        Self::publish(self, publication)
+    fn publish(&self, publication: Publication, writes: &mut ClientWrites) -> usize {
+        Self::publish(self, publication, writes)
     }
 
     fn add_subscriber(&self, keyspace: KeyspaceId) -> Subscriber {

@@ -302,7 +302,7 @@ impl<N: NodeHandle> Api<N> {
             return Err(self.error(&outcome, request));
         };
         let mut session = request.session.clone();
-        session.see(self.own_region, latest);
+        session.observe(self.own_region, latest);
         Ok((data, session))
     }
 
@@ -329,15 +329,6 @@ impl<N: NodeHandle> Api<N> {
         self.metrics
             .observe(op, outcome_label(&outcome), start.elapsed());
         outcome
-    }
-
-    /// Adds what another request of this region has seen.
-    pub(crate) fn extend_session(&self, session: &mut Session, other: &Session) {
-        let seen = other.0.iter();
-        session.see(
-            self.own_region,
-            seen.map(|(region, seen)| (*region, seen.timestamp)),
-        );
     }
 
     /// Converts the outcome of a failed operation into an error.

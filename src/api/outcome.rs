@@ -108,7 +108,7 @@ fn not_yet(request: &RequestContext<'_>, here: &str) -> Error {
     let consistency = request.consistency.unwrap_or(request.keyspace.consistency);
     let how = if consistency == Consistency::AllRegions {
         format!("with {}", names.regional)
-    } else if !request.session.0.is_empty() {
+    } else if !request.session.is_empty() {
         format!("without {}", names.session)
     } else if request.fresh_as_of.is_some() {
         format!("without {}", names.staleness_max)

@@ -84,7 +84,7 @@ impl<'a> RequestContext<'a> {
             None => WAIT,
         };
         // The wait for changes from other regions does not use up the timeout.
-        if !options.session.0.is_empty() || options.staleness_max.is_some() {
+        if !options.session.is_empty() || options.staleness_max.is_some() {
             timeout += wait;
         }
         let fresh_as_of = options

@@ -38,9 +38,7 @@ impl SessionTokens {
     /// Merges comma-separated tokens into a session. `None` if one is damaged, or from another cluster.
     pub(crate) fn join(&self, tokens: &[u8], session: &mut Session) -> Option<()> {
         for token in tokens.split(|byte| *byte == b',') {
-            for (region, seen) in self.parse(token.trim_ascii())?.0 {
-                session.see(seen.at, [(region, seen.timestamp)]);
-            }
+            session.join(&self.parse(token.trim_ascii())?);
         }
         Some(())
     }

@@ -88,6 +88,13 @@ impl VersionVector {
             .map(|(&origin, &number)| Dot { origin, number })
     }
 
+    /// Whether it includes those changes of `other` that a region has made.
+    pub(crate) fn includes_region(&self, region: RegionId, other: &Self) -> bool {
+        other
+            .iter()
+            .all(|dot| dot.origin.region != region || self.covers(dot))
+    }
+
     /// Whether it includes no change.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -122,6 +122,10 @@ pub enum Feature {
     Witnesses,
     /// The stored topology remembers where the names of tokens have led, and whether the cluster has skipped version 8.
     KeptDefaults,
+    /// Sessions record their visits, and regions exchange watermarks.
+    Watermarks,
+    /// Published messages for other regions follow the writes before them, and take a relay around a cut.
+    Parcels,
 }
 
 impl Feature {
@@ -170,7 +174,9 @@ impl Feature {
             | Self::TrafficPolicy
             | Self::Greetings
             | Self::Witnesses
-            | Self::KeptDefaults => 9,
+            | Self::KeptDefaults
+            | Self::Watermarks
+            | Self::Parcels => 9,
         }
     }
 

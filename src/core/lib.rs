@@ -24,6 +24,7 @@ mod record;
 pub mod replicate;
 mod request;
 mod selection;
+mod session;
 mod slots;
 pub mod state;
 mod store;
@@ -32,6 +33,7 @@ pub mod tables;
 mod tests;
 mod time;
 mod traffic;
+mod watermarks;
 
 pub use addition::{Added, Addition, Extra};
 pub use capacity::{CacheOptions, Capacity, Eviction};
@@ -45,9 +47,10 @@ pub use limits::Limits;
 pub use record::{Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge};
 pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
-    Refusal, Request, Seen, Session, Unavailable, WhenBehind, Write, WriteOp, Written,
+    Refusal, Request, Unavailable, WhenBehind, Write, WriteOp, Written,
 };
 pub use selection::{Filter, ScoreBound, Selection};
+pub use session::{Dependency, Observation, Session};
 pub use slots::{SLOTS, Slot};
 pub use state::{
     ChangeLog, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
@@ -60,3 +63,4 @@ pub use store::{
 };
 pub use time::{Duration, Time, Timestamp, Wall};
 pub use traffic::{Priority, TrafficPolicy};
+pub use watermarks::Watermark;

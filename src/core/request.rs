@@ -1,6 +1,5 @@
 //! Requests of clients, and their outcomes.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -15,8 +14,8 @@ use crate::state::{
 };
 use crate::tables::{Effect, TableData, TableRead, TableTask};
 use crate::{
-    Collection, Conflict, Dot, Duration, Element, KeyspaceId, RegionId, Timestamp, TrimRange,
-    VersionVector, Wall,
+    Collection, Conflict, Dot, Duration, Element, KeyspaceId, Observation, RegionId, Session,
+    Timestamp, TrimRange, VersionVector, Wall,
 };
 
 /// A request of a client.
@@ -110,6 +109,8 @@ pub enum Operation {
     TableRead(u16, Box<TableRead>),
     /// Copies a partition of a keyspace that grows. Since cluster version 8.
     Growth(u16, Box<GrowthRequest>),
+    /// Waits until a partition has these changes in this region, and returns all that it has. Since cluster version 9.
+    AwaitChanges(u16, VersionVector),
 }
 
 impl Operation {
@@ -290,47 +291,14 @@ pub enum WhenBehind {
     Refuse,
 }
 
-/// The changes that a client has seen, by region.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Session(pub BTreeMap<RegionId, Seen>);
-
-/// The changes of one region that a client may have seen: all up to a timestamp.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Seen {
-    /// The timestamp.
-    pub timestamp: Timestamp,
-    /// A region that has all of them.
-    pub at: RegionId,
-}
-
-impl Session {
-    /// Adds what a client has read at a region: for each origin region, the latest timestamp.
-    pub fn see(&mut self, at: RegionId, latest: impl IntoIterator<Item = (RegionId, Timestamp)>) {
-        for (region, timestamp) in latest {
-            let seen = self.0.entry(region).or_insert(Seen { timestamp, at });
-            seen.timestamp = timestamp.max(seen.timestamp);
-            if seen.at != at {
-                // The client has read these changes at two regions. Only their origin certainly has all of them.
-                seen.at = region;
-            }
-        }
-    }
-
-    /// The latest timestamp. The client's next write gets a later one.
-    pub fn latest(&self) -> Timestamp {
-        let times = self.0.values().map(|seen| seen.timestamp);
-        times.max().unwrap_or_default()
-    }
-}
-
 /// The outcome of a request.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The write succeeded.
     Written(Written),
-    /// The data, and for each region the timestamp of the latest change that it may contain.
-    Read(Data, BTreeMap<RegionId, Timestamp>),
-    /// The result of [`Operation::AwaitReplication`].
+    /// The data, and which changes it may contain.
+    Read(Data, Observation),
+    /// The result of [`Operation::AwaitReplication`] and [`Operation::AwaitChanges`].
     Replicated(VersionVector),
     /// The stored data does not allow the write.
     Denied(Denied),

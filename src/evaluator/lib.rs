@@ -149,7 +149,10 @@ impl Evaluate for Evaluator {
         match round.changed.take() {
             Some(_) if !is_in_time => return Ok(RoundOutcome::Outdated),
             Some(changed) => cache.on_merged(&changed),
-            None => cache.clear(),
+            None => {
+                cache.clear();
+                cache.watches.notifier.add_merged(&round.merged);
+            }
         }
         let source = Source {
             keyspace: partition.records(),

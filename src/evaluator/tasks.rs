@@ -7,7 +7,7 @@ use sterna_core::evaluation::{
     Awaited, CommandBatch, EvalRound, Evaluated, KeyAnswer, KeyError, KeyRequest, Reply, Statement,
     Task, TaskOutcome,
 };
-use sterna_core::{Duration, Time};
+use sterna_core::{Duration, Observation, Time};
 use sterna_wire::resp;
 
 use crate::db::Db;
@@ -221,7 +221,7 @@ impl TaskRunner<'_> {
             Err(error @ Error::Store(_)) => return Err(self.abort(None, error)),
             Err(_) => KeyAnswer::Failed(KeyError::Invalid),
         };
-        let outcome = TaskOutcome::Key(Box::new(answer), BTreeMap::new());
+        let outcome = TaskOutcome::Key(Box::new(answer), Observation::default());
         Ok(Evaluated::Done(outcome))
     }
 }

@@ -41,6 +41,7 @@ pub(crate) fn round_of(tasks: Vec<Task>) -> EvalRound {
         time: KeyTime::default(),
         changed: None,
         applied: 0,
+        merged: Vec::new(),
         cancelled: Vec::new(),
         earliest_expiry: Wall(0),
         sweep: None,

@@ -69,6 +69,7 @@ impl Lane {
             | Message::Removed(_)
             | Message::Leading(_)
             | Message::Inventory(_)
+            | Message::CloseTime(..)
             | Message::Report(_)
             | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
@@ -81,7 +82,9 @@ impl Lane {
             Message::Link(_) if message.is_feedback() => Self::Feedback,
             Message::Link(_) => Self::Changes,
             Message::Region { message, .. } => match **message {
-                RegionMessage::StreamStatus(..) => Self::Feedback,
+                RegionMessage::StreamStatus(..)
+                | RegionMessage::Watermark(_)
+                | RegionMessage::WantWatermarks { .. } => Self::Feedback,
                 RegionMessage::Stream(_)
                 | RegionMessage::Status(_)
                 | RegionMessage::Page(_)
@@ -93,9 +96,11 @@ impl Lane {
                 }
             },
             Message::FetchSnapshot { .. } | Message::Snapshot { .. } => Self::Bulk,
-            Message::Published(_) | Message::Subscribers(_) | Message::Inquiry(_) => {
-                Self::Published
-            }
+            Message::Published(_)
+            | Message::Subscribers(_)
+            | Message::Inquiry(_)
+            | Message::Parcel(_)
+            | Message::Connections(_) => Self::Published,
         }
     }
 }

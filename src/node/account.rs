@@ -6,7 +6,7 @@ use sterna_core::{Consistency, KeyspaceId, Operation, RegionId, Request, Session
 /// The requests of one keyspace that depend on other regions in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Account {
-    /// `None` for administration, and for the state of connections.
+    /// `None` for administration, published messages, and the state of connections.
     pub(crate) keyspace: Option<KeyspaceId>,
     pub(crate) dependency: Dependency,
 }
@@ -27,6 +27,15 @@ impl Account {
     pub(super) fn of(request: &Request, layout: &Layout) -> Self {
         let is_for_elsewhere = request.region.is_some_and(|it| it != layout.region);
         let awaits_regions = matches!(&request.operation, Operation::AwaitReplication { regions, .. } if !regions.is_empty());
+
+        // Published messages must not share an account with sessions, which may wait for a region that is lost.
+        let awaits_changes = matches!(&request.operation, Operation::AwaitChanges(_, changes) if !changes.is_empty());
+        if awaits_changes {
+            return Self {
+                keyspace: None,
+                dependency: Dependency::Changes,
+            };
+        }
 
         let dependency = if is_for_elsewhere || awaits_regions {
             Dependency::Answer
@@ -63,7 +72,7 @@ impl Dependency {
 
     /// The dependency that a session and a limit of the staleness add to a request in the region `here`.
     pub(crate) fn of_session(session: &Session, fresh_as_of: Option<Wall>, here: RegionId) -> Self {
-        let has_moved = session.0.values().any(|seen| seen.at != here);
+        let has_moved = session.dependencies().any(|seen| seen.at != here);
         if has_moved || fresh_as_of.is_some() {
             Self::Changes
         } else {

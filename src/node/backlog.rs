@@ -18,7 +18,7 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Where a message comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Source {
-    Client,
+    Client { has_written: bool },
     Evaluator,
     Peer,
 }
@@ -48,9 +48,9 @@ impl Backlog {
     pub(super) fn push(&self, publication: &Publication, source: Source) -> bool {
         let mut queues = self.lock();
         let queue = queues.entry(publication.keyspace).or_default();
-        let has_room = queue.bytes + size(publication) <= QUEUE_BYTES_MAX;
+        let has_room = queue.bytes + publication.size() <= QUEUE_BYTES_MAX;
         if has_room {
-            queue.bytes += size(publication);
+            queue.bytes += publication.size();
             queue.messages.push_back((copied(publication), source));
         } else if !std::mem::replace(&mut queue.has_overflowed, true) {
             tracing::warn!(keyspace = ?publication.keyspace, "published messages are being lost, because matching them takes too long: subscribe to fewer patterns");
@@ -83,7 +83,7 @@ impl Backlog {
         let queue = queues.get_mut(&keyspace)?;
         let next = queue.messages.pop_front();
         match &next {
-            Some((publication, _)) => queue.bytes -= size(publication),
+            Some((publication, _)) => queue.bytes -= publication.size(),
             None => drop(queues.remove(&keyspace)),
         }
         next
@@ -101,10 +101,6 @@ pub(super) fn copied(publication: &Publication) -> Publication {
         message: Bytes::copy_from_slice(&publication.message),
         ..*publication
     }
-}
-
-fn size(publication: &Publication) -> usize {
-    publication.channel.len() + publication.message.len() + size_of::<Publication>()
 }
 
 #[cfg(test)]

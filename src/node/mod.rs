@@ -2,6 +2,7 @@
 
 mod account;
 mod backlog;
+mod client_writes;
 mod clock;
 mod disk;
 mod event_loop;
@@ -28,6 +29,7 @@ mod watch;
 mod witness;
 
 pub(crate) use account::{Account, Dependency};
+pub use client_writes::ClientWrites;
 pub use clock::Clock;
 pub use founding::{has_no_version, store_revision, stored_revision};
 pub use handle::{Handle, NodeStats, PartitionDigest};

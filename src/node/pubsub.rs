@@ -1,31 +1,52 @@
-//! Publish/subscribe: passes messages to the subscribers of this node, and to other nodes. [`Subscriptions`] decides which.
+//! Publish/subscribe: passes messages to the subscribers of this node, and to other nodes. [`Subscriptions`] decides which, and the
+//! [`Gateway`] when and by which route they cross to other regions.
 //!
 //! What other nodes send is handled in a task of its own, so that a channel with many subscribers does not hold up the event loop.
 //! That task also works off the [`Backlog`] of keyspaces with many patterns.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sterna_core::node::{Audience, Message, Publication, Subscriptions, Topic, TopicKind};
-use sterna_core::{Duration, KeyspaceId, NodeId, glob};
-use tokio::sync::mpsc;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use sterna_core::node::{
+    Audience, Gateway, GatewayAction, Layout, Message, Probe, ProcessId, Publication,
+    Subscriptions, Topic, TopicKind,
+};
+use sterna_core::{Duration, KeyspaceId, NodeId, Time, glob};
+use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::net::{Lane, NetEvent};
 
 use super::backlog::{Backlog, Source, copied};
+use super::client_writes::ClientWrites;
 use super::handle::{Handle, NodeState};
 use super::subscriber::{Delivery, Mailbox, Subscriber};
 
-/// How often subscriber counts are sent again after a send queue was full.
+/// How often subscriber counts are sent again after a send queue was full, and probes after a failure.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// How long `sterna status` says that messages have overtaken their writes.
+const WARN_FOR: Duration = Duration::from_mins(5);
+const OVERTAKEN: &str = "published messages have reached subscribers in other regions before the writes that preceded them, because \
+                         replication was too far behind: caches that these messages invalidate may have old values";
 
 /// The subscribers of a node, and what it knows about those of others.
 #[derive(Debug)]
 pub(super) struct PubSub {
     state: RwLock<State>,
     backlog: Backlog,
+    /// Whoever needs both locks takes `state` first.
+    gateway: Mutex<GatewayState>,
+    has_probes: Notify,
+}
+
+#[derive(Debug)]
+struct GatewayState {
+    gateway: Gateway,
+    /// The task has yet to start these.
+    probes: Vec<Probe>,
+    overtaken_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -38,13 +59,25 @@ struct State {
 
 impl Handle {
     /// Sends a message to all subscribers of its channel. Returns how many there are, as far as this node knows.
-    pub fn publish(&self, publication: Publication) -> usize {
+    pub fn publish(&self, publication: Publication, writes: &mut ClientWrites) -> usize {
+        if !writes.partitions.is_empty() {
+            let partitions = std::mem::take(&mut writes.partitions);
+            self.shared
+                .pubsub
+                .gateway()
+                .gateway
+                .on_written(publication.keyspace, partitions);
+        }
+        let source = Source::Client {
+            has_written: writes.has_written,
+        };
+
         let (state, layout) = (self.shared.pubsub.read(), self.shared.layout.load());
         let audience = state.subscriptions.audience(&publication, &layout);
         let (backlog, count) = (&self.shared.pubsub.backlog, audience.subscribers);
         if !backlog.contains(publication.keyspace) {
-            self.shared.send_to(audience, publication, &state);
-        } else if !backlog.push(&publication, Source::Client) {
+            self.shared.send_to(audience, publication, source, &state);
+        } else if !backlog.push(&publication, source) {
             return 0;
         }
         count
@@ -108,16 +141,99 @@ impl NodeState {
             Source::Evaluator if publication.notified_key().is_some() => {
                 audience.keep_group(publication.keyspace, &layout);
             }
-            Source::Evaluator | Source::Client => {}
+            Source::Evaluator | Source::Client { .. } => {}
         }
-        self.send_to(audience, publication, state);
+        self.send_to(audience, publication, source, state);
     }
 
-    fn send_to(&self, audience: Audience, publication: Publication, state: &State) {
+    fn send_to(&self, audience: Audience, publication: Publication, source: Source, state: &State) {
         state.deliver(&publication, audience.topics);
+
+        let layout = self.layout.load();
+        let (far, direct): (BTreeSet<_>, BTreeSet<_>) = audience
+            .nodes
+            .into_iter()
+            .partition(|node| layout.uses_gateway(*node));
+        if !far.is_empty() {
+            self.send_to_regions(far, copied(&publication), source);
+        }
+
         let message = Message::Published(publication);
-        for node in audience.nodes {
+        for node in direct {
             self.network.send(node, Lane::Published, &message);
+        }
+    }
+
+    fn send_to_regions(&self, nodes: BTreeSet<NodeId>, publication: Publication, source: Source) {
+        let left = self.step_gateway(|gateway, now, layout| {
+            // The leader of a transaction or script does not know where else its client has written.
+            if source == Source::Evaluator
+                && let Some(keyspace) = layout
+                    .keyspaces
+                    .get(&layout.current_id(publication.keyspace))
+            {
+                gateway.on_written(
+                    publication.keyspace,
+                    (0..u16::MAX).take(keyspace.replicas.len()),
+                );
+            }
+
+            let has_written = source != Source::Client { has_written: false };
+            gateway.publish(now, publication, nodes, has_written, layout);
+        });
+        assert!(left.is_empty(), "publishing concerns only other nodes");
+    }
+
+    /// Passes an event to the gateway, and returns the actions that concern subscribers. Parcels are sent under the lock, to keep their order.
+    fn step_gateway(&self, event: impl FnOnce(&mut Gateway, Time, &Layout)) -> Vec<GatewayAction> {
+        let mut state = self.pubsub.gateway();
+        let now = self.clock.time();
+        event(&mut state.gateway, now, &self.layout.load());
+
+        let mut left = Vec::new();
+        for action in state.gateway.take_actions() {
+            match action {
+                GatewayAction::Send(to, message) => {
+                    self.network.send(to, Lane::Published, &message);
+                }
+                GatewayAction::Ask(probe) => {
+                    state.probes.push(probe);
+                    self.pubsub.has_probes.notify_one();
+                }
+                GatewayAction::Overtaken => {
+                    if state.overtaken_at.replace(now).is_none() {
+                        self.set_warning("overtaken", Some(OVERTAKEN.to_owned()));
+                    }
+                }
+                GatewayAction::Deliver(_) | GatewayAction::Peer(..) => left.push(action),
+            }
+        }
+        left
+    }
+
+    /// Passes an event to the gateway, and does all that follows. Only the task calls it, so messages are delivered in order.
+    fn run_gateway(&self, event: impl FnOnce(&mut Gateway, Time, &Layout)) {
+        let mut changes = Vec::new();
+        let mut messages = Vec::new();
+        for action in self.step_gateway(event) {
+            if let GatewayAction::Peer(peer, change) = action {
+                changes.push((peer, change));
+            } else if let GatewayAction::Deliver(publications) = action {
+                messages.extend(publications);
+            }
+        }
+
+        // The counts come first: a subscriber may answer on a channel to which the publisher has just subscribed.
+        if !changes.is_empty() {
+            let subscriptions = &mut self.pubsub.write().subscriptions;
+            for (peer, change) in changes {
+                subscriptions.on_peer(peer, change);
+            }
+            self.send_counts(subscriptions);
+        }
+
+        for publication in messages {
+            self.route_or_queue(publication, Source::Peer);
         }
     }
 
@@ -146,10 +262,15 @@ impl NodeState {
 
     /// Sends other nodes the local subscriber counts that they do not know yet.
     fn send_counts(&self, subscriptions: &mut Subscriptions) {
-        for peer in subscriptions.uninformed(&self.layout.load()) {
+        let layout = self.layout.load();
+        for peer in subscriptions.uninformed(&layout) {
+            let gateway = &mut self.pubsub.gateway().gateway;
             while let Some(counts) = subscriptions.next_counts(peer) {
-                let message = Message::Subscribers(counts.clone());
-                if !self.network.send(peer, Lane::Published, &message) {
+                let packed = gateway.pack_counts(peer, counts.clone(), &layout);
+                let is_sent = packed.is_some_and(|(via, message)| {
+                    self.network.send(via, Lane::Published, &message)
+                });
+                if !is_sent {
                     subscriptions.on_unsent(peer, counts);
                     break;
                 }
@@ -157,13 +278,53 @@ impl NodeState {
         }
     }
 
-    fn on_pubsub_message(&self, from: NodeId, message: Message) {
-        if let Message::Published(publication) = message {
-            self.route_or_queue(publication, Source::Peer);
-        } else if let Message::Subscribers(counts) = message {
-            self.pubsub.write().subscriptions.on_counts(from, counts);
-        } else if let Message::Inquiry(inquiry) = message {
-            self.on_inquiry(from, *inquiry);
+    fn on_pubsub_event(&self, event: NetEvent) {
+        match event {
+            NetEvent::Messages {
+                from,
+                messages,
+                permit,
+                ..
+            } => {
+                self.on_pubsub_messages(from, messages);
+                drop(permit);
+            }
+            NetEvent::Connected { peer } => {
+                self.run_gateway(|gateway, now, layout| gateway.on_connected(now, peer, layout));
+            }
+            NetEvent::Disconnected { peer } => {
+                self.run_gateway(|gateway, now, layout| gateway.on_disconnected(now, peer, layout));
+            }
+        }
+    }
+
+    fn on_pubsub_messages(&self, from: NodeId, messages: Vec<Message>) {
+        let mut inquiries = Vec::new();
+        self.run_gateway(|gateway, now, layout| {
+            for message in messages {
+                if let Message::Inquiry(inquiry) = message {
+                    inquiries.push(*inquiry);
+                } else {
+                    gateway.on_message(now, from, message, layout);
+                }
+            }
+        });
+
+        for inquiry in inquiries {
+            self.on_inquiry(from, inquiry);
+        }
+    }
+
+    fn tick_pubsub(&self) {
+        self.run_gateway(Gateway::tick);
+        self.send_counts(&mut self.pubsub.write().subscriptions);
+
+        let overtaken_at = &mut self.pubsub.gateway().overtaken_at;
+        if overtaken_at
+            .take_if(|at| self.clock.time().since(*at) > WARN_FOR)
+            .is_some()
+        {
+            self.set_warning("overtaken", None);
         }
     }
 }
@@ -175,8 +336,21 @@ impl PubSub {
             mailboxes: BTreeMap::new(),
             last_subscriber: 0,
         });
-        let backlog = Backlog::default();
-        Self { state, backlog }
+        let gateway = Mutex::new(GatewayState {
+            gateway: Gateway::new(me, ProcessId(fastrand::u64(..))),
+            probes: Vec::new(),
+            overtaken_at: None,
+        });
+        Self {
+            state,
+            backlog: Backlog::default(),
+            gateway,
+            has_probes: Notify::new(),
+        }
+    }
+
+    fn gateway(&self) -> MutexGuard<'_, GatewayState> {
+        self.gateway.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn has_room_for(&self, keyspace: KeyspaceId, patterns: &[Bytes]) -> bool {
@@ -215,47 +389,40 @@ impl State {
 
 /// Handles what the event loop passes on from the network, until `stop`.
 pub(super) async fn run(
-    shared: Arc<NodeState>,
+    handle: Handle,
     mut events: mpsc::UnboundedReceiver<NetEvent>,
     stop: CancellationToken,
 ) {
+    let shared = &handle.shared;
     let retry = || Box::pin(shared.clock.next_multiple_of(RETRY_EVERY));
     let mut next_retry = retry();
     let route = |publication, source| shared.route(publication, source, &shared.pubsub.read());
     let mut drain = std::pin::pin!(shared.pubsub.backlog.drain(route));
+
+    let mut running = FuturesUnordered::new();
     loop {
-        let event = tokio::select! {
+        tokio::select! {
             // The backlog comes last, so that it does not slow down the messages of other keyspaces.
             biased;
             () = stop.cancelled() => return,
             () = &mut next_retry => {
                 next_retry = retry();
-                None
+                shared.tick_pubsub();
             }
-            event = events.recv() => event,
+            () = shared.pubsub.has_probes.notified() => {
+                let probes = std::mem::take(&mut shared.pubsub.gateway().probes);
+                running.extend(probes.into_iter().map(|probe| run_probe(&handle, probe)));
+            }
+            Some(()) = running.next() => {}
+            Some(event) = events.recv() => shared.on_pubsub_event(event),
             never = &mut drain => never,
-        };
-        match event {
-            Some(NetEvent::Messages {
-                from,
-                messages,
-                permit,
-                ..
-            }) => {
-                for message in messages {
-                    shared.on_pubsub_message(from, message);
-                }
-                drop(permit);
-            }
-            Some(NetEvent::Connected { peer }) => {
-                let subscriptions = &mut shared.pubsub.write().subscriptions;
-                subscriptions.on_connected(peer);
-                shared.send_counts(subscriptions);
-            }
-            Some(NetEvent::Disconnected { peer }) => {
-                shared.pubsub.write().subscriptions.on_disconnected(peer);
-            }
-            None => shared.send_counts(&mut shared.pubsub.write().subscriptions),
         }
     }
+}
+
+async fn run_probe(handle: &Handle, probe: Probe) {
+    let outcome = handle.call(probe.request(), Probe::TIMEOUT).await;
+    handle
+        .shared
+        .run_gateway(|gateway, now, layout| gateway.on_outcome(now, probe, &outcome, layout));
 }

@@ -317,8 +317,6 @@ impl RunningNode {
             data.clone(),
             tasks.stopping(),
         ));
-        let pubsub = pubsub::run(Arc::clone(&shared), new_pubsub_events, tasks.stopping());
-        tasks.spawn(pubsub);
         let watched = disk::watch(Arc::clone(&shared), data.clone(), tasks.stopping());
         tasks.spawn(watched);
         tasks.spawn(disk::remember_strong(
@@ -328,6 +326,11 @@ impl RunningNode {
         ));
         tasks.spawn(claim_store(options.data.clone(), tasks.stopping()));
         let handle = Handle { shared, calls };
+        tasks.spawn(pubsub::run(
+            handle.clone(),
+            new_pubsub_events,
+            tasks.stopping(),
+        ));
         tasks.spawn(sizes::run(handle.clone(), tasks.stopping()));
         tasks.spawn(witness::run(handle.clone(), data.clone(), tasks.stopping()));
         if options.mode == StartMode::ExportOnly {

@@ -165,6 +165,7 @@ fn increment_round(key: String) -> Box<EvalRound> {
         time: KeyTime::default(),
         changed: Some(Vec::new()),
         applied: 0,
+        merged: Vec::new(),
         cancelled: Vec::new(),
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,

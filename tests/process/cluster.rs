@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna::node::{Handle, MetadataChange, NotReady, Subscriber, stored_revision};
+use sterna::node::{ClientWrites, Handle, MetadataChange, NotReady, Subscriber, stored_revision};
 use sterna::placement::METADATA_KEY;
 use sterna_core::node::{METADATA, Publication, Topic, TopicKind};
 use sterna_core::{
@@ -263,12 +263,13 @@ async fn a_node_that_cannot_read_the_topology_is_not_ready() {
 }
 
 fn publish(node: &Handle, message: String) -> usize {
-    node.publish(Publication {
+    let publication = Publication {
         keyspace: KeyspaceId::of(KEYSPACE),
         is_sharded: false,
         channel: Bytes::from_static(b"news"),
         message: message.into(),
-    })
+    };
+    node.publish(publication, &mut ClientWrites::default())
 }
 
 /// The next messages of a subscriber.

@@ -125,15 +125,15 @@ async fn redis_clients_that_wait_for_a_region_leave_memory_for_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_to_all_regions_leave_room_for_other_requests() {
+async fn reads_of_all_regions_leave_room_for_other_requests() {
     let cluster = launch("requests_max = 16\n", REDIS_KEYSPACE).await;
     cluster.link("cut us eu");
 
-    let head = "PUT /v1/kv/default/a\nsterna-consistency: all_regions\nsterna-timeout: ";
+    let head = "GET /v1/kv/default/a\nsterna-consistency: all_regions\nsterna-timeout: ";
     let mut waiting = Vec::new();
     until("the limit is reached", async || {
-        waiting.extend(begin_many(&cluster, 16, &format!("{head}60s"), "1"));
-        cluster.http("eu-1", &format!("{head}10ms"), "1").status == 429
+        waiting.extend(begin_many(&cluster, 16, &format!("{head}60s"), ""));
+        cluster.http("eu-1", &format!("{head}10ms"), "").status == 429
     })
     .await;
 

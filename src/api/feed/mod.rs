@@ -257,7 +257,7 @@ impl<N: NodeHandle> Api<N> {
                 Err(error) => return Err(error),
             };
             has_all_changes &= answer.is_current || answer.next.scan.is_some();
-            self.extend_session(&mut page.session, &seen);
+            page.session.join(&seen);
             self.add_to_page(page, position, index, answer, request)?;
             // A short page is better than one that its client no longer waits for.
             if request.keyspace.is_strong && start.elapsed() > request.timeout / 2 {
@@ -302,7 +302,7 @@ impl<N: NodeHandle> Api<N> {
             });
             for ((index, partition), answer) in chunk.iter().zip(join_all(reads).await) {
                 let (mut answer, seen) = answer?;
-                self.extend_session(&mut page.session, &seen);
+                page.session.join(&seen);
                 has_all &= answer.is_current;
                 answer.next.scan.clone_from(&partition.scan);
                 position.next_partition =
@@ -381,7 +381,7 @@ impl<N: NodeHandle> Api<N> {
             match answer {
                 FeedAnswer::Page(page) => {
                     let mut session = Session::default();
-                    session.see(self.own_region, latest);
+                    session.observe(self.own_region, latest);
                     return Ok((page, session));
                 }
                 FeedAnswer::Lost => return Err(position_lost()),

@@ -11,8 +11,8 @@ use sterna_core::evaluation::{
 };
 use sterna_core::state::KeyType;
 use sterna_core::{
-    Consistency, Data, Feature, Listed, Operation, Outcome, RegionId, Session, Timestamp, Token,
-    Unavailable, WriteOp, Written,
+    Consistency, Data, Feature, Listed, Operation, Outcome, Session, Timestamp, Token, Unavailable,
+    WriteOp, Written,
 };
 
 use crate::metrics::Op;
@@ -21,9 +21,6 @@ use crate::placement::{Keyspace, MergePolicy};
 use super::outcome::unavailable;
 use super::sizes::check_sizes;
 use super::{Api, ClientWrite, Error, ErrorKind, NodeHandle, RequestContext};
-
-/// For each region, the timestamp of the latest change that a client may have seen.
-type Latest = BTreeMap<RegionId, Timestamp>;
 
 /// Partitions that are asked at the same time.
 const CONCURRENCY: usize = 64;
@@ -87,7 +84,7 @@ impl<N: NodeHandle> Api<N> {
             .buffer_unordered(CONCURRENCY);
         let mut session = request.session.clone();
         while let Some(answer) = answers.next().await {
-            self.extend_session(&mut session, &answer?.1);
+            session.join(&answer?.1);
         }
         Ok(session)
     }
@@ -160,7 +157,7 @@ impl<N: NodeHandle> Api<N> {
         }
         let mut session = request.session.clone();
         if request.keyspace.regions.len() > 1 {
-            session.see(self.own_region, latest);
+            session.observe(self.own_region, latest);
         }
         Ok((answer, session))
     }

@@ -8,7 +8,6 @@ mod jobs;
 mod key_request;
 mod reply;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{KeyTime, Sweepable};
 use crate::tables::{TableOutcome, TableTask};
-use crate::{Duration, NodeId, RecordKey, RegionId, StoreError, Timestamp, Wall, Write};
+use crate::{Duration, NodeId, Observation, RecordKey, RegionId, StoreError, Wall, Write};
 
 pub use eviction::{EvictionReport, EvictionWork, Victim, WriteBudget};
 pub use jobs::{Awaited, Job, Jobs};
@@ -181,6 +180,8 @@ pub struct EvalRound {
     pub time: KeyTime,
     /// What other regions have changed since the last round of this partition. `None`: anything may have changed.
     pub changed: Option<Vec<RecordKey>>,
+    /// If anything may have changed: the records that other regions are known to have changed, for notifications.
+    pub merged: Vec<RecordKey>,
     /// The store has the effects of the rounds up to this number. Only the evaluator knows later ones.
     pub applied: u64,
     /// Loads that no command batch waits for any more.
@@ -277,7 +278,7 @@ pub enum TaskOutcome {
     /// The replies to the first statements. The others were not executed. Since cluster version 7.
     Replies(#[serde(with = "reply")] Vec<Reply>),
     /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since cluster version 7.
-    Key(Box<KeyAnswer>, BTreeMap<RegionId, Timestamp>),
+    Key(Box<KeyAnswer>, Observation),
     /// The outcome of [`Task::Table`].
     Table(Box<TableOutcome>),
 }

@@ -121,6 +121,8 @@ pub(super) struct Context {
     pub(super) disk_space: DiskSpace,
     pub(super) is_disk_slow: bool,
     pub(super) is_stopping: bool,
+    /// A cluster version that all nodes of the region are known to have stored.
+    pub(super) region_version: u16,
     /// Ticks since the start.
     pub(super) ticks: u64,
     pub(super) witnessing: Witnessing,
@@ -137,6 +139,7 @@ impl Context {
             disk_space: DiskSpace::Enough,
             is_disk_slow: false,
             is_stopping: false,
+            region_version: 0,
             ticks: 0,
             witnessing: Witnessing::default(),
             stranded_for: BTreeSet::new(),

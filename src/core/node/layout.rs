@@ -170,6 +170,7 @@ impl Layout {
             | Operation::StopWaiting(index, _)
             | Operation::TableRead(index, _)
             | Operation::Growth(index, _)
+            | Operation::AwaitChanges(index, _)
             | Operation::SlotFeed(index, _) => *index,
         };
         PartitionId {

@@ -37,6 +37,7 @@ impl Node {
         context.neighbours.retain(|node, _| layout.greets(*node));
         context.clock.follow_layout(layout);
         context.witnessing.follow_layout(layout);
+        self.services.closing.follow_layout(layout);
         self.leaders.clear();
         self.add_replicas(clocks);
         self.find_stranded();

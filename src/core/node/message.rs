@@ -12,11 +12,11 @@ use crate::node::fence::{Fence, Fenced, ProcessId};
 use crate::node::inventory::Inventory;
 use crate::node::layout::DiskId;
 use crate::node::link::LinkMessage;
-use crate::node::pubsub::{Publication, Topic};
+use crate::node::pubsub::{Parcel, Publication, Topic};
 use crate::node::stages::WriteTimes;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
-use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};
+use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall};
 
 /// A message between two nodes. It may be lost.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -132,13 +132,24 @@ pub enum Message {
     Link(LinkMessage),
     /// Which partitions have data, or had some, if their keyspace is not in all regions. Since cluster version 9.
     Inventory(Box<Inventory>),
+    /// The partitions of a keyspace shall make watermarks with at least this timestamp. Since cluster version 9.
+    CloseTime(KeyspaceId, Timestamp),
+    /// Replaces [`Message::Published`] and [`Message::Subscribers`] between regions. Since cluster version 9.
+    Parcel(Box<Parcel>),
+    /// The nodes to which the sender can relay parcels. Since cluster version 9.
+    Connections(BTreeSet<NodeId>),
 }
 
 impl Message {
-    /// Whether it steers the streams between regions, and so must not wait behind them.
+    /// Whether it steers or describes the streams between regions, and so must not wait behind them.
     pub fn is_feedback(&self) -> bool {
         if let Self::Region { message, .. } = self {
-            return matches!(**message, RegionMessage::StreamStatus(..));
+            return matches!(
+                **message,
+                RegionMessage::StreamStatus(..)
+                    | RegionMessage::Watermark(_)
+                    | RegionMessage::WantWatermarks { .. }
+            );
         }
         matches!(
             self,

@@ -6,6 +6,7 @@
 mod applier;
 mod changed_keys;
 mod clock;
+mod closing;
 mod context;
 mod event;
 mod fence;
@@ -59,7 +60,10 @@ pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use message::{
     Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, VersionReport,
 };
-pub use pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
+pub use pubsub::{
+    Audience, Gateway, GatewayAction, Parcel, PeerChange, Probe, Publication, Subscriptions, Topic,
+    TopicKind,
+};
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
@@ -160,6 +164,7 @@ impl Node {
             node.replicas.insert(partition, replica);
         }
         node.find_stranded();
+        node.update_region_version();
         Ok((node, applier))
     }
 
@@ -329,12 +334,31 @@ impl Node {
         self.dirty.extend(waiting.into_iter().flatten());
         self.propose_merges(clocks.time);
         let mut outbox = Outbox::default();
+        self.flush_replicas(clocks, may_propose, &mut outbox);
+
+        // The replicas may just have answered clients.
+        self.close_used_keyspaces(clocks);
+        self.flush_replicas(clocks, may_propose, &mut outbox);
+
+        self.route_returned(clocks);
+        self.flush_links(clocks);
+        let clock = self.services.timestamp(clocks);
+        let sends = outbox.into_batches().map(|(to, messages)| {
+            let messages = ConsensusMessages { clock, messages };
+            Output::Send(to, Message::Consensus(messages))
+        });
+        self.services.outputs.extend(sends);
+        std::mem::take(&mut self.services.outputs)
+    }
+
+    fn flush_replicas(&mut self, clocks: ClockReading, may_propose: bool, outbox: &mut Outbox) {
         for partition in std::mem::take(&mut self.dirty) {
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
             };
             let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
             replica.follow_leadership(clocks, step.context);
+            replica.execute_arrived(step);
             if !may_propose && replica.has_queued_writes() {
                 self.group_commit.wait(partition);
             } else if may_propose && replica.propose_writes(step) {
@@ -345,15 +369,6 @@ impl Node {
                 outbox.push(to, partition, message, tuning.frame_bytes_full);
             }
         }
-        self.route_returned(clocks);
-        self.flush_links(clocks);
-        let clock = self.services.timestamp(clocks);
-        let sends = outbox.into_batches().map(|(to, messages)| {
-            let messages = ConsensusMessages { clock, messages };
-            Output::Send(to, Message::Consensus(messages))
-        });
-        self.services.outputs.extend(sends);
-        std::mem::take(&mut self.services.outputs)
     }
 
     fn propose_merges(&mut self, now: Time) {
@@ -428,8 +443,10 @@ impl Node {
         let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
         self.services.far_chunks = fetching.filter(is_far).count();
+        self.update_region_version();
         self.delete_removed(clocks);
         self.tick_links(clocks.time);
+        self.close_other_keyspaces(clocks);
         self.services.allow_transfers(1 + self.replicas.len() / 64);
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for replica in self.replicas.values_mut() {
@@ -549,11 +566,16 @@ impl Node {
             }
             Message::Link(message) => self.on_link_message(clocks, from, message),
             Message::Inventory(inventory) => self.on_inventory(from, *inventory),
+            Message::CloseTime(keyspace, timestamp) => {
+                self.on_close_time(clocks, keyspace, timestamp);
+            }
             Message::Leading(led) => self.on_leader_hints(clocks.time, from, led),
             // The caller handles these, for example with `Subscriptions`.
             Message::Published(_)
             | Message::Subscribers(_)
             | Message::ClusterVersion(_)
+            | Message::Parcel(_)
+            | Message::Connections(_)
             | Message::Inquiry(_) => {}
         }
     }

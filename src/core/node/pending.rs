@@ -14,6 +14,8 @@ use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
 /// Deadlines are checked at each tick. If one has passed for longer than this, the process has been paused.
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
+/// A request with more time than this can wait a little longer.
+const URGENT_WITHIN: Duration = Duration::from_millis(400);
 
 /// The answer to a command batch that was woken, has waited long enough, or has done part of its work.
 pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
@@ -119,7 +121,7 @@ impl Pending {
         let is_parent = !layout.is_copy(partition);
         let passes = if let Operation::AwaitReplication { regions, .. } = operation {
             // Only a region that has switched asks a child which changes it has, so the child is sealed.
-            session.0.is_empty() && (is_parent || regions.is_empty())
+            session.is_empty() && (is_parent || regions.is_empty())
         } else {
             matches!(operation, Operation::Growth(..))
                 || is_parent && self.ends_transaction(has_transactions)
@@ -137,6 +139,16 @@ impl Pending {
         now > self.deadline
             && matches!(self.reply_to, ReplyTo::Client(_))
             && now.since(self.deadline_at_leader()) > PAUSED_AFTER
+    }
+
+    /// Whether a client's read or write would miss its deadline if it waited much longer.
+    pub(super) fn is_urgent(&self, now: Time) -> bool {
+        let left = self.deadline.since(now);
+        let only_waits = matches!(
+            self.request.operation,
+            Operation::AwaitReplication { .. } | Operation::AwaitChanges(..)
+        );
+        !only_waits && left <= URGENT_WITHIN && left <= now.since(self.arrived)
     }
 
     /// Replies that the outcome is unknown.
@@ -166,7 +178,11 @@ impl Pending {
     /// `max_offset` ahead: a clock error must not spread, and the partition's own timestamps rise anyway.
     pub(super) fn write(&self, clock: Timestamp, max_offset: Duration) -> Option<Write> {
         let mut write = self.request.operation.write()?.clone();
-        let seen = self.request.session.0.values().map(|seen| seen.timestamp);
+        let seen = self
+            .request
+            .session
+            .dependencies()
+            .map(|seen| seen.timestamp);
         let is_near = |seen: &Timestamp| {
             Duration::from_micros(seen.micros.saturating_sub(clock.micros)) <= max_offset
         };

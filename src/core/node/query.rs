@@ -17,7 +17,7 @@ use crate::state::{
 };
 use crate::store::{Read, StoreError};
 use crate::tables::TableRead;
-use crate::{Dot, Element, KeyspaceId, PartitionId, Pinned, VersionVector, Wall};
+use crate::{Dot, Element, KeyspaceId, Observation, PartitionId, Pinned, VersionVector, Wall};
 
 /// The most bytes of members in one answer, which has to fit into a message.
 const MEMBERS_BYTES_MAX: usize = 4 << 20;
@@ -197,6 +197,7 @@ fn client(
         )?)),
         // The leader handles these without the store.
         Operation::AwaitReplication { .. }
+        | Operation::AwaitChanges(..)
         | Operation::Write(_)
         | Operation::WriteWithTtl(..)
         | Operation::Evaluate(_)
@@ -207,10 +208,12 @@ fn client(
             )));
         }
     };
-    Ok(QueryAnswer::Client(Outcome::Read(
-        data,
-        state.coverage.latest,
-    )))
+
+    let observation = Observation {
+        latest: state.coverage.latest,
+        visit: None,
+    };
+    Ok(QueryAnswer::Client(Outcome::Read(data, observation)))
 }
 
 fn read(

@@ -9,11 +9,11 @@ use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo, SEND_AGAIN};
 use crate::node::replica::Replica;
 use crate::node::requests::Forwarded;
 use crate::node::services::StepContext;
-use crate::request::{
-    Consistency, Operation, Outcome, Refusal, Request, Seen, Unavailable, WriteOp,
-};
+use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, WriteOp};
 use crate::time::micros;
-use crate::{Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{
+    Dependency, Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall,
+};
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
 const RELAY_AFTER: Duration = Duration::from_millis(500);
@@ -77,9 +77,6 @@ impl Node {
     pub(super) fn on_request(&mut self, clocks: ClockReading, pending: Pending) {
         if let Err(refusal) = self.validate(clocks, &pending) {
             return pending.reply(Outcome::Refused(refusal), &mut self.services.outputs);
-        }
-        if self.requests.len() >= self.context.config.layout.limits.requests_max {
-            return pending.fail(Unavailable::Overloaded, &mut self.services.outputs);
         }
         self.route(clocks, pending);
     }
@@ -495,14 +492,10 @@ fn is_too_far_in_future(request: &Request, wall: Wall, layout: &Layout) -> bool 
     } else {
         operation.write().map(|write| write.after)
     };
-    let is_here = |origin: &RegionId, seen: &Seen| {
-        [layout.region, RegionId::ALL].contains(origin) || seen.at == layout.region
+    let is_here = |seen: &Dependency| {
+        [layout.region, RegionId::ALL].contains(&seen.origin) || seen.at == layout.region
     };
-    let elsewhere = request
-        .session
-        .0
-        .iter()
-        .filter(|(origin, seen)| !is_here(origin, seen));
-    let mut named = elsewhere.map(|(_, seen)| seen.timestamp).chain(after);
+    let elsewhere = request.session.dependencies().filter(|seen| !is_here(seen));
+    let mut named = elsewhere.map(|seen| seen.timestamp).chain(after);
     named.any(|timestamp| timestamp.micros > limit)
 }

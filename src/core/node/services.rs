@@ -6,6 +6,7 @@ use sterna_consensus::Term;
 
 use crate::hlc::Hlc;
 use crate::node::changed_keys::Changed;
+use crate::node::closing::Closing;
 use crate::node::context::Context;
 use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::Layout;
@@ -18,7 +19,8 @@ use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::node::tracking::{Tracking, TrackingContext};
 use crate::node::view::View;
 use crate::request::Outcome;
-use crate::{Duration, Feature, NodeId, PartitionId, Time, Timestamp};
+use crate::time::micros;
+use crate::{Duration, Feature, NodeId, PartitionId, Time, Timestamp, Wall};
 
 /// The most regional partitions whose members a node changes at once. Strong ones count separately, because they may take much longer.
 const MOVES_MAX: usize = 4;
@@ -33,6 +35,7 @@ pub(super) struct Services {
     pub(super) to_route: Vec<Pending>,
     pub(super) merges: Merges,
     pub(super) links: Links,
+    pub(super) closing: Closing,
     pub(super) settled: SettledReport,
     pub(super) tracking: Tracking,
     /// Counts what merges have changed, and the stages of writes.
@@ -62,6 +65,7 @@ impl Services {
             to_route: Vec::new(),
             merges: Merges::default(),
             links: Links::default(),
+            closing: Closing::default(),
             settled: SettledReport::new(epoch),
             tracking: Tracking::default(),
             view: View::default(),
@@ -160,6 +164,12 @@ impl<'a> StepContext<'a> {
 
     pub(super) fn timestamp(&mut self) -> Timestamp {
         self.services.timestamp(self.clocks)
+    }
+
+    /// The latest timestamp that a right clock can have made by now.
+    pub(super) fn timestamp_limit(&self) -> Timestamp {
+        let max_offset = micros(self.layout().limits.max_offset);
+        Timestamp::at(Wall(self.clocks.wall.0.saturating_add(max_offset)))
     }
 
     pub(super) fn send(&mut self, to: NodeId, message: Message) {

@@ -5,7 +5,7 @@
 //! has lost its data. It founds no Raft group and serves no clients, until another region has the data or an operator accepts the loss.
 //! The empty partitions of such a keyspace have marks, too: what they took on new disks would vanish when the old disks return.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::node::Node;
 use crate::node::context::Context;

@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::ranges::{Finding, Summary};
 use crate::state::{ReplicationBatch, ScanBatch, ScanCursor, ScannedSlices};
-use crate::{Coverage, Dot, Origin, Record, RecordKey, Timestamp, Token, VersionVector, Wall};
+use crate::{
+    Coverage, Dot, Origin, Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
+    Watermark,
+};
 
 use super::{DigestData, DigestRequest, DigestResponse};
 
@@ -55,6 +58,17 @@ pub enum RegionMessage {
     StreamStatus(Status, Box<Subscription>),
     /// Replaces the other messages about records. Since cluster version 9.
     Stream(StreamMessage),
+    /// A watermark of the sender's region, or of a third one. Since cluster version 9.
+    Watermark(Watermark),
+    /// Asks for watermarks. Since cluster version 9.
+    WantWatermarks {
+        /// Their region.
+        of: RegionId,
+        /// The sender has them up to this timestamp.
+        known: Timestamp,
+        /// A session waits for one with at least this timestamp.
+        needed: Timestamp,
+    },
 }
 
 /// What a status says about the streams between two regions.
@@ -213,7 +227,9 @@ impl RegionMessage {
             | Self::Truncated(_)
             | Self::DigestRequest(_)
             | Self::IdleRequest { .. }
-            | Self::IdleResponse { .. } => None,
+            | Self::IdleResponse { .. }
+            | Self::Watermark(_)
+            | Self::WantWatermarks { .. } => None,
         }
     }
 }

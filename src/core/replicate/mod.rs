@@ -418,7 +418,7 @@ impl Replicator {
             Reply::Merged { .. }
             | Reply::Scanned { .. }
             | Reply::Written(_)
-            | Reply::AllKeysChanged
+            | Reply::AllKeysChanged(_)
             | Reply::Done => {}
         }
     }

@@ -102,8 +102,11 @@ impl Replicator {
             | RegionMessage::DigestResponse(_) => {
                 self.on_legacy_message(moment.time, from, message, state, effects);
             }
-            // These are about evictions, and change no data.
-            RegionMessage::IdleRequest { .. } | RegionMessage::IdleResponse { .. } => {}
+            // These are about evictions and sessions, and change no data.
+            RegionMessage::IdleRequest { .. }
+            | RegionMessage::IdleResponse { .. }
+            | RegionMessage::Watermark(_)
+            | RegionMessage::WantWatermarks { .. } => {}
         }
     }
 

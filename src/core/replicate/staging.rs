@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::state::{Command, Inbound, Queue, StagingLimits, State, Step};
-use crate::{Dot, Duration, Feature, Origin, Time, VersionVector};
+use crate::{Dot, Duration, Feature, Limits, Origin, Time, VersionVector};
 
 use super::sources::is_current;
 use super::{Effect, Replicator};
@@ -39,6 +39,8 @@ pub(super) struct StagingWatch {
     pub(super) acknowledged: VersionVector,
     generation: u64,
     revealing_since: Option<Time>,
+    /// Clients cannot wait any longer for the reveal.
+    is_urgent: bool,
     checked_at: Time,
     /// At the last check: the last shown change of each origin with staged ones.
     shown: BTreeSet<Dot>,
@@ -76,6 +78,11 @@ impl Replicator {
     /// Says whether the leader's disk is nearly full.
     pub(crate) fn set_space_low(&mut self, is_low: bool) {
         self.staging.is_space_low = is_low;
+    }
+
+    /// Says whether clients would fail if a reveal went on. An operator who has raised its time limit prefers that.
+    pub(crate) fn set_urgent(&mut self, is_urgent: bool) {
+        self.staging.is_urgent = is_urgent && self.settings.reveal_wait <= Limits::REVEAL_WAIT;
     }
 
     /// The origins of which clients see only a part. That of an ended incarnation counts while a region has more of it.
@@ -120,7 +127,9 @@ impl Replicator {
     fn next_step(&self, now: Time, is_stuck: bool, state: &State) -> Option<Step> {
         // A region stays available, however large its backlog was.
         let revealing_for = self.staging.revealing_since.map(|since| now.since(since));
-        if revealing_for >= Some(self.settings.reveal_wait) {
+        if revealing_for
+            .is_some_and(|time| time >= self.settings.reveal_wait || self.staging.is_urgent)
+        {
             return Some(Step::EndWait);
         }
         if state.staging.has_work() {

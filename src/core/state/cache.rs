@@ -133,7 +133,7 @@ impl StateMachine {
             },
             ..State::default()
         };
-        Reply::AllKeysChanged
+        Reply::AllKeysChanged(Vec::new())
     }
 
     /// Deletes the next log entries or records, if the partition is being emptied. Returns whether it was.

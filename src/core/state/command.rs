@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::growth::Page;
 use crate::request::{Denied, Write, Written};
-use crate::{Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector};
+use crate::{Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector, Watermark};
 
 use super::{Inbound, StagingLimits};
 
@@ -93,14 +93,20 @@ pub enum Command {
         /// The limits of staging.
         limits: StagingLimits,
     },
+    /// The changes of another region are here up to its watermark. Since cluster version 9.
+    Reach(Watermark),
 }
 
 impl Command {
-    /// Whether the command only frees space, and changes nothing that clients see.
+    /// Whether the command is housekeeping, and changes nothing that clients see.
     pub fn is_cleanup(&self) -> bool {
         matches!(
             self,
-            Self::Collect { .. } | Self::Sweep | Self::TruncateLog { .. } | Self::Journal { .. }
+            Self::Collect { .. }
+                | Self::Sweep
+                | Self::TruncateLog { .. }
+                | Self::Journal { .. }
+                | Self::Reach(_)
         )
     }
 
@@ -144,6 +150,7 @@ impl Command {
             | Self::TruncateLog { .. }
             | Self::Incarnations(_)
             | Self::Raise { .. }
+            | Self::Reach(_)
             | Self::Empty { .. } => 0,
         }
     }
@@ -224,8 +231,9 @@ pub enum Reply {
         /// Whether the scan goes on at the end of the batch. If not, the batches that follow do not fit.
         is_whole: bool,
     },
-    /// Any key may have changed: after a [`Command::Empty`], or an adoption that has closed [`Gaps`](super::Gaps).
-    AllKeysChanged,
+    /// Any key may have changed: after a [`Command::Empty`], or an adoption that has closed [`Gaps`](super::Gaps). The command has
+    /// also merged these records.
+    AllKeysChanged(Vec<RecordKey>),
     /// The command was applied.
     Done,
 }

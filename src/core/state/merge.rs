@@ -12,7 +12,7 @@ use crate::record::{Conflict, Record, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
 use crate::{
     Coverage, Dot, Element, Feature, KeyspaceKind, Origin, PartitionId, Read, RecordKey, RegionId,
-    Wall,
+    Wall, Watermark,
 };
 
 use super::key_view::{Gaps, KeyTime, KeyView, expiry, latest};
@@ -166,6 +166,18 @@ impl StateMachine {
         self.collect(&sender.collected, sender.collected_at);
         let Merging { lost, changed, .. } = merging;
         Ok(Reply::Merged { lost, changed })
+    }
+
+    /// Stores the watermark of another region. A cache may have been emptied since the leader has proposed that.
+    pub(super) fn reach(&mut self, watermark: &Watermark) {
+        if watermark.is_reached(watermark.region, &self.state.coverage.applied) {
+            let known = self
+                .state
+                .complete_until
+                .entry(watermark.region)
+                .or_default();
+            *known = watermark.timestamp.max(*known);
+        }
     }
 
     /// Whether merging the record of this outline would change nothing.
@@ -367,7 +379,7 @@ impl StateMachine {
         if gaps == Gaps::of(self.partition, &self.state) {
             return Ok(Reply::Done);
         }
-        Ok(Reply::AllKeysChanged)
+        Ok(Reply::AllKeysChanged(Vec::new()))
     }
 
     /// Whether this region knows an incarnation that the sender does not.

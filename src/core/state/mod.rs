@@ -391,6 +391,10 @@ impl StateMachine {
                 self.import(page, store)?;
                 Reply::Done
             }
+            Command::Reach(watermark) => {
+                self.reach(watermark);
+                Reply::Done
+            }
             Command::Sweep => {
                 self.sweep(store)?;
                 Reply::Done

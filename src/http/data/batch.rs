@@ -84,7 +84,7 @@ pub(crate) async fn get<N: NodeHandle>(
             let Data::Value(value) = data else {
                 return Err(Error::wrong_answer().into());
             };
-            http.api.extend_session(&mut session, &seen);
+            session.join(&seen);
             ItemResult::read(http, &mut permit, &key, &value, &request)
         });
         results.push(result.unwrap_or_else(|problem| ItemResult::failed(key, problem)));
@@ -112,7 +112,7 @@ pub(crate) async fn put<N: NodeHandle>(
     for (key, outcome) in http.api.write_batch(writes, &request).await {
         results.push(match outcome {
             Ok((written, seen)) => {
-                http.api.extend_session(&mut session, &seen);
+                session.join(&seen);
                 let mut result = ItemResult::new(key, 204);
                 let origin = request.keyspace.origin(http.api.own_region);
                 result.set_version(&http.api.topology, written.timestamp, origin, written.etag);

@@ -170,7 +170,7 @@ pub(super) async fn field<N: NodeHandle>(
         let seen = answer.1;
         name = as_written;
         answer = read(name.clone()).await?;
-        http.api.extend_session(&mut answer.1, &seen);
+        answer.1.join(&seen);
     }
     let (Data::Field(entry, counter), session) = answer else {
         return Err(Error::wrong_answer().into());

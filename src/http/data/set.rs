@@ -118,7 +118,7 @@ pub(super) async fn is_member<N: NodeHandle>(
     if let (Data::Member(None), Some(name)) = (&answer.0, member.as_written) {
         let seen = answer.1;
         answer = read(name).await?;
-        http.api.extend_session(&mut answer.1, &seen);
+        answer.1.join(&seen);
     }
     let (Data::Member(found), session) = answer else {
         return Err(Error::wrong_answer().into());

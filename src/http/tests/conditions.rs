@@ -1,13 +1,12 @@
 //! Conditional writes, expiry, and conflicts.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::json;
 use sterna_core::{
-    Conflict, Data, Denied, Dot, ListPage, Operation, Origin, Outcome, RegionId, Timestamp,
-    Version, Wall,
+    Conflict, Data, Denied, Dot, ListPage, Observation, Operation, Origin, Outcome, RegionId,
+    Timestamp, Version, Wall,
 };
 
 use super::client::Server;
@@ -151,7 +150,7 @@ async fn lost_versions_are_listed() {
     let server = Server::start().await;
     let page = |items| {
         let page = ListPage { items, next: None };
-        Outcome::Read(Data::Conflicts(page), BTreeMap::new())
+        Outcome::Read(Data::Conflicts(page), Observation::default())
     };
     let fake = &server.fake;
     fake.script(page(vec![lost(1, Some("milk")), lost(2, None)]));

@@ -1,8 +1,8 @@
 //! Plain values: reads, writes, deletes and errors.
 
-use std::collections::BTreeMap;
-
-use sterna_core::{Consistency, Data, Duration, Limits, Outcome, Refusal, Unavailable};
+use sterna_core::{
+    Consistency, Data, Duration, Limits, Observation, Outcome, Refusal, Unavailable,
+};
 
 use super::super::Options;
 use super::client::Server;
@@ -203,7 +203,7 @@ async fn every_outcome_has_its_error_code() {
         (Outcome::NotYet, "503 not_yet"),
         (Outcome::Unknown, "503 unknown_outcome"),
         (
-            Outcome::Read(Data::Size(0), BTreeMap::new()),
+            Outcome::Read(Data::Size(0), Observation::default()),
             "500 internal_error",
         ),
     ] {

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde_json::json;
-use sterna_core::{Data, Element, ListPage, Operation, Outcome, RecordKey, Token, Unavailable};
+use sterna_core::{
+    Data, Element, ListPage, Observation, Operation, Outcome, RecordKey, Token, Unavailable,
+};
 
 use super::client::Server;
 use crate::api::fake::PARTITIONS;
@@ -84,7 +86,9 @@ async fn an_empty_page_has_a_cursor() {
     for at in 0..=index {
         let (items, next) = (Vec::new(), (at == index).then(|| record.clone()));
         let data = Data::List(ListPage { items, next });
-        server.fake.script(Outcome::Read(data, BTreeMap::new()));
+        server
+            .fake
+            .script(Outcome::Read(data, Observation::default()));
     }
     server
         .fake

@@ -1,11 +1,10 @@
 //! Sessions, staleness, and waits for other regions.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use serde_json::json;
 use sterna_core::{
-    Data, Duration, Operation, Outcome, RegionId, Seen, Session, Timestamp, Unavailable,
+    Data, Duration, Observation, Operation, Outcome, RegionId, Session, Timestamp, Unavailable,
     VersionVector, Wall, WhenBehind,
 };
 
@@ -23,19 +22,19 @@ async fn a_session_passes_from_response_to_request() {
     let put = client.put(PATH, b"v").await;
     let token = put.header("sterna-session").unwrap().to_owned();
     let (request, _) = server.fake.take_call();
-    assert!(request.session.0.is_empty());
+    assert!(request.session.is_empty());
 
     let headers = [("Sterna-Session", token.as_str())];
     let got = client.request("GET", PATH, &headers, b"").await;
     assert_eq!(got.header("sterna-session"), Some(token.as_str()));
     let (request, timeout) = server.fake.take_call();
     let us = RegionId::of("us");
-    let seen = request.session.0[&us];
+    let seen = request.session.dependencies().next().unwrap();
     assert_eq!(
         put.header("sterna-timestamp"),
         Some(seen.timestamp.to_string().as_str())
     );
-    assert_eq!(seen, Seen { at: us, ..seen });
+    assert_eq!([seen.origin, seen.at], [us, us]);
     assert_eq!(
         (request.when_behind, request.wait, timeout),
         (
@@ -73,7 +72,7 @@ async fn two_sessions_can_be_joined() {
         let got = client.request("GET", PATH, headers, b"").await;
         assert_eq!(got.header("sterna-session"), Some(later));
         let (request, _) = server.fake.take_call();
-        let seen = request.session.0[&RegionId::of("us")].timestamp.to_string();
+        let seen = request.session.latest().to_string();
         assert_eq!(got.header("sterna-timestamp"), Some(seen.as_str()));
     }
 }
@@ -81,16 +80,18 @@ async fn two_sessions_can_be_joined() {
 #[tokio::test]
 async fn a_client_learns_how_to_go_on_without_a_region() {
     let server = Server::start().await;
-    let session = Session(BTreeMap::from([(
-        RegionId::of("eu"),
-        Seen {
-            timestamp: Timestamp {
+    let eu = RegionId::of("eu");
+    let mut session = Session::default();
+    session.see(
+        eu,
+        [(
+            eu,
+            Timestamp {
                 micros: 1,
                 logical: 0,
             },
-            at: RegionId::of("eu"),
-        },
-    )]));
+        )],
+    );
     let token = SessionTokens::new("test").encode(&session).unwrap();
     server.fake.script(Outcome::NotYet);
     let headers = [("sterna-session", str::from_utf8(&token).unwrap())];
@@ -240,7 +241,7 @@ async fn a_wait_asks_every_partition() {
             "503 unavailable",
         ),
         (
-            Outcome::Read(Data::Size(1), BTreeMap::new()),
+            Outcome::Read(Data::Size(1), Observation::default()),
             "500 internal_error",
         ),
     ] {

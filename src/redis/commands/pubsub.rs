@@ -165,13 +165,13 @@ impl ClientState {
 
     /// `PUBLISH` and `SPUBLISH`.
     pub(crate) fn publish<N: NodeHandle>(
-        &self,
+        &mut self,
         name: &[u8],
         arguments: &[Bytes],
         api: &Api<N>,
     ) -> Reply {
         match self.publication(name, arguments, api) {
-            Ok(publication) => Reply::count(api.node.publish(publication)),
+            Ok(publication) => Reply::count(api.node.publish(publication, &mut self.writes)),
             Err(refusal) => refusal,
         }
     }

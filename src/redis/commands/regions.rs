@@ -25,7 +25,7 @@ use crate::redis::routing::peers::{PeerRequest, RegionReport, call_peer, region_
 
 /// The default timeout of `STERNA.SESSION`.
 const SESSION_WAIT: Duration = Duration::from_secs(5);
-/// A session has one entry for each region, so only made-up tokens reach this limit.
+/// A session has a few entries for each region, so only made-up tokens reach this limit.
 const SESSION_ENTRIES_MAX: usize = 1_024;
 
 impl<N: NodeHandle> RedisServer<N> {
@@ -118,7 +118,11 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         let mut needed = Session::default();
         if token.is_some_and(|token| {
             tokens.join(token, &mut needed).is_none()
-                || needed.0.len() + self.state.session.0.len() > SESSION_ENTRIES_MAX
+                || needed
+                    .dependencies()
+                    .chain(self.state.session.dependencies())
+                    .count()
+                    > SESSION_ENTRIES_MAX
         }) {
             return Err(error(
                 "ERR the session token is damaged or from another cluster: go on without it",
@@ -135,11 +139,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 Some(_) | None => api_error(&why),
             }
         })?;
-        for (region, entry) in session.0 {
-            self.state
-                .session
-                .see(entry.at, [(region, entry.timestamp)]);
-        }
+        self.state.session.join(&session);
         if token.is_some() {
             // After the reply, the client must not find older values in its cache.
             self.invalidate_or_close(api).await;

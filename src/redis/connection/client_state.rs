@@ -12,7 +12,7 @@ use sterna_evaluator::{Reply, check, keys};
 use tokio::time::Instant;
 
 use crate::api::{Api, Budget, Caller, Client, NodeHandle};
-use crate::node::{Account, Subscriber};
+use crate::node::{Account, ClientWrites, Subscriber};
 use crate::redis::clients::ClientRecord;
 use crate::redis::commands::all_keys::AllKeysCommand;
 use crate::redis::commands::auth::Login;
@@ -57,6 +57,7 @@ pub(crate) struct ClientState {
     pub(crate) tracking: Option<Tracking>,
     /// The causal session that `STERNA.SESSION` has accumulated.
     pub(crate) session: Session,
+    pub(crate) writes: ClientWrites,
     pub(crate) slots: Slots,
     /// A snapshot of the leaders, kept until the connection is idle. So a pipeline's commands for one slot all get `MOVED`, or none does.
     pub(super) leaders: Option<Arc<View>>,
@@ -111,6 +112,7 @@ impl ClientState {
             subscription_memory: Reservation::default(),
             tracking: None,
             session: Session::default(),
+            writes: ClientWrites::default(),
         }
     }
 
@@ -120,6 +122,7 @@ impl ClientState {
         let new = Self::new(record, self.client.clone(), self.slots.port);
         let old = std::mem::replace(self, new);
         self.busy = old.busy;
+        self.writes = old.writes;
         if old.reply_mode == ReplyMode::Skip {
             self.reply_mode = ReplyMode::Skip;
         }

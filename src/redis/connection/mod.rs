@@ -340,12 +340,11 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
 
     /// Runs a prefix of a pipeline's statements, removes it from the pipeline, and returns the encoded replies.
     async fn run_pipeline(&mut self, pipeline: &mut Pipeline, api: &Api<N>) -> Bytes {
-        let publish = |publication| api.node.publish(publication);
         if pipeline.has_published {
             self.dispatcher.on_side_effect();
         }
         if pipeline.statements.is_empty() {
-            return pipeline.join(&[], self.state.protocol, publish);
+            return self.join_replies(pipeline, &[], api);
         }
         let batch = self.state.batch(std::mem::take(&mut pipeline.statements));
         let statements = Arc::clone(&batch.statements);
@@ -409,7 +408,12 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 }
             }
         }
-        pipeline.join(&replies, self.state.protocol, publish)
+        self.join_replies(pipeline, &replies, api)
+    }
+
+    fn join_replies(&mut self, pipeline: &mut Pipeline, replies: &[Reply], api: &Api<N>) -> Bytes {
+        let publish = |publication| api.node.publish(publication, &mut self.state.writes);
+        pipeline.join(replies, self.state.protocol, publish)
     }
 
     /// Runs one of the [`Pipeline::after_exec`] commands.

@@ -142,7 +142,7 @@ impl Pipeline {
         &mut self,
         evaluated: &[Reply],
         protocol: u8,
-        publish: impl Fn(Publication) -> usize,
+        mut publish: impl FnMut(Publication) -> usize,
     ) -> Bytes {
         let mut out =
             BytesMut::with_capacity(evaluated.iter().map(Reply::size).sum::<usize>() + 32);

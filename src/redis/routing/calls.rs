@@ -100,6 +100,10 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 call.cross_slot_commands()
                     .for_each(|name| api.metrics.redis.on_cross_slot(keyspace, name));
             }
+            if let Action::Send(attempts) = &action {
+                self.note_writes(attempts);
+            }
+
             let results = match action {
                 Action::Reply(replies) => return replies,
                 Action::Pause => {
@@ -121,6 +125,18 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 self.dispatcher
                     .on_result(&mut call, partition, result, scripts);
             }
+        }
+    }
+
+    fn note_writes(&mut self, attempts: &[Attempt]) {
+        for attempt in attempts {
+            let may_write = || {
+                attempt
+                    .operation
+                    .batch()
+                    .is_some_and(sterna_dispatch::may_write)
+            };
+            self.state.writes.on_request(attempt.partition, may_write);
         }
     }
 

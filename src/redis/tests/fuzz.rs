@@ -193,6 +193,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         time: KeyTime::default(),
         changed: None,
         applied: 0,
+        merged: Vec::new(),
         cancelled: Vec::new(),
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,

@@ -6,6 +6,7 @@ mod notifications;
 mod partitioned;
 mod partitions;
 mod region;
+mod sessions;
 mod subscribers;
 mod tracking;
 mod true_replies;

@@ -1,10 +1,13 @@
 //! Keyspace notifications of real processes: compared with those of the real server, and in two regions.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use super::start;
-use crate::harness::{RedisClient, skip, until};
+use crate::harness::{
+    ProcessCluster, REDIS_KEYSPACE, RedisClient, skip, topology_with, until, with_ports,
+};
 use sterna_redis_comparison::{COMMANDS_PER_SEED, Comparison, RedisServer, Servers};
 
 /// `the_endpoint_replies_as_redis_does` compares earlier ones.
@@ -150,4 +153,34 @@ async fn two_regions_share_the_setting_and_each_has_its_own_events() {
     RedisClient::connect(&us).ok("SET later v PX 50");
     let events = in_us.events_until("__keyevent@0__:expired later");
     assert!(events.contains(&"__keyevent@0__:expire later".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_keys_of_a_staged_scan_have_their_events() {
+    let keyspace = format!("{REDIS_KEYSPACE}partitions = 2\n");
+    let text = topology_with(
+        "scan",
+        &[("us", 1), ("eu", 1)],
+        "log_bytes_max = 65536\n",
+        &keyspace,
+    );
+    let cluster =
+        ProcessCluster::launch_with(&with_ports(&text, &["redis"]), "--emulate-links").await;
+    let mut us = cluster.redis("us-1");
+    us.ok("CONFIG SET notify-keyspace-events E$|SET {a}first 1|STERNA.WAIT 0");
+
+    cluster.link("cut us eu");
+    cluster.retry("us-1", "topology lost eu").await;
+    let mut subscriber = RedisClient::subscriber(&cluster.redis_address("eu-1"), "__keyevent*");
+
+    // The log has the names of keys, so long ones fill it.
+    let mut missing = BTreeSet::from_iter((0..3_000).map(|number| format!("{{a}}{number:0900}")));
+    for keys in Vec::from_iter(missing.iter().map(String::as_str)).chunks(50) {
+        us.ok(&format!("MSET {} v", keys.join(" v ")));
+    }
+
+    cluster.link("heal");
+    while !missing.is_empty() {
+        missing.remove(subscriber.event().trim_start_matches("__keyevent@0__:set "));
+    }
 }

@@ -5,19 +5,15 @@
 mod read;
 mod write;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, KeyAnswer, KeyError, KeyRequest, Reply, Statement,
 };
 use sterna_core::state::KeyType;
-use sterna_core::{Consistency, Denied, Operation, Outcome, ReadWhat};
+use sterna_core::{Consistency, Denied, Observation, Operation, Outcome, ReadWhat};
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 use crate::metrics::Op;
-
-use super::Latest;
 
 /// A command with its arguments.
 type Command = Vec<Bytes>;
@@ -28,7 +24,7 @@ impl<N: NodeHandle> Api<N> {
         &self,
         key_request: KeyRequest,
         request: &RequestContext<'_>,
-    ) -> Result<(KeyAnswer, Latest), Error> {
+    ) -> Result<(KeyAnswer, Observation), Error> {
         let is_write = matches!(key_request, KeyRequest::Write(_));
         if request.consistency.unwrap_or(request.keyspace.consistency) == Consistency::AllRegions {
             self.latest(request).await?;
@@ -90,9 +86,9 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// The latest changes that this region has. With [`Consistency::AllRegions`], first catches up with all other regions.
-    async fn latest(&self, request: &RequestContext<'_>) -> Result<Latest, Error> {
+    async fn latest(&self, request: &RequestContext<'_>) -> Result<Observation, Error> {
         if request.keyspace.regions.len() == 1 {
-            return Ok(BTreeMap::new());
+            return Ok(Observation::default());
         }
         // The answer to any read says what the region has.
         let (key, what) = (Bytes::from_static(b"-"), ReadWhat::Counter);

@@ -18,7 +18,7 @@ const SOURCES = { given: "given with --rtt", aws: "measured between the AWS regi
 /** @type {Record<string, string>} */
 const MEANINGS = {
   ...Object.fromEntries(STAGES.map(stage => [stage.name, stage.meaning])),
-  asking: "the region asks those that have written which changes it needs, and waits for the answer",
+  asking: "the region waits until it knows which changes of the others it needs, and has them",
   acknowledging: "the other regions merge the write, and report that they have it",
   serving: "the way between client and node",
   reading: "finding the value; unless the read is eventual, the leader first confirms that it leads",

@@ -1,5 +1,6 @@
 //! Raises a partition to the current cluster version. Client writes wait for that, so that the rules of the new version apply to them.
 
+use crate::node::Node;
 use crate::node::context::Context;
 use crate::node::layout::METADATA;
 use crate::state::Command;
@@ -43,11 +44,38 @@ impl Replica {
             neighbour.is_some_and(|neighbour| neighbour.epoch >= layout.epoch)
         };
         let keyspace = self.partition.keyspace;
-        let is_due = self.applied.state.cluster_version < cluster_version
-            && (layout.epoch == 0
-                || cluster_version == Feature::Strong.cluster_version()
-                    && layout.is_strong(keyspace)
-                || layout.peers(keyspace).all(has_stored));
-        is_due.then_some(cluster_version)
+        let own = self.applied.state.cluster_version;
+        if own >= cluster_version {
+            return None;
+        }
+
+        if layout.epoch == 0
+            || cluster_version == Feature::Strong.cluster_version() && layout.is_strong(keyspace)
+            || layout.peers(keyspace).all(has_stored)
+        {
+            return Some(cluster_version);
+        }
+
+        // A new partition begins at the first version. It must not serve by those rules for as long as a node is away.
+        let known = context.region_version.min(cluster_version);
+        (own < known && !layout.is_strong(keyspace)).then_some(known)
+    }
+}
+
+impl Node {
+    /// Once any partition of the region has risen to a version, all its nodes have stored that.
+    pub(in crate::node) fn update_region_version(&mut self) {
+        let layout = &self.context.config.layout;
+        let known = &mut self.context.region_version;
+        if layout.epoch == 0 {
+            *known = layout.cluster_version.max(*known);
+        }
+
+        for (partition, replica) in &self.replicas {
+            let version = replica.applied.state.cluster_version;
+            if version > *known && !layout.is_strong(partition.keyspace) {
+                *known = version;
+            }
+        }
     }
 }

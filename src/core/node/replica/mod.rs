@@ -48,7 +48,9 @@ use queries::{Queries, QueryPurpose};
 use reads::Reads;
 use regions::change_times::ChangeTimes;
 use regions::readiness::{Admission, Readiness};
+use regions::sessions::Knowledge;
 use regions::waits::RegionWaits;
+use regions::watermarks::WatermarkExchange;
 pub(super) use snapshot::fetch::SnapshotChunk;
 use snapshot::fetch::SnapshotFetch;
 use tracking::expiries::Expiries;
@@ -103,6 +105,7 @@ pub(super) struct Replica {
     /// Exists while this replica leads in that term, and clients cache keys.
     expiries: Option<(Term, Expiries)>,
     region_waits: RegionWaits,
+    watermarks: WatermarkExchange,
     queries: Queries,
     /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
     raised_to: Timestamp,
@@ -110,6 +113,8 @@ pub(super) struct Replica {
     last_step: Position,
     /// The last cluster version that this replica has proposed, and in which term.
     proposed_version: Option<(u16, Term)>,
+    /// Whether a proposal was rejected since the last tick, for example during a transfer of the leadership.
+    has_rejected: bool,
     leaderless_since: Time,
     /// When this replica last ignored the leader of a [foreign group](group::foreign).
     foreign_heard_at: Option<Time>,
@@ -144,10 +149,12 @@ impl Replica {
             evictions: Evictions::default(),
             expiries: None,
             region_waits: RegionWaits::new(partition),
+            watermarks: WatermarkExchange::default(),
             queries: Queries::new(partition),
             raised_to: Timestamp::ZERO,
             last_step: Position::default(),
             proposed_version: None,
+            has_rejected: false,
             leaderless_since: Time(0),
             foreign_heard_at: None,
             leaving: Leaving::No,
@@ -342,6 +349,7 @@ impl Replica {
     }
 
     pub(super) fn tick(&mut self) {
+        self.has_rejected = false;
         if let Some(raft) = &mut self.raft {
             raft.tick();
         }
@@ -475,9 +483,14 @@ impl Replica {
             pending.fail(Unavailable::Region, &mut step.services.outputs);
             return None;
         }
-        let applied = &self.applied.state.coverage.applied;
-        let waits = &mut self.region_waits;
-        let pending = waits.admit(pending, replicator, applied, step)?;
+
+        let knowledge = Knowledge {
+            state: &self.applied.state,
+            replicator,
+            watermarks: &self.watermarks.known,
+            timestamp_limit: step.timestamp_limit(),
+        };
+        let pending = self.region_waits.admit(pending, knowledge, step)?;
         self.execute(pending, step)
     }
 
@@ -557,6 +570,11 @@ impl Replica {
                 .region_waits
                 .reply_when_replicated(applied, regions, outcome, pending);
         }
+        if let Operation::AwaitChanges(..) = pending.request.operation {
+            let applied = self.applied.state.coverage.applied.clone();
+            return pending.reply(Outcome::Replicated(applied), &mut step.services.outputs);
+        }
+
         let operation = pending.request.operation.clone();
         let query = Query::Client(self.partition.records(), operation, at);
         self.queries
@@ -565,10 +583,12 @@ impl Replica {
 
     /// Whether this replica can answer an `eventual` read without its leader.
     pub(super) fn can_answer(&self, request: &Request, context: &Context) -> bool {
-        let session = &request.session.0;
+        let session = &request.session;
         let has_seen_all = if context.config.layout.is_strong(self.partition.keyspace) {
-            let seen = session.get(&RegionId::ALL);
-            seen.is_none_or(|seen| seen.timestamp <= self.applied.state.closed_timestamp)
+            let mut strong = session
+                .dependencies()
+                .filter(|seen| seen.origin == RegionId::ALL);
+            strong.all(|seen| seen.timestamp <= self.applied.state.closed_timestamp)
         } else {
             session.is_empty()
         };
@@ -621,6 +641,7 @@ impl Replica {
         if !self.region_waits.is_empty() {
             self.check_region_waits(step);
         }
+        self.close_time(step);
         self.offer_to_links(step);
         self.drop_needless_snapshot(step);
         self.evaluate(step);
@@ -840,11 +861,29 @@ impl Replica {
         mut applied: Applied,
         step: &mut StepContext<'_>,
     ) -> Vec<Pending> {
+        // The clock follows what is applied, so that the next leader assigns no earlier timestamps.
+        step.services
+            .see_timestamp(step.clocks, applied.state.closed_timestamp);
+        let before = &self.applied.state;
+        if applied.state.coverage.applied != before.coverage.applied
+            || applied.state.ahead != before.ahead
+        {
+            step.on_partition_changed(self.partition);
+        }
+
+        if applied.state.origin != before.origin {
+            self.request_watermark();
+        }
+
         let mut replaced = Vec::new();
         for (position, reply) in std::mem::take(&mut applied.replies) {
             let writes = self.writes.on_applied(position, &reply);
             replaced.extend(writes.replaced);
             for (pending, result) in writes.done {
+                if let Ok(written) = result {
+                    step.close_soon(self.partition.keyspace, written.timestamp);
+                }
+
                 let outcome = result.map_or_else(Outcome::Denied, Outcome::Written);
                 if let Ok(written) = result
                     && step.layout().consistency(&pending.request) == Consistency::AllRegions
@@ -867,9 +906,6 @@ impl Replica {
         if let Some(fetch) = &mut self.snapshot_fetch {
             fetch.on_applied();
         }
-        // The clock follows what is applied, so that the next leader assigns no earlier timestamps.
-        step.services
-            .see_timestamp(step.clocks, applied.state.closed_timestamp);
         if !self.disk.is_clearing() {
             self.applied = applied;
         }
@@ -904,6 +940,7 @@ impl Replica {
             replicator.on_links(|region| step.services.links.state(region));
         }
         self.advance(step);
+        self.maintain_watermarks(step);
         self.leave(step);
         if !step.services.settled.partitions.contains(&self.partition)
             && self.is_settled(step.context)

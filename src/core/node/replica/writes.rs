@@ -135,7 +135,7 @@ impl Writes {
                 | Reply::Ignored
                 | Reply::Repaired { .. }
                 | Reply::Scanned { .. }
-                | Reply::AllKeysChanged
+                | Reply::AllKeysChanged(_)
                 | Reply::Done => applied.replaced.extend(writes.into_iter().flatten()),
             }
         }

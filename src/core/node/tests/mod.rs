@@ -31,9 +31,9 @@ use crate::evaluation::{EvalRound, Evaluation, RoundOutcome};
 use crate::node::clock::RegionClock;
 use crate::replicate::Settings;
 use crate::request::{
-    Data, Operation, Outcome, ReadWhat, Request, Session, Unavailable, WhenBehind, Written,
+    Data, Operation, Outcome, ReadWhat, Request, Unavailable, WhenBehind, Written,
 };
-use crate::{Consistency, KeyspaceId, Memory, Rules, Timestamp, Wall, Write, WriteOp};
+use crate::{Consistency, KeyspaceId, Memory, Rules, Session, Timestamp, Wall, Write, WriteOp};
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);

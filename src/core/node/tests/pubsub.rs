@@ -109,3 +109,50 @@ fn nothing_is_sent_below_the_version() {
     assert_eq!((found.subscribers, found.nodes), (1, BTreeSet::new()));
     assert_eq!(a.uninformed(&layout(A, 4)), [D]);
 }
+
+#[test]
+fn subscribers_count_while_their_node_sends_all_counts_again() {
+    let [kept, gone] = ["kept", "gone"].map(|name| Topic {
+        keyspace: PARTITION.keyspace,
+        kind: TopicKind::Channel,
+        name: name.into(),
+    });
+    let mut here = Subscriptions::new(A);
+    here.on_counts(D, vec![(kept.clone(), 1), (gone.clone(), 1)]);
+
+    let mut there = Subscriptions::new(D);
+    there.set_own(kept.clone(), 1);
+    there.on_peer(A, PeerChange::AwaitsAll);
+    here.on_peer(D, PeerChange::Reset);
+    while let Some(counts) = there.next_counts(A) {
+        assert_eq!(here.count(&kept), 1);
+        here.on_counts(D, counts);
+    }
+    assert_eq!([here.count(&kept), here.count(&gone)], [1, 0]);
+}
+
+#[test]
+fn a_message_right_after_an_upgrade_is_sent() {
+    let mut cluster = Cluster::down(&[A]);
+    cluster.place(EU, &[D]);
+    let mut layout = Layout {
+        cluster_version: 8,
+        ..cluster.layout_of(A)
+    };
+    let mut gateway = Gateway::new(A, ProcessId(1));
+    gateway.on_connected(Time(0), D, &layout);
+    gateway.take_actions();
+
+    layout.cluster_version = 9;
+    let publication = Publication {
+        keyspace: PARTITION.keyspace,
+        is_sharded: false,
+        channel: "c".into(),
+        message: "m".into(),
+    };
+    gateway.publish(Time(0), publication, [D].into(), false, &layout);
+    assert!(matches!(
+        gateway.take_actions()[..],
+        [GatewayAction::Send(D, _)]
+    ));
+}

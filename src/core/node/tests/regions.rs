@@ -145,3 +145,42 @@ fn a_region_that_cannot_merge_pauses_its_sender() {
     cluster.advance(3 * SECOND);
     assert!(cluster.value(D, "large-39").is_some());
 }
+
+/// Otherwise each event would bring statuses, proposals and queries, whose answers are further events.
+#[test]
+fn a_leader_whose_proposals_are_rejected_tries_again_at_the_next_tick() {
+    let mut cluster = Cluster::in_two_regions(&[A, B, C], &[D]);
+    cluster.must_put(A, "k", "v");
+    let clocks = present(cluster.now, 0);
+    let node = &mut cluster.machine(A).node;
+    node.step(clocks, Input::Disk(DiskSpace::Full));
+    node.flush(clocks);
+
+    let proposed = node.with_replica(PARTITION, clocks, |replica, _| {
+        replica.propose(&crate::Command::Sweep)
+    });
+    assert_eq!(proposed, Some(None));
+    assert!(
+        !node
+            .flush(clocks)
+            .iter()
+            .any(|output| matches!(output, Output::Send(D, _)))
+    );
+}
+
+#[test]
+fn a_new_partition_rises_to_the_version_of_its_region_while_a_node_is_away() {
+    let mut cluster = Cluster::down(&[A, B, C]);
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
+    cluster.is_held = |message| matches!(message, Message::Consensus(_));
+    cluster.start_all(&[A, B, C]);
+    cluster.advance(SECOND);
+
+    cluster.stop(C);
+    cluster.announce();
+    cluster.release();
+    cluster.advance(5 * SECOND);
+    cluster.must_put(A, "k", "v");
+    let applied = cluster.machine(A).node.applied(PARTITION).unwrap();
+    assert_eq!(applied.state.cluster_version, crate::CLUSTER_VERSION);
+}

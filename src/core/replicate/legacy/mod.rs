@@ -186,7 +186,9 @@ impl Replicator {
             | RegionMessage::StreamStatus(..)
             | RegionMessage::Stream(_)
             | RegionMessage::IdleRequest { .. }
-            | RegionMessage::IdleResponse { .. } => {}
+            | RegionMessage::IdleResponse { .. }
+            | RegionMessage::Watermark(_)
+            | RegionMessage::WantWatermarks { .. } => {}
         }
     }
 

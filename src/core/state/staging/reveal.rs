@@ -45,7 +45,7 @@ pub(super) struct Revealed {
 
 impl Revealed {
     pub(super) fn add(&mut self, reply: Reply) {
-        self.has_changed_all |= reply == Reply::AllKeysChanged;
+        self.has_changed_all |= matches!(reply, Reply::AllKeysChanged(_));
 
         if let Reply::Merged { lost, changed } = reply {
             self.changed.extend(changed);
@@ -57,7 +57,7 @@ impl Revealed {
 
     pub(super) fn into_reply(self) -> Reply {
         if self.has_changed_all {
-            return Reply::AllKeysChanged;
+            return Reply::AllKeysChanged(self.changed);
         }
 
         let Self { lost, changed, .. } = self;

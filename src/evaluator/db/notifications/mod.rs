@@ -10,6 +10,7 @@ mod emit;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use sterna_core::RecordKey;
 use sterna_core::state::{ElementValue, KeyType};
 use sterna_core::{Element, Feature};
 
@@ -43,6 +44,13 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
+    /// Records what other regions had changed when the evaluator started afresh.
+    pub(crate) fn add_merged(&mut self, records: &[RecordKey]) {
+        let keys = records.iter().map(|record| &record.key);
+        self.merged
+            .extend(keys.filter(|key| **key != NOTIFY_SETTING).cloned());
+    }
+
     /// Records that a command or another region has changed a stored key.
     pub(crate) fn on_changed(&mut self, key: &Bytes) {
         if *key == NOTIFY_SETTING {

@@ -323,6 +323,7 @@ impl Region {
             },
             changed: self.changed.replace(Vec::new()),
             applied,
+            merged: Vec::new(),
             cancelled: std::mem::take(&mut self.cancelled),
             earliest_expiry: self
                 .machine

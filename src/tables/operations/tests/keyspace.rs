@@ -11,8 +11,8 @@ use sterna_core::evaluation::{
 };
 use sterna_core::state::{KeyTime, Sweepable, tables};
 use sterna_core::{
-    CLUSTER_VERSION, Command, Data, KeyspaceId, KeyspaceKind, Memory, Operation, Origin, Outcome,
-    PartitionId, RegionId, Rules, StateMachine, Timestamp, Unavailable, Wall,
+    CLUSTER_VERSION, Command, Data, KeyspaceId, KeyspaceKind, Memory, Observation, Operation,
+    Origin, Outcome, PartitionId, RegionId, Rules, StateMachine, Timestamp, Unavailable, Wall,
 };
 
 use crate::parameters::Json;
@@ -206,7 +206,7 @@ impl Partitions for Keyspace {
             (false, Operation::Task(_, task)) => partition.evaluate(*task),
             (false, Operation::TableRead(_, read)) => {
                 let data = tables::read(partition.id, &read, &partition.store).unwrap();
-                Outcome::Read(Data::Table(data.into()), [].into())
+                Outcome::Read(Data::Table(data.into()), Observation::default())
             }
             _ => Outcome::Unavailable(Unavailable::NoLeader),
         };
@@ -264,6 +264,7 @@ impl Partition {
             },
             changed: None,
             applied: 0,
+            merged: Vec::new(),
             cancelled: Vec::new(),
             earliest_expiry: Wall(0),
             sweep: self.expires.then(|| Sweepable {

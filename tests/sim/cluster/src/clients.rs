@@ -234,7 +234,7 @@ impl Simulation {
             region: None,
             keyspace,
             operation,
-            consistency: (!session.0.is_empty()).then_some(Consistency::Eventual),
+            consistency: (!session.is_empty()).then_some(Consistency::Eventual),
             session,
             fresh_as_of: None,
             wait: Duration::ZERO,
@@ -318,7 +318,7 @@ impl Simulation {
             (Operation::WriteWithTtl(..), Outcome::Denied(_)) => "denied",
             (Operation::WriteWithTtl(..), _) if !pending.must_succeed => "failed",
             (Operation::Read { .. }, Outcome::Read(Data::Value(value), _))
-                if !pending.request.session.0.is_empty() =>
+                if !pending.request.session.is_empty() =>
             {
                 let live = value.live.first().map(|entry| entry.timestamp);
                 let found = live.or(value.deleted.map(|(timestamp, _)| timestamp));

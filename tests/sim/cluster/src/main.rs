@@ -86,6 +86,9 @@ struct Arguments {
     /// Run all scenarios of --wan.
     #[arg(long, group = "on_wan")]
     wan_scenarios: bool,
+    /// Check what applications see when a region or a link is lost instead: sessions that move, published messages, and local requests.
+    #[arg(long, group = "on_wan")]
+    failover: bool,
     /// Check the identity of clusters instead: first starts, upgrades, wiped disks, foreign disks and old files. Nodes run the real rules
     /// of membership, but no Raft, and their stores are sets of writes.
     #[arg(long, conflicts_with_all = ["on_wan", "cluster_version", "record"])]
@@ -121,6 +124,7 @@ fn main() -> ExitCode {
         short_logs,
         wan,
         wan_scenarios,
+        failover,
         founding,
         cluster_version,
         trace,
@@ -130,6 +134,8 @@ fn main() -> ExitCode {
     if let Some(name) = without_rules {
         let mutants = if founding {
             founding::MUTANTS
+        } else if failover {
+            wan::failover::MUTANTS
         } else {
             mutants::MUTANTS
         };
@@ -145,7 +151,8 @@ fn main() -> ExitCode {
         is_traced: trace,
     };
     match wan.as_deref() {
-        Some([]) => return run_wan_seeds(run, seeds),
+        Some([]) => return run_wan_seeds(run, seeds, wan::run_seed),
+        None if failover => return run_wan_seeds(run, seeds, wan::failover::run_seed),
         Some(scenarios) => return run_scenarios(run, scenarios),
         None if wan_scenarios => return run_scenarios(run, Scenario::value_variants()),
         None => {}
@@ -202,10 +209,10 @@ fn run_founding_seeds(from: u64, seeds: u64, is_traced: bool) -> ExitCode {
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
-fn run_wan_seeds(first: wan::Run, seeds: u64) -> ExitCode {
+fn run_wan_seeds(first: wan::Run, seeds: u64, run_seed: fn(wan::Run) -> wan::Figures) -> ExitCode {
     let mut failed = 0;
     for seed in first.seed..first.seed + seeds {
-        let figures = wan::run_seed(wan::Run { seed, ..first });
+        let figures = run_seed(wan::Run { seed, ..first });
         failed += u64::from(!figures.hold());
         if !figures.hold() || seeds == 1 {
             print!("seed {seed}:\n{figures}");

@@ -42,6 +42,8 @@ pub(crate) const SECOND: u64 = 1_000 * MILLISECOND;
 const RECORDED_KIND_BYTES: usize = 4;
 /// If the writer takes longer than this, its disk counts as slow, in microseconds.
 const SLOW: u64 = 500 * MILLISECOND;
+/// No healthy run has so many events scheduled at once.
+const EVENTS_MAX: usize = 200_000;
 /// With tiny sizes, a transaction of a connection may change so many bytes.
 const TINY_EFFECTS_BYTES_MAX: usize = 1_000;
 
@@ -112,6 +114,13 @@ struct Script {
     settings: Settings,
     /// The replies that the script has not taken yet.
     replies: Vec<(RequestId, Outcome)>,
+    pubsub_events: Vec<(NodeId, PubSubEvent)>,
+}
+
+/// What a server passes to its task for publish/subscribe.
+pub(crate) enum PubSubEvent {
+    Started,
+    Input(Box<Input>),
 }
 
 /// Encoded messages in hexadecimal, by their first bytes, which say what kind of message it is.
@@ -239,6 +248,7 @@ impl Simulation {
         simulation.script = Some(Script {
             settings,
             replies: Vec::new(),
+            pubsub_events: Vec::new(),
         });
         simulation
     }
@@ -314,6 +324,13 @@ impl Simulation {
             .unwrap_or_default()
     }
 
+    pub(crate) fn take_pubsub_events(&mut self) -> Vec<(NodeId, PubSubEvent)> {
+        let script = self.script.as_mut();
+        script
+            .map(|it| std::mem::take(&mut it.pubsub_events))
+            .unwrap_or_default()
+    }
+
     pub(crate) fn region_of(&self, id: NodeId) -> RegionId {
         let machine = self.machines.get(&id);
         machine.map_or(RegionId(0), |machine| machine.region)
@@ -385,6 +402,10 @@ impl Simulation {
     pub(crate) fn run(&mut self, time: u64) -> SimResult {
         let end = self.now + time;
         loop {
+            if self.queue.len() > EVENTS_MAX {
+                return Err("events multiply without end".to_owned());
+            }
+
             let next = self.queue.first_key_value().map_or(end, |((at, _), _)| *at);
             let others = self.clients.next_at.min(self.faults.next_at);
             if self.links.next_at() < next.min(others).min(end) {
@@ -492,6 +513,15 @@ impl Simulation {
         if let (Input::Disconnected(peer), Some(strong)) = (&input, &mut self.strong) {
             strong.broken.remove(&(id, *peer));
         }
+        if let Some(script) = &mut self.script
+            && (matches!(input, Input::Connected(_) | Input::Disconnected(_))
+                || matches!(&input, Input::Message(_, message) if Lane::of(message) == Lane::Published))
+        {
+            script
+                .pubsub_events
+                .push((id, PubSubEvent::Input(Box::new(input.clone()))));
+        }
+
         let present = self.present(id);
         // Sometimes several inputs are processed before the outputs. A tick always flushes, and so does each input of a scenario.
         let has_more = !matches!(input, Input::Tick)
@@ -590,7 +620,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, message: Message) -> SimResult {
+    pub(crate) fn send(&mut self, from: NodeId, to: NodeId, message: Message) -> SimResult {
         self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
         if let Some(recorded) = &mut self.recorded
             && let Ok(bytes) = codec::encode(1, &message)
@@ -622,7 +652,8 @@ impl Simulation {
         }
 
         // An earlier release could not decode it.
-        let is_streamed = matches!(message, Message::Link(_)) || message.is_feedback();
+        let is_streamed =
+            matches!(message, Message::Link(_) | Message::CloseTime(..)) || message.is_feedback();
         if is_streamed && !Feature::Streaming.is_in(self.machine(to)?.cluster_version) {
             return Err(format!(
                 "{} gets a message that its release does not know",
@@ -906,6 +937,10 @@ impl Simulation {
             transfers: BTreeMap::new(),
         });
         self.trace(|| format!("{} starts", id.0));
+        if let Some(script) = &mut self.script {
+            script.pubsub_events.push((id, PubSubEvent::Started));
+        }
+
         // A new connection ends the old one. But its node may handle the last requests and the `Goodbye` of the old process late.
         let may_be_late = self
             .machines
@@ -924,7 +959,14 @@ impl Simulation {
                 continue;
             }
             self.schedule_within(MILLISECOND, id, Event::Input(Input::Connected(peer)));
-            self.schedule_within(MILLISECOND, peer, Event::Input(Input::Connected(id)));
+
+            // A peer learns of the end of the old connection first.
+            let ended = self.queue.iter().rfind(|(_, (to, event))| {
+                *to == peer && matches!(**event, Event::Input(Input::Disconnected(it)) if it == id)
+            });
+            let earliest = ended.map_or(self.now, |((at, _), _)| *at);
+            let at = earliest.max(self.now + self.rng.u64(0..=MILLISECOND));
+            self.schedule(at, peer, Event::Input(Input::Connected(id)));
         }
         self.connect(id)
     }

@@ -50,7 +50,7 @@ const ENTRY_BYTES_MAX: usize = 18 << 20;
 /// Merges pause for a round once they have changed this many records since the last one.
 const MERGED_RECORDS_THRESHOLD: usize = 10_000;
 /// No round begins during a reveal. If that changes more records, the evaluator starts afresh, and sends no notifications of them.
-const MERGED_RECORDS_MAX: usize = 1 << 18;
+const MERGED_RECORDS_MAX: usize = 1 << 19;
 
 /// A round that is being evaluated or written.
 #[derive(Debug)]
@@ -137,6 +137,8 @@ pub(super) struct Evaluations {
     cache_reset_round: u64,
     /// What other regions have changed since the last round. `None` if the evaluator has to read everything again.
     changed: Option<Vec<RecordKey>>,
+    /// Replaces `changed` after an adoption, for notifications.
+    merged: Option<Vec<RecordKey>>,
     /// The term of the last round.
     term: Term,
     /// The last log entry with effects of a round.
@@ -163,6 +165,7 @@ impl Evaluations {
             jobs: Jobs::default(),
             cache_reset_round: 0,
             changed: None,
+            merged: None,
             term: 0,
             last: None,
             applied: 0,
@@ -224,6 +227,12 @@ impl Evaluations {
         let has_waited =
             (!self.queue.is_empty() || self.jobs.has_load()) && self.merges >= MERGES_MAX;
         self.is_evaluating() || self.jobs.has_removal() || has_waited || self.has_many_changes()
+    }
+
+    /// Whether a queued task would miss its deadline, or notifications would be lost, unless a round begins soon.
+    pub(super) fn is_round_urgent(&self, now: Time) -> bool {
+        let changed = self.changed.as_ref().map_or(0, Vec::len);
+        changed > MERGED_RECORDS_MAX / 2 || self.queue.iter().any(|it| it.is_urgent(now))
     }
 
     fn has_many_changes(&self) -> bool {
@@ -383,6 +392,7 @@ impl Evaluations {
             cluster_version: applied.cluster_version,
             time,
             changed,
+            merged: self.merged.take().unwrap_or_default(),
             applied: self.applied,
             cancelled: self.parked.take_cancelled(),
             earliest_expiry: local.earliest_expiry.unwrap_or(Wall(u64::MAX)),
@@ -570,8 +580,9 @@ impl Evaluations {
         | Reply::Scanned { changed, .. } = reply
         {
             self.on_changed(changed, step);
-        } else if *reply == Reply::AllKeysChanged {
-            self.changed = None;
+        } else if let Reply::AllKeysChanged(changed) = reply {
+            self.on_changed(changed, step);
+            self.merged = self.changed.take().or(self.merged.take());
             self.blocked.wake_all();
         }
         let is_reached = |running: &OpenRound| {
@@ -597,10 +608,12 @@ impl Evaluations {
 
     /// Another region has changed these records.
     fn on_changed(&mut self, records: &[RecordKey], step: &mut StepContext<'_>) {
-        if let Some(changed) = &mut self.changed {
-            changed.extend_from_slice(records);
+        for list in [&mut self.changed, &mut self.merged] {
+            if let Some(list) = list {
+                list.extend_from_slice(records);
+            }
+            list.take_if(|it| it.len() > MERGED_RECORDS_MAX);
         }
-        self.changed.take_if(|it| it.len() > MERGED_RECORDS_MAX);
 
         for records in records.chunk_by(|one, next| one.key == next.key) {
             let is_element =
@@ -629,8 +642,9 @@ impl Evaluations {
             let Some(batch) = batch else { continue };
             match result {
                 Evaluated::Done(mut outcome) => {
-                    if let TaskOutcome::Key(_, latest) = &mut outcome {
-                        latest.clone_from(&state.coverage.latest);
+                    if let TaskOutcome::Key(_, observation) = &mut outcome {
+                        observation.latest.clone_from(&state.coverage.latest);
+                        step.add_visit(self.partition, observation);
                     }
                     step.reply_after(batch, Outcome::Evaluated(outcome), times);
                 }
@@ -674,6 +688,7 @@ impl Evaluations {
     fn abort_rounds(&mut self, lost: VecDeque<OpenRound>) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
+        self.merged = None;
         self.blocked.wake_all();
         self.jobs = Jobs::default();
         let tasks = lost.into_iter().flat_map(|running| running.tasks);

@@ -4,8 +4,10 @@
 pub(super) mod change_times;
 pub(super) mod readiness;
 mod reveals;
+pub(super) mod sessions;
 mod streams;
 pub(super) mod waits;
+pub(super) mod watermarks;
 
 use std::collections::BTreeMap;
 
@@ -21,13 +23,14 @@ use crate::node::services::StepContext;
 use crate::replicate::{
     Completeness, Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery,
 };
-use crate::request::{Outcome, Unavailable, WhenBehind};
+use crate::request::{Operation, Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply, State};
 use crate::{Feature, NodeId, RegionId, Time, Timestamp, VersionVector};
 
 use super::Replica;
 use super::queries::QueryPurpose;
 use change_times::ChangeTimes;
+use sessions::Knowledge;
 
 fn moment(step: &mut StepContext<'_>) -> ReplicationContext {
     ReplicationContext {
@@ -135,6 +138,10 @@ impl Replica {
 
                 replicator.set_new(now, self.readiness.is_new(), state);
                 replicator.set_space_low(context.disk_space > DiskSpace::Enough);
+
+                let is_urgent = state.staging.is_revealing()
+                    && (self.region_waits.has_urgent(now) || self.evaluations.is_round_urgent(now));
+                replicator.set_urgent(is_urgent);
             }
             None => self.readiness.follow(leader_serves),
         }
@@ -161,7 +168,7 @@ impl Replica {
             Reply::Ignored
             | Reply::Scanned { .. }
             | Reply::Written(_)
-            | Reply::AllKeysChanged
+            | Reply::AllKeysChanged(_)
             | Reply::Done => {}
         }
     }
@@ -204,6 +211,7 @@ impl Replica {
             replicas.contains(&from) && !matches!(message, RegionMessage::Stream(_));
         if is_from_leader && self.region_leaders.insert(region, from) != Some(from) {
             replicator.on_new_path(region);
+            self.watermarks.is_due = true;
         }
         match message {
             RegionMessage::IdleRequest { id, tokens } => {
@@ -213,6 +221,10 @@ impl Replica {
             }
             RegionMessage::IdleResponse { id, idle_ms } => {
                 return self.evictions.on_response(region, id, &idle_ms);
+            }
+            RegionMessage::Watermark(watermark) => return self.on_watermark(watermark, step),
+            RegionMessage::WantWatermarks { of, known, needed } => {
+                return self.on_watermarks_wanted(region, of, (known, needed), step);
             }
             RegionMessage::Status(_)
             | RegionMessage::StreamStatus(..)
@@ -362,6 +374,7 @@ impl Replica {
             && let Some(replicator) = &mut self.replicator
         {
             replicator.on_proposal_rejected();
+            self.has_rejected = true;
         }
         proposed.map(|position| position.index)
     }
@@ -378,7 +391,18 @@ impl Replica {
         let mut effects = Vec::new();
         let state = &self.applied.state;
         match (purpose, answer, &mut self.replicator) {
-            (QueryPurpose::Client(pending), QueryAnswer::Client(outcome), _) => {
+            (QueryPurpose::Client(pending), QueryAnswer::Client(mut outcome), _) => {
+                let has_session = !matches!(
+                    pending.request.operation,
+                    Operation::TableRead(..) | Operation::Growth(..)
+                );
+                if has_session && let Outcome::Read(_, observation) = &mut outcome {
+                    // The reader may have seen entries whose result has not come back yet.
+                    if self.given_to_applier > state.last_applied.index {
+                        step.on_partition_changed(self.partition);
+                    }
+                    step.add_visit(self.partition, observation);
+                }
                 pending.reply(outcome, &mut step.services.outputs);
             }
             (QueryPurpose::Client(pending), QueryAnswer::Revealing, _) => {
@@ -435,12 +459,32 @@ impl Replica {
         self.region_waits.on_version_vector(wait, region, has);
     }
 
-    /// Executes the requests whose changes have arrived, and gives up on late ones.
-    pub(super) fn check_region_waits(&mut self, step: &mut StepContext<'_>) {
+    /// Executes the requests whose changes have arrived. Call it before writes are proposed and reads are served.
+    pub(in crate::node) fn execute_arrived(&mut self, step: &mut StepContext<'_>) {
+        if self.region_waits.is_empty() {
+            return;
+        }
+
+        if let Some(replicator) = &self.replicator {
+            let knowledge = Knowledge {
+                state: &self.applied.state,
+                replicator,
+                watermarks: &self.watermarks.known,
+                timestamp_limit: step.timestamp_limit(),
+            };
+            for (region, needed) in self.region_waits.update_dependencies(knowledge) {
+                self.ask_for_watermark(region, needed, step);
+            }
+        }
+
         for pending in self.region_waits.take_arrived(&self.applied.state) {
             let returned = self.execute(pending, step);
             step.services.to_route.extend(returned);
         }
+    }
+
+    /// Answers the requests that wait for replication, and gives up on late ones.
+    pub(super) fn check_region_waits(&mut self, step: &mut StepContext<'_>) {
         for pending in self.region_waits.take_late(step.clocks.time) {
             self.give_up_waiting(pending, step);
         }
@@ -458,14 +502,14 @@ impl Replica {
     /// the request fails.
     fn give_up_waiting(&self, mut pending: Pending, step: &mut StepContext<'_>) {
         let own = step.layout().region;
-        let seen = pending.request.session.0.iter();
-        let others = seen.filter(|(region, _)| ![own, RegionId::ALL].contains(region));
-        let latest = others.max_by_key(|(_, seen)| seen.timestamp);
+        let seen = pending.request.session.dependencies();
+        let others = seen.filter(|seen| ![own, RegionId::ALL].contains(&seen.origin));
+        let latest = others.max_by_key(|seen| seen.timestamp);
         let is_reachable = |region: &RegionId| {
             let replicator = self.replicator.as_ref();
             replicator.is_some_and(|replicator| replicator.is_reachable(step.clocks.time, *region))
         };
-        match latest.map(|(region, _)| *region).filter(is_reachable) {
+        match latest.map(|seen| seen.origin).filter(is_reachable) {
             Some(region)
                 if pending.request.when_behind == WhenBehind::Forward
                     && !pending.is_write()

@@ -13,7 +13,8 @@ const FORWARDER_SECONDS: u64 = 5;
 impl Replica {
     /// Sends the statuses that should not wait for a tick, and tells the links for which regions there is something to read.
     pub(in crate::node::replica) fn offer_to_links(&mut self, step: &mut StepContext<'_>) {
-        if self.replicator().is_some_and(Replicator::has_status_due) {
+        // A rejection makes a status due, and replicating proposes the command again. So only a tick may try that.
+        if !self.has_rejected && self.replicator().is_some_and(Replicator::has_status_due) {
             self.replicate(step);
         }
 
@@ -56,6 +57,7 @@ impl Replica {
             && let Some(replicator) = &mut self.replicator
         {
             replicator.on_new_path(*region);
+            self.request_watermark();
         }
     }
 

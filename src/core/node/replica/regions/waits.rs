@@ -1,12 +1,19 @@
 //! Requests that wait for other regions: some must see changes that have not arrived here yet, others are answered once
 //! their own change has arrived in the other regions.
 
+use std::collections::BTreeMap;
+
 use crate::node::event::Output;
 use crate::node::pending::{Pending, ReplyTo};
 use crate::node::services::StepContext;
 use crate::replicate::Replicator;
-use crate::request::{Consistency, Operation, Outcome, Request, Session, WhenBehind};
-use crate::{Duration, PartitionId, RegionId, State, Time, Timestamp, VersionVector};
+use crate::request::{Consistency, Operation, Outcome, Request, WhenBehind};
+use crate::{
+    Dependency, Duration, Feature, PartitionId, RegionId, Session, State, Time, Timestamp,
+    VersionVector,
+};
+
+use super::sessions::Knowledge;
 
 /// A request that waits until this region has received changes of other regions.
 #[derive(Debug)]
@@ -15,8 +22,22 @@ struct IncomingWait {
     needed: VersionVector,
     /// Regions that have not answered yet which changes they have. Their answers are added to `needed`.
     unanswered: Vec<RegionId>,
+    /// What the session has seen, as far as no watermark has shown that it is here.
+    dependencies: Vec<Dependency>,
     until: Time,
     pending: Pending,
+}
+
+impl IncomingWait {
+    /// Whether it waits for nothing but `needed`.
+    fn knows_all_changes(&self) -> bool {
+        self.unanswered.is_empty() && self.dependencies.is_empty()
+    }
+
+    /// Whether it waits only for the end of a reveal.
+    fn is_held(&self) -> bool {
+        self.knows_all_changes() && self.needed.is_empty()
+    }
 }
 
 /// A request that is answered once other regions have received changes of this one.
@@ -64,19 +85,32 @@ impl RegionWaits {
     pub(crate) fn admit(
         &mut self,
         pending: Pending,
-        replicator: &Replicator,
-        applied: &VersionVector,
+        knowledge: Knowledge<'_>,
         step: &mut StepContext<'_>,
     ) -> Option<Pending> {
+        let Knowledge {
+            state, replicator, ..
+        } = knowledge;
         let request = &pending.request;
         let (layout, now) = (step.layout(), step.clocks.time);
         let reads_all =
             !pending.is_write() && layout.consistency(request) == Consistency::AllRegions;
+
         let mut needed = VersionVector::default();
+        if let Operation::AwaitChanges(_, changes) = &request.operation {
+            needed.join(changes);
+        }
+
+        let mut dependencies = Vec::new();
         let mut to_ask: Vec<(RegionId, Timestamp)> = Vec::new();
         for &region in replicator.regions() {
-            let seen = request.session.0.get(&region);
-            if let Some(seen) = seen.filter(|seen| seen.at != layout.region) {
+            let all = request.session.dependencies();
+            let elsewhere = all.filter(|seen| seen.origin == region && seen.at != layout.region);
+            if Feature::Watermarks.is_in(layout.cluster_version)
+                && !knowledge.is_clock_behind(now, region)
+            {
+                dependencies.extend(elsewhere.filter(|seen| !knowledge.has(seen)));
+            } else if let Some(seen) = elsewhere.max_by_key(|seen| seen.timestamp) {
                 // A question also makes the region send what it holds back.
                 let is_usable = !replicator.is_catching_up(now, region);
                 match replicator.status(region).filter(|_| is_usable) {
@@ -89,6 +123,7 @@ impl RegionWaits {
                     Some(_) | None => to_ask.push((region, seen.timestamp)),
                 }
             }
+
             let is_stale = request
                 .fresh_as_of
                 .is_some_and(|wanted| replicator.as_of(region) < wanted);
@@ -97,9 +132,11 @@ impl RegionWaits {
                 to_ask.push((region, Timestamp::ZERO));
             }
         }
-        if to_ask.is_empty() && applied.includes(&needed) {
+        if to_ask.is_empty() && dependencies.is_empty() && state.coverage.applied.includes(&needed)
+        {
             return Some(pending);
         }
+
         self.last_id += 1;
         let wait = request.wait.max(Duration::from_millis(1));
         let until = pending.deadline.min(now.after(wait));
@@ -126,6 +163,7 @@ impl RegionWaits {
             id: self.last_id,
             needed,
             unanswered: to_ask.into_iter().map(|(region, _)| region).collect(),
+            dependencies,
             until,
             pending,
         });
@@ -139,6 +177,7 @@ impl RegionWaits {
             id: self.last_id,
             needed: VersionVector::default(),
             unanswered: Vec::new(),
+            dependencies: Vec::new(),
             until: pending.deadline,
             pending,
         });
@@ -146,8 +185,39 @@ impl RegionWaits {
 
     /// Whether a request waits for nothing else.
     pub(super) fn has_held(&self) -> bool {
-        let mut incoming = self.incoming.iter();
-        incoming.any(|wait| wait.needed.is_empty() && wait.unanswered.is_empty())
+        self.incoming.iter().any(IncomingWait::is_held)
+    }
+
+    /// Whether such a request is about to miss its deadline.
+    pub(super) fn has_urgent(&self, now: Time) -> bool {
+        self.incoming
+            .iter()
+            .any(|wait| wait.is_held() && wait.pending.is_urgent(now))
+    }
+
+    /// Drops the dependencies that have arrived. Returns the timestamp that each region could close to help the others.
+    pub(super) fn update_dependencies(
+        &mut self,
+        knowledge: Knowledge<'_>,
+    ) -> BTreeMap<RegionId, Timestamp> {
+        let mut wanted: BTreeMap<RegionId, Timestamp> = BTreeMap::new();
+        let mut want = |region, timestamp: Timestamp| {
+            let latest = wanted.entry(region).or_default();
+            *latest = timestamp.max(*latest);
+        };
+
+        for wait in &mut self.incoming {
+            wait.dependencies.retain(|seen| !knowledge.has(seen));
+            for seen in &wait.dependencies {
+                want(seen.origin, seen.timestamp);
+                if let Some(time) = seen.visited {
+                    want(seen.at, time);
+                }
+            }
+        }
+
+        wanted.retain(|region, _| knowledge.replicator.regions().any(|it| it == region));
+        wanted
     }
 
     /// Another region has answered which changes it has.
@@ -166,7 +236,7 @@ impl RegionWaits {
 
         let applied = &state.coverage.applied;
         let is_over =
-            |wait: &mut IncomingWait| wait.unanswered.is_empty() && applied.includes(&wait.needed);
+            |wait: &mut IncomingWait| wait.knows_all_changes() && applied.includes(&wait.needed);
         let over = self.incoming.extract_if(.., is_over);
         over.map(|wait| wait.pending).collect()
     }

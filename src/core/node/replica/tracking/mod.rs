@@ -45,7 +45,7 @@ impl Replica {
             | Reply::Scanned { changed, .. } => {
                 Changed::of(changed.iter().map(|record| &record.key), None)
             }
-            Reply::AllKeysChanged => Changed::All,
+            Reply::AllKeysChanged(_) => Changed::All,
             Reply::Written(_) | Reply::Ignored | Reply::Done => return,
         };
         step.invalidate(self.partition, term, &changed);

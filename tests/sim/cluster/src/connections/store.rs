@@ -163,6 +163,7 @@ impl Simulation {
             time: KeyTime { now, closed: now },
             changed: None,
             applied: 0,
+            merged: Vec::new(),
             cancelled: Vec::new(),
             earliest_expiry: sterna_core::Wall(0),
             sweep: None,

@@ -357,7 +357,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn time_out_connections(&mut self) -> SimResult {
+    pub(super) fn time_out_connections(&mut self) -> SimResult {
         for ((one, other), since) in self.cuts.clone() {
             let is_stalled = self.simulation.links.state((one, other)) == Some(LinkState::Stalled);
             if is_stalled && self.simulation.now >= since + IDLE_TIMEOUT {

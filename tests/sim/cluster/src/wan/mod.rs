@@ -1,11 +1,13 @@
 //! Checks the progress and the cost of replication: nodes with the sizes and timeouts of a server, on links that have a rate.
 
 mod cluster;
+pub(crate) mod failover;
 mod figures;
 mod ledger;
 mod random;
 mod scenarios;
 
+pub(crate) use figures::Figures;
 pub(crate) use random::run_seed;
 pub(crate) use scenarios::Scenario;
 

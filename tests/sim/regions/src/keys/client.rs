@@ -31,6 +31,7 @@ pub(crate) fn round(region: RegionId, time: KeyTime) -> EvalRound {
         time,
         changed: None,
         applied: 0,
+        merged: Vec::new(),
         cancelled: Vec::new(),
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,

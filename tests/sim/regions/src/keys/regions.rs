@@ -358,7 +358,7 @@ impl Regions {
                 }
                 self.check_meanwhile(id)?;
             }
-            Reply::AllKeysChanged => {
+            Reply::AllKeysChanged(_) => {
                 self.forget(id)?;
                 self.check_meanwhile(id)?;
             }

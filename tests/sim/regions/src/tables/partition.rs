@@ -9,8 +9,8 @@ use sterna_core::replicate::Settings;
 use sterna_core::state::{KeyTime, audit, tables};
 use sterna_core::tables::Definition;
 use sterna_core::{
-    CLUSTER_VERSION, ColumnFamily, Command, Data, Memory, Operation, Outcome, PartitionId,
-    RegionId, Reply, StateMachine,
+    CLUSTER_VERSION, ColumnFamily, Command, Data, Memory, Observation, Operation, Outcome,
+    PartitionId, RegionId, Reply, StateMachine,
 };
 use sterna_tables::Evaluator;
 use sterna_test_support::tables::Responder;
@@ -90,7 +90,10 @@ impl Partition {
         } else if let Operation::TableRead(_, read) = operation {
             let data =
                 tables::read(self.id, &read, &self.network.region(id)?.store).map_err(text)?;
-            responder.send(Outcome::Read(Data::Table(Box::new(data)), BTreeMap::new()));
+            responder.send(Outcome::Read(
+                Data::Table(Box::new(data)),
+                Observation::default(),
+            ));
         }
         Ok(())
     }

@@ -2,7 +2,12 @@
 //!
 //! A message goes to all nodes of the publisher's region, so a subscriber there gets every message from then on when it has its reply.
 //! It goes to the nodes of other regions that have told that they have a subscriber; in a strong keyspace, to all.
-//! Nothing is stored or sent again.
+//! The [`Gateway`] takes it there. Nothing is stored on disk.
+
+mod gateway;
+mod parcel;
+mod queues;
+mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::layout::Layout;
 use crate::{Feature, KeyspaceId, NodeId, glob};
+
+pub use gateway::{Gateway, GatewayAction, Probe};
+pub use parcel::Parcel;
 
 /// The approximate size limit of the topic names in one update, in bytes.
 const UPDATE_BYTES_FULL: usize = 32 << 10;
@@ -66,6 +74,25 @@ pub struct Subscriptions {
     weights: BTreeMap<KeyspaceId, usize>,
     /// For each connected node, the topics whose local subscriber counts it has not been sent yet.
     unsent: BTreeMap<NodeId, BTreeSet<Topic>>,
+    /// The nodes that get an empty update after these, which says that they have all counts.
+    unended: BTreeSet<NodeId>,
+    /// For each node that sends all its counts again: the topics that it has not named yet.
+    unconfirmed: BTreeMap<NodeId, BTreeSet<Topic>>,
+}
+
+/// News about the subscribers of another node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PeerChange {
+    /// It needs all counts of this node.
+    Uninformed,
+    /// It was told that all counts follow, and needs their end, too.
+    AwaitsAll,
+    /// It cannot be reached.
+    Lost,
+    /// It is about to send all its counts again. Until their end, the old ones hold.
+    Reset,
+    /// These counts have changed.
+    Counts(Vec<(Topic, u32)>),
 }
 
 /// Who gets a message.
@@ -96,6 +123,11 @@ impl Publication {
         }
         // The number of the database ends with a colon.
         by_key?.splitn(2, |byte| *byte == b':').nth(1)
+    }
+
+    /// Its approximate size in memory.
+    pub fn size(&self) -> usize {
+        self.channel.len() + self.message.len() + size_of::<Self>()
     }
 
     /// The topic of its channel.
@@ -129,6 +161,8 @@ impl Subscriptions {
             counts: BTreeMap::new(),
             weights: BTreeMap::new(),
             unsent: BTreeMap::new(),
+            unended: BTreeSet::new(),
+            unconfirmed: BTreeMap::new(),
         }
     }
 
@@ -140,8 +174,22 @@ impl Subscriptions {
         self.set(topic, self.me, count);
     }
 
+    /// Follows what the [`Gateway`] has learned about another node.
+    pub fn on_peer(&mut self, peer: NodeId, change: PeerChange) {
+        match change {
+            PeerChange::Uninformed => self.on_connected(peer),
+            PeerChange::Lost => self.on_disconnected(peer),
+            PeerChange::AwaitsAll => {
+                self.on_connected(peer);
+                self.unended.insert(peer);
+            }
+            PeerChange::Reset => self.doubt_counts(peer),
+            PeerChange::Counts(counts) => self.on_counts(peer, counts),
+        }
+    }
+
     /// Queues all local subscriber counts for a newly connected node.
-    pub fn on_connected(&mut self, peer: NodeId) {
+    pub(super) fn on_connected(&mut self, peer: NodeId) {
         let own = self.counts.iter();
         let own = own.filter(|(_, nodes)| nodes.contains_key(&self.me));
         let topics = own.map(|(topic, _)| topic.clone()).collect();
@@ -149,19 +197,38 @@ impl Subscriptions {
     }
 
     /// Forgets the subscribers of a disconnected node. It sends them again when it reconnects.
-    pub fn on_disconnected(&mut self, peer: NodeId) {
+    pub(super) fn on_disconnected(&mut self, peer: NodeId) {
         self.unsent.remove(&peer);
+        self.unended.remove(&peer);
+        self.doubt_counts(peer);
+        self.forget_unconfirmed(peer);
+    }
+
+    fn doubt_counts(&mut self, peer: NodeId) {
         let known = self
             .counts
             .iter()
             .filter(|(_, nodes)| nodes.contains_key(&peer));
-        let ended = known.map(|(topic, _)| (topic.clone(), 0)).collect();
-        self.on_counts(peer, ended);
+        self.unconfirmed
+            .insert(peer, known.map(|(topic, _)| topic.clone()).collect());
+    }
+
+    fn forget_unconfirmed(&mut self, peer: NodeId) {
+        for topic in self.unconfirmed.remove(&peer).unwrap_or_default() {
+            self.set(topic, peer, 0);
+        }
     }
 
     /// Records the subscriber counts of another node.
-    pub fn on_counts(&mut self, from: NodeId, counts: Vec<(Topic, u32)>) {
+    pub(super) fn on_counts(&mut self, from: NodeId, counts: Vec<(Topic, u32)>) {
+        if counts.is_empty() {
+            self.forget_unconfirmed(from);
+        }
+
         for (topic, count) in counts {
+            if let Some(unconfirmed) = self.unconfirmed.get_mut(&from) {
+                unconfirmed.remove(&topic);
+            }
             self.set(topic, from, count);
         }
     }
@@ -208,8 +275,9 @@ impl Subscriptions {
     /// The nodes for which updates are queued.
     pub fn uninformed(&self, layout: &Layout) -> Vec<NodeId> {
         let peers = self.unsent.iter();
-        let peers = peers.filter(|(_, topics)| {
-            !topics.is_empty() && Feature::PubSub.is_in(layout.cluster_version)
+        let peers = peers.filter(|(peer, topics)| {
+            (!topics.is_empty() || self.unended.contains(peer))
+                && Feature::PubSub.is_in(layout.cluster_version)
         });
         peers.map(|(peer, _)| *peer).collect()
     }
@@ -229,11 +297,14 @@ impl Subscriptions {
             bytes += topic.name.len() + 16;
             counts.push((topic, count.copied().unwrap_or(0)));
         }
-        (!counts.is_empty()).then_some(counts)
+        (!counts.is_empty() || self.unended.remove(&peer)).then_some(counts)
     }
 
     /// Queues an update again that could not be sent.
     pub fn on_unsent(&mut self, peer: NodeId, counts: Vec<(Topic, u32)>) {
+        if counts.is_empty() {
+            self.unended.insert(peer);
+        }
         if let Some(topics) = self.unsent.get_mut(&peer) {
             topics.extend(counts.into_iter().map(|(topic, _)| topic));
         }

@@ -1,0 +1,88 @@
+//! What [gateways](super::Gateway) send each other.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Publication, Topic};
+use crate::node::ProcessId;
+use crate::{KeyspaceId, NodeId, VersionVector};
+
+/// A message for a node in another region. A third node may relay it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Parcel {
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+    /// The process that sends it.
+    pub(super) process: ProcessId,
+    /// It rises with each parcel of that process. The receiver drops those that come late or twice.
+    pub(super) number: u64,
+    /// Only this process may take it: a later one cannot know whether it comes twice.
+    pub(super) receiver: Option<ProcessId>,
+    pub(super) content: Content,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Content {
+    /// Counts may have been lost, so all counts of the sender follow, and then an empty list. It may want the same of the receiver.
+    Reset {
+        wants_counts: bool,
+    },
+    /// The numbers of the sender's subscribers that have changed.
+    Counts(Vec<(Topic, u32)>),
+    Published(Bundle),
+}
+
+/// Messages of one keyspace, and the changes that they follow.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Bundle {
+    /// Without those that an earlier bundle on the same route has named.
+    pub(super) after: Changes,
+    pub(super) publications: Vec<Publication>,
+}
+
+/// Changes by the present id of their keyspace, and the number of their partition.
+pub(super) type Changes = BTreeMap<(KeyspaceId, u16), VersionVector>;
+
+impl Bundle {
+    /// Its approximate size in memory.
+    pub(super) fn size(&self) -> usize {
+        let messages: usize = self.publications.iter().map(Publication::size).sum();
+        messages + 256 * self.after.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn the_sent_bytes_never_change() {
+        let bundle = Bundle {
+            after: Changes::from([((KeyspaceId(6), 7), VersionVector::default())]),
+            publications: vec![Publication {
+                keyspace: KeyspaceId(8),
+                is_sharded: false,
+                channel: "c".into(),
+                message: "m".into(),
+            }],
+        };
+        let parcel = Parcel {
+            from: NodeId(1),
+            to: NodeId(2),
+            process: ProcessId(3),
+            number: 4,
+            receiver: Some(ProcessId(5)),
+            content: Content::Published(bundle),
+        };
+
+        let bytes = codec::encode(1, &parcel).unwrap();
+        assert_eq!(
+            bytes,
+            [
+                1, 1, 2, 3, 4, 1, 5, 2, 1, 6, 7, 0, 1, 8, 0, 1, b'c', 1, b'm'
+            ]
+        );
+    }
+}

@@ -1,0 +1,67 @@
+//! Decides whether a partition has all that a session has seen.
+
+use crate::replicate::Replicator;
+use crate::watermarks::Watermarks;
+use crate::{Dependency, Duration, RegionId, State, Time, Timestamp};
+
+/// If the statuses of a region seem to take longer than this, its clocks are behind.
+const DELAY_MAX: Duration = Duration::from_secs(3);
+
+/// What a leader knows about the changes of other regions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Knowledge<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) replicator: &'a Replicator,
+    pub(crate) watermarks: &'a Watermarks,
+    /// A later timestamp comes from a wrong clock.
+    pub(crate) timestamp_limit: Timestamp,
+}
+
+impl Knowledge<'_> {
+    /// Either the region that has made the changes or the one that has shown them can vouch for them.
+    pub(super) fn has(&self, dependency: &Dependency) -> bool {
+        self.has_all_of_origin(dependency) || self.has_all_of_visit(dependency)
+    }
+
+    /// Whether the clocks of a region may have been set back below its watermarks. Then it must be asked for each session.
+    pub(super) fn is_clock_behind(&self, now: Time, region: RegionId) -> bool {
+        self.replicator.is_reachable(now, region) && self.replicator.delay(region) > Some(DELAY_MAX)
+    }
+
+    fn has_all_of_origin(&self, dependency: &Dependency) -> bool {
+        let origin = dependency.origin;
+        let stored = self.state.complete_until.get(&origin).copied();
+        let stored = stored.filter(|it| *it <= self.timestamp_limit);
+        let reached = self
+            .watermarks
+            .last_reached(origin, &self.state.coverage.applied);
+
+        let complete_until = stored.max(reached.map(|it| it.timestamp));
+        complete_until >= Some(dependency.timestamp) && !self.lacks_earlier_incarnation(origin)
+    }
+
+    fn has_all_of_visit(&self, dependency: &Dependency) -> bool {
+        let Some(time) = dependency.visited else {
+            return false;
+        };
+
+        let applied = &self.state.coverage.applied;
+        self.watermarks.of(dependency.at).any(|it| {
+            (it.since..=it.timestamp).contains(&time) && it.is_reached(dependency.origin, applied)
+        })
+    }
+
+    /// A recovered region may get its own earlier changes back after it has made a watermark.
+    fn lacks_earlier_incarnation(&self, region: RegionId) -> bool {
+        let Some(status) = self.replicator.status(region) else {
+            return false;
+        };
+
+        let current = status.coverage.incarnations.get(&region);
+        status.coverage.applied.iter().any(|dot| {
+            dot.origin.region == region
+                && Some(&dot.origin.incarnation) != current
+                && !self.state.coverage.applied.covers(dot)
+        })
+    }
+}
