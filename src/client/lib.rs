@@ -1,7 +1,7 @@
 //! The Rust client of Sterna, a multi-region key-value store.
 //!
-//! [`Client`] reads and writes through the HTTP API of one node, and [`RedisConnection`] sends single Redis commands. Both need a Tokio
-//! runtime. `sterna dev` starts a cluster for this example:
+//! [`Client`] reads and writes through the HTTP API of one node, and [`FailoverClient`] through that of several regions.
+//! [`RedisConnection`] sends single Redis commands. All need a Tokio runtime. `sterna dev` starts a cluster for this example:
 //!
 //! ```no_run
 //! use sterna_client::{Bytes, Client, Error};
@@ -21,7 +21,7 @@
 //!
 //! # Errors and unknown outcomes
 //!
-//! The client neither retries nor fails over to another node. [`Error::outcome`] tells you whether a retry is safe.
+//! A [`Client`] neither retries nor fails over to another node. [`Error::outcome`] tells you whether a retry is safe.
 //!
 //! [`Outcome::Unknown`] means that a write may have been applied, or may still be. A read does not settle that, because the write can
 //! be applied after the read. To make a write safe to retry, send the same header with every attempt, using [`Client::with_header`]:
@@ -31,6 +31,7 @@
 //!
 //! Retry in the same region, unless the keyspace is strong.
 
+mod failover;
 mod http;
 mod redis;
 
@@ -39,6 +40,7 @@ pub use sterna_core::Consistency;
 pub use sterna_core::evaluation::Reply;
 pub use sterna_wire::json::{ScrubState, Status};
 
+pub use failover::{FailoverClient, Session};
 pub use http::{Client, Credentials, Error, Metadata, Outcome, StoredValue};
 pub use redis::RedisConnection;
 

@@ -285,6 +285,21 @@ impl Client {
         self.parse(&response.body)
     }
 
+    /// The value of a header that is sent with every request.
+    pub(crate) fn header(&self, name: &str) -> Option<&[u8]> {
+        self.headers.get(name).map(HeaderValue::as_bytes)
+    }
+
+    /// Asks `/readyz`, without the options for keys, which that route refuses.
+    pub(crate) async fn is_ready(&self) -> bool {
+        let plain = Self {
+            consistency: None,
+            headers: HeaderMap::new(),
+            ..self.clone()
+        };
+        plain.get_text("/readyz").await.is_ok()
+    }
+
     fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         serde_json::from_slice(body).map_err(|error| self.invalid(&error.to_string()))
     }

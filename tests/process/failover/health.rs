@@ -1,6 +1,8 @@
 //! Health checks fail if the client cannot be served, and only then.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::harness::{
     ProcessCluster, REDIS_KEYSPACE, RedisClient, TABLES_KEYSPACE, assert_has, topology, until,
