@@ -1,6 +1,6 @@
 //! Listings of a keyspace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde_json::json;
