@@ -1,3 +1,5 @@
+//! Fixed seeds, with the newest protocol and with the one before.
+
 use sterna_core::CLUSTER_VERSION;
 use sterna_test_support::mutation;
 

@@ -1,65 +1,27 @@
-//! Decides when the partitions of a node *close time*, that is, make a new [`Watermark`](crate::Watermark).
-//!
-//! A session's timestamps count for all partitions, also for idle ones. So once an answer has given a client a new timestamp, all
-//! partitions of the region close it: those of the same keyspace at once, the others within a second. Otherwise nothing happens.
-
-use std::collections::BTreeMap;
+//! Notes the timestamps in answers, and tells the replicas and the other nodes of the region when to close them.
 
 use crate::node::event::{ClockReading, Output};
-use crate::node::layout::{Layout, METADATA};
 use crate::node::message::Message;
 use crate::node::services::StepContext;
 use crate::node::{Node, TICK};
-use crate::{Duration, Feature, KeyspaceId, Observation, PartitionId, Time, Timestamp};
+use crate::{Duration, KeyspaceId, Observation, PartitionId, Timestamp};
 
 /// A keyspace closes the timestamps of other keyspaces this often.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 
-/// Which timestamps the clients of a node have got, and which are closed.
-#[derive(Debug, Default)]
-pub(super) struct Closing {
-    keyspaces: BTreeMap<KeyspaceId, Progress>,
-    /// Whether any keyspace has closed time since all last did.
-    are_others_due: bool,
-    others_closed_at: Time,
-    /// For each partition: a time by which this node had all the changes that it shows.
-    changed_at: BTreeMap<PartitionId, Timestamp>,
-}
-
-#[derive(Debug, Default)]
-struct Progress {
-    wanted: Timestamp,
-    closed: Timestamp,
-    closed_at: Time,
-}
-
-impl Closing {
-    pub(super) fn follow_layout(&mut self, layout: &Layout) {
-        self.keyspaces
-            .retain(|id, _| layout.keyspaces.contains_key(id));
-        self.changed_at.retain(|id, _| layout.is_own(*id));
-    }
-}
-
-impl Layout {
-    /// Whether sessions rely on watermarks for what they see in a keyspace.
-    pub(super) fn has_watermarks(&self, keyspace: KeyspaceId) -> bool {
-        Feature::Watermarks.is_in(self.cluster_version)
-            && keyspace != METADATA
-            && self.nodes.values().any(|region| *region != self.region)
-            && !self.is_strong(keyspace)
-    }
-}
-
 impl StepContext<'_> {
     /// A partition shows more changes than before.
-    pub(super) fn on_partition_changed(&mut self, partition: PartitionId) {
+    pub(in crate::node) fn on_partition_changed(&mut self, partition: PartitionId) {
         let now = self.timestamp();
         self.services.closing.changed_at.insert(partition, now);
     }
 
     /// Adds to an answer where and when it was read, and has its timestamps closed.
-    pub(super) fn add_visit(&mut self, partition: PartitionId, observation: &mut Observation) {
+    pub(in crate::node) fn add_visit(
+        &mut self,
+        partition: PartitionId,
+        observation: &mut Observation,
+    ) {
         if !self.layout().has_watermarks(partition.keyspace) {
             return;
         }
@@ -76,7 +38,7 @@ impl StepContext<'_> {
     }
 
     /// A session has got a timestamp of this region.
-    pub(super) fn close_soon(&mut self, keyspace: KeyspaceId, timestamp: Timestamp) {
+    pub(in crate::node) fn close_soon(&mut self, keyspace: KeyspaceId, timestamp: Timestamp) {
         if self.layout().has_watermarks(keyspace) {
             let progress = self.services.closing.keyspaces.entry(keyspace).or_default();
             progress.wanted = progress.wanted.max(timestamp);
@@ -86,7 +48,7 @@ impl StepContext<'_> {
 
 impl Node {
     /// Closes time, on all nodes of the region, in the keyspaces whose clients have new timestamps.
-    pub(super) fn close_used_keyspaces(&mut self, clocks: ClockReading) {
+    pub(in crate::node) fn close_used_keyspaces(&mut self, clocks: ClockReading) {
         let mut due = Vec::new();
         for (&keyspace, progress) in &mut self.services.closing.keyspaces {
             if progress.wanted > progress.closed && clocks.time.since(progress.closed_at) >= TICK {
@@ -105,7 +67,7 @@ impl Node {
         }
     }
 
-    pub(super) fn on_close_time(
+    pub(in crate::node) fn on_close_time(
         &mut self,
         clocks: ClockReading,
         keyspace: KeyspaceId,
@@ -128,7 +90,7 @@ impl Node {
     }
 
     /// Closes time in all keyspaces, together with the statuses of idle partitions.
-    pub(super) fn close_other_keyspaces(&mut self, clocks: ClockReading) {
+    pub(in crate::node) fn close_other_keyspaces(&mut self, clocks: ClockReading) {
         let now = clocks.time;
         let closing = &mut self.services.closing;
         if now < closing.others_closed_at.next_multiple_of(IDLE_EVERY) {
