@@ -60,7 +60,7 @@ impl Session {
 /// # }
 /// ```
 ///
-/// A node that has failed is tried last. While there are requests, the client asks it every five seconds whether it is ready, and
+/// A node that has failed is tried last for that keyspace. While there are requests, the client asks it every five seconds whether it is ready, and
 /// returns to it if so. Clones share this knowledge, and the connections.
 ///
 /// # Errors
@@ -68,9 +68,9 @@ impl Session {
 /// A request tries each node at most once. These errors need a decision of the application:
 ///
 /// - [`Outcome::Unknown`]: the write may have been applied, so the client has not sent it to another node. If you repeat it, it may
-///   go to another region, which need not know of the first attempt. A condition can then hold in both regions. Only a write with an
+///   go to another region, which need not know of the first attempt. A condition can then hold in both regions. Only an `add` with an
 ///   `idempotency-key` stays in the region of its first attempt, and fails while that region is down. This client and its clones
-///   remember the regions of the last 50,000 keys.
+///   remember the regions of the last 50,000 keys. If the repetition fails, the first attempt is still unknown: keep its key.
 /// - The code `not_yet`: no region that works has all that the session has seen. Retry until the lost region returns, or go on with a
 ///   new session, which may miss the last writes of the old one.
 #[derive(Clone, Debug)]
@@ -146,7 +146,9 @@ impl FailoverClient {
         key: &[u8],
     ) -> Result<(Option<Bytes>, Metadata), Error> {
         let attempt = |client: Client| async move { client.get_version(keyspace, key).await };
-        let (value, metadata) = self.send(RequestKind::Read, session, attempt).await?;
+        let (value, metadata) = self
+            .send(RequestKind::Read, keyspace, session, attempt)
+            .await?;
 
         session.advance(&metadata);
         Ok((value, metadata))
@@ -163,7 +165,9 @@ impl FailoverClient {
         let value = &value;
         let attempt =
             |client: Client| async move { client.put(keyspace, key, value.clone()).await };
-        let metadata = self.send(RequestKind::Write, session, attempt).await?;
+        let metadata = self
+            .send(RequestKind::Write, keyspace, session, attempt)
+            .await?;
 
         session.advance(&metadata);
         Ok(metadata)
@@ -177,7 +181,9 @@ impl FailoverClient {
         key: &[u8],
     ) -> Result<Metadata, Error> {
         let attempt = |client: Client| async move { client.delete(keyspace, key).await };
-        let metadata = self.send(RequestKind::Write, session, attempt).await?;
+        let metadata = self
+            .send(RequestKind::Write, keyspace, session, attempt)
+            .await?;
 
         session.advance(&metadata);
         Ok(metadata)
@@ -194,7 +200,9 @@ impl FailoverClient {
         let path = &key_path("counter", keyspace, key);
         let body = &json!({ "add": delta });
         let attempt = |client: Client| async move { client.post_json(path, body).await };
-        let reply: JsonReply<Counter> = self.send(RequestKind::Write, session, attempt).await?;
+        let reply: JsonReply<Counter> = self
+            .send(RequestKind::Write, keyspace, session, attempt)
+            .await?;
 
         session.advance(&reply.metadata);
         Ok(reply.body.value)
@@ -204,6 +212,7 @@ impl FailoverClient {
     async fn send<T, F: Future<Output = Result<T, Error>>>(
         &self,
         kind: RequestKind,
+        keyspace: &str,
         session: &Session,
         attempt: impl Fn(Client) -> F,
     ) -> Result<T, Error> {
@@ -211,7 +220,7 @@ impl FailoverClient {
         let mut not_yet = None;
         let mut first_failure = None;
 
-        for node in self.candidates() {
+        for node in self.candidates(keyspace) {
             if regions_behind.contains(&node.region) {
                 continue;
             }
@@ -226,12 +235,12 @@ impl FailoverClient {
 
             let error = match attempt(client).await {
                 Ok(reply) => {
-                    node.on_success();
+                    node.on_success(keyspace);
                     return Ok(reply);
                 }
                 Err(error) => error,
             };
-            node.on_error(&error);
+            node.on_error(keyspace, &error);
             if let Some(key) = idempotency_key
                 && error.outcome() == Outcome::Failed
             {
@@ -254,8 +263,9 @@ impl FailoverClient {
     }
 
     /// All nodes, with those that have failed at the end.
-    fn candidates(&self) -> Vec<&Node> {
-        let (up, down): (Vec<_>, Vec<_>) = self.nodes.iter().partition(|it| it.poll_health());
+    fn candidates(&self, keyspace: &str) -> Vec<&Node> {
+        let (up, down): (Vec<_>, Vec<_>) =
+            self.nodes.iter().partition(|it| it.poll_health(keyspace));
         [up, down].concat()
     }
 }

@@ -1,5 +1,6 @@
 //! Whether a node works, as far as a failover client knows.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,17 +19,15 @@ pub(super) struct Node {
     pub(super) client: Client,
     /// The position of its region in the application's list.
     pub(super) region: usize,
-    health: Arc<Mutex<Health>>,
+    /// By keyspace: a region that is cut off serves all but the strong ones.
+    outages: Arc<Mutex<BTreeMap<String, Outage>>>,
 }
 
 #[derive(Debug)]
-enum Health {
-    Up,
-    Down {
-        probe_at: Instant,
-        /// Each finds out whether the node is ready. They end with the last clone of the client.
-        probes: JoinSet<bool>,
-    },
+struct Outage {
+    probe_at: Instant,
+    /// Each finds out whether the node is ready. They end with the last clone of the client.
+    probes: JoinSet<bool>,
 }
 
 impl Node {
@@ -36,19 +35,19 @@ impl Node {
         Self {
             client: client.or_timeout(DEFAULT_TIMEOUT),
             region,
-            health: Arc::new(Mutex::new(Health::Up)),
+            outages: Arc::default(),
         }
     }
 
-    /// Returns whether the node is up. One that is down is probed in the background, so that no request waits for it.
-    pub(super) fn poll_health(&self) -> bool {
-        let mut health = self.health();
-        let Health::Down { probe_at, probes } = &mut *health else {
+    /// Returns whether the node serves a keyspace. One that does not is probed in the background, so that no request waits for it.
+    pub(super) fn poll_health(&self, keyspace: &str) -> bool {
+        let mut outages = self.outages();
+        let Some(Outage { probe_at, probes }) = outages.get_mut(keyspace) else {
             return true;
         };
 
         if matches!(probes.try_join_next(), Some(Ok(true))) {
-            *health = Health::Up;
+            outages.remove(keyspace);
             return true;
         }
 
@@ -60,11 +59,11 @@ impl Node {
         false
     }
 
-    pub(super) fn on_success(&self) {
-        *self.health() = Health::Up;
+    pub(super) fn on_success(&self, keyspace: &str) {
+        self.outages().remove(keyspace);
     }
 
-    pub(super) fn on_error(&self, error: &Error) {
+    pub(super) fn on_error(&self, keyspace: &str, error: &Error) {
         // A node that works answers `unknown_outcome` during an election, and `not_yet` concerns only one session.
         let has_failed = if matches!(error, Error::Server { .. }) {
             error.is_code("unavailable") || error.is_code("internal_error")
@@ -72,16 +71,35 @@ impl Node {
             error.outcome() != Outcome::Refused
         };
 
-        let mut health = self.health();
-        if has_failed && matches!(*health, Health::Up) {
-            *health = Health::Down {
+        if has_failed {
+            let outage = Outage {
                 probe_at: Instant::now() + PROBE_EVERY,
                 probes: JoinSet::new(),
             };
+            self.outages().entry(keyspace.to_owned()).or_insert(outage);
         }
     }
 
-    fn health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    fn outages(&self) -> MutexGuard<'_, BTreeMap<String, Outage>> {
+        self.outages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failure_of_one_keyspace_moves_no_other() {
+        let node = Node::new(Client::new("127.0.0.1:1").unwrap(), 0);
+        let error = Error::Server {
+            status: 503,
+            code: "unavailable".to_owned(),
+            message: String::new(),
+        };
+        node.on_error("locks", &error);
+
+        assert!(!node.poll_health("locks"));
+        assert!(node.poll_health("carts"));
     }
 }
