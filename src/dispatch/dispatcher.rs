@@ -92,7 +92,7 @@ impl Dispatcher {
         }
         call.partition = None;
         if self.scatter_gather.is_empty() {
-            self.scatter_gather = ScatterGather::new(&call.batch.statements, call.slots);
+            self.scatter_gather = ScatterGather::new(&call.batch.statements, call.slots, scripts);
             // Even if one partition fails, the call may write to another.
             self.mark_maybe_written(call);
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Statement};
 use sterna_evaluator::{ReplyMerge, ScriptUse, find, keys};
 
+use crate::scripts::Scripts;
 use crate::slots::{CROSS_SLOT, MultiKeyCommand, Route, Slots};
 
 /// The maximum number of concurrent attempts.
@@ -64,12 +65,12 @@ enum Aggregation {
 
 impl ScatterGather {
     /// Splits the longest prefix of `statements` whose order across partitions does not matter.
-    pub(crate) fn new(statements: &[Statement], slots: Slots) -> Self {
-        Self::within(statements, slots, 0..slots.count)
+    pub(crate) fn new(statements: &[Statement], slots: Slots, scripts: &Scripts) -> Self {
+        Self::within(statements, slots, 0..slots.count, scripts)
     }
 
     /// Like [`Self::new`], but a statement for every partition goes only to `all`.
-    fn within(statements: &[Statement], slots: Slots, all: Range<u16>) -> Self {
+    fn within(statements: &[Statement], slots: Slots, all: Range<u16>, scripts: &Scripts) -> Self {
         let mut fragments: BTreeMap<u16, Vec<Statement>> = BTreeMap::new();
         let (mut joins, mut has_new_script) = (VecDeque::new(), false);
         for statement in statements {
@@ -82,6 +83,15 @@ impl ScatterGather {
             if !joins.is_empty() && (is_barrier || may_need_script) {
                 break;
             }
+
+            // A message follows the writes before it, so these must be done.
+            let has_other_partition = fragments
+                .keys()
+                .any(|other| !matches!(route, Route::To(own) if own == *other));
+            if has_other_partition && scripts.may_publish(statement) {
+                break;
+            }
+
             has_new_script |=
                 uses().any(|it| matches!(it, ScriptUse::Eval(_) | ScriptUse::Load(_)));
             joins.push_back(split(
@@ -175,8 +185,12 @@ impl ScatterGather {
         let queue = self.queues.get_mut(&parent)?;
         if queue.children.is_empty() {
             let each = slots.count / self.partition_count;
-            queue.children =
-                Self::within(&queue.statements, slots, parent * each..(parent + 1) * each);
+            queue.children = Self::within(
+                &queue.statements,
+                slots,
+                parent * each..(parent + 1) * each,
+                &Scripts::default(),
+            );
         }
         let wave = queue.children.next_wave(slots, free_bytes);
         if wave.is_empty() {
@@ -439,13 +453,27 @@ mod tests {
             commands: vec![command.split(' ').map(Bytes::from).collect()],
         };
         let statements: Vec<Statement> = commands.split('|').map(statement).collect();
-        ScatterGather::new(&statements, slots(2))
+        ScatterGather::new(&statements, slots(2), &Scripts::default())
     }
 
     fn wave(gather: &mut ScatterGather) -> Vec<(u16, usize)> {
         let wave = gather.next_wave(slots(2), 1 << 30).into_iter();
         wave.map(|(number, statements)| (number, statements.len()))
             .collect()
+    }
+
+    #[test]
+    fn a_script_that_may_publish_waits_for_other_partitions() {
+        for (script, expected) in [
+            ("EVAL return(1) 1 b", &[(1, 1), (0, 1)][..]),
+            ("EVAL redis.call('PUBLISH','c','m') 1 b", &[(1, 1)]),
+            ("EVAL redis.call(ARGV[1],'c','m') 1 b spublish", &[(1, 1)]),
+            ("EVALSHA unknown 1 b", &[(1, 1)]),
+            ("EVAL redis.call('PUBLISH','c','m') 1 a", &[(1, 2)]),
+        ] {
+            let mut gather = scatter(&format!("SET a 1|{script}"));
+            assert_eq!(wave(&mut gather), expected, "{script}");
+        }
     }
 
     #[test]

@@ -112,9 +112,34 @@ impl Scripts {
         replies
     }
 
+    /// Whether a statement may publish a message. A script that this node does not know yet may do anything.
+    pub(crate) fn may_publish(&self, statement: &Statement) -> bool {
+        statement
+            .commands
+            .iter()
+            .any(|command| match ScriptUse::of(command) {
+                // The text of `EVAL` is among the arguments, and some scripts get the name of the command as one.
+                Some(ScriptUse::Eval(_)) => command.iter().any(mentions_publish),
+                Some(ScriptUse::Run(sha)) => {
+                    let text = self.texts().text(sha);
+                    text.as_ref().is_none_or(mentions_publish)
+                        || command.iter().any(mentions_publish)
+                }
+                Some(ScriptUse::Load(_) | ScriptUse::Exists(_) | ScriptUse::Flush) | None => {
+                    command.first().is_some_and(mentions_publish)
+                }
+            })
+    }
+
     fn texts(&self) -> MutexGuard<'_, ScriptTexts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn mentions_publish(text: &Bytes) -> bool {
+    const WORD: &[u8] = b"publish";
+    text.windows(WORD.len())
+        .any(|it| it.eq_ignore_ascii_case(WORD))
 }
 
 fn statement(subcommand: &'static str, argument: Bytes) -> Statement {
