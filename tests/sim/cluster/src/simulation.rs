@@ -955,7 +955,7 @@ impl Simulation {
         self.learn_layout(id);
         for peer in self.nodes().into_iter().filter(|peer| *peer != id) {
             let is_cut = self.links.state((region, self.region_of(peer))) == Some(LinkState::Down);
-            if self.script.is_some() && (is_cut || !self.is_awake(peer)) {
+            if self.script.is_some() && (is_cut || self.process(peer).is_none()) {
                 continue;
             }
             self.schedule_within(MILLISECOND, id, Event::Input(Input::Connected(peer)));
