@@ -3,7 +3,6 @@
 use crate::RegionId;
 use crate::state::{Command, State, needs_of_repair};
 
-use super::sources::is_current;
 use super::{
     CompareResponse, Comparison, Effect, LocalState, Peer, ReplicationContext, Replicator, Status,
     Subscription, unique_number,
@@ -29,13 +28,10 @@ impl Replicator {
             return;
         };
 
-        // A torn partition may show a removal without its tombstone. The other region would bring the record back.
-        let is_torn = state.torn().any(|origin| is_current(origin, state));
-
         // A record with changes that have not arrived comes with its log.
         let records = comparison.on_answer(answer.id, answer.findings, |record| {
             let needs = needs_of_repair(record, &answer.sender);
-            !is_torn && state.coverage.applied.includes(&needs)
+            state.coverage.applied.includes(&needs)
         });
         if !records.is_empty() {
             effects.push(Effect::Propose(Command::Repair {
