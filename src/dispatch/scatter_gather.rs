@@ -464,15 +464,18 @@ mod tests {
 
     #[test]
     fn a_script_that_may_publish_waits_for_other_partitions() {
-        for (script, expected) in [
-            ("EVAL return(1) 1 b", &[(1, 1), (0, 1)][..]),
-            ("EVAL redis.call('PUBLISH','c','m') 1 b", &[(1, 1)]),
-            ("EVAL redis.call(ARGV[1],'c','m') 1 b spublish", &[(1, 1)]),
-            ("EVALSHA unknown 1 b", &[(1, 1)]),
-            ("EVAL redis.call('PUBLISH','c','m') 1 a", &[(1, 2)]),
+        for (commands, expected) in [
+            ("SET a 1|EVAL return(1) 1 b", &[(1, 1), (0, 1)][..]),
+            ("SET a 1|EVAL redis.call('PUBLISH','c','m') 1 b", &[(1, 1)]),
+            (
+                "SET a 1|EVAL redis.call(ARGV[1],'c','m') 1 b spublish",
+                &[(1, 1)],
+            ),
+            ("SET a 1|EVALSHA unknown 1 b", &[(1, 1)]),
+            ("SET a 1|EVAL redis.call('PUBLISH','c','m') 1 a", &[(1, 2)]),
         ] {
-            let mut gather = scatter(&format!("SET a 1|{script}"));
-            assert_eq!(wave(&mut gather), expected, "{script}");
+            let mut gather = scatter(commands);
+            assert_eq!(wave(&mut gather), expected, "{commands}");
         }
     }
 

@@ -94,6 +94,11 @@ fn draw_link(rng: &mut Rng) -> Shape {
     }
 }
 
+/// A second fault must not shorten the first: later events would overtake those that wait for its end.
+fn prolong(end: &mut u64, until: u64) {
+    *end = until.max(*end);
+}
+
 impl World {
     fn run(&mut self, time: u64) -> SimResult {
         for _ in 0..time.div_ceil(STEP) {
@@ -163,8 +168,14 @@ impl World {
             let until = self.cluster.simulation.now + self.rng.u64(..SECOND);
             match (self.rng.u8(..5), node) {
                 (0, Some(node)) => self.cluster.kill(node)?,
-                (1, Some(node)) => self.cluster.simulation.machine(node)?.hangs_until = until,
-                (2, Some(node)) => self.cluster.simulation.machine(node)?.frozen_until = until,
+                (1, Some(node)) => prolong(
+                    &mut self.cluster.simulation.machine(node)?.hangs_until,
+                    until,
+                ),
+                (2, Some(node)) => prolong(
+                    &mut self.cluster.simulation.machine(node)?.frozen_until,
+                    until,
+                ),
                 (3, _) => self.cluster.cut(one, other),
                 _ => self.cluster.heal()?,
             }

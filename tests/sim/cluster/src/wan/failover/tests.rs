@@ -7,7 +7,8 @@ use super::{MUTANTS, Run, run_seed};
 
 #[test]
 fn fixed_seeds_hold() {
-    for seed in 0..24 {
+    // In the last two, a node is frozen while a peer starts, and frozen twice.
+    for seed in (0..24).chain([95_000_222, 95_000_553]) {
         let figures = run_seed(Run {
             seed,
             cluster_version: CLUSTER_VERSION,
