@@ -114,8 +114,8 @@ const RULES: &[Rule] = &[
     rule(
         "the evaluator reads again what other regions have changed",
         "node/replica/evaluation/mod.rs",
-        "changed.extend_from_slice(records);",
-        "changed.clear();",
+        "list.extend_from_slice(records);",
+        "list.clear();",
     ),
     rule(
         "a batch whose effects are proposed may take effect after its deadline",
