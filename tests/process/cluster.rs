@@ -341,11 +341,13 @@ async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
             );
         }
     }
-    // What is published while a link is cut is lost for the other side.
+    // What is published while no relay reaches a region is lost for that region.
     cluster.set_cut("us", "ap", true);
+    cluster.set_cut("eu", "ap", true);
     known(&cluster, &["us-1", "us-2", "us-3"], 5).await;
     assert_eq!(publish(&cluster.handle("us-1"), "lost".to_owned()), 5);
     cluster.set_cut("us", "ap", false);
+    cluster.set_cut("eu", "ap", false);
     known(&cluster, &names, names.len()).await;
     publish(&cluster.handle("us-1"), "after".to_owned());
     for (node, subscriber) in names.iter().zip(&subscribers) {
