@@ -157,7 +157,7 @@ impl Session {
         *latest = timestamp.max(*latest);
     }
 
-    /// Without its visit, a dependency only asks for more.
+    /// Forgetting a visit is safe: the session then waits for all changes of the origin up to its timestamp.
     fn limit_visits(&mut self) {
         let entries = |it: &Self| {
             it.visits
