@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use crate::databases::client_key;
 use crate::element::KeyType;
-use crate::record::{Record, Version};
+use crate::record::{Expired, Record, Version};
 use crate::store::{Store, StoreError, continue_if};
-use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp};
+use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp, Wall};
 
 use super::StateMachine;
 use super::growth::progress;
@@ -105,6 +105,35 @@ impl StateMachine {
             continue_if(!is_hiding)
         })?;
         Ok(is_hiding)
+    }
+
+    /// Whether the sweep's removal of an expiry would leave elements that its deadline hides, now or later. That removal may arrive
+    /// before the removals of these elements.
+    pub(super) fn leaves_expiring_elements(
+        &self,
+        key: &Bytes,
+        removal: &Expired,
+        store: &impl Read,
+    ) -> Result<bool, StoreError> {
+        let keyspace = self.partition.records();
+        let expiry = latest(keyspace, key, Element::Expiry, store)?;
+        let Some(removed) = expiry.filter(|expiry| expiry.rank() <= removal.of) else {
+            return Ok(false);
+        };
+
+        let after_deadline = KeyTime::at(Wall(u64::MAX), &self.state);
+        let view = KeyView::with_expiry(keyspace, key, Some(&removed), after_deadline, store)?;
+        if view.lowest_mark() == floor(keyspace, key, store)? {
+            // The deadline is cancelled, or the floor hides as much.
+            return Ok(false);
+        }
+
+        let mut is_found = false;
+        view.records(store, |_, _, visible| {
+            is_found = visible.has_expired;
+            continue_if(!is_found)
+        })?;
+        Ok(is_found)
     }
 
     /// Removes what the floor of a key hides. Returns whether there was anything: then the floor stays until the next collection.

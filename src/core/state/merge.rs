@@ -80,6 +80,12 @@ impl<'a> Merging<'a> {
             is_repair: false,
         }
     }
+
+    /// Whether the value or a clear of this key has just changed. Readers then read all of the key again.
+    fn has_changed_whole(&self, key: &Bytes) -> bool {
+        let mut of_key = self.changed.iter().rev().take_while(|it| it.key == key);
+        of_key.any(|it| matches!(it.element, Element::Value | Element::Clear(_)))
+    }
 }
 
 /// Each record, and whether the next one is of another key.
@@ -272,6 +278,15 @@ impl StateMachine {
                 .push(RecordKey::new(key.key.clone(), Element::Floor));
         }
         let is_obsolete = self.is_obsolete_clear(&key.key, theirs.as_ref(), store)?;
+        let leaves_elements = match (&key.element, theirs) {
+            // The guard avoids a scan of a large collection that the sweep has cleared.
+            (Element::Expiry, Some(Record::Expired(removal)))
+                if !merging.has_changed_whole(&key.key) =>
+            {
+                self.leaves_expiring_elements(&key.key, removal, store)?
+            }
+            _ => false,
+        };
         let merged = self.merge_record(key, theirs.clone(), merging, store)?;
         // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {
@@ -281,7 +296,7 @@ impl StateMachine {
             }
             _ if is_obsolete => false,
             (Element::Value, _) => merged.is_live,
-            (Element::Expiry | Element::Birth(_), Some(Record::Expired(_))) => false,
+            (Element::Expiry | Element::Birth(_), Some(Record::Expired(_))) => leaves_elements,
             (Element::Floor, _) if is_last => {
                 merged.has_changed && self.is_floor_hiding(&key.key, &mut 0, store)?
             }

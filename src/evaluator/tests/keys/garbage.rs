@@ -1,10 +1,11 @@
 //! How fast expired keys go, and what deleted and expired data costs a scan.
 
 use sterna_core::evaluation::{CommandBatch, Job};
-use sterna_evaluator::Sizes;
+use sterna_core::{Element, RecordKey, Reply};
+use sterna_evaluator::{Sizes, stored_key};
 
 use crate::large::{NOW, fill};
-use crate::region::{Region, batch, pipeline, shown, words};
+use crate::region::{Region, Regions, batch, pipeline, shown, words};
 
 const LATER: u64 = NOW + 2_000_000;
 
@@ -63,6 +64,47 @@ fn expired_keys_go_in_short_statements_and_as_fast_as_keys_are_written() {
         statements += 1;
     }
     assert_eq!(statements, 3_000_usize.div_ceil(256));
+}
+
+#[test]
+fn a_cached_key_follows_the_store_when_only_its_expiry_is_swept() {
+    for read_at in [NOW + 3_000, LATER] {
+        let Regions { mut a, mut b, .. } = Regions::new(Sizes::DEFAULT);
+        a.run(NOW, "HSET h unseen 1");
+        b.run(NOW, "HSET h deleted 1");
+        b.run(NOW + 1_000, "PEXPIRE h 1000");
+        b.run(NOW + 2_000, "HDEL h deleted");
+        a.merge(&b);
+        a.run(read_at, "HGETALL h");
+
+        // A real sweep would wait for the unseen field. The cache must not depend on that.
+        b.evaluate(LATER, Vec::new(), true);
+        a.merge(&b);
+
+        assert_eq!(a.run(LATER, "HGETALL h"), a.copy().run(LATER, "HGETALL h"));
+    }
+}
+
+#[test]
+fn a_swept_expiry_is_a_change_only_if_it_arrives_before_the_removal_of_elements() {
+    for (time, command, is_change) in [
+        (NOW, "HSET h other 1", true),
+        (NOW, "DEL h", false),
+        (LATER, "HSET h new 1", false),
+    ] {
+        let Regions { mut a, mut b, .. } = Regions::new(Sizes::DEFAULT);
+        b.run(NOW, "HSET h field 1");
+        b.run(NOW, "PEXPIRE h 1000");
+        b.run(time, command);
+        a.merge(&b);
+        b.evaluate(LATER, Vec::new(), true);
+
+        let expiry = RecordKey::new(stored_key(0, &"h".into()), Element::Expiry);
+        let Reply::Repaired { changed, .. } = a.repair_record(&b, expiry.clone()) else {
+            panic!("the repair was not merged");
+        };
+        assert_eq!(changed.contains(&expiry), is_change, "{command}");
+    }
 }
 
 #[test]
