@@ -139,7 +139,10 @@ pub enum StreamItem {
     /// Asks for a status. That shows whether the messages before it have arrived.
     Probe,
     /// Changes from a log, and the [outlines](Record::outline) of their records that an earlier batch has brought.
-    Changes(ReplicationBatch, Vec<(RecordKey, Record)>),
+    Changes(
+        #[serde(with = "crate::state::with_clears")] ReplicationBatch,
+        Vec<(RecordKey, Record)>,
+    ),
     /// Records for a region that is behind the log.
     Scan(Box<ScanBatch>),
     /// A request of anti-entropy.

@@ -194,12 +194,49 @@ pub struct ReplicationBatch {
     pub sender: Coverage,
     /// Set if the origin itself sends its last change in this batch: all its later changes get greater timestamps.
     pub complete_until: Option<Timestamp>,
+    /// The clears of other changes that may have removed what these have written. Since cluster version 9.
+    #[serde(skip)]
+    pub clears: Vec<(RecordKey, Option<Record>)>,
+}
+
+/// Encodes a batch together with its clears, which the messages and commands of earlier releases lack.
+pub(crate) mod with_clears {
+    use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
+
+    use super::ReplicationBatch;
+
+    pub(crate) fn serialize<S: Serializer>(
+        batch: &ReplicationBatch,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        (batch, &batch.clears).serialize(to)
+    }
+
+    pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
+        from: D,
+    ) -> Result<ReplicationBatch, D::Error> {
+        let (batch, clears): (ReplicationBatch, _) = Deserialize::deserialize(from)?;
+        Ok(ReplicationBatch { clears, ..batch })
+    }
 }
 
 impl ReplicationBatch {
     /// Its approximate size, in bytes.
     pub(crate) fn size(&self) -> usize {
-        size_of_records(&self.records)
+        size_of_records(&self.records) + size_of_records(&self.clears)
+    }
+
+    /// Whether one of its records has no trace of its changes. A clear or a dropped table removes versions like that.
+    pub(super) fn is_erased(&self, record: Option<&Record>) -> bool {
+        let Some(siblings @ Record::Siblings(_)) = record else {
+            return record.is_none();
+        };
+
+        let mut has_trace = false;
+        siblings.for_each_change(|dot| {
+            has_trace |= dot.origin == self.origin && dot.number > self.after;
+        });
+        !has_trace
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
 };
 
 use super::key_view::{Gaps, KeyTime, KeyView, expiry, latest};
-use super::read::{read_record, without_cleared};
+use super::read::{collection_of, read_record, without_cleared};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
@@ -66,7 +66,7 @@ struct Merging<'a> {
     lost: BTreeMap<RegionId, u64>,
     /// In an evaluated keyspace: the records whose change clients may see.
     changed: Vec<RecordKey>,
-    /// Whether the records come from anti-entropy. They may then be older than the local ones, and change nothing.
+    /// Whether the records come outside the order of a log, as from anti-entropy. They may then be older than the local ones, and change nothing.
     is_repair: bool,
 }
 
@@ -117,6 +117,7 @@ impl StateMachine {
             records,
             sender,
             complete_until,
+            clears,
         } = page;
         let applied = self.state.coverage.applied.get(*origin);
         if *after > applied || self.is_outdated(sender) {
@@ -147,6 +148,17 @@ impl StateMachine {
                 // The record arrived early, and now the key is complete.
                 keys.push(key.clone());
                 merging.changed.push(key.clone());
+            }
+        }
+
+        // Without these, a torn partition would take an erased member back from a third region.
+        merging.is_repair = true;
+        for clear in clears {
+            if self
+                .merge_element(clear, true, &mut merging, store)?
+                .has_changed
+            {
+                keys.push(clear.0.clone());
             }
         }
 
@@ -536,6 +548,7 @@ impl State {
             records: Vec::new(),
             sender: self.coverage.clone(),
             complete_until: None,
+            clears: Vec::new(),
         };
         let mut first_after = None;
         let mut log_entries = Vec::new();
@@ -569,11 +582,43 @@ impl State {
         }
 
         page.records = outgoing.records;
+        if Feature::Streaming.is_in(self.cluster_version) {
+            page.clears = missing_clears(partition, &page, keys, store)?;
+        }
+
         if page.upto == last && self.origin == Some(origin) {
             page.complete_until = Some(self.closed_timestamp);
         }
         Ok(Some(page))
     }
+}
+
+/// The clears that may have erased records of a page, except for those among the `included` keys.
+fn missing_clears(
+    partition: PartitionId,
+    page: &ReplicationBatch,
+    mut included: BTreeSet<RecordKey>,
+    store: &(impl Read + ?Sized),
+) -> Result<Vec<(RecordKey, Option<Record>)>, StoreError> {
+    let mut clears = Vec::new();
+    let mut bytes = page.size();
+
+    for (key, record) in &page.records {
+        if let Some(collection) = collection_of(&key.element)
+            && page.is_erased(record.as_ref())
+            && let name = RecordKey::new(key.key.clone(), Element::Clear(collection))
+            && included.insert(name.clone())
+            && let Some(clear) = read_record(partition.records(), &name, store)?
+        {
+            bytes += name.size() + clear.size();
+            if bytes > PAGE_BYTES_MAX {
+                // The others come with their own changes.
+                break;
+            }
+            clears.push((name, Some(clear)));
+        }
+    }
+    Ok(clears)
 }
 
 /// Collects records for another region.

@@ -72,6 +72,7 @@ pub use cache::CacheState;
 pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
 pub(crate) use command::size_of_records;
+pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use edit::Edit;
 pub use estimate::{Size, estimate_size};

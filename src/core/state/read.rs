@@ -315,6 +315,18 @@ pub fn read_record(
     without_cleared(keyspace, key, load_record(keyspace, key, store)?, store)
 }
 
+/// The collection whose clear can remove an element.
+pub(super) fn collection_of(element: &Element) -> Option<Collection> {
+    if matches!(element, Element::Member(_)) {
+        return Some(Collection::Set);
+    }
+    matches!(
+        element,
+        Element::Field(_) | Element::Score(_) | Element::Item(_)
+    )
+    .then_some(Collection::Map)
+}
+
 /// Removes the versions that a clear of the record's collection covers.
 pub(super) fn without_cleared(
     keyspace: KeyspaceId,
@@ -322,10 +334,8 @@ pub(super) fn without_cleared(
     record: Option<Record>,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Record>, StoreError> {
-    let collection = match (&key.element, &record) {
-        (Element::Member(_), Some(_)) => Collection::Set,
-        (Element::Field(_) | Element::Score(_) | Element::Item(_), Some(_)) => Collection::Map,
-        _ => return Ok(record),
+    let (Some(collection), Some(_)) = (collection_of(&key.element), &record) else {
+        return Ok(record);
     };
     Ok(match clear_of(keyspace, &key.key, collection, store)? {
         Some(clear) => record.and_then(|record| record.without_cleared(&key.element, &clear)),

@@ -163,6 +163,7 @@ fn a_log_can_be_truncated_inside_an_entry() {
         records: Vec::new(),
         sender: region.machine.state().coverage.clone(),
         complete_until: None,
+        clears: Vec::new(),
     };
     let rules = rules(false);
     region.apply(&Command::Merge { page, rules });

@@ -20,22 +20,13 @@ pub(super) fn needs_of_page(
     });
 
     for record in records.chain(outlined) {
-        let mut shows_page = false;
-        if let Some(record) = record {
-            record.for_each_change(|dot| {
-                needs.add(dot);
-                shows_page |= dot.origin == page.origin && dot.number > page.after;
-            });
+        // Nobody can tell which change has erased a record, and merged clears keep only one of their dots.
+        if page.is_erased(record) || matches!(record, Some(Record::Clear(_))) {
+            return page.sender.applied.clone();
         }
 
-        // A clear or a dropped table removes versions without a trace, and merged clears keep only one of their dots.
-        let has_unknown_change = match record {
-            None | Some(Record::Clear(_)) => true,
-            Some(Record::Siblings(_)) => !shows_page,
-            Some(_) => false,
-        };
-        if has_unknown_change {
-            return page.sender.applied.clone();
+        if let Some(record) = record {
+            record.for_each_change(|dot| needs.add(dot));
         }
     }
 

@@ -13,10 +13,14 @@ use super::rows::Body;
 
 /// The content of a [`Command::Receive`](crate::Command::Receive).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are changes")]
 pub enum Inbound {
     /// Changes from a log, and the [outlines](Record::outline) of their records that an earlier batch has brought. The batch is ignored if
     /// this region lacks one of those.
-    Changes(ReplicationBatch, Vec<(RecordKey, Record)>),
+    Changes(
+        #[serde(with = "crate::state::with_clears")] ReplicationBatch,
+        Vec<(RecordKey, Record)>,
+    ),
     /// Records for a region that is behind the log.
     Scan(Box<ScanBatch>),
     /// Ends the scan if it is complete or needless.

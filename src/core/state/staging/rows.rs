@@ -24,7 +24,10 @@ const OVERHEAD_BYTES: usize = 128;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Body {
     /// Changes from a log, and the records that came as outlines.
-    Changes(ReplicationBatch, Vec<RecordKey>),
+    Changes(
+        #[serde(with = "crate::state::with_clears")] ReplicationBatch,
+        Vec<RecordKey>,
+    ),
     /// Records from a scan, and what their sender had.
     Scanned(Vec<(RecordKey, Option<Record>)>, Coverage),
     /// The end of a scan that has brought these changes.
@@ -44,9 +47,9 @@ impl Body {
 
     pub(super) fn size(&self) -> u64 {
         let mut bytes = OVERHEAD_BYTES + size_of_records(self.records());
-        if let Self::Changes(_, outlined) = self {
+        if let Self::Changes(page, outlined) = self {
             let sizes = outlined.iter().map(|key| OVERHEAD_BYTES + key.size());
-            bytes += sizes.sum::<usize>();
+            bytes += sizes.sum::<usize>() + size_of_records(&page.clears);
         }
         bytes as u64
     }

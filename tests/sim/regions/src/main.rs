@@ -121,8 +121,9 @@ mod tests {
 
     #[test]
     fn fixed_seeds_hold() {
-        // In 304,118, a region needs 90 seconds to catch up. In the last, a staged batch waits for one of the old protocol.
-        for seed in (0..400).chain([304_118, 93_000_229]) {
+        // In 304,118, a region needs 90 seconds to catch up. In 93,000,229, a staged batch waits for one of the old protocol. In the
+        // last, a torn partition is offered a member that a later clear has removed.
+        for seed in (0..400).chain([304_118, 93_000_229, 94_018_211]) {
             if let Err(why) = simulation::run_seed(seed, Output::Nothing) {
                 panic!("seed {seed}: {why}");
             }
