@@ -138,15 +138,16 @@ impl Outbound {
     }
 
     fn pop_ready(&mut self, now: Time) -> Option<Outgoing> {
-        let must_wait = self.held.first()?.follows_writes;
+        // Later messages must not wait for the same silent partitions again.
+        let is_overdue = self.is_overdue(now);
+        if is_overdue {
+            self.unanswered.clear();
+        }
+
+        let must_wait = self.held.first()?.follows_writes && !is_overdue;
         if must_wait && self.round_length == 0 && self.unanswered.is_empty() {
             self.round_length = self.held.items.len();
             self.unanswered = std::mem::take(&mut self.written);
-        }
-
-        // Later messages must not wait for the same silent partitions again.
-        if self.is_overdue(now) {
-            self.unanswered.clear();
         }
 
         if must_wait && !self.unanswered.is_empty() {
@@ -290,6 +291,25 @@ mod tests {
 
         inbound.push(Time(0), bundle(2, HELD_BYTES_MAX));
         assert_eq!(std::iter::from_fn(|| inbound.pop_ready(Time(0))).count(), 1);
+    }
+
+    #[test]
+    fn a_new_message_does_not_leave_with_the_overdue_ones() {
+        let mut outbound = Outbound::default();
+        let mut departed = 0;
+        for (partition, now) in (0..).zip([Time(0), Time(0), Time(1).after(ASK_MAX)]) {
+            let message = Outgoing {
+                publication: publication(1),
+                nodes: [NodeId(7)].into(),
+                follows_writes: true,
+            };
+            outbound.written.insert(partition);
+            outbound.push(now, message);
+            departed += std::iter::from_fn(|| outbound.pop_ready(now)).count();
+        }
+
+        assert_eq!(departed, 2);
+        assert!(outbound.take_unasked().contains(&2));
     }
 
     #[test]

@@ -637,6 +637,21 @@ impl Evaluations {
             let evicted = &mut step.services.view.evicted;
             *evicted.entry(self.partition.keyspace).or_default() += evaluation.cache.evicted;
         }
+
+        // A client that has its reply may publish its next message through another node.
+        let plain = evaluation.published.into_iter().zip(repeat(false));
+        let sharded = evaluation.shard_published.into_iter().zip(repeat(true));
+        for ((channel, message), is_sharded) in plain.chain(sharded) {
+            let id = &self.partition.keyspace;
+            let publication = Publication {
+                keyspace: *step.layout().first_ids.get(id).unwrap_or(id),
+                is_sharded,
+                channel,
+                message,
+            };
+            step.services.outputs.push(Output::Publish(publication));
+        }
+
         let times = running.position.map(|_| running.times);
         for (result, batch) in evaluation.results.into_iter().zip(running.tasks) {
             let Some(batch) = batch else { continue };
@@ -659,18 +674,6 @@ impl Evaluations {
         let outputs = &mut step.services.outputs;
         self.parked.forget_removals(self.cache_reset_round, outputs);
         self.parked.finish_removals(&evaluation.jobs, outputs);
-        let plain = evaluation.published.into_iter().zip(repeat(false));
-        let sharded = evaluation.shard_published.into_iter().zip(repeat(true));
-        for ((channel, message), is_sharded) in plain.chain(sharded) {
-            let id = &self.partition.keyspace;
-            let publication = Publication {
-                keyspace: *step.layout().first_ids.get(id).unwrap_or(id),
-                is_sharded,
-                channel,
-                message,
-            };
-            step.services.outputs.push(Output::Publish(publication));
-        }
         for (key, count) in evaluation.ready {
             let outputs = &mut step.services.outputs;
             self.blocked.wake(&key, count, step.clocks.time, outputs);
