@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::net::{Identity, NetConfig, Network};
 use crate::placement::membership::{ClusterId, Member, Membership, MembershipConfig};
-use crate::placement::{Revision, Topology, layout};
+use crate::placement::{Revision, Topology};
 use crate::storage::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
 
 use super::clock::Clock;
@@ -165,12 +165,7 @@ impl RunningNode {
         let topology = Arc::clone(&options.topology);
         let me = topology.node(options.node).ok_or(StartError::NoNode)?;
         let region = topology.region_of(options.node).ok_or(StartError::NoNode)?;
-        let mut layout = layout(
-            &topology,
-            options.revision.epoch,
-            options.revision.cluster_version,
-            options.node,
-        );
+        let mut layout = options.revision.layout(&topology, options.node);
         layout.stranded = load_stranded(&options, &layout).await?;
         let has_version = has_version(&options).await?;
         let membership = open_membership(&options, has_version).await?;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::PeerInfo;
-use crate::placement::{Keyspace, METADATA_KEY, Revision, Topology, layout};
+use crate::placement::{Keyspace, METADATA_KEY, Revision, Topology};
 
 use super::founding::{Decision, report_of, store_version};
 use super::handle::Handle;
@@ -370,7 +370,7 @@ impl Handle {
         let me = self.node();
         let layout = Layout {
             stranded,
-            ..layout(&topology, revision.epoch, revision.cluster_version, me)
+            ..revision.layout(&topology, me)
         };
         let shared = &self.shared;
         let peers = peers(&topology, &shared.file, shared.port_offset, me);

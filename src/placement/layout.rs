@@ -4,13 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::node::{Keyspace, Layout, METADATA, RequestLimits};
 use sterna_core::{
-    CacheOptions, Consistency, Duration, NodeId, PartitionId, RegionId, Rules, Token,
+    CacheOptions, Consistency, Duration, KeyspaceId, NodeId, PartitionId, RegionId, Rules, Token,
+    Wall,
 };
 
-use super::{MergePolicy, Placement, Topology, topology};
+use super::{MergePolicy, Placement, Revision, Topology, topology};
 
 /// The only key of [`METADATA`].
 pub const METADATA_KEY: &[u8] = b"topology";
+
+impl Revision {
+    /// The layout for the node `me`. `topology` is that of this revision.
+    pub fn layout(&self, topology: &Topology, me: NodeId) -> Layout {
+        let created = self.created_at_ms.iter();
+        Layout {
+            created_at: created
+                .map(|(id, ms)| (KeyspaceId(*id), Wall(ms.saturating_mul(1_000))))
+                .collect(),
+            ..layout(topology, self.epoch, self.cluster_version, me)
+        }
+    }
+}
 
 /// The layout for the node `me`, with the epoch and the cluster version of the topology's revision.
 pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId) -> Layout {
@@ -35,6 +49,7 @@ pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId)
             .filter(|it| it.has_grown())
             .map(|it| (it.id, it.first_id))
             .collect(),
+        created_at: BTreeMap::new(),
         stranded: BTreeMap::new(),
         traffic: topology.traffic_policy(region),
         limits: RequestLimits {

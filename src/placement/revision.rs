@@ -53,6 +53,9 @@ pub struct Revision {
     /// A hash of each change, for far longer than `history` has it. Since cluster version 9.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<u32>,
+    /// When changes have created keyspaces, by their ids, in milliseconds since 1970. Since cluster version 9.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub created_at_ms: BTreeMap<u32, u64>,
     /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the version is raised.
     #[serde(skip)]
     pub deferred_text: Option<String>,
@@ -148,6 +151,7 @@ impl Revision {
             growth: None,
             kept_defaults: KeptDefaults::default(),
             ancestors: Vec::new(),
+            created_at_ms: BTreeMap::new(),
             deferred_text: None,
         })
     }
@@ -398,6 +402,7 @@ impl Revision {
             unfinished,
             removed: removed.cloned().collect(),
             dropped: self.dropped_after(&before, &next, entry.at_ms),
+            created_at_ms: self.created_after(&before, &next, entry.at_ms),
             tokens,
             kept_defaults,
             deferred_text: None,

@@ -9,12 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::layout::Layout;
-use crate::{Duration, NodeId, RegionId, Time, Timestamp, Wall};
+use crate::{Duration, Feature, NodeId, RegionId, Time, Timestamp, Wall};
 
 /// How often the other nodes of a region learn the time of another region.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// Another region seems to be behind by the time that its messages take, which may be long while it catches up.
 const DELAY_MAX: Duration = Duration::from_secs(10);
+/// The time of a region follows a larger step back at once, because slewing would take too long.
+const SLEW_MAX: Duration = Duration::from_secs(10);
+/// While it slews, the time of a region loses one part in so many.
+const SLEW_DIVISOR: u32 = 4;
 
 /// How clocks differ, in milliseconds. Empty if they agree.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -59,6 +63,7 @@ pub(super) struct RegionClock {
     renewed_at: BTreeMap<RegionId, Time>,
     /// The median of this region when it last agreed with another region. If it never did: the time of a majority of the regions.
     confirmed: Option<i128>,
+    confirmed_at: Time,
     /// See [`ClockDifferences::dropped`]; since the last check.
     dropped: BTreeMap<RegionId, i64>,
     /// The differences at the last check, and those that were reported last.
@@ -101,7 +106,7 @@ impl RegionClock {
             let mut all: Vec<i128> = self.nodes.values().copied().collect();
             all.sort_unstable();
             self.median = all.get((all.len() - 1) / 2).copied().unwrap_or(0);
-            self.confirm(layout);
+            self.confirm(now, layout);
         }
     }
 
@@ -118,7 +123,7 @@ impl RegionClock {
             return false;
         }
         self.regions.insert(region, offset(now, wall));
-        self.confirm(layout);
+        self.confirm(now, layout);
         let renewed_at = self.renewed_at.entry(region).or_default();
         let is_due = now >= renewed_at.next_multiple_of(RENEW_EVERY);
         if is_due {
@@ -156,12 +161,29 @@ impl RegionClock {
         }
     }
 
-    fn confirm(&mut self, layout: &Layout) {
+    /// The next offset on the way to the median. After a step back, writes would get timestamps that a watermark has closed.
+    fn slewed(&self, now: Time, layout: &Layout) -> i128 {
+        let max_offset = layout.limits.max_offset;
+        let step_back = u128::try_from(self.offset() - self.median).unwrap_or(0);
+
+        // The hybrid logical clock bridges small steps.
+        let slewed_steps = (max_offset / 2).as_micros()..=SLEW_MAX.as_micros();
+        if !slewed_steps.contains(&step_back) || !Feature::Watermarks.is_in(layout.cluster_version)
+        {
+            return self.median;
+        }
+
+        let elapsed = now.since(self.confirmed_at).min(max_offset);
+        self.offset() - (elapsed / SLEW_DIVISOR).as_micros().cast_signed()
+    }
+
+    fn confirm(&mut self, now: Time, layout: &Layout) {
         let tolerance = tolerance(layout);
         let agree = |one: i128, other: i128| one.abs_diff(other) <= tolerance;
         let mut others = self.regions.values();
         if others.any(|other| agree(self.median, *other)) {
-            self.confirmed = Some(self.median);
+            self.confirmed = Some(self.slewed(now, layout));
+            self.confirmed_at = now;
         } else if self.confirmed.is_none() {
             // This node has just started, so it does not know the time before.
             let count: BTreeSet<&RegionId> = layout.nodes.values().collect();

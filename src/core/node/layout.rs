@@ -10,7 +10,7 @@ use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
 use crate::{
     CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token,
-    TrafficPolicy,
+    TrafficPolicy, Wall,
 };
 
 /// The cluster as one node sees it.
@@ -36,6 +36,8 @@ pub struct Layout {
     pub growth: Option<Growth>,
     /// The first id of each keyspace that has grown. Publish/subscribe keeps using it.
     pub first_ids: BTreeMap<KeyspaceId, KeyspaceId>,
+    /// When a change of the topology has created a keyspace. Since cluster version 9.
+    pub created_at: BTreeMap<KeyspaceId, Wall>,
     /// The partitions that a growth has replaced without this node, each with the first id of its keyspace. This region may have
     /// written to them afterwards, so they stay until they are copied.
     pub stranded: BTreeMap<PartitionId, KeyspaceId>,

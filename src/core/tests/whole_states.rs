@@ -149,6 +149,22 @@ fn clients_wait_for_a_reveal_only_as_long_as_the_limit_says() {
 }
 
 #[test]
+fn a_short_timeout_ends_the_wait_unless_the_limit_was_raised() {
+    for (wait, gives_way) in [(crate::Limits::REVEAL_WAIT, true), (Duration::MAX, false)] {
+        let mut cluster = bank(&[US, EU], u64::MAX);
+        cluster.settings.reveal_step_bytes = 1;
+        cluster.settings.reveal_wait = wait;
+        cluster.elect(EU);
+        cluster.region(EU).replicator.set_urgent(true);
+        cluster.transfer(US, 3);
+        cluster.run(5);
+
+        assert!(cluster.has_converged());
+        assert_eq!(cluster.was_torn, gives_way);
+    }
+}
+
+#[test]
 fn an_overflow_does_not_show_the_incomplete_backlog_of_a_lost_region() {
     let mut cluster = bank(&[US, EU, AP], 2_000);
     cluster.lose_us_in_a_backlog();

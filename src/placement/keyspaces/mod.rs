@@ -301,6 +301,29 @@ impl Revision {
         })
     }
 
+    /// The times of creation after a change. A keyspace that comes back with its data gets none.
+    pub(super) fn created_after(
+        &self,
+        before: &Topology,
+        next: &Topology,
+        at_ms: u64,
+    ) -> BTreeMap<u32, u64> {
+        let mut created = BTreeMap::new();
+        for keyspace in &next.keyspaces {
+            let dropped = self.dropped.get(&keyspace.name);
+            let is_back =
+                dropped.is_some_and(|old| (old.generation, old.first_id) == keyspace.id_options());
+            let is_new = !is_back && before.keyspace_named(&keyspace.name).is_none();
+
+            if is_new && Feature::Watermarks.is_in(self.cluster_version) {
+                created.insert(keyspace.id.0, at_ms);
+            } else {
+                created.extend(self.created_at_ms.get_key_value(&keyspace.id.0));
+            }
+        }
+        created
+    }
+
     /// The keyspaces that are dropped after a change.
     pub(super) fn dropped_after(
         &self,

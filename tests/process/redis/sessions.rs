@@ -99,6 +99,30 @@ async fn idle_partitions_serve_a_session_of_a_lost_region_but_its_lost_writes_ar
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_that_is_created_during_an_outage_serves_earlier_sessions() {
+    let mut cluster = launch("rtt_ms = 4").await;
+    let mut ap = cluster.redis("ap-1");
+    ap.ok("SET k v PX 1500|STERNA.WAIT 0");
+    let token = ap.call("STERNA.SESSION");
+    cluster.kill(&["ap-1"]);
+
+    let mut us = cluster.redis("us-1");
+    until("more time has passed than clocks may differ", async || {
+        us.call_raw("EXISTS k") == ":0|"
+    })
+    .await;
+    cluster.succeed("us-1", "keyspace create late --redis --default");
+
+    until("the new keyspace serves the session", async || {
+        let reply = cluster
+            .redis("eu-1")
+            .call_raw(&format!("STERNA.SESSION {token} 300|EXISTS warm"));
+        reply == "+OK|:0|"
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_waits_for_one_way() {
     let cluster = launch("rtt_ms = 600").await;
     let mut us = cluster.redis("us-1");

@@ -4,7 +4,8 @@ use crate::node::event::{ClockReading, Output};
 use crate::node::message::Message;
 use crate::node::services::StepContext;
 use crate::node::{Node, TICK};
-use crate::{Duration, KeyspaceId, Observation, PartitionId, Timestamp};
+use crate::time::micros;
+use crate::{Duration, KeyspaceId, Observation, PartitionId, Timestamp, Wall};
 
 /// A keyspace closes the timestamps of other keyspaces this often.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
@@ -35,6 +36,14 @@ impl StepContext<'_> {
             .or_insert(now);
         observation.visit = Some((self.layout().region, time));
         self.close_soon(partition.keyspace, time);
+    }
+
+    /// A time before the creation of a keyspace, by any right clock. `None` if it is unknown, or still in the future.
+    pub(in crate::node) fn empty_until(&self, keyspace: KeyspaceId) -> Option<Timestamp> {
+        let created_at = self.layout().created_at.get(&keyspace)?;
+        let tolerance = 2 * micros(self.layout().limits.max_offset);
+        let earliest = Wall(created_at.0.saturating_sub(tolerance));
+        (earliest <= self.clocks.wall).then(|| Timestamp::at(earliest))
     }
 
     /// A session has got a timestamp of this region.

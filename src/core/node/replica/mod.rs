@@ -489,6 +489,7 @@ impl Replica {
             replicator,
             watermarks: &self.watermarks.known,
             timestamp_limit: step.timestamp_limit(),
+            empty_until: step.empty_until(self.partition.keyspace),
         };
         let pending = self.region_waits.admit(pending, knowledge, step)?;
         self.execute(pending, step)

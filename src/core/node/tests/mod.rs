@@ -160,6 +160,7 @@ impl Cluster {
             keyspaces: BTreeMap::from([(PARTITION.keyspace, keyspace)]),
             growth: None,
             first_ids: BTreeMap::new(),
+            created_at: BTreeMap::new(),
             stranded: BTreeMap::new(),
             traffic: crate::TrafficPolicy::default(),
             limits: RequestLimits {

@@ -184,3 +184,36 @@ fn changes_that_wait_are_reported() {
     assert!(last.others.is_empty());
     assert!((90_000..=120_000).contains(&last.waiting[&US]), "{last:?}");
 }
+
+#[test]
+fn a_write_after_the_clocks_were_set_back_is_above_the_watermarks() {
+    for has_new_leader in [false, true] {
+        let mut cluster = Cluster::in_two_regions(&[A, B, C], &[D]);
+        cluster.layout.cluster_version = crate::CLUSTER_VERSION;
+        cluster.announce();
+        cluster.advance(4 * SECOND);
+        set_clocks(&mut cluster, &[A, B, C], 400_000);
+        cluster.advance(SECOND);
+
+        // A session of another partition has the time closed.
+        let now = Timestamp::at(present(cluster.now, 400_000).wall);
+        for (to, from) in [(A, B), (B, C), (C, B)] {
+            let close = Message::CloseTime(PARTITION.keyspace, now);
+            cluster.input(to, Input::Message(from, close));
+        }
+        cluster.advance(100 * MILLISECOND);
+
+        set_clocks(&mut cluster, &[A, B, C, D], -2_500_000);
+        cluster.advance(1_200 * MILLISECOND);
+        if has_new_leader {
+            cluster.stop(A);
+            cluster.advance(700 * MILLISECOND);
+        }
+        assert!(cluster.must_put(B, "k", "v").timestamp > now);
+        assert_eq!(cluster.value(D, "k"), Some(Bytes::from("v")));
+
+        cluster.advance(15 * SECOND);
+        let offset = cluster.machine(B).node.region_offset();
+        assert!(offset < -2_400_000, "{offset}");
+    }
+}

@@ -99,6 +99,7 @@ impl Nodes {
             keyspaces: BTreeMap::from([(SIZED.keyspace, keyspace)]),
             growth: None,
             first_ids: BTreeMap::new(),
+            created_at: BTreeMap::new(),
             stranded: BTreeMap::new(),
             traffic: sterna_core::TrafficPolicy::default(),
             limits: RequestLimits {

@@ -91,6 +91,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
         keyspaces: usual.into_iter().chain(cache).collect(),
         growth: None,
         first_ids: BTreeMap::new(),
+        created_at: BTreeMap::new(),
         stranded: BTreeMap::new(),
         traffic: sterna_core::TrafficPolicy::default(),
         limits: RequestLimits {

@@ -471,6 +471,7 @@ impl Replica {
                 replicator,
                 watermarks: &self.watermarks.known,
                 timestamp_limit: step.timestamp_limit(),
+                empty_until: step.empty_until(self.partition.keyspace),
             };
             for (region, needed) in self.region_waits.update_dependencies(knowledge) {
                 self.ask_for_watermark(region, needed, step);

@@ -15,12 +15,27 @@ pub(crate) struct Knowledge<'a> {
     pub(crate) watermarks: &'a Watermarks,
     /// A later timestamp comes from a wrong clock.
     pub(crate) timestamp_limit: Timestamp,
+    /// The keyspace did not exist before this time.
+    pub(crate) empty_until: Option<Timestamp>,
 }
 
 impl Knowledge<'_> {
     /// Either the region that has made the changes or the one that has shown them can vouch for them.
     pub(super) fn has(&self, dependency: &Dependency) -> bool {
-        self.has_all_of_origin(dependency) || self.has_all_of_visit(dependency)
+        self.has_all_of_origin(dependency)
+            || self.has_all_of_visit(dependency)
+            || self.is_before_keyspace(dependency)
+    }
+
+    /// A region that was lost before the keyspace was created has made no watermark in it. This relies on the clocks of two
+    /// regions, so it holds only until the partition hears of that region.
+    fn is_before_keyspace(&self, dependency: &Dependency) -> bool {
+        Some(dependency.timestamp) < self.empty_until
+            && !self
+                .state
+                .coverage
+                .incarnations
+                .contains_key(&dependency.origin)
     }
 
     /// Whether the clocks of a region may have been set back below its watermarks. Then it must be asked for each session.

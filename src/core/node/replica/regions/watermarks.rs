@@ -212,7 +212,15 @@ impl Replica {
 
     /// Periodic work, so that sessions outlast the loss of a region, and later elections and restarts here.
     pub(in crate::node::replica) fn maintain_watermarks(&mut self, step: &mut StepContext<'_>) {
-        self.watermarks.known.forget_after(step.timestamp_limit());
+        // After the clocks were set back, an unfinished watermark would keep all others waiting for its time.
+        let limit = step.timestamp_limit();
+        let premature = self
+            .watermarks
+            .unconfirmed
+            .take_if(|it| it.timestamp > limit);
+        self.watermarks.is_due |= premature.is_some();
+        self.watermarks.known.forget_after(limit);
+
         if !self.may_close_time(step) {
             return;
         }

@@ -465,6 +465,7 @@ fn empty_layout(run: Run, setup: &Setup) -> Layout {
         keyspaces,
         growth: None,
         first_ids: BTreeMap::new(),
+        created_at: BTreeMap::new(),
         stranded: BTreeMap::new(),
         traffic: TrafficPolicy::default(),
         limits: RequestLimits {
