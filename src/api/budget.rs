@@ -23,6 +23,8 @@ struct Quotas {
     bytes: Quota,
     /// As many bytes again, for the worst cases of running reads. Most reads need far less, so they must not keep other requests out.
     reads: Quota,
+    /// The partitions that readers of the change feed are polling.
+    polls: Quota,
 }
 
 impl Budget {
@@ -54,6 +56,11 @@ impl Budget {
             .bytes
             .try_take(self.account, bytes, self.bytes_max);
         permit.ok_or_else(Self::refusal)
+    }
+
+    /// Lets a reader of the change feed poll `count` partitions at once, if the other readers leave enough of `count_max`.
+    pub(crate) fn admit_polls(&self, count: usize, count_max: usize) -> Option<Permit> {
+        self.quotas.polls.try_take(self.account, count, count_max)
     }
 
     /// Reserves the most that a read can fetch. It may wait for that, because it holds little memory so far.

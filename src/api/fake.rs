@@ -209,6 +209,16 @@ impl Fake {
         Self::of(topology)
     }
 
+    /// A node in a cluster of its own, with only the keyspace `default`, as `change` leaves it.
+    pub(crate) fn with_default(change: impl FnOnce(&mut Keyspace)) -> Arc<Self> {
+        let mut topology = topology(Limits::default());
+        topology.regions.truncate(1);
+        topology.keyspaces.truncate(1);
+        topology.keyspaces[0].regions.truncate(1);
+        change(&mut topology.keyspaces[0]);
+        Self::of(topology)
+    }
+
     /// A new node like this one, in a cluster without the other region.
     pub(crate) fn alone(&self) -> Arc<Self> {
         let mut topology = Topology::clone(&self.topology);

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use sterna_wire::json::Status;
 
 use super::node_handle::NodeHandle;
+use crate::node::EXPORT_ONLY;
 use crate::placement::membership::Side;
 
 /// An answer with further fields. They are not in the answer's own type, which programs may construct through `sterna-client`.
@@ -26,6 +27,25 @@ pub(crate) struct FullStatus {
     pub(crate) identified: Identified<Status>,
     /// The node's partitions of strong keyspaces that wait for other regions. Earlier releases do not send it.
     pub(crate) unavailable_strong: Option<u64>,
+    /// Whether the node refuses writes for lack of disk space. Earlier releases say so only in words.
+    pub(crate) is_disk_low: Option<bool>,
+    /// Whether the node runs with `--export-only`. Earlier releases say so only in words.
+    pub(crate) is_export_only: Option<bool>,
+}
+
+impl FullStatus {
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.is_disk_low.unwrap_or_else(|| {
+            let mut reasons = self.identified.answer.not_ready.iter();
+            reasons.any(|why| why.contains("`disk_low_bytes`") || why.contains("`disk_full_bytes`"))
+        })
+    }
+
+    pub(crate) fn is_export_only(&self) -> bool {
+        let warnings = &self.identified.answer.warnings;
+        self.is_export_only
+            .unwrap_or_else(|| warnings.iter().any(|it| it == EXPORT_ONLY))
+    }
 }
 
 /// Nodes that have the data of the same cluster.

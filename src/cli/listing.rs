@@ -5,9 +5,8 @@ use serde::de::DeserializeOwned;
 use sterna_client::internal::Page;
 use sterna_client::{Client, Error};
 use sterna_core::Consistency;
-use sterna_wire::json::Status;
 
-use crate::node::EXPORT_ONLY;
+use crate::api::FullStatus;
 
 /// How current a listing must be.
 #[derive(Args, Clone, Debug)]
@@ -34,7 +33,10 @@ impl ListingArgs {
         let consistency = match self.consistency {
             Some(chosen) => chosen,
             // The first page reports a node that does not answer.
-            None => (client.status().await.as_ref()).map_or(Consistency::Regional, default_at),
+            None => {
+                let status = client.get_json("/v1/status").await;
+                status.map_or(Consistency::Regional, |it| default_at(&it.body))
+            }
         };
         let client = client.clone().with_consistency(Some(consistency));
         Listing { client }
@@ -42,7 +44,8 @@ impl ListingArgs {
 }
 
 /// The default level at a node. The rescued nodes of a lost region may never have a majority again.
-fn default_at(status: &Status) -> Consistency {
+fn default_at(full: &FullStatus) -> Consistency {
+    let status = &full.identified.answer;
     let is_up =
         |node: &str| node == status.node || status.peers.iter().any(|it| it.up && it.node == node);
     let region = status.nodes.iter().filter(|it| it.region == status.region);
@@ -52,7 +55,7 @@ fn default_at(status: &Status) -> Consistency {
         .collect();
     // Three replicas keep their majority without one node, and may just be electing a leader.
     let lacks_majority = down.len() > 1 && status.available < status.partitions;
-    if !lacks_majority || !status.warnings.iter().any(|it| it == EXPORT_ONLY) {
+    if !lacks_majority || !full.is_export_only() {
         return Consistency::Regional;
     }
     let (node, down) = (&status.node, down.join(", "));

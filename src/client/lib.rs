@@ -48,6 +48,7 @@ pub use redis::RedisConnection;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::http::{
-        Access, ItemResult, JsonReply, Page, ReadResult, Sibling, key_path, keyspace_path, segment,
+        Access, Failure, ItemResult, JsonReply, Page, ReadResult, Sibling, key_path, keyspace_path,
+        segment,
     };
 }

@@ -105,11 +105,25 @@ impl Code {
     }
 }
 
+/// Tells apart the causes of one code, so that programs need not search the message. A reason never changes its meaning.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Reason {
+    /// The position is not from this feed, and the keyspace has grown.
+    KeyspaceGrown,
+    /// The position is not from this feed, and the keyspace may have taken the name of a dropped one.
+    KeyspaceReplaced,
+    /// The position is from this feed, which cannot deliver the changes after it.
+    ChangesGone,
+}
+
 /// An error response. In batches, the JSON of an item has one, too.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Problem {
     pub(crate) code: Code,
     pub(crate) message: Cow<'static, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<Reason>,
     /// The ETag of the present value, if a condition failed.
     #[serde(skip)]
     etag: Option<Etag>,
@@ -129,6 +143,7 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         Self {
             etag: error.etag,
+            reason: (error.kind == ErrorKind::PositionLost).then_some(Reason::ChangesGone),
             ..Self::new(error.kind, error.message)
         }
     }
@@ -139,8 +154,14 @@ impl Problem {
         Self {
             code: code.into(),
             message: truncate(message.into()),
+            reason: None,
             etag: None,
         }
+    }
+
+    pub(crate) fn with_reason(mut self, reason: Reason) -> Self {
+        self.reason = Some(reason);
+        self
     }
 
     /// The response body.

@@ -50,6 +50,7 @@ pub(super) enum Endpoint {
     BatchGet,
     BatchPut,
     Changes,
+    ChangesAfterBody,
     WriteChanges,
     Health,
     Ready,
@@ -116,7 +117,7 @@ const GROWTH: &str = "/v1/keyspaces/{keyspace}/growth";
 const CAP: &str = "/v1/caps/{from}/{to}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 64] = [
+pub(super) const ROUTES: [Route; 65] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -146,6 +147,11 @@ pub(super) const ROUTES: [Route; 64] = [
     route(Verb::Post, "/v1/batch/{keyspace}/put", Endpoint::BatchPut),
     route(Verb::Get, "/v1/changes/{keyspace}", Endpoint::Changes),
     route(Verb::Post, "/v1/changes/{keyspace}", Endpoint::WriteChanges),
+    route(
+        Verb::Post,
+        "/v1/changes/{keyspace}/read",
+        Endpoint::ChangesAfterBody,
+    ),
     route(Verb::Get, "/healthz", Endpoint::Health),
     route(Verb::Get, "/readyz", Endpoint::Ready),
     route(Verb::Get, "/v1/status", Endpoint::Status),
@@ -237,9 +243,12 @@ impl Endpoint {
             | Self::Digests
             | Self::Leaders
             | Self::Wait => Privilege::Authenticated,
-            Self::Key | Self::List(_) | Self::Compare | Self::BatchGet | Self::Changes => {
-                Privilege::Read
-            }
+            Self::Key
+            | Self::List(_)
+            | Self::Compare
+            | Self::BatchGet
+            | Self::Changes
+            | Self::ChangesAfterBody => Privilege::Read,
             Self::BatchPut | Self::WriteChanges | Self::Edit => Privilege::Write,
             Self::Topology
             | Self::ChangeTopology
@@ -297,27 +306,30 @@ impl Route {
             topology::refuse_if_held(&api.node)?;
         }
         caller.check(endpoint.privilege(http), name.as_deref())?;
-        if !matches!(
+        let is_feed = matches!(
             endpoint,
-            Endpoint::List(_) | Endpoint::Compare | Endpoint::Wait | Endpoint::Changes
-        ) {
+            Endpoint::Changes | Endpoint::ChangesAfterBody | Endpoint::WriteChanges
+        );
+        if !is_feed
+            && !matches!(
+                endpoint,
+                Endpoint::List(_) | Endpoint::Compare | Endpoint::Wait
+            )
+        {
             refuse_query(uri)?;
         }
         // Endpoints that access keys check their options themselves.
-        if !matches!(
-            endpoint,
-            Endpoint::List(_)
-                | Endpoint::Wait
-                | Endpoint::BatchGet
-                | Endpoint::BatchPut
-                | Endpoint::Changes
-                | Endpoint::WriteChanges
-        ) {
+        if !is_feed
+            && !matches!(
+                endpoint,
+                Endpoint::List(_) | Endpoint::Wait | Endpoint::BatchGet | Endpoint::BatchPut
+            )
+        {
             options.allow_only(&[])?;
         }
         let context = |allowed: &[OptionHeader]| {
             let keyspace = keyspace.unwrap_or_default();
-            if matches!(endpoint, Endpoint::Changes | Endpoint::WriteChanges) {
+            if is_feed {
                 http.request_context(caller, keyspace, &options, allowed)
             } else {
                 http.key_context(caller, keyspace, &options, allowed)
@@ -349,7 +361,10 @@ impl Route {
             Endpoint::BatchGet => batch::get(http, context(READ_OPTIONS)?, body).await,
             Endpoint::BatchPut => batch::put(http, context(&[OptionHeader::Session])?, body).await,
             Endpoint::Changes => changes::read(http, uri, context(READ_OPTIONS)?).await,
-            Endpoint::WriteChanges => changes::write(http, context(&[])?, body).await,
+            Endpoint::ChangesAfterBody => {
+                changes::read_after_body(http, uri, context(READ_OPTIONS)?, body).await
+            }
+            Endpoint::WriteChanges => changes::write(http, uri, context(&[])?, body).await,
             Endpoint::Health => Ok(status::health()),
             Endpoint::Ready => Ok(status::ready(api)),
             Endpoint::Status => Ok(status::status(api)),

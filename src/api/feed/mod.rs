@@ -2,6 +2,7 @@
 
 mod change_record;
 mod object_write;
+mod poll;
 mod rewind;
 mod table_record;
 mod table_write;
@@ -11,7 +12,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use sterna_core::{
     Consistency, Data, Feature, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
     Operation, Outcome, Session, VersionVector,
@@ -25,11 +25,14 @@ use crate::placement::MergePolicy;
 
 use super::objects::has_evaluator;
 use super::{Api, Error, ErrorKind, NodeHandle, RequestContext};
+use poll::Poll;
+
+pub(crate) use write::MissingExpiry;
 
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// How many partitions are polled concurrently.
-const CONCURRENCY: usize = 8;
+/// With more partitions, a scan may take long even if it finds nothing.
+const FEW_PARTITIONS: usize = 64;
 /// Limit of change records in one query of a scan, so that clients do not wait long for a reader thread.
 const SCAN_RECORDS_MAX: usize = 50;
 /// Limit of bytes in one query of a scan.
@@ -38,6 +41,8 @@ const SCAN_BYTES_MAX: usize = 512 << 10;
 const VISITS_MAX: usize = 1_000;
 /// How often a waiting reader polls for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A waiting reader pauses for one [`POLL_INTERVAL`] for each so many partitions, which limits what it costs the node.
+const PARTITIONS_PER_INTERVAL: u16 = 512;
 /// The pause between attempts while this region lacks changes that the reader has seen elsewhere.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a reader that may rewind waits for changes that this region lacks.
@@ -157,7 +162,7 @@ impl<N: NodeHandle> Api<N> {
         let start = Instant::now();
         let mut position = query.position.clone();
         let ahead: Vec<usize> = position.ahead.keys().copied().collect();
-        self.rewind(&mut position, ahead, request).await?;
+        self.rewind(&mut position, &ahead, request).await?;
         loop {
             let mut permit = self.budget_for(request).reserve(PAGE_BYTES_MAX)?;
             let mut page = PageBuilder {
@@ -168,8 +173,8 @@ impl<N: NodeHandle> Api<N> {
             let progress = match self.read_page(&mut page, &mut next, &query, request).await {
                 Err(error) if error.kind == ErrorKind::NotYet => {
                     // Readers that may not rewind must also learn if their position is lost.
-                    let all = 0..position.partitions.len();
-                    if self.rewind(&mut position, all, request).await? && query.may_rewind {
+                    let all = Vec::from_iter(0..position.partitions.len());
+                    if self.rewind(&mut position, &all, request).await? && query.may_rewind {
                         continue;
                     }
                     return Err(error);
@@ -198,7 +203,10 @@ impl<N: NodeHandle> Api<N> {
                 });
             }
             drop(permit);
-            tokio::time::sleep(POLL_INTERVAL).await;
+
+            let partitions = self.partition_count(request.keyspace);
+            let pause = POLL_INTERVAL * partitions.div_ceil(PARTITIONS_PER_INTERVAL).into();
+            tokio::time::sleep(pause.min(query.wait.saturating_sub(start.elapsed()))).await;
         }
     }
 
@@ -214,17 +222,23 @@ impl<N: NodeHandle> Api<N> {
         query: &ChangesQuery,
         request: &RequestContext<'_>,
     ) -> Result<Progress, Error> {
-        let start = Instant::now();
         // The scan gets half of the page, so that it ends however much changes.
         let share = position.unscanned().map_or(1, |_| 2);
         let share = PageSize {
             records: query.limit.div_ceil(share),
             bytes: PAGE_BYTES_MAX / share,
         };
-        let changes = self.read_changes(page, position, query, share, request);
-        let mut has_all_changes = match changes.await {
+        let poll = Poll {
+            api: self,
+            query,
+            request,
+            limit: share,
+            page,
+            position,
+        };
+        let mut has_all_changes = match poll.run().await {
             Ok(has_all) => has_all,
-            // Return what was found. The next page begins with that partition, and reports an error that lasts.
+            // Return what was found. The next page goes on behind it, and reports an error that lasts.
             Err(_) if !page.records.is_empty() => return Ok(Progress::Behind),
             Err(error) => return Err(error),
         };
@@ -234,12 +248,10 @@ impl<N: NodeHandle> Api<N> {
             bytes: PAGE_BYTES_MAX.max(page.bytes + share.bytes),
         };
         // No replica answers from a state before the reader's position, and the leaders have just confirmed that.
-        let nearby = is_confirmed_afar(request).then(|| RequestContext {
-            consistency: Some(Consistency::Eventual),
-            session: Session::default(),
-            fresh_as_of: None,
-            ..request.clone()
-        });
+        let nearby = is_confirmed_afar(request).then(|| nearby(request));
+        let may_take_long =
+            request.keyspace.is_strong || position.partitions.len() > FEW_PARTITIONS;
+        let start = Instant::now();
         while let Some((index, partition)) = position.unscanned()
             && let Some(left) = page.left(limit)
         {
@@ -260,7 +272,7 @@ impl<N: NodeHandle> Api<N> {
             page.session.join(&seen);
             self.add_to_page(page, position, index, answer, request)?;
             // A short page is better than one that its client no longer waits for.
-            if request.keyspace.is_strong && start.elapsed() > request.timeout / 2 {
+            if may_take_long && start.elapsed() > request.timeout / 2 {
                 break;
             }
         }
@@ -269,48 +281,6 @@ impl<N: NodeHandle> Api<N> {
             (true, Some(_)) => Progress::Scanning,
             (true, None) => Progress::Current,
         })
-    }
-
-    /// Reads the changes of the partitions that the reader has begun. Returns whether all of them fitted.
-    async fn read_changes(
-        &self,
-        page: &mut PageBuilder,
-        position: &mut KeyspacePosition,
-        query: &ChangesQuery,
-        limit: PageSize,
-        request: &RequestContext<'_>,
-    ) -> Result<bool, Error> {
-        let mut begun: Vec<_> = position.partitions.iter().cloned().enumerate().collect();
-        begun.rotate_left(position.next_partition.into());
-        // With distant leaders, all partitions begin now: their scans would ask one leader after the other.
-        if !is_confirmed_afar(request) {
-            begun.retain(|(_, partition)| *partition != FeedPosition::START);
-        }
-        let mut has_all = true;
-        for chunk in begun.chunks(CONCURRENCY) {
-            let Some(left) = page.left(limit) else {
-                return Ok(false);
-            };
-            let each = PageSize {
-                records: left.records.div_ceil(chunk.len()),
-                bytes: left.bytes.div_ceil(chunk.len()),
-            };
-            let reads = chunk.iter().map(|(index, partition)| {
-                let since = partition.since.clone();
-                let changes = query.of_partition(FeedPosition { since, scan: None }, each);
-                self.read_partition(*index, changes, query, request)
-            });
-            for ((index, partition), answer) in chunk.iter().zip(join_all(reads).await) {
-                let (mut answer, seen) = answer?;
-                page.session.join(&seen);
-                has_all &= answer.is_current;
-                answer.next.scan.clone_from(&partition.scan);
-                position.next_partition =
-                    u16::try_from((index + 1) % position.partitions.len()).unwrap_or(0);
-                self.add_to_page(page, position, *index, answer, request)?;
-            }
-        }
-        Ok(has_all)
     }
 
     /// Appends a partition's answer to the page, and advances the position.
@@ -404,6 +374,16 @@ impl<N: NodeHandle> Api<N> {
 /// Whether each query at the request's consistency level takes a round trip between regions.
 fn is_confirmed_afar(request: &RequestContext<'_>) -> bool {
     request.keyspace.is_strong && request.consistency > Some(Consistency::Eventual)
+}
+
+/// The same request for the nearest replica, whatever its state.
+fn nearby<'a>(request: &RequestContext<'a>) -> RequestContext<'a> {
+    RequestContext {
+        consistency: Some(Consistency::Eventual),
+        session: Session::default(),
+        fresh_as_of: None,
+        ..request.clone()
+    }
 }
 
 fn position_lost() -> Error {

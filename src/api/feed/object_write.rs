@@ -11,7 +11,7 @@ use sterna_wire::change_record::{Change, Content, Deletion};
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
-use super::write::{IndexedRecord, Outcomes};
+use super::write::{IndexedRecord, MissingExpiry, Outcomes};
 
 /// A command batch is sent once it has this many commands.
 const COMMANDS_FULL: usize = 1_000;
@@ -25,6 +25,7 @@ impl<N: NodeHandle> Api<N> {
     pub(super) async fn write_as_commands(
         &self,
         records: Vec<IndexedRecord>,
+        missing_expiry: MissingExpiry,
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let mut partitions: BTreeMap<u16, Vec<IndexedRecord>> = BTreeMap::new();
@@ -35,8 +36,9 @@ impl<N: NodeHandle> Api<N> {
                 .or_default()
                 .push((index, record));
         }
-        let written = stream::iter(partitions)
-            .map(|(partition, records)| self.write_partition(partition, records, request));
+        let written = stream::iter(partitions).map(|(partition, records)| {
+            self.write_partition(partition, records, missing_expiry, request)
+        });
         let written: Vec<_> = written.buffer_unordered(CONCURRENCY).collect().await;
         written.into_iter().flatten().collect()
     }
@@ -46,21 +48,28 @@ impl<N: NodeHandle> Api<N> {
         &self,
         partition: u16,
         records: Vec<IndexedRecord>,
+        missing_expiry: MissingExpiry,
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let mut outcomes = Outcomes::new();
         let (mut statements, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
         let cluster_version = self.node.revision().cluster_version;
+        let undoes_default =
+            missing_expiry == MissingExpiry::Never && request.keyspace.ttl.is_some();
         for (index, mut record) in records {
             fit_to_version(&mut record.change, cluster_version);
-            let commands = match commands_of(&record, now) {
+            let mut commands = match commands_of(&record, now) {
                 Ok(commands) => commands,
                 Err(error) => {
                     outcomes.insert(index, Err(error.into()));
                     continue;
                 }
             };
+            if undoes_default && matches!(record.change, Change::Put { expires: None, .. }) {
+                commands.push(vec!["PERSIST".into(), record.key.clone()]);
+            }
+
             for command in commands {
                 bytes += command.iter().map(Bytes::len).sum::<usize>();
                 owners.push((index, matches!(record.change, Change::Delete(_))));

@@ -4,6 +4,7 @@
 //! never arrive, the reader has data that the cluster lacks, and must begin again.
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use sterna_core::{
     Data, Dot, FeedAnswer, FeedPosition, FeedQuery, Operation, Outcome, Session, VersionVector,
 };
@@ -13,44 +14,79 @@ use crate::metrics::Op;
 
 use super::{KeyspacePosition, position_lost};
 
+/// How a partition of this region lags behind a reader.
+struct Lag {
+    /// The changes that the partition has.
+    applied: VersionVector,
+    /// The reader's changes beyond those.
+    ahead: VersionVector,
+}
+
 impl<N: NodeHandle> Api<N> {
     /// Rewinds the position in some partitions. Returns whether it went back in any.
     pub(super) async fn rewind(
         &self,
         position: &mut KeyspacePosition,
-        indices: impl IntoIterator<Item = usize>,
+        mut indices: &[usize],
         request: &RequestContext<'_>,
     ) -> Result<bool, Error> {
         let mut went_back = false;
-        for index in indices {
-            let Some(FeedPosition {
-                since: Some(since), ..
-            }) = position.partitions.get_mut(index)
-            else {
-                continue;
-            };
-            let FeedAnswer::Page(page) = self.probe(index, None, request).await? else {
-                return Err(Error::wrong_answer());
-            };
-            let mut applied = page.next.since.unwrap_or_default();
-            let mut seen = position.ahead.remove(&index).unwrap_or_default();
-            seen.join(since);
-            let ahead: VersionVector = seen.iter().filter(|dot| !applied.covers(*dot)).collect();
-            if ahead.is_empty() {
-                continue;
+        while !indices.is_empty() {
+            let (width, _permit) = self.admit_polls(indices.len(), &request.regional());
+            let (chunk, later) = indices.split_at(width);
+            indices = later;
+            let checks = chunk
+                .iter()
+                .map(|index| self.find_lag(position, *index, request));
+            let lags = join_all(checks).await;
+
+            for (&index, lag) in chunk.iter().zip(lags) {
+                let partition = position.partitions.get_mut(index);
+                if let Some(Lag { applied, ahead }) = lag?
+                    && let Some(since) = partition.and_then(|it| it.since.as_mut())
+                {
+                    went_back |= !applied.includes(since);
+                    *since = since.meet(&applied);
+                    position.ahead.insert(index, ahead);
+                } else {
+                    position.ahead.remove(&index);
+                }
             }
-            went_back |= !applied.includes(since);
-            *since = since.meet(&applied);
-            applied.join(&ahead);
-            let is_removed = |dot: Dot| !request.keyspace.regions.contains(&dot.origin.region);
-            if ahead.iter().any(is_removed)
-                || self.probe(index, Some(applied), request).await? == FeedAnswer::Lost
-            {
-                return Err(position_lost());
-            }
-            position.ahead.insert(index, ahead);
         }
         Ok(went_back)
+    }
+
+    /// Finds the changes that the reader has seen and a partition lacks. Fails if they will never arrive.
+    async fn find_lag(
+        &self,
+        position: &KeyspacePosition,
+        index: usize,
+        request: &RequestContext<'_>,
+    ) -> Result<Option<Lag>, Error> {
+        let partition = position.partitions.get(index);
+        let Some(since) = partition.and_then(|it| it.since.as_ref()) else {
+            return Ok(None);
+        };
+        let FeedAnswer::Page(page) = self.probe(index, None, request).await? else {
+            return Err(Error::wrong_answer());
+        };
+        let applied = page.next.since.unwrap_or_default();
+
+        let mut seen = position.ahead.get(&index).cloned().unwrap_or_default();
+        seen.join(since);
+        let ahead: VersionVector = seen.iter().filter(|dot| !applied.covers(*dot)).collect();
+        if ahead.is_empty() {
+            return Ok(None);
+        }
+
+        seen.join(&applied);
+        let is_removed = |dot: Dot| !request.keyspace.regions.contains(&dot.origin.region);
+        if ahead.iter().any(is_removed)
+            || self.probe(index, Some(seen), request).await? == FeedAnswer::Lost
+        {
+            return Err(position_lost());
+        }
+        Ok(Some(Lag { applied, ahead }))
     }
 
     /// Asks a partition's leader for a minimal page after `since`, to learn whether it can serve that position.

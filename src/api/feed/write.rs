@@ -27,6 +27,15 @@ pub(super) type IndexedRecord = (usize, ChangeRecord);
 /// The outcome of each record, by its index.
 pub(super) type Outcomes = BTreeMap<usize, Result<(), Error>>;
 
+/// What a record without `expires` means for a Redis key. In other keyspaces, such a record never expires.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum MissingExpiry {
+    /// A new key gets the keyspace's default time to live, as with any other write.
+    Default,
+    /// The key has no time to live, even if the keyspace has a default.
+    Never,
+}
+
 /// The write for one or more change records of a key, in a keyspace without an evaluator.
 struct RecordWrite {
     indices: Vec<usize>,
@@ -42,6 +51,7 @@ impl<N: NodeHandle> Api<N> {
     pub(crate) async fn write_changes(
         &self,
         records: Vec<Result<ChangeRecord, ChangeRecordError>>,
+        missing_expiry: MissingExpiry,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_version()?;
@@ -54,7 +64,7 @@ impl<N: NodeHandle> Api<N> {
             }
         }
         outcomes.extend(if has_evaluator(request.keyspace) {
-            self.write_as_commands(valid, request).await
+            self.write_as_commands(valid, missing_expiry, request).await
         } else if request.keyspace.merge == MergePolicy::Tables {
             self.write_to_tables(valid, request).await
         } else {

@@ -47,6 +47,15 @@ pub(super) struct Recorder {
     pub(super) is_lost: Cell<bool>,
 }
 
+/// What the read of one page says about a keyspace.
+enum Progress {
+    Current,
+    /// More pages follow.
+    Behind,
+    /// Another keyspace has taken its name.
+    Replaced,
+}
+
 /// The time, rounded up to the milliseconds that names have.
 pub(super) fn now() -> Wall {
     Wall(Clock::wall().0.next_multiple_of(1000))
@@ -241,14 +250,12 @@ impl Recorder {
                     .await;
             }
             match result {
-                Ok(true) => {}
-                Ok(false) => continue,
+                Ok(Progress::Current) => {}
+                Ok(Progress::Behind) => continue,
+                Ok(Progress::Replaced) => return Some(id),
                 Err(CommandError::Client(error))
                     if error.is_code("position_lost") || error.is_code("bad_query") =>
                 {
-                    if error.to_string().contains("dropped keyspace") {
-                        return Some(id);
-                    }
                     self.is_lost.set(true);
                     return None;
                 }
@@ -258,14 +265,14 @@ impl Recorder {
         }
     }
 
-    /// Reads a page from one node. Returns whether the feed is current.
+    /// Reads a page from one node.
     async fn poll(
         &self,
         id: u64,
         client: &Client,
         (name, position): (&str, &str),
         consistency: Consistency,
-    ) -> Result<bool> {
+    ) -> Result<Progress> {
         // Without other nodes, the feed leaves failover to the caller.
         let status = Status {
             nodes: Vec::new(),
@@ -289,7 +296,11 @@ impl Recorder {
             .with_numbers(&status)
             .with_rewind();
         feed.catch_up(Consistency::Regional);
-        let page = feed.next().await?;
+        let page = match feed.next().await {
+            Err(_) if feed.is_replaced() => return Ok(Progress::Replaced),
+            page => page?,
+        };
+
         if let Some(track) = self.header.borrow_mut().tracks.get_mut(&id) {
             if !page.items.is_empty() {
                 let frame = compress(&page.text())?;
@@ -307,6 +318,10 @@ impl Recorder {
                 track.add_point(now(), complete);
             }
         }
-        Ok(page.is_current)
+        Ok(if page.is_current {
+            Progress::Current
+        } else {
+            Progress::Behind
+        })
     }
 }

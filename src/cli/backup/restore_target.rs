@@ -12,6 +12,7 @@ use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
 
+use crate::api::FullStatus;
 use crate::cli::transfer::backoff::{Backoff, explain_wait};
 use crate::cli::transfer::feed::{Feed, NOW, START, cut_off, nearest, nodes, request_timeout};
 use crate::cli::{CommandError, Result};
@@ -87,15 +88,15 @@ impl<'a> Target<'a> {
     pub(super) async fn check_disks(&self) -> Result<()> {
         let mut nodes = nodes(self.endpoint, self.status, &self.keyspace.name)?;
         nodes.retain(|(region, _)| *region == self.region);
-        let statuses = nodes
-            .into_iter()
-            .map(async |(_, client)| with_patience(&client, self.patience).status().await);
-        let is_of_disk =
-            |why: &String| why.contains("`disk_low_bytes`") || why.contains("`disk_full_bytes`");
-        let statuses = join_all(statuses).await.into_iter().flatten();
-        let low = statuses.filter_map(|status| {
-            let why = status.not_ready.into_iter().find(is_of_disk)?;
-            Some(format!("\n{}: {why}", status.node))
+        let replies = nodes.into_iter().map(async |(_, client)| {
+            let client = with_patience(&client, self.patience);
+            client.get_json::<FullStatus>("/v1/status").await
+        });
+        let replies = join_all(replies).await.into_iter().flatten();
+
+        let low = replies.filter(|it| it.body.is_disk_low()).map(|reply| {
+            let status = reply.body.identified.answer;
+            format!("\n{}: {}", status.node, status.not_ready.join("; "))
         });
         let low: Vec<String> = low.collect();
         // A minority of the replicas hands its partitions over to the others.

@@ -5,11 +5,13 @@ use std::mem;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
-use sterna_client::internal::{keyspace_path, segment};
+use sterna_client::internal::{Failure, JsonReply, keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
+use tokio::time::Instant;
 
 use super::backoff::Backoff;
 use crate::cli::{CommandError, Result};
@@ -24,6 +26,14 @@ const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_s
 const PAGE_RECORDS_MIN: usize = 100;
 /// Records per page after the scan. A page must hold all that clients write between two requests.
 const PAGE_RECORDS_MAX: usize = 10_000;
+/// Each page polls all partitions and carries their positions. With so many records for each, that is a small part of its cost.
+const PAGE_RECORDS_PER_PARTITION: usize = 6;
+/// A longer position is sent in the body. Many proxies take only 8 KiB for the head of a request.
+const URL_POSITION_BYTES_MAX: usize = 4 << 10;
+/// The head of a request has at most so many bytes at nodes that take a position only in the URL.
+const OLD_HEAD_BYTES_MAX: usize = 40 << 10;
+/// How long a current feed rests for each of its partitions; see [`Feed::is_resting`].
+const REST_PER_PARTITION: Duration = Duration::from_millis(1);
 
 /// A page of change records. They stay raw JSON, because a later release may send fields that this one does not know.
 #[derive(Deserialize)]
@@ -51,8 +61,9 @@ pub(crate) struct Feed {
     /// The node that is asked next, with its region.
     node: (String, Client),
     others: VecDeque<(String, Client)>,
-    /// The request path, including the fixed part of the query.
     path: String,
+    /// The fixed parameters of the query. Each ends with `&`.
+    options: String,
     /// More parameters of the query. Each begins with `&`.
     pub(crate) parameters: String,
     /// The position after the last page.
@@ -62,6 +73,10 @@ pub(crate) struct Feed {
     barrier: Barrier,
     may_rewind: bool,
     patience: Duration,
+    partitions: u16,
+    /// When the last page arrived, if it was current.
+    current_at: Option<Instant>,
+    is_replaced: bool,
 }
 
 /// Whether the node must first get what other regions have acknowledged.
@@ -83,11 +98,13 @@ impl Feed {
     ) -> Result<Self> {
         check_feed_version(status)?;
         let client = client.clone().or_timeout(request_timeout(patience));
+        let entry = find_keyspace(status, keyspace)?;
         // Each page of a strong keyspace may take round trips between regions.
-        let limit_min = if find_keyspace(status, keyspace)?.strong {
+        let limit_min = if entry.strong {
             PAGE_RECORDS_MAX
         } else {
-            PAGE_RECORDS_MIN
+            let records = usize::from(entry.partition_count) * PAGE_RECORDS_PER_PARTITION;
+            records.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX)
         };
         Ok(Self {
             node: nearest(&client, status, keyspace)?,
@@ -95,7 +112,8 @@ impl Feed {
                 .into_iter()
                 .skip(1)
                 .collect(),
-            path: keyspace_path("changes", keyspace) + "?",
+            path: keyspace_path("changes", keyspace),
+            options: String::new(),
             parameters: String::new(),
             position: position.to_owned(),
             limit: if position == START {
@@ -107,13 +125,16 @@ impl Feed {
             barrier: Barrier::None,
             may_rewind: false,
             patience,
+            partitions: entry.partition_count,
+            current_at: None,
+            is_replaced: false,
         })
     }
 
     /// Asks for a single record, instead of the whole key, when the time to live of a large Redis key changes.
     pub(crate) fn with_expiry_of_keys(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
-            self.path += "expiry=key&";
+            self.options += "expiry=key&";
         }
         self
     }
@@ -121,7 +142,7 @@ impl Feed {
     /// Asks for the sequence numbers of stream entries. Without them, consumer groups report a wrong lag on the copy of a trimmed stream.
     pub(crate) fn with_numbers(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::ConsumerGroups.cluster_version()) {
-            self.path += "entries=numbered&";
+            self.options += "entries=numbered&";
         }
         self
     }
@@ -140,6 +161,7 @@ impl Feed {
 
     /// From now on, a page is current only with everything that was acknowledged before this call: in the region, or in all.
     pub(crate) fn catch_up(&mut self, consistency: Consistency) {
+        self.current_at = None;
         // To wait for other regions with each page would be too slow to follow the writers.
         let each = Some(consistency.min(Consistency::Regional));
         for (_, client) in self.others.iter_mut().chain([&mut self.node]) {
@@ -150,7 +172,20 @@ impl Feed {
         }
     }
 
+    /// Whether the feed was current a moment ago. A reader of several keyspaces skips it then: otherwise each page of a large keyspace
+    /// would poll all partitions of the others.
+    pub(crate) fn is_resting(&self) -> bool {
+        let rest = REST_PER_PARTITION * self.partitions.into();
+        self.current_at.is_some_and(|at| at.elapsed() < rest)
+    }
+
+    /// Whether the last error means that another keyspace has taken this one's name.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.is_replaced
+    }
+
     pub(crate) async fn next(&mut self) -> Result<Page, Error> {
+        self.current_at = None;
         let mut backoff = Backoff::new(self.patience);
         // Report an error that a node has sent in preference to a later connection error.
         let mut node_error = None;
@@ -158,11 +193,14 @@ impl Feed {
             let error = match self.fetch().await {
                 Ok(page) => break page,
                 // Earlier releases do not know the parameter.
-                Err(error) if self.may_rewind && error.is_code("bad_query") => {
+                Err(failure) if self.may_rewind && failure.error.is_code("bad_query") => {
                     self.may_rewind = false;
                     continue;
                 }
-                Err(error) => error,
+                Err(failure) => {
+                    self.is_replaced = is_of_replaced_keyspace(&failure);
+                    failure.error
+                }
             };
             if matches!(error, Error::Server { .. }) || error.outcome() == Outcome::Refused {
                 node_error = Some(error.clone());
@@ -177,6 +215,7 @@ impl Feed {
             }
         };
         self.position.clone_from(&page.next);
+        self.current_at = page.is_current.then(Instant::now);
         self.limit = match (page.is_current, page.is_behind) {
             (true, _) => PAGE_RECORDS_MAX,
             (false, true) => (self.limit * 2).min(PAGE_RECORDS_MAX),
@@ -185,28 +224,68 @@ impl Feed {
         Ok(page)
     }
 
-    async fn fetch(&mut self) -> Result<Page, Error> {
-        let (path, limit, more) = (&self.path, self.limit, &self.parameters);
+    async fn fetch(&mut self) -> Result<Page, Failure> {
         let (_, client) = &self.node;
         if self.barrier == Barrier::Due {
             let client = client
                 .clone()
                 .with_consistency(Some(Consistency::AllRegions));
-            client.get_json::<Page>(&format!("{path}after=now")).await?;
+            let path = format!("{}?{}after={NOW}", self.path, self.options);
+            client.get_json::<Page>(&path).await?;
             self.barrier = Barrier::Passed;
         }
-        let after = segment(self.position.as_bytes());
+
         let behind = if self.may_rewind {
             "&behind=rewind"
         } else {
             ""
         };
-        let path = format!("{path}after={after}&limit={limit}{behind}{more}");
-        let reply = client.get_json(&path).await?;
+        let query = format!(
+            "{}limit={}{behind}{}",
+            self.options, self.limit, self.parameters
+        );
+        let reply = self.request(&query).await?;
         Ok(Page {
             session: reply.metadata.session,
             ..reply.body
         })
+    }
+
+    /// Sends the position in the URL if it is short, or if the node runs an earlier release. Otherwise sends it in the body.
+    async fn request(&self, query: &str) -> Result<JsonReply<Page>, Failure> {
+        let (_, client) = &self.node;
+        if self.position.len() > URL_POSITION_BYTES_MAX {
+            let path = format!("{}/read?{query}", self.path);
+            let body = json!({ "after": self.position });
+            match client.fetch_json(&path, Some(&body)).await {
+                Err(failure) if failure.error.is_code("no_route") => {}
+                reply => return reply,
+            }
+        }
+
+        if self.position.len() > OLD_HEAD_BYTES_MAX {
+            // This code makes the reader try other nodes, which may be upgraded already.
+            return Err(Failure::from(Error::Server {
+                status: 503,
+                code: "unavailable".to_owned(),
+                message: format!(
+                    "the node runs an earlier release, which cannot continue the feed of {} partitions: upgrade it",
+                    self.partitions
+                ),
+            }));
+        }
+        let after = segment(self.position.as_bytes());
+        let path = format!("{}?after={after}&{query}", self.path);
+        client.fetch_json(&path, None).await
+    }
+}
+
+/// Whether an error says that another keyspace has taken the name of the one that was read.
+pub(super) fn is_of_replaced_keyspace(Failure { error, reason }: &Failure) -> bool {
+    match reason {
+        Some(reason) => reason == "keyspace_replaced",
+        // Earlier releases say so only in words.
+        None => error.is_code("position_lost") && error.to_string().contains("dropped keyspace"),
     }
 }
 

@@ -6,6 +6,8 @@ pub(super) mod backoff;
 pub(super) mod checkpoint;
 pub(super) mod eviction_check;
 pub(super) mod feed;
+#[cfg(test)]
+mod feed_tests;
 pub(super) mod format;
 pub(super) mod sender;
 pub(super) mod tables;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
+use sterna_client::internal::keyspace_path;
 use sterna_client::{Client, Error, Outcome};
 use sterna_wire::Blob;
-use sterna_wire::json::ErrorDetails;
+use sterna_wire::json::{ErrorDetails, KeyspaceEntry, Status};
 
 use super::backoff::Backoff;
 
@@ -21,6 +22,8 @@ const KEY_BYTES_MAX: usize = 512 << 10;
 const ROUND_BATCHES: usize = 8;
 /// Bytes of a round, which is held in memory.
 const ROUND_BYTES_MAX: usize = 64 << 20;
+/// Nodes that know this cluster version take `ttl=none`, even before the upgrade is finished.
+const TTL_PARAMETER_VERSION: u16 = 9;
 
 /// A record of a file.
 #[derive(Debug)]
@@ -146,6 +149,30 @@ impl Sender {
         }
         items
     }
+}
+
+/// The path at which change records keep their expiry: a key without one does not get the keyspace's default time to live.
+pub(crate) fn restore_path(status: &Status, keyspace: &KeyspaceEntry) -> String {
+    let path = keyspace_path("changes", &keyspace.name);
+    // No other keyspace applies a default to change records.
+    if keyspace.merge != "redis" || keyspace.partitions.is_none() {
+        return path;
+    }
+
+    // Behind a load balancer, any node may get the requests.
+    let peers = status.peers.iter().filter(|peer| peer.up);
+    let mut versions = peers.map(|peer| peer.level).chain([status.level_known]);
+    let needed = Some(TTL_PARAMETER_VERSION);
+    if status.level >= needed || versions.all(|version| version >= needed) {
+        return path + "?ttl=none";
+    }
+
+    tracing::warn!(
+        "if `{}` has a default time to live, keys without one get it, because some nodes run an earlier release. To avoid that, \
+         upgrade them first",
+        keyspace.name
+    );
+    path
 }
 
 #[cfg(test)]

@@ -12,6 +12,24 @@ use sterna_wire::json::{LinkState, Links, Results};
 use super::json::{ItemResult, JsonReply, Metadata, Page, ReadResult, Siblings, StoredValue};
 use super::{Access, Client, Credentials, Error, Response, keyspace_path, segment};
 
+/// An error with the `reason` of the node's answer. [`Error::Server`] cannot get that field, because programs construct and match it.
+#[derive(Debug)]
+pub struct Failure {
+    /// What the public methods would return.
+    pub error: Error,
+    /// `None` if the error's code has no reasons, or the node runs an earlier release.
+    pub reason: Option<String>,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self {
+            error,
+            reason: None,
+        }
+    }
+}
+
 #[doc(hidden)]
 impl Client {
     /// The TLS settings and the token, for connections outside this client.
@@ -161,6 +179,30 @@ impl Client {
         let body = body.to_string().into();
         let response = self.request(Method::POST, path, body).await?;
         self.reply(&response)
+    }
+
+    /// Sends a POST request if there is a body, and otherwise a GET request. Keeps the reason of an error.
+    pub async fn fetch_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<JsonReply<T>, Failure> {
+        let (method, body) = match body {
+            Some(body) => (Method::POST, body.to_string().into()),
+            None => (Method::GET, Bytes::new()),
+        };
+        let response = self.send(method, path, body).await?;
+
+        let text = response.body.clone();
+        let response = self.checked(response).map_err(|error| {
+            let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
+            let reason = answer.pointer("/error/reason").and_then(Value::as_str);
+            Failure {
+                error,
+                reason: reason.map(str::to_owned),
+            }
+        })?;
+        Ok(self.reply(&response)?)
     }
 
     /// Calls an operation of DynamoDB. The code of an error is its type, such as `ResourceNotFoundException`.

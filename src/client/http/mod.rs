@@ -26,6 +26,7 @@ use sterna_wire::{header, millis};
 
 pub use credentials::Credentials;
 pub use error::{Error, Outcome};
+pub use internal::Failure;
 pub use json::{ItemResult, JsonReply, Metadata, Page, ReadResult, Sibling, StoredValue};
 
 /// Characters that are escaped in a path segment.

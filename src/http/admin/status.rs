@@ -18,6 +18,7 @@ use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
 use crate::http::response::{json, with_type};
 use crate::net::NetStats;
+use crate::node::NotReady;
 use crate::placement::Topology;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -117,9 +118,12 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         received_bytes: bytes(|peer| peer.received_bytes),
         stages: StageTotals::of(&view.stages),
     };
+    let reasons = api.node.not_ready();
     json(&FullStatus {
         identified: Identified::new(&api.node, answer),
         unavailable_strong: Some(view.strong_unavailable as u64),
+        is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
+        is_export_only: Some(api.node.warnings().contains_key("export_only")),
     })
 }
 

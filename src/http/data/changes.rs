@@ -16,20 +16,24 @@ use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Changes
 use sterna_wire::json::Results;
 
 use crate::api::{
-    ChangesPage, ChangesQuery, ErrorKind, KeyspacePosition, NodeHandle, Progress, RequestContext,
-    TIMEOUT_MAX,
+    ChangesPage, ChangesQuery, ErrorKind, KeyspacePosition, MissingExpiry, NodeHandle, Progress,
+    RequestContext, TIMEOUT_MAX,
 };
 use crate::http::http_api::HttpApi;
-use crate::http::problem::Problem;
+use crate::http::problem::{Problem, Reason};
+use crate::http::request::body::BodyLimit;
 use crate::http::request::bounded_list::BoundedList;
 use crate::http::request::options::parse_long_duration;
 use crate::http::request::path::{bad_query, parse_limit, query_bytes};
 use crate::http::response::json;
+use crate::placement::Keyspace;
 
 use super::batch::{ITEMS_MAX, check_count, read_batch};
 
 /// Limit of a request body. One record may hold three siblings of maximum size, or a stream entry with every byte escaped.
 const BODY_BYTES_MAX: usize = 80 << 20;
+/// Limit of a body with a position. That is enough for 4,096 partitions with 200 origins each.
+const POSITION_BYTES_MAX: usize = 16 << 20;
 /// Default number of records in a page.
 const LIMIT: usize = 1000;
 /// Format version of a position: the keyspace, the next partition and each partition's position, in postcard and base64url.
@@ -43,12 +47,24 @@ struct RecordsJson {
     items: BoundedList<ChangeRecordJson, ITEMS_MAX>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PositionJson {
+    after: String,
+}
+
 #[derive(Serialize)]
 struct RecordResult {
     key: Blob,
     status: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Problem>,
+}
+
+struct ReadOptions {
+    query: ChangesQuery,
+    /// Whether the entries of streams keep their numbers.
+    has_numbers: bool,
 }
 
 /// Answers with a page of the feed.
@@ -58,6 +74,38 @@ pub(crate) async fn read<N: NodeHandle>(
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
     let partitions = http.api.partition_count(request.keyspace);
+    let options = parse_query(uri, request.keyspace, partitions)?;
+    answer(http, options, &request).await
+}
+
+/// Like [`read`], with the position in the body. That of many partitions does not fit into a URL.
+pub(crate) async fn read_after_body<N: NodeHandle>(
+    http: &HttpApi<N>,
+    uri: &Uri,
+    request: RequestContext<'_>,
+    body: Body,
+) -> Result<Response, Problem> {
+    if query_bytes(uri)?
+        .into_iter()
+        .any(|(name, _)| name == "after")
+    {
+        return Err(bad_query(
+            "this route takes `after` in its body: remove it from the query",
+        ));
+    }
+    let partitions = http.api.partition_count(request.keyspace);
+    let mut options = parse_query(uri, request.keyspace, partitions)?;
+    request.caller.check_key(&options.query.prefix)?;
+
+    let budget = http.api.budget_for(&request);
+    let limit = BodyLimit::new(POSITION_BYTES_MAX, "position");
+    let (PositionJson { after }, _permit) = limit.read_json(body, &budget).await?;
+    options.query.position = parse_position(after.as_bytes(), request.keyspace, partitions)?;
+
+    answer(http, options, &request).await
+}
+
+fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOptions, Problem> {
     let mut query = ChangesQuery {
         position: KeyspacePosition::new(partitions, &FeedPosition::START),
         limit: LIMIT,
@@ -69,24 +117,7 @@ pub(crate) async fn read<N: NodeHandle>(
     let mut has_numbers = false;
     for (name, value) in query_bytes(uri)? {
         match (name.as_str(), value.as_slice()) {
-            ("after", b"start") => {}
-            ("after", b"now") => {
-                query.position = KeyspacePosition::new(partitions, &FeedPosition::NOW);
-            }
-            ("after", text) => {
-                query.position = decode(text, request.keyspace.id, partitions).ok_or_else(|| {
-                    if request.keyspace.has_grown() {
-                        let why = "`after` is not from this feed, perhaps from before the keyspace grew: begin again with `after=start`";
-                        return Problem::new(ErrorKind::PositionLost, why);
-                    }
-                    // `backup --follow` recognises this case by the words "dropped keyspace".
-                    if request.keyspace.generation.is_some() {
-                        let why = "`after` is not from this feed, perhaps from a dropped keyspace of the same name: begin again with `after=start`";
-                        return Problem::new(ErrorKind::PositionLost, why);
-                    }
-                    bad_query("`after` is not from this feed: use `next` of the previous page, `start` or `now`")
-                })?;
-            }
+            ("after", text) => query.position = parse_position(text, keyspace, partitions)?,
             ("limit", text) => query.limit = parse_limit(text)?,
             ("prefix", _) => query.prefix = value.into(),
             ("expiry", b"part") => query.expiry = FeedExpiry::Element,
@@ -111,13 +142,47 @@ pub(crate) async fn read<N: NodeHandle>(
             }
         }
     }
+    Ok(ReadOptions { query, has_numbers })
+}
+
+fn parse_position(
+    text: &[u8],
+    keyspace: &Keyspace,
+    partitions: u16,
+) -> Result<KeyspacePosition, Problem> {
+    match text {
+        b"start" => Ok(KeyspacePosition::new(partitions, &FeedPosition::START)),
+        b"now" => Ok(KeyspacePosition::new(partitions, &FeedPosition::NOW)),
+        _ => decode(text, keyspace.id, partitions).ok_or_else(|| foreign_position(keyspace)),
+    }
+}
+
+/// The error for a position that is not from the keyspace's feed.
+fn foreign_position(keyspace: &Keyspace) -> Problem {
+    if keyspace.has_grown() {
+        let why = "`after` is not from this feed, perhaps from before the keyspace grew: begin again with `after=start`";
+        return Problem::new(ErrorKind::PositionLost, why).with_reason(Reason::KeyspaceGrown);
+    }
+    if keyspace.generation.is_some() {
+        // `backup --follow` of earlier releases recognises this case by the words "dropped keyspace".
+        let why = "`after` is not from this feed, perhaps from a dropped keyspace of the same name: begin again with `after=start`";
+        return Problem::new(ErrorKind::PositionLost, why).with_reason(Reason::KeyspaceReplaced);
+    }
+    bad_query("`after` is not from this feed: use `next` of the previous page, `start` or `now`")
+}
+
+async fn answer<N: NodeHandle>(
+    http: &HttpApi<N>,
+    ReadOptions { query, has_numbers }: ReadOptions,
+    request: &RequestContext<'_>,
+) -> Result<Response, Problem> {
     let ChangesPage {
         mut records,
         next,
         progress,
         session,
         permit: _permit,
-    } = http.api.changes(query, &request).await?;
+    } = http.api.changes(query, request).await?;
     if !has_numbers {
         records.iter_mut().for_each(remove_number);
     }
@@ -143,16 +208,33 @@ fn remove_number(record: &mut ChangeRecord) {
 /// Writes change records, and answers with the status of each.
 pub(crate) async fn write<N: NodeHandle>(
     http: &HttpApi<N>,
+    uri: &Uri,
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
+    let mut missing_expiry = MissingExpiry::Default;
+    for (name, value) in query_bytes(uri)? {
+        missing_expiry = match (name.as_str(), value.as_slice()) {
+            ("ttl", b"default") => MissingExpiry::Default,
+            ("ttl", b"none") => MissingExpiry::Never,
+            _ => {
+                return Err(bad_query(
+                    "this route takes only `ttl=default` or `ttl=none`",
+                ));
+            }
+        };
+    }
+
     let (records, _permit) =
         read_batch::<RecordsJson, N>(http, &request, body, BODY_BYTES_MAX).await?;
     check_count(records.items.count)?;
     let records = records.items.items;
     let keys: Vec<Blob> = records.iter().map(|record| record.key.clone()).collect();
     let records = records.into_iter().map(ChangeRecord::try_from).collect();
-    let outcomes = http.api.write_changes(records, &request).await?;
+    let outcomes = http
+        .api
+        .write_changes(records, missing_expiry, &request)
+        .await?;
     let results = keys.into_iter().zip(outcomes).map(|(key, outcome)| {
         let error = outcome.err().map(Problem::from);
         let status = error

@@ -31,6 +31,7 @@ fn privilege(route: &Route) -> Privilege {
         | "/v1/map/{keyspace}"
         | "/v1/conflicts/{keyspace}"
         | "/v1/keys/{keyspace}/{key}"
+        | "/v1/changes/{keyspace}/read"
         | "/v1/batch/{keyspace}/get" => Privilege::Read,
         "/v1/batch/{keyspace}/put" => Privilege::Write,
         "/v1/kv/{keyspace}/{key}"

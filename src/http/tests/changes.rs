@@ -1,9 +1,13 @@
 //! The change feed.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use sterna_core::{CLUSTER_VERSION, Consistency, Wall};
+use sterna_core::{
+    CLUSTER_VERSION, Consistency, Data, Dot, FeedAnswer, FeedPage, FeedPosition, KeyspaceId,
+    Observation, Origin, Outcome, RegionId, Wall,
+};
 use sterna_wire::Utc;
 use sterna_wire::change_record::Changes;
 
@@ -11,9 +15,14 @@ use super::client::Server;
 use crate::api::NodeHandle as _;
 use crate::api::fake::{Fake, PARTITIONS};
 use crate::http::Options;
+use crate::placement::{Keyspace, MergePolicy};
 
 const PATH: &str = "/v1/changes/default";
 const REDIS: &str = "/v1/changes/redis";
+const AT_LEADERS: &[(&str, &str)] = &[
+    ("sterna-consistency", "regional"),
+    ("sterna-timeout", "60s"),
+];
 
 /// The change records of a page, without what differs between writes, and the next position.
 async fn read(server: &Server, query: &str) -> (Vec<String>, String) {
@@ -366,4 +375,162 @@ async fn a_group_loses_its_generation_while_earlier_releases_take_part() {
         .await;
     let calls = format!("{:?}", server.fake.calls.lock().unwrap());
     assert!(calls.contains("pending/1-0/7\""), "{}", written.text());
+}
+
+async fn start_with_default(change: impl FnOnce(&mut Keyspace)) -> Server {
+    let server = Server::start_for(Fake::with_default(change), Options::default()).await;
+    server.upgrade(CLUSTER_VERSION).await;
+    server
+}
+
+/// A strong keyspace with 64 partitions, and the path for its next changes.
+async fn start_strong() -> (Server, String) {
+    let server = start_with_default(|keyspace| {
+        keyspace.is_strong = true;
+        keyspace.own_partitions = Some(64);
+    })
+    .await;
+    let (_, next) = read(&server, "after=now").await;
+    (server, format!("{PATH}?after={next}"))
+}
+
+fn values(count: usize) -> impl Iterator<Item = Value> {
+    (0..count).map(|key| json!({"key": key.to_string(), "value": ""}))
+}
+
+fn script(server: &Server, answer: FeedAnswer) {
+    server
+        .fake
+        .script(Outcome::Read(Data::Feed(answer), Observation::default()));
+}
+
+fn calls_at_leaders(server: &Server) -> usize {
+    let calls = server.fake.calls.lock().unwrap();
+    let levels = calls.iter().map(|(request, _)| request.consistency);
+    levels
+        .filter(|it| *it != Some(Consistency::Eventual))
+        .count()
+}
+
+/// `backup --follow` has restore points only if a page takes less than a second.
+#[tokio::test]
+async fn the_changes_of_many_distant_leaders_take_one_round_trip() {
+    let (server, path) = start_strong().await;
+    write(&server, PATH, values(200)).await;
+    let fake = &server.fake;
+    fake.calls.lock().unwrap().clear();
+
+    // No leader answers before all have been asked.
+    fake.is_blocked.store(true, Ordering::SeqCst);
+    let release = async {
+        let entered = tokio::time::timeout(Duration::from_secs(50), fake.entered.acquire_many(64));
+        entered.await.unwrap().unwrap().forget();
+        fake.gate.add_permits(64);
+    };
+    let (page, ()) = tokio::join!(server.get_with(&path, AT_LEADERS), release);
+
+    let page = page.json();
+    assert_eq!(page["is_current"], true);
+    assert_eq!(page["items"].as_array().unwrap().len(), 200);
+    assert_eq!(calls_at_leaders(&server), 64);
+}
+
+#[tokio::test]
+async fn a_nearby_replica_that_lags_does_not_stand_in_for_its_leader() {
+    let (server, path) = start_strong().await;
+    let origin = Origin {
+        region: RegionId::of("us"),
+        incarnation: 1,
+    };
+    let since = Some([Dot { origin, number: 9 }].into_iter().collect());
+    let ahead = FeedPage {
+        items: Vec::new(),
+        next: FeedPosition { since, scan: None },
+        is_current: true,
+    };
+    script(&server, FeedAnswer::Page(ahead));
+    server.fake.calls.lock().unwrap().clear();
+
+    assert_eq!(server.get_with(&path, AT_LEADERS).await.status, 200);
+    assert_eq!(calls_at_leaders(&server), 64 + 1);
+}
+
+#[tokio::test]
+async fn small_pages_of_many_partitions_have_each_change_once() {
+    let server = start_with_default(|keyspace| keyspace.own_partitions = Some(128)).await;
+    let (_, mut next) = read(&server, "after=now").await;
+    write(&server, PATH, values(300)).await;
+
+    let mut keys = Vec::new();
+    for number in 0.. {
+        // Both routes take the same positions.
+        let answer = if number % 2 == 0 {
+            let body = json!({ "after": next }).to_string();
+            server.post(&format!("{PATH}/read?limit=20"), body).await
+        } else {
+            server.get(&format!("{PATH}?limit=20&after={next}")).await
+        };
+        let page: Changes = serde_json::from_str(answer.text()).unwrap();
+        assert!(page.items.len() < 30 && number < 100);
+        keys.extend(page.items.into_iter().map(|record| record.key));
+        next = page.next;
+        if page.is_current {
+            break;
+        }
+    }
+
+    assert_eq!(keys.len(), 300);
+    assert_eq!(std::collections::BTreeSet::from_iter(keys).len(), 300);
+}
+
+#[tokio::test]
+async fn bad_posts_are_refused() {
+    let server = Server::start_upgraded().await;
+    for (end, body, code) in [
+        ("/read", "{}", "bad_body"),
+        ("/read", r#"{"after":"now","limit":1}"#, "bad_body"),
+        ("/read", r#"{"after":"x"}"#, "bad_query"),
+        ("/read?after=start", r#"{"after":"now"}"#, "bad_query"),
+        ("?ttl=1s", r#"{"items":[]}"#, "bad_query"),
+    ] {
+        let answer = server.post(&format!("{PATH}{end}"), body).await;
+        assert_eq!(answer.code(), code, "{end} {body}");
+    }
+}
+
+#[tokio::test]
+async fn a_lost_position_has_a_reason() {
+    let foreign = format!("{PATH}?after=AQ");
+    let grown = start_with_default(|keyspace| keyspace.first_id = KeyspaceId(1)).await;
+    assert_eq!(
+        grown.get(&foreign).await.json()["error"]["reason"],
+        "keyspace_grown"
+    );
+
+    let server = start_with_default(|keyspace| keyspace.generation = Some(2)).await;
+    assert_eq!(
+        server.get(&foreign).await.json()["error"]["reason"],
+        "keyspace_replaced"
+    );
+
+    script(&server, FeedAnswer::Lost);
+    assert_eq!(
+        server.get(PATH).await.json()["error"]["reason"],
+        "changes_gone"
+    );
+}
+
+#[tokio::test]
+async fn records_get_the_default_time_to_live_unless_the_writer_declines() {
+    let server = start_with_default(|keyspace| {
+        keyspace.merge = MergePolicy::Redis;
+        keyspace.own_partitions = Some(2);
+        keyspace.ttl = Some(Duration::from_hours(1));
+    })
+    .await;
+    for (query, expires) in [("", true), ("?ttl=none", false), ("?ttl=default", true)] {
+        write(&server, &format!("{PATH}{query}"), values(1)).await;
+        let (records, _) = read(&server, "").await;
+        assert_eq!(records[0].contains("expires"), expires, "{query}");
+    }
 }

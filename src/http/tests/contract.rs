@@ -241,6 +241,7 @@ async fn every_route_is_reached() {
             "/v1/batch/{keyspace}/get" => b"{\"keys\":[]}",
             "/v1/batch/{keyspace}/put" => b"{\"items\":[]}",
             "/v1/changes/{keyspace}" if method == "POST" => b"{\"items\":[]}",
+            "/v1/changes/{keyspace}/read" => br#"{"after":"start"}"#,
             "/v1/keys/{keyspace}" if method == "POST" => br#"{"key":"new","part":"value"}"#,
             "/v1/topology" if method == "POST" => b"{\"epoch\":0,\"by\":\"ada\"}",
             "/v1/keyspaces" if method == "POST" => b"{\"name\":\"more\"}",

@@ -30,6 +30,13 @@ async fn health_and_readiness_differ() {
     assert_eq!(ready.status, 503);
     let status = server.get("/v1/status").await.json();
     assert_eq!(status["ready"], false);
+    assert_eq!(status["is_disk_low"], true);
+
+    let mut of_earlier_release: crate::api::FullStatus =
+        serde_json::from_value(status.clone()).unwrap();
+    of_earlier_release.is_disk_low = None;
+    assert!(of_earlier_release.is_disk_low());
+
     for (index, words) in [
         "7 of 8 partitions",
         "5 free bytes, fewer than `disk_low_bytes` = 9",
@@ -80,6 +87,7 @@ async fn status_lists_regions_nodes_and_counters() {
         "counters": {"store_commits_total": 6},
         "sent_bytes": {"eu-1": 100}, "received_bytes": {"eu-1": 200},
         "stages": {}, "unavailable_strong": 0, "cluster_id": null, "split": [],
+        "is_disk_low": false, "is_export_only": false,
     });
     assert_eq!(status, expected);
     let regions = server.get("/v1/regions").await.json();

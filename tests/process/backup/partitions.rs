@@ -156,3 +156,21 @@ async fn http_clients_use_keyspaces_with_their_own_partitions() {
     cluster.succeed("us-1", "verify");
     scrub(&cluster, "eu-1").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_keys_do_not_get_the_default_time_to_live() {
+    let keyspaces = "[[keyspace]]\nname = \"plain\"\nmerge = \"redis\"\n\
+        [[keyspace]]\nname = \"timed\"\nmerge = \"redis\"\npartitions = 2\nttl_s = 3600\n";
+    let text = topology("ttl", &[("us", 1), ("eu", 1)]) + keyspaces;
+    let cluster = ProcessCluster::launch(&with_ports(&text, &["redis"])).await;
+    let mut plain = cluster.log_in("us-1", "plain");
+    fill_with(&mut plain, 60);
+    cluster.succeed("us-1", "backup backups");
+    plain.ok("PERSIST stringa|PEXPIREAT set-many 9000000000005|SADD set-many late");
+    cluster.succeed("us-1", "backup backups");
+
+    cluster.succeed("us-1", "restore backups --keyspace plain --as timed");
+    let mut timed = cluster.log_in("eu-1", "timed");
+    assert_eq!(timed.call("TTL stringa"), plain.call("TTL stringa"));
+    assert_same(&mut plain, &mut timed);
+}
