@@ -1,12 +1,13 @@
 //! Which cluster a node belongs to, as its answers say it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sterna_wire::json::Status;
 
 use super::node_handle::NodeHandle;
 use crate::node::EXPORT_ONLY;
+use crate::placement::KeyspaceOptions;
 use crate::placement::membership::Side;
 
 /// An answer with further fields. They are not in the answer's own type, which programs may construct through `sterna-client`.
@@ -27,6 +28,10 @@ pub(crate) struct FullStatus {
     pub(crate) identified: Identified<Status>,
     /// The node's partitions of strong keyspaces that wait for other regions. Earlier releases do not send it.
     pub(crate) unavailable_strong: Option<u64>,
+    /// The epoch of the node's topology and tokens. Earlier releases send neither it nor the options.
+    pub(crate) epoch: Option<u64>,
+    #[serde(default)]
+    pub(crate) keyspace_options: BTreeMap<String, KeyspaceOptions>,
     /// Whether the node refuses writes for lack of disk space. Earlier releases say so only in words.
     pub(crate) is_disk_low: Option<bool>,
     /// Whether the node runs with `--export-only`. Earlier releases say so only in words.

@@ -61,6 +61,9 @@ pub(super) struct State {
     pub(super) listings: Vec<String>,
     /// The cluster version, and the highest that the nodes support. `None` in the first release.
     pub(super) cluster_versions: Option<(u16, u16)>,
+    pub(super) cluster_id: Option<&'static str>,
+    /// `None` in earlier releases.
+    pub(super) epoch: Option<u64>,
     /// The headers of all requests.
     pub(super) headers: Vec<HeaderMap>,
     nodes: Vec<Node>,
@@ -295,7 +298,7 @@ impl State {
         json!({"cluster": "fake", "region": node.region, "node": node.name, "ready": true, "not_ready": [],
             "partitions": PARTITIONS, "available": PARTITIONS, "leading": 1, "level": cluster_version, "level_known": known,
             "peers": peers.collect::<Vec<_>>(), "nodes": nodes.collect::<Vec<_>>(),
-            "keyspaces": keyspaces.collect::<Vec<_>>(),
+            "keyspaces": keyspaces.collect::<Vec<_>>(), "cluster_id": self.cluster_id, "epoch": self.epoch,
             "limits": {"key_bytes_max": 8192, "value_bytes_max": 1 << 20}, "counters": {}})
     }
 
@@ -478,6 +481,7 @@ async fn serve(
         }
         (&Method::GET, ["v1", "changes", keyspace]) => state.feed(keyspace, &query),
         (&Method::POST, ["v1", "changes", keyspace]) => ok(&state.add_changes(keyspace, &body)),
+        (&Method::GET, ["v1", "tokens"]) => ok(&json!({"tokens": {}})),
         (&Method::GET, ["v1", "topology"]) => ok(
             &json!({"epoch": 1, "home": "eu", "text": "cluster = \"fake\"",
             "unfinished": 0, "last_complete": null, "caller": null, "history": []}),

@@ -34,6 +34,7 @@ use http_api::{HttpApi, Settings};
 use server::connection::HttpServer;
 use server::service::HttpService;
 
+pub(crate) use data::changes::decode_position;
 pub use dev::links::{LinkControl, NoLink};
 pub(crate) use dynamodb::PATH as DYNAMODB_PATH;
 pub use request::web_pages::{AllowedHosts, host_name};

@@ -16,11 +16,14 @@ use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJs
 use sterna_wire::json::KeyspaceEntry;
 use zstd::Decoder;
 
+use super::description::Description;
 use super::segment::{FOLDER_SUFFIX, Series};
-use super::store::Store;
+use super::store::{Store, unless_archived};
+use crate::api::keyspace_options;
 use crate::cli::Result;
 use crate::cli::transfer::feed::START;
 use crate::node::Clock;
+use crate::placement::KeyspaceOptions;
 
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const TOPOLOGY: &str = "topology.toml";
@@ -44,6 +47,8 @@ pub(super) struct Catalog {
     pub(super) names: BTreeSet<String>,
     /// The folders of a bucket that have no manifest yet.
     pub(super) unfinished: Vec<String>,
+    /// The backups whose manifests are in an archive, and cannot be read now.
+    pub(super) archived: BTreeSet<String>,
 }
 
 /// Describes a backup.
@@ -57,6 +62,8 @@ pub(super) struct Manifest {
     pub(super) series: Option<Arc<Series>>,
     pub(super) format: u16,
     pub(super) cluster: String,
+    #[serde(default)]
+    pub(super) description: Description,
     /// The release that has written the backup.
     pub(super) release: String,
     pub(super) began: String,
@@ -80,6 +87,9 @@ pub(super) struct Keyspace {
     /// `None` if the keyspace had the cluster's default number of partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) partitions: Option<u16>,
+    /// All options that the topology gave it. `None` if an earlier release took part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) options: Option<KeyspaceOptions>,
     /// The position in the previous backup. `None` if this one has all data of the keyspace.
     pub(super) after: Option<String>,
     /// The position at the end of this backup.
@@ -95,11 +105,12 @@ pub(super) struct Keyspace {
 
 impl Keyspace {
     /// A keyspace of which nothing is read yet.
-    pub(super) fn new(keyspace: &KeyspaceEntry) -> Self {
+    pub(super) fn new(keyspace: &KeyspaceEntry, description: &Description) -> Self {
         Self {
             merge: keyspace.merge.clone(),
             strong: keyspace.strong,
             partitions: keyspace.partitions,
+            options: description.keyspace_options.get(&keyspace.name).cloned(),
             position: START.to_owned(),
             ..Self::default()
         }
@@ -139,6 +150,33 @@ impl Manifest {
         )
     }
 
+    /// The text of the topology when the backup, or its base, was made. `None` if the caller was no administrator.
+    pub(super) fn topology(&self, store: &dyn Store) -> Result<Option<String>> {
+        let folder = self
+            .series
+            .as_ref()
+            .map_or(&self.name, |series| &series.base);
+        let file = format!("{folder}/{TOPOLOGY}");
+        match store.open(&file).and_then(io::read_to_string) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            text => text.map(Some).map_err(store.error("read", &file)),
+        }
+    }
+
+    /// The options of a keyspace. Earlier releases have saved them only in the topology.
+    pub(super) fn options(
+        &self,
+        store: &dyn Store,
+        keyspace: &str,
+    ) -> Result<Option<KeyspaceOptions>> {
+        let entry = self.keyspaces.get(keyspace);
+        if let Some(options) = entry.and_then(|it| it.options.clone()) {
+            return Ok(Some(options));
+        }
+        let topology = self.topology(store)?;
+        Ok(topology.and_then(|text| keyspace_options(&text).remove(keyspace)))
+    }
+
     pub(super) fn read(store: &dyn Store, name: &str) -> io::Result<Self> {
         let manifest: Self = serde_json::from_slice(&store.read(&format!("{name}/{MANIFEST}"))?)?;
         if manifest.format > FORMAT {
@@ -167,7 +205,12 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
     let folders = BTreeSet::from_iter(store.list("").map_err(store.error("read", ""))?);
     // Other folders may be there, too, such as `lost+found`.
     for name in folders.iter().filter(|name| is_name(name)) {
-        match store.available(Manifest::read(store, name))? {
+        let Some(read) = unless_archived(store.available(Manifest::read(store, name)))? else {
+            catalog.archived.insert(name.clone());
+            catalog.names.insert(name.clone());
+            continue;
+        };
+        match read {
             Ok(manifest) => _ = by_name.insert(name.clone(), manifest),
             Err(error)
                 if error.kind() == ErrorKind::NotFound
@@ -201,7 +244,13 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
             if has_last && !continued.contains(&name) {
                 continue;
             }
-            match store.available(series.read(store, segment))? {
+            let Some(read) = unless_archived(store.available(series.read(store, segment)))? else {
+                catalog.archived.insert(name);
+                // Earlier segments are archived, too, and may be many.
+                has_last = true;
+                continue;
+            };
+            match read {
                 Ok((header, _)) => {
                     by_name.insert(name, header.manifest(&series, None));
                     has_last = true;
@@ -209,6 +258,13 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
                 Err(error) => writeln!(notes, "note: backup {name} cannot be used: {error}")?,
             }
         }
+    }
+    if let Some(last) = catalog.archived.last() {
+        writeln!(
+            notes,
+            "note: {} backups up to {last} are archived. To use them, retrieve their objects, such as with `aws s3api restore-object`",
+            catalog.archived.len()
+        )?;
     }
     for backup in by_name.values().filter(|backup| backup.is_in_future()) {
         writeln!(

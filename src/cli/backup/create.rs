@@ -17,9 +17,12 @@ use zstd::Encoder;
 
 use super::ago;
 use super::catalog::{
-    Catalog, FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ZSTD_LEVEL,
-    ancestors, hex, load, sum, sums_text,
+    FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ZSTD_LEVEL, ancestors,
+    hex, load, sum, sums_text,
 };
+use super::clusters::keep_history;
+use super::description::{Description, tokens};
+use super::loss::lost_keyspaces;
 use super::store::{NewFile, Store};
 use super::verify::{damage, missing_link};
 use crate::cli::options::{NodeArgs, duration};
@@ -37,6 +40,14 @@ pub(super) struct CreateArgs {
     /// Copy all data, not only what has changed since the last backup. This also happens after seven days
     #[arg(long)]
     pub(super) full: bool,
+    /// Make a full backup although these keyspaces have lost their data, as after a start on empty disks
+    #[arg(
+        long,
+        value_name = "KEYSPACES",
+        value_delimiter = ',',
+        conflicts_with = "follow"
+    )]
+    accept_loss: Vec<String>,
     /// Keep running, and save changes every ten seconds, so that `restore --at` can go back to any second
     #[arg(long)]
     pub(super) follow: bool,
@@ -130,7 +141,7 @@ impl CreateArgs {
         client: &Client,
         notes: &mut dyn Write,
     ) -> Result<Created> {
-        let status = client.status().await?;
+        let (status, mut description) = Description::fetch(client).await?;
         // Read the topology first: only the feeds can fail over to other nodes.
         let topology = match current(client).await {
             Ok(topology) => Some(topology.text),
@@ -143,12 +154,22 @@ impl CreateArgs {
             }
             Err(error) => return Err(error.into()),
         };
+        if topology.is_some() {
+            description.tokens = Some(tokens(client).await?);
+        }
+
         let dir = store.root();
         if store.has_renames() && !dir.exists() {
             writeln!(notes, "note: creating the directory {}", dir.display())?;
         }
         let _lock = store.lock()?;
-        let Catalog { backups, names, .. } = load(store, notes)?;
+        let mut catalog = load(store, notes)?;
+        let names = catalog.names.clone();
+        if let Some(id) = &description.cluster_id {
+            keep_history(&mut catalog, id);
+        }
+        let backups = catalog.backups;
+
         let mut clusters = backups.iter().map(|backup| &backup.cluster);
         if let Some(other) = clusters.find(|cluster| **cluster != status.cluster) {
             return Err(CommandError::usage(format!(
@@ -157,8 +178,17 @@ impl CreateArgs {
                 status.cluster
             )));
         }
-        let mut previous = self.previous(&backups);
+        // The positions of a keyspace that has begun again may be waited for in vain.
+        let mut previous = if self.accept_loss.is_empty() {
+            self.previous(&backups)
+        } else {
+            None
+        };
         let problem = match previous {
+            Some(last) if description.is_other_cluster(&last.description) => Some(format!(
+                "backup {} is of another cluster with the same name. If that still runs, give each cluster its own path",
+                last.name
+            )),
             // To read the whole chain would make a long gap of each restart.
             Some(last) if self.follow => missing_link(&backups, last),
             Some(last) => damage(store, &backups, last)?,
@@ -175,7 +205,13 @@ impl CreateArgs {
             };
             let mut writer = self.writer(store, folder);
             let copied = self
-                .copy(client, &status, &mut writer, previous, notes)
+                .copy(
+                    client,
+                    (&status, &description),
+                    &mut writer,
+                    previous,
+                    notes,
+                )
                 .await;
             if matches!(copied, Err(CommandError::Client(_))) {
                 writer.abandon();
@@ -200,24 +236,12 @@ impl CreateArgs {
                 result => break (name, writer, result?),
             }
         };
-        if let Some(full) = backups.iter().rfind(|one| one.previous.is_none())
-            && manifest.previous.is_none()
-            && !self.full
-        {
-            let compared = full
-                .keyspaces
-                .iter()
-                .filter(|(name, _)| !manifest.missing.contains(name));
-            let lines = manifest.lines();
-            let before: u64 = compared.map(|(_, entry)| entry.lines).sum();
-            if lines < before / 2 {
-                writer.abandon();
-                return Err(CommandError::Negative(format!(
-                    "nothing was saved: the cluster has {lines} lines of data, and the last full backup has {before}. If it is another \
-                     cluster, or a new one, use another directory. If the data was deleted on purpose, repeat this with --full"
-                )));
-            }
+
+        if let Some(why) = self.refusal(store, &backups, &manifest) {
+            writer.abandon();
+            return Err(CommandError::Negative(format!("nothing was saved: {why}")));
         }
+
         // Include backups with damaged manifests, so that they do not count as the newest.
         let names = names.into_iter();
         manifest.follows = names.filter(|earlier| *earlier > name).collect();
@@ -230,6 +254,44 @@ impl CreateArgs {
             manifest,
             status,
             chain_began,
+        })
+    }
+
+    /// Why a new backup must not become the newest: it lacks data that the others have.
+    fn refusal(&self, store: &dyn Store, backups: &[Manifest], new: &Manifest) -> Option<String> {
+        // `prune` and `restore` keep the backups of a cluster with another id apart.
+        let is_apart = new.description.cluster_id.is_some()
+            && new
+                .description
+                .is_other_cluster(&backups.last()?.description);
+        if is_apart && self.full {
+            return None;
+        }
+
+        let lost = lost_keyspaces(store, backups, new, &self.accept_loss);
+        if !lost.is_empty() {
+            return Some(format!(
+                "{}\nno client has deleted that data: nodes have started without it, or this is another cluster. Bring back their \
+                 volumes, restore the backup, or use another directory. To give the data up, make one backup with --accept-loss KEYSPACES",
+                lost.join("\n")
+            ));
+        }
+        if self.full || new.previous.is_some() {
+            return None;
+        }
+
+        let full = backups.iter().rfind(|one| one.previous.is_none())?;
+        let compared = full
+            .keyspaces
+            .iter()
+            .filter(|(name, _)| !new.missing.contains(name) && !self.accept_loss.contains(name));
+        let before: u64 = compared.map(|(_, entry)| entry.lines).sum();
+        let lines = new.lines();
+        (lines < before / 2).then(|| {
+            format!(
+                "the cluster has {lines} lines of data, and the last full backup has {before}. If it is another cluster, or a new one, \
+                 use another directory. If the data was deleted on purpose, repeat this with --full"
+            )
         })
     }
 
@@ -267,7 +329,7 @@ impl CreateArgs {
     async fn copy(
         &self,
         client: &Client,
-        status: &Status,
+        (status, description): (&Status, &Description),
         writer: &mut BackupWriter<'_>,
         previous: Option<&Manifest>,
         notes: &mut dyn Write,
@@ -291,7 +353,7 @@ impl CreateArgs {
                 feed: feed.with_expiry_of_keys(status).with_numbers(status),
                 entry: Keyspace {
                     after,
-                    ..Keyspace::new(keyspace)
+                    ..Keyspace::new(keyspace, description)
                 },
                 file: None,
                 failure: None,
@@ -334,6 +396,7 @@ impl CreateArgs {
                 1
             },
             cluster: status.cluster.clone(),
+            description: description.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             began,
             ended: ago(Duration::ZERO),
@@ -352,6 +415,10 @@ impl BackupWriter<'_> {
         while !is_current {
             is_current = true;
             for copy in copies.iter_mut().filter(|copy| copy.failure.is_none()) {
+                if copy.feed.is_resting() {
+                    continue;
+                }
+
                 let page = match copy.feed.next().await {
                     Ok(page) => page,
                     Err(error) if self.skips_unreadable && error.outcome() != Outcome::Refused => {
@@ -430,6 +497,7 @@ impl BackupWriter<'_> {
         let entry = mem::take(&mut copy.entry);
         (copy.entry.merge, copy.entry.strong) = (entry.merge, entry.strong);
         copy.entry.partitions = entry.partitions;
+        copy.entry.options = entry.options;
         for name in entry.files {
             self.sums.remove(&name);
             self.store.delete_file(&self.path(&name))?;

@@ -300,6 +300,9 @@ fn check_base(store: &dyn Store, base: &Manifest, mut checked: String) -> Result
     names.retain(|name| is_name(name) && *name > checked && !base.follows.contains(name));
     for name in names {
         match store.available(Manifest::read(store, &name))? {
+            Ok(backup) if backup.description.is_other_cluster(&base.description) => {
+                checked = checked.max(name)
+            }
             Ok(backup) if backup.previous.is_none() => return Ok(None),
             Ok(_) => checked = checked.max(name),
             Err(_) => {}
@@ -403,6 +406,28 @@ mod tests {
             setup.fake.put("eu", "default", b"a", Some(b"1"));
             save_when(&follower, &run, |it| !it.is_idle()).await;
             assert_contains(&restore(&setup, "-k carts").await, "carts: 1 lines");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_has_lost_its_data_drops_no_keyspace() {
+        for (id, epoch) in [(None, 5), (Some("other"), 5), (Some("own"), 0)] {
+            let (setup, follower) = start().await;
+            setup.fake.state().cluster_id = Some("own");
+            setup.fake.state().epoch = Some(5);
+            setup.fake.put("eu", "carts", b"a", Some(b"1"));
+            let run = follower.first_run().await.unwrap();
+
+            setup.fake.state().cluster_id = id;
+            setup.fake.state().epoch = Some(epoch);
+            setup.fake.state().keyspaces.clear();
+            // Each round has a request for the status, and one for each feed.
+            let requests = || setup.fake.state().headers.len();
+            let enough = requests() + 8;
+            save_when(&follower, &run, |_| requests() >= enough).await;
+
+            let output = restore(&setup, "-k carts --as default").await;
+            assert_contains(&output, "default: 1 lines");
         }
     }
 

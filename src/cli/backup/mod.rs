@@ -1,19 +1,25 @@
 //! `sterna backup` and `sterna restore`: full and incremental backups from the change feed. `catalog.rs` describes their files.
 
 mod catalog;
+mod clusters;
 mod create;
+mod description;
 mod follow;
+mod loss;
 mod marks;
+mod rebuild;
 mod recorder;
 pub(super) mod restore;
 mod restore_tables;
 mod restore_target;
+mod restore_tokens;
 mod segment;
 mod selection;
 mod store;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod time;
 mod timeline;
 mod verify;
 
@@ -43,6 +49,8 @@ const UNFINISHED_MAX: Duration = Duration::from_hours(24 * 7);
 /// Back up all keyspaces to a directory, or to object storage.
 ///
 /// Clients can go on meanwhile. The backup has everything that any region had acknowledged when it began, of all types.
+///
+/// It also has the options of the keyspaces. If an administrator makes it, it has the topology and the hashes of the tokens, too.
 ///
 /// The first backup in a directory has all data, and the next ones only what has changed since. Each is a folder that never
 /// changes afterwards, so you can copy it anywhere. Its files are plain text, compressed with zstd.
@@ -79,6 +87,9 @@ enum BackupAction {
         /// restored. This reads its files, and those of the backups that it needs
         #[arg(long, value_parser = duration, value_name = "TIME")]
         max_age: Option<Duration>,
+        /// If several clusters use this path, look only at the one with this id, which `sterna status` shows
+        #[arg(long, value_name = "ID")]
+        cluster_id: Option<String>,
     },
     /// Read all backups, and check that nothing is missing or damaged. If something is, the exit code is 1
     Verify {
@@ -87,8 +98,8 @@ enum BackupAction {
     },
     /// Delete old backups
     ///
-    /// A full backup and the changes after it are deleted together, when the last of them is old enough. The newest ones always
-    /// stay. If they are damaged, nothing is deleted, and the exit code is 1.
+    /// A full backup and the changes after it are deleted together, when the last of them is old enough. The newest ones of each
+    /// cluster always stay. If they are damaged, nothing is deleted, and the exit code is 1.
     ///
     /// More than 32 days without a backup may mean a wrong clock. Then --keep counts from the last backup before that pause, until
     /// the first one after it is old enough.
@@ -98,6 +109,9 @@ enum BackupAction {
         /// Delete backups that ended longer ago than this, such as 14d
         #[arg(long, value_parser = duration, value_name = "TIME")]
         keep: Duration,
+        /// The clusters with these ids no longer exist, so their newest backups may be deleted, too
+        #[arg(long, value_name = "IDS", value_delimiter = ',')]
+        retired: Vec<String>,
     },
 }
 
@@ -114,11 +128,18 @@ fn before(time: Wall, age: Duration) -> String {
 impl BackupArgs {
     pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         match (&self.action, &self.dir) {
-            (Some(BackupAction::List { dir, max_age }), _) => {
-                list(&*open(dir)?, *max_age, out, notes)
-            }
+            (
+                Some(BackupAction::List {
+                    dir,
+                    max_age,
+                    cluster_id,
+                }),
+                _,
+            ) => list(&*open(dir)?, *max_age, cluster_id.as_deref(), out, notes),
             (Some(BackupAction::Verify { dir }), _) => verify(&*open(dir)?, out, notes),
-            (Some(BackupAction::Prune { dir, keep }), _) => prune(&*open(dir)?, *keep, out, notes),
+            (Some(BackupAction::Prune { dir, keep, retired }), _) => {
+                prune(&*open(dir)?, *keep, retired, out, notes)
+            }
             (None, Some(dir)) if self.create.follow => {
                 follow::follow(&self.create, open(dir)?, out).await
             }
@@ -131,10 +152,16 @@ impl BackupArgs {
 fn list(
     store: &dyn Store,
     max_age: Option<Duration>,
+    cluster_id: Option<&str>,
     out: &mut dyn Write,
     notes: &mut dyn Write,
 ) -> Result<Exit> {
-    let catalog = load(store, notes)?;
+    let mut catalog = load(store, notes)?;
+    match cluster_id {
+        Some(id) => clusters::select(&mut catalog, id)?,
+        None => clusters::note_several(&catalog.backups, "Choose one with --cluster-id:", notes)?,
+    }
+
     let backups = &catalog.backups;
     let listed = backups
         .iter()
@@ -182,6 +209,7 @@ fn list(
 fn prune(
     store: &dyn Store,
     keep: Duration,
+    retired: &[String],
     out: &mut dyn Write,
     notes: &mut dyn Write,
 ) -> Result<Exit> {
@@ -191,11 +219,35 @@ fn prune(
     let Some(newest) = backups.last() else {
         return Ok(Exit::Success);
     };
-    // The backups that a restore of the newest one needs.
-    let lacking = newest.missing.iter();
-    let earlier =
-        lacking.filter_map(|name| backups.iter().rfind(|one| one.keyspaces.contains_key(name)));
-    let mut needed: Vec<_> = earlier.chain([newest]).collect();
+    clusters::note_several(
+        backups,
+        "The newest of each stay, unless --retired names it:",
+        notes,
+    )?;
+    let mut by_id = clusters::newest_by_id(backups);
+    by_id.retain(|id, _| retired.iter().all(|it| it != id));
+
+    // The backups that a restore of each cluster needs, and those that may yet be continued.
+    let mut needed: Vec<&Manifest> = Vec::new();
+    let mut bases = Vec::new();
+    for last in by_id.into_values().chain([newest]) {
+        let own = || {
+            backups
+                .iter()
+                .filter(|one| !last.description.is_other_cluster(&one.description))
+        };
+        let lacking = last.missing.iter();
+        needed
+            .extend(lacking.filter_map(|name| own().rfind(|one| one.keyspaces.contains_key(name))));
+        needed.push(last);
+        // A follower is about to continue the newest full backup.
+        bases.extend(own().rfind(|one| one.previous.is_none()));
+    }
+    // An archived manifest does not tell what it continues.
+    for name in &catalog.archived {
+        bases.extend(backups.iter().rfind(|one| one.name < *name));
+    }
+
     // A backup with a date in the future counts as being as old as the next one.
     let (oldest, mut is_recent) = (oldest_kept(backups, keep, notes)?, true);
     let all = backups.iter().zip(ends(backups)).rev();
@@ -206,10 +258,8 @@ fn prune(
         is_recent.then_some(one)
     });
     let first = |one| ancestors(backups, one).pop().map(|first| &first.name);
-    // A follower is about to continue the newest full backup.
-    let full = backups.iter().rfind(|one| one.previous.is_none());
     let kept: BTreeSet<_> = recent
-        .chain(full)
+        .chain(bases)
         .chain(needed.iter().copied())
         .map(first)
         .collect();
@@ -225,6 +275,13 @@ fn prune(
         .is_in_future()
         .then(|| "the newest backup has a date in the future".to_owned());
     let mut problem = unreadable_newest(&catalog).or(in_future);
+    // Damage in the backups of one cluster does not keep those of another.
+    needed.retain(|one| {
+        let is_affected = |it: &&Manifest| !one.description.is_other_cluster(&it.description);
+        one.name == newest.name || old.iter().any(is_affected)
+    });
+    needed.sort_by_key(|one| &one.name);
+    needed.dedup_by(|a, b| a.name == b.name);
     while problem.is_none()
         && let Some(one) = needed.pop()
     {

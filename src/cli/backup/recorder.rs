@@ -18,6 +18,7 @@ use sterna_wire::{header, millis};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::catalog::{FORMAT, Keyspace, Manifest, time_of};
+use super::description::{Description, tokens};
 use super::segment::{Header, PRECISION_MICROS, Track, compress};
 use crate::cli::transfer::feed::{Feed, find_keyspace, nodes};
 use crate::cli::{CommandError, Result};
@@ -35,6 +36,7 @@ const PENDING_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Recorder {
     client: Client,
     consistency: Consistency,
+    may_read_tokens: bool,
     /// The last status, and the node that gave it.
     status: RefCell<(Client, Status)>,
     /// When that status arrived. Keyspaces that were created later are not read yet.
@@ -72,7 +74,7 @@ impl Recorder {
         let tracks = status.keyspaces.iter().map(|keyspace| {
             let mut track = Track {
                 name: keyspace.name.clone(),
-                entry: Keyspace::new(keyspace),
+                entry: Keyspace::new(keyspace, &base.description),
                 ..Track::default()
             };
             if let Some(saved) = base.keyspaces.get(&keyspace.name) {
@@ -85,6 +87,7 @@ impl Recorder {
         let header = Header {
             format: FORMAT,
             cluster: base.cluster.clone(),
+            description: base.description.clone(),
             release: base.release.clone(),
             base: base.name.clone(),
             number: 0,
@@ -97,6 +100,7 @@ impl Recorder {
             status: RefCell::new((client.clone(), status)),
             client,
             consistency,
+            may_read_tokens: base.description.tokens.is_some(),
             header: RefCell::new(header),
             checked_at: Cell::new(time_of(&base.began)),
             records: RefCell::default(),
@@ -142,7 +146,7 @@ impl Recorder {
         let mut readers: FuturesUnordered<_> = (0..ids).map(|id| self.read(id)).collect();
         let (mut next_status, mut replaced) = (Box::pin(self.next_status()), Vec::new());
         loop {
-            let (client, status) = tokio::select! {
+            let (client, status, description) = tokio::select! {
                 Some(id) = readers.next() => {
                     replaced.extend(id);
                     continue;
@@ -155,7 +159,10 @@ impl Recorder {
             if checked_at < before {
                 return Err(CommandError::Stopped("the clock has gone back".to_owned()));
             }
-            let tracks = &mut self.header.borrow_mut().tracks;
+
+            let header = &mut *self.header.borrow_mut();
+            header.description = description;
+            let tracks = &mut header.tracks;
             for (id, track) in &mut *tracks {
                 if replaced.contains(id) || find_keyspace(&status, &track.name).is_err() {
                     track.dropped.get_or_insert(checked_at);
@@ -171,7 +178,7 @@ impl Recorder {
                 };
                 let mut track = Track {
                     name: keyspace.name.clone(),
-                    entry: Keyspace::new(keyspace),
+                    entry: Keyspace::new(keyspace, &header.description),
                     created,
                     ..Track::default()
                 };
@@ -185,7 +192,7 @@ impl Recorder {
         }
     }
 
-    async fn next_status(&self) -> (Client, Status) {
+    async fn next_status(&self) -> (Client, Status, Description) {
         let (mut client, known) = self.status.borrow().clone();
         let is_credible = |status: &Status| {
             // A node that is not ready may not know all keyspaces yet.
@@ -201,13 +208,32 @@ impl Recorder {
             .cycle();
         loop {
             sleep(POLL_INTERVAL).await;
-            match client.status().await {
-                Ok(status) if is_credible(&status) => {
-                    return (client, status);
+            match self.describe(&client).await {
+                Some((status, description)) if is_credible(&status) => {
+                    return (client, status, description);
                 }
-                Ok(_) | Err(_) => client = others.next().unwrap_or(client),
+                Some(_) | None => client = others.next().unwrap_or(client),
             }
         }
+    }
+
+    /// Asks a node about its cluster. `None` if it does not answer, is of another cluster, or lacks changes of the topology.
+    async fn describe(&self, client: &Client) -> Option<(Status, Description)> {
+        let (status, mut description) = Description::fetch(client).await.ok()?;
+        let known = self.header.borrow().description.clone();
+        if !description.may_follow(&known) {
+            return None;
+        }
+
+        // A node of an earlier release does not say when tokens change.
+        if description.epoch.is_none() {
+            description.cluster_id = known.cluster_id;
+        } else if description.epoch == known.epoch {
+            description.tokens = known.tokens;
+        } else if self.may_read_tokens {
+            description.tokens = Some(tokens(client).await.ok()?);
+        }
+        Some((status, description))
     }
 
     /// The name and position of a keyspace, unless it was dropped.
@@ -252,7 +278,14 @@ impl Recorder {
             match result {
                 Ok(Progress::Current) => {}
                 Ok(Progress::Behind) => continue,
-                Ok(Progress::Replaced) => return Some(id),
+                Ok(Progress::Replaced) => {
+                    if self.describe(client).await.is_some() {
+                        return Some(id);
+                    }
+                    // The node may have lost its data. A new base finds that out.
+                    self.is_lost.set(true);
+                    return None;
+                }
                 Err(CommandError::Client(error))
                     if error.is_code("position_lost") || error.is_code("bad_query") =>
                 {
@@ -301,7 +334,12 @@ impl Recorder {
             page => page?,
         };
 
-        if let Some(track) = self.header.borrow_mut().tracks.get_mut(&id) {
+        let header = &mut *self.header.borrow_mut();
+        if let Some(track) = header.tracks.get_mut(&id) {
+            // Only a read shows that these are not the options of a later keyspace with the same name.
+            if let Some(options) = header.description.keyspace_options.get(name) {
+                track.entry.options = Some(options.clone());
+            }
             if !page.items.is_empty() {
                 let frame = compress(&page.text())?;
                 track.length += frame.len();

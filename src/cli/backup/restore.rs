@@ -1,5 +1,6 @@
 //! `sterna restore`: writes the data of a backup to a cluster.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::mem;
 use std::path::PathBuf;
@@ -10,7 +11,6 @@ use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_client::Client;
-use sterna_client::internal::keyspace_path;
 use sterna_core::{Consistency, Wall};
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
 use sterna_wire::json::{Limits, Status};
@@ -21,20 +21,24 @@ use super::catalog::{
     Catalog, Keyspace, Manifest, chain, check_records, ends, is_name, load, records,
     unreadable_newest,
 };
-use super::restore_tables;
+use super::description::{Description, file_entry, regions};
+use super::rebuild::{Rebuild, region_pair};
 use super::restore_target::Target;
 use super::segment::PRECISION_MICROS;
 use super::selection::{Selection, SelectionArgs};
 use super::store::{Store, open};
 use super::summary::Summary;
+use super::time::{self, start_of};
 use super::timeline::{self, Query};
+use super::{clusters, restore_tables, restore_tokens};
 use crate::cli::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use crate::cli::transfer::eviction_check::EvictionCheck;
-use crate::cli::transfer::feed::{START, check_feed_version};
-use crate::cli::transfer::sender::{RecordError, Row, Sender};
+use crate::cli::transfer::feed::{START, check_feed_version, find_keyspace};
+use crate::cli::transfer::sender::{RecordError, Row, Sender, restore_path};
 use crate::cli::transfer::tables::{definitions, row_key};
 use crate::cli::{CommandError, Exit, Result};
 use crate::node::Clock;
+use crate::placement::KeyspaceOptions;
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;
@@ -50,6 +54,8 @@ const PRINTED_MAX: usize = 20;
 /// The cluster may have other regions, nodes and partitions than before. Its keyspaces must exist, with the same `merge` policy,
 /// and be empty. The whole backup is checked before anything is written.
 ///
+/// With --rebuild, an administrator also brings back the keyspaces with all their options, and the tokens.
+///
 /// With --key or --prefix, only these keys are made as they were, and all others stay as they are. In a keyspace for tables, they
 /// select whole tables by name.
 ///
@@ -64,16 +70,19 @@ const PRINTED_MAX: usize = 20;
 Examples:
   sterna restore /backups
   sterna restore /backups --at 2026-11-23T09:30
+  sterna restore s3://bucket/shop --print-topology            to set up new nodes
+  sterna restore s3://bucket/shop --rebuild                   keyspaces, data and tokens
   sterna restore /backups --keyspace users --key user:1       undo a mistake
   sterna restore /backups --keyspace redis --prefix app:      of a Redis client
   sterna restore /backups --keyspace users --as users-old     beside the present data
   sterna restore /backups --keyspace users --replace          instead of the present data")]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct RestoreArgs {
     /// The directory or URL of the backups
     dir: PathBuf,
-    /// Go back to this time, in UTC or with an offset such as +01:00, or to the backup with this name. Without `backup --follow`, a time
-    /// chooses the last backup that ended before it [default: the newest]
-    #[arg(long, value_parser = time, value_name = "TIME")]
+    /// Go back to this time, in UTC or with an offset such as +01:00, or to the backup with this name. Timestamps from logs and
+    /// seconds since 1970 work, too. Without `backup --follow`, a time chooses the last backup that ended before it [default: the newest]
+    #[arg(long, value_parser = time::parse, value_name = "TIME")]
     at: Option<String>,
     /// If the follower has a gap at that time, restore what it had saved by then
     #[arg(long, requires = "at")]
@@ -89,6 +98,19 @@ pub(crate) struct RestoreArgs {
     /// First delete everything that the keyspaces have
     #[arg(long)]
     replace: bool,
+    /// In an empty cluster, first create the keyspaces as they were, and at the end the tokens. A keyspace that was restricted to some
+    /// regions gets no others
+    #[arg(long, conflicts_with_all = ["keyspace", "some"])]
+    rebuild: bool,
+    /// Allow region NEW to have the keyspaces that were restricted to region OLD. May be repeated
+    #[arg(long, requires = "rebuild", value_parser = region_pair, value_delimiter = ',', value_name = "OLD=NEW")]
+    map_region: Vec<(String, String)>,
+    /// Only print the newest topology file that the backups have. This needs no cluster
+    #[arg(long, conflicts_with_all = ["rebuild", "replace", "at", "keyspace", "some"])]
+    print_topology: bool,
+    /// If several clusters have used this path, take the backups of this one: see `sterna backup list` [default: the cluster's own]
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<String>,
     /// With `regional`, restore although another region cannot be reached. What only that region has is not deleted
     #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
     consistency: Consistency,
@@ -119,12 +141,23 @@ struct Written {
 impl RestoreArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let store = &*open(&self.dir)?;
+        if self.print_topology {
+            return self.print_topology(store, out, notes);
+        }
+
         let (client, keys) = (self.node.client()?, self.keys.selection()?);
-        let status = client.status().await?;
+        let (mut status, own) = Description::fetch(&client).await?;
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
         let (mut catalog, start) = (load(store, notes)?, Instant::now());
+        self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;
+        let tokens = self
+            .rebuild
+            .then(|| restore_tokens::newest(&catalog.backups, notes));
+        let tokens = tokens.transpose()?;
+
         let backup = &self.choose(store, &mut catalog, &keys, notes)?;
+        self.check_not_archived(&catalog, backup)?;
         let backups = catalog.backups;
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for name in self.keyspaces(backup, &keys)? {
@@ -143,6 +176,22 @@ impl RestoreArgs {
                 source.name
             )?;
         }
+
+        let options = self.saved_options(store, &sources)?;
+        if self.rebuild {
+            let rebuild = Rebuild {
+                client: &client,
+                status: &status,
+                region_map: &self.map_region,
+                may_replace: self.replace,
+                patience: self.patience,
+            };
+            Box::pin(rebuild.run(&options, out, notes)).await?;
+            status = client.status().await?;
+        } else {
+            self.check_keyspaces(&status, &sources, &options, notes)?;
+        }
+
         let jobs = self.jobs(&client, &status, &backups, &sources, &keys)?;
         for job in &jobs {
             job.target.check_token().await?;
@@ -202,6 +251,11 @@ impl RestoreArgs {
             errors.extend(restore_tables::undefined(&summary.tables));
         }
         bar.finish_and_clear();
+
+        // Tokens come last, so that no application sees a part of the data.
+        if let Some(tokens) = tokens {
+            errors.extend(restore_tokens::restore(&client, &status, tokens, out).await?);
+        }
         for reason in errors.iter().take(PRINTED_MAX) {
             writeln!(out, "  not restored: {reason}")?;
         }
@@ -213,6 +267,174 @@ impl RestoreArgs {
             backup.name, backup.ended
         )?;
         Ok(Exit::success_if(errors.is_empty() && is_everywhere))
+    }
+
+    fn print_topology(
+        &self,
+        store: &dyn Store,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit> {
+        let mut catalog = load(store, notes)?;
+        self.choose_cluster(&mut catalog, None, notes)?;
+
+        for backup in catalog.backups.iter().rev() {
+            if let Some(text) = backup.topology(store)? {
+                writeln!(
+                    notes,
+                    "note: this is the topology of backup {}",
+                    backup.name
+                )?;
+                write!(out, "{text}")?;
+                return Ok(Exit::Success);
+            }
+        }
+        Err(CommandError::Negative(format!(
+            "{} has no backup that an administrator has made, so it has no topology: write one with `sterna init`. --rebuild then \
+             adds the keyspaces",
+            self.dir.display()
+        )))
+    }
+
+    /// Drops the backups of other clusters. `own` is the id of the one that gets the data.
+    fn choose_cluster(
+        &self,
+        catalog: &mut Catalog,
+        own: Option<&str>,
+        notes: &mut dyn Write,
+    ) -> Result<()> {
+        if let Some(id) = &self.cluster_id {
+            return clusters::select(catalog, id);
+        }
+
+        let backups = &catalog.backups;
+        let named = backups
+            .iter()
+            .find(|one| self.at.as_ref() == Some(&one.name));
+        let own = own.filter(|id| clusters::newest_by_id(backups).contains_key(id));
+        if named.is_some() || own.is_some() {
+            if named.is_none() {
+                clusters::note_several(
+                    backups,
+                    "This cluster's own come first, unless --cluster-id names another:",
+                    notes,
+                )?;
+            }
+            let id = named.map_or(own, |one| one.description.owner());
+            if let Some(id) = id.map(str::to_owned) {
+                clusters::keep_history(catalog, &id);
+            }
+            return Ok(());
+        }
+
+        // One cluster after another is usually a rebuilt one. A recovery must not rest on that guess.
+        let is_recovery = self.rebuild || self.print_topology;
+        if clusters::are_several(backups) && (is_recovery || clusters::are_concurrent(backups)) {
+            return Err(CommandError::usage(format!(
+                "nothing was changed: {} has backups of several clusters. Choose one with --cluster-id:{}",
+                self.dir.display(),
+                clusters::listing(backups)
+            )));
+        }
+        clusters::note_several(
+            backups,
+            "The latest is used, unless --cluster-id names another:",
+            notes,
+        )
+    }
+
+    /// Fails if an archived backup may be nearer to --at than the chosen one.
+    fn check_not_archived(&self, catalog: &Catalog, chosen: &Manifest) -> Result<()> {
+        let at = self.at.as_deref().unwrap_or_default().replace(':', "-");
+        // Segments cover the time from their base on.
+        let is_nearer =
+            |name: &&String| **name > chosen.name && name.rsplit('+').next() < Some(at.as_str());
+
+        match catalog.archived.iter().rfind(is_nearer) {
+            Some(name) if !is_name(&at) => Err(CommandError::Stopped(format!(
+                "nothing was changed: backup {name} is archived: retrieve its objects, or choose another time"
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The options that the keyspaces had. Only --rebuild depends on them.
+    fn saved_options<'a>(
+        &self,
+        store: &dyn Store,
+        sources: &[(&'a str, &Manifest)],
+    ) -> Result<BTreeMap<&'a str, KeyspaceOptions>> {
+        let mut all = BTreeMap::new();
+        for &(name, backup) in sources {
+            match backup.options(store, name) {
+                Ok(Some(options)) => _ = all.insert(name, options),
+                Ok(None) | Err(_) if !self.rebuild => {}
+                Err(error) => return Err(error),
+                Ok(None) => {
+                    return Err(CommandError::usage(format!(
+                        "nothing was changed: backup {} is of an earlier release, and lacks the regions and options of `{name}`: create \
+                         the keyspaces yourself, and leave out --rebuild",
+                        backup.name
+                    )));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// Fails if the cluster lacks a keyspace, and warns if it has one in a region that the backup did not allow.
+    fn check_keyspaces(
+        &self,
+        status: &Status,
+        sources: &[(&str, &Manifest)],
+        options: &BTreeMap<&str, KeyspaceOptions>,
+        notes: &mut dyn Write,
+    ) -> Result<()> {
+        let mut missing = String::new();
+        for &(source, backup) in sources {
+            let name = self.target.as_deref().unwrap_or(source);
+            let options = options.get(source);
+
+            if let Ok(found) = find_keyspace(status, name) {
+                if let Some(allowed) = options.and_then(regions)
+                    && found
+                        .regions
+                        .iter()
+                        .any(|it| !allowed.contains(&it.as_str()))
+                {
+                    writeln!(
+                        notes,
+                        "note: `{source}` was restricted to {}, and `{name}` is stored in {}",
+                        allowed.join(", "),
+                        found.regions.join(", ")
+                    )?;
+                }
+            } else if let Some(options) = options {
+                missing += &file_entry(name, options);
+            } else if let Some(entry) = backup.keyspaces.get(source) {
+                missing += &format!(
+                    "\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{}\"\n",
+                    entry.merge
+                );
+                if let Some(count) = entry.partitions {
+                    missing += &format!("partitions = {count}\n");
+                }
+                if entry.strong {
+                    missing += &format!("strong = true\nregions = {:?}\n", status.region_names());
+                }
+                missing +=
+                    "# The backup does not say which regions, limits and time to live it had.\n";
+            }
+        }
+
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(CommandError::usage(format!(
+            "the cluster lacks keyspaces. If it is new, add --rebuild, which brings back all keyspaces and the tokens. Otherwise create \
+             them with `sterna keyspace create`, or add these lines to its topology file and run `sterna topology apply FILE`. Then \
+             repeat this command:\n{missing}"
+        )))
     }
 
     /// Returns the backup to restore, and drops the later ones.
@@ -341,7 +563,7 @@ impl RestoreArgs {
         )?)
     }
 
-    /// Plans a job for each keyspace in `sources`, which pairs it with its last backup. Fails if the cluster lacks a keyspace.
+    /// Plans a job for each keyspace in `sources`, which pairs it with its last backup.
     fn jobs<'a>(
         &self,
         client: &'a Client,
@@ -350,7 +572,7 @@ impl RestoreArgs {
         sources: &[(&str, &'a Manifest)],
         keys: &'a Selection,
     ) -> Result<Vec<Job<'a>>> {
-        let (mut jobs, mut missing) = (Vec::new(), String::new());
+        let mut jobs = Vec::new();
         for &(source, backup) in sources {
             let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
             let merge = chain.last().map_or("", |(_, entry)| &entry.merge);
@@ -360,16 +582,7 @@ impl RestoreArgs {
                 )));
             }
             let name = self.target.as_deref().unwrap_or(source);
-            let Some(found) = status.keyspaces.iter().find(|it| it.name == name) else {
-                missing += &format!("\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\n");
-                if let Some(count) = chain.last().and_then(|(_, entry)| entry.partitions) {
-                    missing += &format!("partitions = {count}\n");
-                }
-                if chain.last().is_some_and(|(_, entry)| entry.strong) {
-                    missing += &format!("strong = true\nregions = {:?}\n", status.region_names());
-                }
-                continue;
-            };
+            let found = find_keyspace(status, name)?;
             if found.merge != merge {
                 return Err(CommandError::usage(format!(
                     "keyspace `{name}` merges by \"{}\", and the data of `{source}` needs \"{merge}\": restore it to another \
@@ -380,7 +593,7 @@ impl RestoreArgs {
             let target = Target::new(client, status, found, self.patience)?;
             let sender = Sender {
                 client: target.client.clone().with_timeout(Some(TIMEOUT)),
-                path: keyspace_path("changes", name),
+                path: restore_path(status, found),
                 batch: BATCH,
                 concurrency: CONCURRENCY,
                 patience: self.patience,
@@ -391,12 +604,6 @@ impl RestoreArgs {
                 chain,
                 sender,
             });
-        }
-        if !missing.is_empty() {
-            return Err(CommandError::usage(format!(
-                "the cluster lacks keyspaces. Create them with `sterna keyspace create`, or add these lines to its topology file and run \
-                 `sterna topology apply FILE`. Then repeat this command:\n{missing}"
-            )));
         }
         // Tables depend on other regions, which must not hold up the other keyspaces.
         jobs.sort_by_key(|job| job.target.keyspace.merge == "tables");
@@ -666,49 +873,4 @@ fn deletion(content: &Content, merge: &str) -> Deletion {
             Deletion::Key
         }
     }
-}
-
-/// Parses the beginning of a time such as `2026-11-23T09:30:00.000Z`, or the name of a backup.
-fn time(text: &str) -> Result<String, String> {
-    const FORM: &str = "0000-00-00T00:00:00.000";
-    if is_name(text) {
-        return Ok(text.to_owned());
-    }
-    // The name of segments stands for their end, because it changes with the next segment.
-    let end = text.split_once('+').filter(|(end, _)| is_name(end));
-    let text = match end.and_then(|(end, _)| end.split_once('T')) {
-        Some((day, time)) => format!("{day}T{}", time.replace('-', ":")),
-        None => text.replace(' ', "T"),
-    };
-    let text = to_utc(&text).unwrap_or(text);
-    let time = text.trim_end_matches('Z');
-    let matches = |(c, form): (char, char)| c == form || form == '0' && c.is_ascii_digit();
-    if (10..=FORM.len()).contains(&time.len()) && time.chars().zip(FORM.chars()).all(matches) {
-        Ok(time.to_owned())
-    } else {
-        Err("write a time in UTC as 2026-11-23T09:30, with an offset as 2026-11-23T10:30+01:00, or the name of a backup".to_owned())
-    }
-}
-
-/// Converts a time that ends in an offset, such as `+01:00`.
-fn to_utc(text: &str) -> Option<String> {
-    let (local, offset) = text
-        .rsplit_once(['+', '-'])
-        .filter(|(local, _)| local.contains(':'))?;
-    let Utc(Wall(offset)) = format!("1970-01-01T{offset}:00Z").parse().ok()?;
-    let Wall(local) = start_of(local).ok()?;
-    let micros = if text.contains('+') {
-        local.checked_sub(offset)
-    } else {
-        local.checked_add(offset)
-    };
-    Some(Utc(Wall(micros?)).to_string())
-}
-
-/// Completes the beginning of a time.
-fn start_of(text: &str) -> Result<Wall> {
-    let rest = "0000-00-00T00:00:00.000Z".get(text.len()..).unwrap_or("Z");
-    let time = format!("{text}{rest}").parse::<Utc>();
-    time.map(|time| time.0)
-        .map_err(|error| CommandError::usage(format!("--at {text}: {error}")))
 }

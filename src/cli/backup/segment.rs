@@ -14,6 +14,7 @@ use sterna_core::Wall;
 use sterna_wire::Utc;
 
 use super::catalog::{FORMAT, Keyspace, Manifest, RECORDS_SUFFIX, ZSTD_LEVEL};
+use super::description::Description;
 use super::store::Store;
 
 pub(super) const FOLDER_SUFFIX: &str = ".follow";
@@ -45,6 +46,9 @@ pub(super) struct Series {
 pub(super) struct Header {
     pub(super) format: u16,
     pub(super) cluster: String,
+    /// The cluster at the end of this segment.
+    #[serde(default)]
+    pub(super) description: Description,
     pub(super) release: String,
     pub(super) base: String,
     pub(super) number: usize,
@@ -245,6 +249,7 @@ impl Header {
             series: Some(Arc::clone(series)),
             format: self.format,
             cluster: self.cluster.clone(),
+            description: self.description.clone(),
             release: self.release.clone(),
             began: Utc(self.began).to_string(),
             ended: Utc(time).to_string(),
@@ -346,6 +351,7 @@ mod tests {
         let header = Header {
             format: FORMAT,
             cluster: String::new(),
+            description: Description::default(),
             release: String::new(),
             base: String::new(),
             number: 0,

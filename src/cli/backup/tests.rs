@@ -210,6 +210,88 @@ async fn commands_that_need_the_feed_refuse_a_lower_version_at_once() {
     }
 }
 
+/// A cluster with this id, in which the key `owner` has the id as its value.
+async fn cluster(id: &'static str) -> Setup {
+    let setup = Setup::new().await;
+    setup.fake.state().cluster_id = Some(id);
+    setup.fake.state().epoch = Some(1);
+    setup
+        .fake
+        .put("eu", "default", b"owner", Some(id.as_bytes()));
+    setup
+}
+
+#[tokio::test]
+async fn two_clusters_in_one_path_are_kept_apart() {
+    let production = cluster("production").await;
+    let staging = cluster("staging").await;
+    let path = production.dir.path().display();
+    for (options, kind) in [("", ": full"), ("", ": changes"), (" --full", ": full")] {
+        for setup in [&production, &staging] {
+            assert_contains(&setup.run(&format!("backup {path}{options}")).await, kind);
+        }
+    }
+
+    let third = cluster("third").await;
+    let restore = format!("restore {path} --replace");
+    assert_contains(&third.run(&restore).await, "Choose one with --cluster-id");
+    let prune = format!("backup prune {path} --keep 1us");
+    assert_eq!(staging.run(&prune).await.lines().count(), 4);
+
+    let wanted = production.fake.lines("default");
+    for (setup, options) in [(&production, ""), (&third, " --cluster-id production")] {
+        assert_contains(
+            &setup.run(&format!("{restore}{options}")).await,
+            " 0 errors",
+        );
+        assert_eq!(setup.fake.lines("default"), wanted);
+    }
+    assert_contains(
+        &third.run(&format!("{restore} --rebuild")).await,
+        "--cluster-id",
+    );
+    assert_contains(
+        &third.run(&format!("{restore} --cluster-id typo")).await,
+        "staging: ",
+    );
+
+    let deleted = staging.run(&format!("{prune} --retired production")).await;
+    assert_eq!(deleted.lines().count(), 1, "{deleted}");
+}
+
+#[tokio::test]
+async fn a_path_goes_on_after_an_upgrade_and_a_rebuild() {
+    let old = Setup::new().await;
+    let path = old.dir.path().display();
+    let backup = format!("backup {path}");
+    old.run(&backup).await;
+
+    old.fake.state().cluster_id = Some("old");
+    for key in [b"a", b"b", b"c"] {
+        old.fake.put("eu", "default", key, Some(b"1"));
+    }
+    // These changes do not count as data.
+    for _ in 0..10 {
+        old.fake.put("eu", "default", b"job", Some(b"1"));
+        old.fake.put("eu", "default", b"job", None);
+    }
+    assert_contains(&old.run(&backup).await, ": changes");
+
+    let new = cluster("new").await;
+    assert_contains(&new.run(&backup).await, "keyspace `default` has 1 lines");
+    let before = ago(Duration::ZERO);
+    let restore = format!("restore {path} --replace");
+    new.run(&restore).await;
+    new.fake.put("eu", "default", b"d", Some(b"1"));
+    assert_contains(&new.run(&backup).await, ": full");
+
+    let test = Setup::new().await;
+    test.run(&restore).await;
+    assert_eq!(test.fake.lines("default"), new.fake.lines("default"));
+    new.run(&format!("{restore} --at {before}")).await;
+    assert_eq!(new.fake.lines("default"), old.fake.lines("default"));
+}
+
 /// Changes the manifest of a backup, and writes its sums again.
 fn edit_manifest(folder: &Path, edit: impl FnOnce(&mut Value)) {
     let mut manifest = serde_json::from_slice(&fs::read(folder.join(MANIFEST)).unwrap()).unwrap();

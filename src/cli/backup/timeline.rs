@@ -8,7 +8,7 @@ use sterna_wire::Utc;
 
 use super::catalog::{Manifest, chain, time_of};
 use super::segment::{PRECISION_MICROS, Segment};
-use super::store::Store;
+use super::store::{Store, unless_archived};
 use super::verify::missing_link;
 use crate::cli::Result;
 
@@ -166,7 +166,8 @@ pub(super) fn print_spans(
                 ended, has_gaps, ..
             } = *segment;
             if number == 0 || has_gaps {
-                let Ok((header, _)) = store.available(series.read(store, segment))? else {
+                let read = unless_archived(store.available(series.read(store, segment)))?;
+                let Some(Ok((header, _))) = read else {
                     break;
                 };
                 from = header.began;

@@ -10,7 +10,7 @@ use super::catalog::{
     is_name, load, sum, sums_text,
 };
 use super::segment::Series;
-use super::store::Store;
+use super::store::{Store, unless_archived};
 use crate::cli::{Exit, Result, terminal};
 
 /// `sterna backup verify`.
@@ -19,12 +19,41 @@ pub(super) fn verify(
     out: &mut dyn Write,
     notes: &mut dyn Write,
 ) -> Result<Exit> {
-    let Catalog { backups, names, .. } = load(store, notes)?;
+    let Catalog {
+        backups,
+        names,
+        archived,
+        ..
+    } = load(store, notes)?;
     let bar = ProgressBar::new_spinner();
     let mut wrong = 0;
+    let mut unchecked = BTreeSet::new();
     for name in &names {
         bar.set_message(terminal::escape(name.as_bytes()));
-        for problem in problems(store, name, &backups, &bar)? {
+        let manifest = backups.iter().find(|backup| backup.name == *name);
+        let needed = manifest.and_then(|it| it.previous.as_ref()).into_iter();
+        let is_archived = needed
+            .chain([name])
+            .any(|it| archived.contains(it) || unchecked.contains(it));
+        let found = if is_archived {
+            None
+        } else {
+            unless_archived(problems(store, name, &backups, &bar))?
+        };
+
+        let Some(found) = found else {
+            unchecked.insert(name.clone());
+            // Old chains may be archived, but a recovery must not wait for the newest.
+            wrong += usize::from(names.last() == Some(name));
+            bar.suspend(|| {
+                writeln!(
+                    out,
+                    "{name}: not checked, because it needs archived objects"
+                )
+            })?;
+            continue;
+        };
+        for problem in found {
             wrong += 1;
             bar.suspend(|| writeln!(out, "{name}: {problem}"))?;
         }
@@ -32,7 +61,7 @@ pub(super) fn verify(
     bar.finish_and_clear();
     match (names.len(), wrong) {
         (0, _) => writeln!(out, "there are no backups")?,
-        (count, 0) => writeln!(out, "{count} backups can be restored")?,
+        (count, 0) => writeln!(out, "{} backups can be restored", count - unchecked.len())?,
         (_, count) => {
             writeln!(out, "{count} problems")?;
             writeln!(
@@ -45,7 +74,7 @@ pub(super) fn verify(
     Ok(Exit::success_if(wrong == 0 && !names.is_empty()))
 }
 
-/// Reads all files of a backup and its ancestors. Describes the problem if one is damaged or missing.
+/// Reads all files of a backup and its ancestors. Describes the problem if one is damaged, missing or archived.
 pub(super) fn damage(
     store: &dyn Store,
     backups: &[Manifest],
@@ -56,14 +85,13 @@ pub(super) fn damage(
     while problem.is_none()
         && let Some(backup) = all.next()
     {
-        if let Some(series) = &backup.series {
-            problem = changed_segment(store, series, &backup.name)?;
-            continue;
-        }
-        let changed = changed_files(store, &backup.name)?;
-        problem = changed
-            .first()
-            .map(|file| format!("{}/{file}", backup.name));
+        let changed = match &backup.series {
+            Some(series) => changed_segment(store, series, &backup.name),
+            None => changed_files(store, &backup.name)
+                .map(|all| all.first().map(|file| format!("{}/{file}", backup.name))),
+        };
+        problem = unless_archived(changed)?
+            .unwrap_or_else(|| Some(format!("{} has archived objects", backup.name)));
     }
     Ok(problem.map(|problem| format!("backup {} cannot be restored: {problem}", last.name)))
 }

@@ -13,7 +13,9 @@ use sterna_wire::json::{
 };
 use sterna_wire::{StageTotals, Utc};
 
-use crate::api::{Api, FullStatus, Identified, NodeDigests, NodeHandle, millis, region_name};
+use crate::api::{
+    Api, FullStatus, Identified, NodeDigests, NodeHandle, keyspace_options, millis, region_name,
+};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
 use crate::http::response::{json, with_type};
@@ -77,6 +79,7 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
     });
     let counters = stats.values.iter();
     let not_ready = api.not_ready();
+    let revision = api.node.revision();
 
     let answer = Status {
         cluster: topology.cluster.clone(),
@@ -102,7 +105,7 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         available: view.with_leader as u64,
         leading: view.leading as u64,
         requests: view.requests,
-        level: Some(api.node.revision().cluster_version),
+        level: Some(revision.cluster_version),
         level_known: Some(CLUSTER_VERSION),
         peers: peers.collect(),
         nodes: nodes(topology),
@@ -122,6 +125,8 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
     json(&FullStatus {
         identified: Identified::new(&api.node, answer),
         unavailable_strong: Some(view.strong_unavailable as u64),
+        epoch: Some(revision.epoch),
+        keyspace_options: keyspace_options(&revision.text),
         is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
         is_export_only: Some(api.node.warnings().contains_key("export_only")),
     })

@@ -259,17 +259,26 @@ fn encode(position: &KeyspacePosition, keyspace: KeyspaceId) -> String {
 }
 
 fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Option<KeyspacePosition> {
+    let (found, position) = decode_position(text)?;
+    let is_valid = found == keyspace
+        && position.partitions.len() == usize::from(partitions)
+        && position.next_partition < partitions;
+    is_valid.then_some(position)
+}
+
+/// Reads a position of any keyspace, and the id of that keyspace.
+pub(crate) fn decode_position(text: &[u8]) -> Option<(KeyspaceId, KeyspacePosition)> {
     let payload = URL_SAFE_NO_PAD.decode(text).ok()?;
     let ((found, next_partition, each), ahead): ((KeyspaceId, u16, Vec<FeedPosition>), _) =
         match codec::decode(VERSION, &payload) {
             Ok(common) => (common, BTreeMap::new()),
             Err(_) => codec::decode(VERSION_AHEAD, &payload).ok()?,
         };
-    let is_valid =
-        found == keyspace && each.len() == usize::from(partitions) && next_partition < partitions;
-    is_valid.then_some(KeyspacePosition {
+
+    let position = KeyspacePosition {
         next_partition,
         partitions: each,
         ahead,
-    })
+    };
+    Some((found, position))
 }

@@ -67,7 +67,11 @@ async fn health_and_readiness_differ() {
 #[tokio::test]
 async fn status_lists_regions_nodes_and_counters() {
     let server = Server::start().await;
-    let status = server.get("/v1/status").await.json();
+    let mut status = server.get("/v1/status").await.json();
+    let options = status["keyspace_options"].take();
+    assert_eq!(options["redis"]["default"], true);
+    assert_eq!(options["default"]["merge"], "lww");
+
     let expected = json!({
         "cluster": "test", "region": "us", "node": "us-1", "ready": true, "not_ready": [], "warnings": [],
         "partitions": 8, "available": 7, "leading": 6, "requests": 1, "level": 1, "level_known": CLUSTER_VERSION,
@@ -86,6 +90,7 @@ async fn status_lists_regions_nodes_and_counters() {
         "limits": {"key_bytes_max": 8192, "value_bytes_max": 1_048_576},
         "counters": {"store_commits_total": 6},
         "sent_bytes": {"eu-1": 100}, "received_bytes": {"eu-1": 200},
+        "epoch": 0, "keyspace_options": null,
         "stages": {}, "unavailable_strong": 0, "cluster_id": null, "split": [],
         "is_disk_low": false, "is_export_only": false,
     });

@@ -6,6 +6,8 @@ mod follow;
 mod large_values;
 mod object_storage;
 mod partitions;
+mod real_buckets;
+mod rebuild;
 mod tables;
 mod temporary_files;
 mod undo;

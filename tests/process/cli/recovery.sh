@@ -169,10 +169,12 @@ after_the_home_region_is_lost() {
 }
 
 before_a_cluster_is_lost() {
+    old_token=$(sterna token create --name shop --read)
     sterna backup backups
     lose_disks eu-west
 }
 after_a_cluster_is_lost() {
     expect_value eu-west-3 Tokyo city
     expect_value eu-west-3 tea order:1 --keyspace orders
+    [[ $(env -u STERNA_CLIENT_CERT STERNA_TOKEN="$old_token" sterna get city) == Tokyo ]]
 }

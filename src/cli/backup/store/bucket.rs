@@ -1,26 +1,27 @@
 //! Backups in object storage. It has neither renames nor locks, so each command writes only to a folder of its own.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::fs::File;
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::iter::successors;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::http::Uri;
+use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path as Key;
 use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{Error, ObjectStoreExt as _};
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::sleep;
 
-use super::{NewFile, Store, UNAVAILABLE};
+use super::connect::{Objects, Profile, connect};
+use super::{ARCHIVED, NewFile, Store, UNAVAILABLE};
 use crate::cli::Result;
 use crate::cli::backup::catalog::MANIFEST;
 
@@ -28,10 +29,11 @@ use crate::cli::backup::catalog::MANIFEST;
 const CLAIM: &str = ".claim";
 /// Bytes of an object, after which the next one begins. It is held in memory, and sent in one request.
 const OBJECT_BYTES: usize = 16 << 20;
-/// How long a request is repeated.
-const PATIENCE: Duration = Duration::from_secs(90);
-/// The longest pause between two attempts.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// An upload of more bytes gets more time.
+const SMALL_UPLOAD_BYTES_MAX: usize = 2 << 20;
+/// How often a request is repeated after an error that the library takes for final, although it may pass.
+const REPEATS: usize = 4;
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 /// After this time, the user is told what the command is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
@@ -43,12 +45,16 @@ static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
         .build()
 });
 
-type Objects = Arc<dyn ObjectStore>;
-
 #[derive(Clone)]
 pub(super) struct Bucket {
     url: PathBuf,
-    objects: Objects,
+    scheme: String,
+    name: String,
+    prefix: Key,
+    /// Each is made when it is first needed.
+    clients: Arc<Mutex<BTreeMap<Profile, Objects>>>,
+    /// Whether the server has refused an upload without a checksum.
+    needs_checksums: Arc<AtomicBool>,
 }
 
 struct Upload {
@@ -59,43 +65,95 @@ struct Upload {
 
 impl Bucket {
     pub(super) fn new(scheme: &str, name: &str, prefix: &str) -> io::Result<Self> {
-        // This fails only if a provider is installed already.
-        _ = rustls::crypto::ring::default_provider().install_default();
-        let retry = RetryConfig {
-            backoff: BackoffConfig {
-                max_backoff: PAUSE_MAX,
-                ..BackoffConfig::default()
-            },
-            max_retries: 1000,
-            retry_timeout: PATIENCE,
-        };
-        // Plain HTTP is used only if the operator sets such an endpoint.
-        let objects: Objects = match scheme {
-            #[cfg(test)]
-            _ if name == tests::IN_MEMORY => Arc::clone(&tests::OBJECTS),
-            "gs" => {
-                let builder = GoogleCloudStorageBuilder::from_env();
-                Arc::new(builder.with_bucket_name(name).with_retry(retry).build()?)
-            }
-            "az" => {
-                let builder = MicrosoftAzureBuilder::from_env().with_allow_http(true);
-                Arc::new(
-                    builder
-                        .with_container_name(name)
-                        .with_retry(retry)
-                        .build()?,
-                )
-            }
-            _ => {
-                check_variables()?;
-                let builder = AmazonS3Builder::from_env().with_allow_http(true);
-                Arc::new(builder.with_bucket_name(name).with_retry(retry).build()?)
-            }
-        };
-        let key = Key::parse(prefix).map_err(io::Error::other)?;
-        Ok(Self {
+        let bucket = Self {
             url: format!("{scheme}://{name}/{prefix}").into(),
-            objects: Arc::new(PrefixStore::new(objects, key)),
+            scheme: scheme.to_owned(),
+            name: name.to_owned(),
+            prefix: Key::parse(prefix).map_err(io::Error::other)?,
+            clients: Arc::default(),
+            needs_checksums: Arc::default(),
+        };
+        // Reports wrong variables at once.
+        bucket.client(Profile::default())?;
+        Ok(bucket)
+    }
+
+    fn client(&self, profile: Profile) -> io::Result<Objects> {
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = clients.get(&profile) {
+            return Ok(Arc::clone(client));
+        }
+
+        let objects = match self.name.as_str() {
+            #[cfg(test)]
+            tests::IN_MEMORY => Arc::clone(&tests::OBJECTS),
+            name => connect(&self.scheme, name, profile)?,
+        };
+        let client: Objects = Arc::new(PrefixStore::new(objects, self.prefix.clone()));
+        clients.insert(profile, Arc::clone(&client));
+        Ok(client)
+    }
+
+    fn upload(&self, file: &str, bytes: &Bytes) -> io::Result<()> {
+        let mut repeats = 0;
+        loop {
+            let profile = Profile {
+                is_large_upload: bytes.len() > SMALL_UPLOAD_BYTES_MAX,
+                has_checksums: self.needs_checksums.load(Ordering::Relaxed),
+            };
+            let objects = self.client(profile)?;
+            let payload = bytes.clone().into();
+            let Err(error) = self.call(
+                file,
+                |_, key| async move { objects.put(&key, payload).await },
+            ) else {
+                return Ok(());
+            };
+
+            // S3 has no code of its own for a missing checksum, but all servers name this header.
+            let text = error.to_string().to_ascii_lowercase();
+            let may_pass =
+                text.starts_with("requesttimeout") || error.kind() == ErrorKind::NotFound;
+            if text.contains("content-md5") && !profile.has_checksums {
+                self.needs_checksums.store(true, Ordering::Relaxed);
+            } else if may_pass && repeats < REPEATS {
+                repeats += 1;
+                self.pause()?;
+            } else {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Believes that a file is missing only if the listing lacks it, too. A gateway also answers 404 while it has no route to the storage.
+    fn confirming_absence<T>(
+        &self,
+        file: &str,
+        request: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
+        for _ in 0..=REPEATS {
+            let error = match request() {
+                Err(error) if error.kind() == ErrorKind::NotFound => error,
+                result => return result,
+            };
+            if self.list(folder)?.iter().all(|it| it != name) {
+                return Err(error);
+            }
+            self.pause()?;
+        }
+        Err(io::Error::new(
+            UNAVAILABLE,
+            format!(
+                "{file} is listed, but requests for it get 404: check the gateway or proxy in front of the storage"
+            ),
+        ))
+    }
+
+    fn pause(&self) -> io::Result<()> {
+        self.call("", |_, _| async {
+            sleep(REPEAT_PAUSE).await;
+            Ok(())
         })
     }
 
@@ -108,7 +166,7 @@ impl Bucket {
         let runtime = RUNTIME
             .as_ref()
             .map_err(|error| io::Error::new(UNAVAILABLE, error))?;
-        let requests = requests(Arc::clone(&self.objects), Key::from(path));
+        let requests = requests(self.client(Profile::default())?, Key::from(path));
         let (sender, receiver) = sync_channel(1);
         runtime.spawn(async move { _ = sender.send(requests.await) });
         let result = receiver.recv_timeout(SILENCE_MAX).or_else(|_timeout| {
@@ -136,7 +194,9 @@ impl Store for Bucket {
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
         let found = self.call(folder, |objects, key| async move {
             objects.list_with_delimiter(Some(&key)).await
-        })?;
+        });
+        // A missing folder has an empty listing, so even a 404 is a failure.
+        let found = found.map_err(|error| io::Error::new(UNAVAILABLE, error))?;
         let files = found.objects.into_iter().map(|object| object.location);
         let keys = files.chain(found.common_prefixes);
         Ok(keys
@@ -145,22 +205,37 @@ impl Store for Bucket {
     }
 
     fn open(&self, file: &str) -> io::Result<Box<dyn Read>> {
-        let bytes = self.call(file, |objects, key| async move {
-            objects.get(&key).await?.bytes().await
+        let bytes = self.confirming_absence(file, || {
+            self.call(file, |objects, key| async move {
+                objects.get(&key).await?.bytes().await
+            })
         })?;
         Ok(Box::new(Cursor::new(bytes)))
     }
 
     fn read_all(&self, files: &[String]) -> Vec<io::Result<Vec<u8>>> {
-        let reads = join_all(files.iter().map(|file| {
-            let (objects, key) = (Arc::clone(&self.objects), Key::from(file.as_str()));
-            async move {
-                let bytes = async { objects.get(&key).await?.bytes().await }.await;
-                bytes.map(Vec::from).map_err(|error| io_error(&error))
+        let keys = Vec::from_iter(files.iter().map(|file| Key::from(file.as_str())));
+        let results = self.call("", |objects, _| async move {
+            let mut reads = Vec::new();
+            for key in &keys {
+                reads.push(async { objects.get(key).await?.bytes().await });
             }
-        }));
-        let results = self.call("", |_, _| async move { Ok(reads.await) });
-        results.unwrap_or_else(|error| vec![Err(error)])
+            Ok(join_all(reads).await)
+        });
+        let results = match results {
+            Ok(results) => results,
+            Err(error) => return vec![Err(error)],
+        };
+
+        let confirmed = files
+            .iter()
+            .zip(results)
+            .map(|(file, result)| match result {
+                Ok(bytes) => Ok(Vec::from(bytes)),
+                Err(Error::NotFound { .. }) => self.read(file),
+                Err(error) => Err(io_error(&error)),
+            });
+        confirmed.collect()
     }
 
     fn begin(&self, name: &str) -> io::Result<Option<String>> {
@@ -204,10 +279,13 @@ impl Store for Bucket {
     }
 
     fn delete_file(&self, file: &str) -> io::Result<()> {
-        match self.call(
-            file,
-            |objects, key| async move { objects.delete(&key).await },
-        ) {
+        let delete = || {
+            self.call(
+                file,
+                |objects, key| async move { objects.delete(&key).await },
+            )
+        };
+        match self.confirming_absence(file, delete) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             result => result,
         }
@@ -247,42 +325,12 @@ impl NewFile for Upload {
     }
 
     fn close(self: Box<Self>) -> io::Result<()> {
-        let Self {
-            bucket,
-            file,
-            bytes,
-        } = *self;
-        bucket.call(&file, |objects, key| async move {
-            objects.put(&key, bytes.into()).await.map(drop)
-        })
+        self.bucket.upload(&self.file, &self.bytes.into())
     }
-}
-
-/// Refuses values that make the library panic.
-fn check_variables() -> io::Result<()> {
-    let is_url = |text: &str| text.parse::<Uri>().is_ok_and(|url| url.scheme().is_some());
-    for name in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"] {
-        if std::env::var(name).is_ok_and(|text| !is_url(&text)) {
-            return Err(io::Error::other(format!(
-                "{name} must be a URL, such as https://s3.example.com:9000"
-            )));
-        }
-    }
-    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION"] {
-        if std::env::var(name).is_ok_and(|text| text.contains(char::is_control)) {
-            return Err(io::Error::other(format!(
-                "remove the line break from {name}"
-            )));
-        }
-    }
-    Ok(())
 }
 
 fn io_error(error: &Error) -> io::Error {
     let mut text = error.to_string();
-    if matches!(error, Error::NotFound { .. }) {
-        return io::Error::new(ErrorKind::NotFound, text);
-    }
     // The library leaves out why a connection has failed.
     let cause = successors(error.source(), |&cause| cause.source()).last();
     if let Some(cause) = cause
@@ -297,8 +345,33 @@ fn io_error(error: &Error) -> io::Error {
     {
         text = format!("{code}\n{text}");
     }
-    text += "\ncheck that the bucket exists, and the variables for its credentials, region and endpoint";
-    io::Error::new(UNAVAILABLE, text)
+
+    let (kind, remedy) = match text.lines().next().unwrap_or_default() {
+        "NoSuchKey" | "BlobNotFound" => {
+            return io::Error::new(ErrorKind::NotFound, error.to_string());
+        }
+        _ if matches!(error, Error::NotFound { .. }) => (
+            ErrorKind::NotFound,
+            "check that the bucket exists, and that the endpoint and any gateway lead to it",
+        ),
+        "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => (
+            ARCHIVED,
+            "the object is archived: retrieve the objects of this backup, such as with `aws s3api restore-object`",
+        ),
+        _ if text.starts_with("RequestTimeout") || text.contains("timed out") => (
+            UNAVAILABLE,
+            "check the endpoint and the network. Below 1 Mbit/s, set AWS_TIMEOUT, AZURE_TIMEOUT or GOOGLE_TIMEOUT, such as to 20m",
+        ),
+        _ if text.contains("UnknownIssuer") => (
+            UNAVAILABLE,
+            "name the file with the certificate of the server's authority in AWS_CA_BUNDLE, or in SSL_CERT_FILE",
+        ),
+        _ => (
+            UNAVAILABLE,
+            "check that the bucket exists, and the variables for its credentials, region and endpoint",
+        ),
+    };
+    io::Error::new(kind, format!("{text}\n{remedy}"))
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "object-storage")]
 mod bucket;
+#[cfg(feature = "object-storage")]
+mod connect;
 mod directory;
 
 use std::fs::File;
@@ -14,6 +16,8 @@ use crate::cli::{CommandError, Result};
 const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
 /// The kind of errors that say nothing about a file, because the storage has failed or refused to answer.
 const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
+/// The kind of errors about a file that is intact, but must be retrieved from an archive before it can be read.
+const ARCHIVED: ErrorKind = ErrorKind::ResourceBusy;
 
 /// Folders of files. Paths are relative to the root, and all methods block.
 pub(super) trait Store: Send + Sync {
@@ -89,9 +93,19 @@ impl dyn Store + '_ {
     /// Fails if the storage is unavailable, so that an outage never counts as damage. The inner error is about the file.
     pub(super) fn available<T>(&self, result: io::Result<T>) -> Result<io::Result<T>> {
         match result {
-            Err(error) if error.kind() == UNAVAILABLE => Err(self.error("read", "")(error)),
+            Err(error) if [UNAVAILABLE, ARCHIVED].contains(&error.kind()) => {
+                Err(self.error("read", "")(error))
+            }
             result => Ok(result),
         }
+    }
+}
+
+/// `None` if a step has failed only because a file is archived.
+pub(super) fn unless_archived<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(CommandError::File { source, .. }) if source.kind() == ARCHIVED => Ok(None),
+        result => result.map(Some),
     }
 }
 

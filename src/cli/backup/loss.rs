@@ -1,0 +1,118 @@
+//! Finds keyspaces that have lost their data, so that an empty backup never takes the place of a good one.
+//!
+//! Little data alone means nothing, because clients may have deleted it. But deletes add to the history of a keyspace, whereas one that has
+//! begun again on empty disks lacks changes that the last backup has read.
+
+use indicatif::ProgressBar;
+use sterna_core::VersionVector;
+use sterna_wire::change_record::{Change, TableChange};
+
+use super::catalog::{Keyspace, Manifest, chain, check_records, records};
+use super::store::Store;
+use super::summary::Summary;
+use crate::cli::Result;
+use crate::http::decode_position;
+use crate::node::Clock;
+
+/// Describes each keyspace of which `new` lacks most data, although no client has deleted it. Those in `accepted` are not examined.
+pub(super) fn lost_keyspaces(
+    store: &dyn Store,
+    backups: &[Manifest],
+    new: &Manifest,
+    accepted: &[String],
+) -> Vec<String> {
+    let newest = backups.last().into_iter();
+    let names = newest.flat_map(|last| last.keyspaces.keys().chain(&last.missing));
+
+    let mut lost = Vec::new();
+    for name in names.filter(|name| !accepted.contains(name) && !new.missing.contains(name)) {
+        let source = backups.iter().rfind(|one| one.keyspaces.contains_key(name));
+        let Some(source) = source.filter(|source| is_suspect(name, source, new)) else {
+            continue;
+        };
+        let chain = chain(backups, source, name).unwrap_or_default();
+        let lines = new.keyspaces.get(name).map_or(0, |entry| entry.lines);
+
+        // This upper bound usually saves reading the chain.
+        let saved_max: u64 = chain.iter().map(|(_, entry)| entry.lines).sum();
+        if 2 * lines >= saved_max {
+            continue;
+        }
+
+        let saved = live_lines(store, &chain).unwrap_or(saved_max);
+        if 2 * lines < saved {
+            lost.push(format!(
+                "keyspace `{name}` has {lines} lines of data, and backup {} has {saved}",
+                source.name
+            ));
+        }
+    }
+    lost
+}
+
+/// Whether a keyspace may have begun again since the backup `old`.
+fn is_suspect(name: &str, old: &Manifest, new: &Manifest) -> bool {
+    let options = old.keyspaces.get(name).and_then(|it| it.options.as_ref());
+    let eviction = options.and_then(|it| it.get("eviction"));
+    // Such a cache begins empty by design.
+    if eviction.is_some_and(|it| it == "allkeys-lru") {
+        return false;
+    }
+
+    let is_same_cluster = new.description.may_follow(&old.description);
+    match old.keyspaces.get(name).zip(new.keyspaces.get(name)) {
+        Some((_, now)) if now.after.is_some() => false,
+        Some((before, now)) => !is_same_cluster || lacks_history(&before.position, &now.position),
+        None => !is_same_cluster,
+    }
+}
+
+/// Whether a position lacks most changes of an earlier one. It may lack a few, if a region was lost with its last writes.
+fn lacks_history(before: &str, now: &str) -> bool {
+    let positions = decode_position(before.as_bytes()).zip(decode_position(now.as_bytes()));
+    let Some(((old_id, before), (id, now))) = positions else {
+        return false;
+    };
+    // The keyspace has grown, or was dropped and created again.
+    if id != old_id {
+        return false;
+    }
+
+    let count = |it: &VersionVector| it.iter().map(|dot| u128::from(dot.number)).sum::<u128>();
+    let mut read = 0;
+    let mut kept = 0;
+    for (before, now) in before.partitions.into_iter().zip(now.partitions) {
+        let before = before.since.unwrap_or_default();
+        read += count(&before);
+        kept += count(&before.meet(&now.since.unwrap_or_default()));
+    }
+    2 * kept < read
+}
+
+/// How many lines of data a restore of a chain would bring back now.
+fn live_lines(store: &dyn Store, chain: &[(&str, &Keyspace)]) -> Result<u64> {
+    let bar = ProgressBar::hidden();
+    let mut summary = Summary::default();
+    for (folder, entry) in chain {
+        let is_full = entry.after.is_none() && entry.track.is_none();
+        let read = check_records(store, folder, entry, &bar, |it| summary.add(&it, is_full));
+        read.map_err(store.error("read", folder))?;
+    }
+
+    let all = chain
+        .iter()
+        .flat_map(|(folder, entry)| records(store, folder, entry, &bar));
+    let now = Clock::wall();
+    let mut live = 0;
+    for (number, record) in (1..).zip(all.filter_map(Result::transpose)) {
+        let record = record.map_err(store.error("read", ""))?;
+        live += u64::from(
+            match summary.surviving(number, record)?.map(|it| it.change) {
+                Some(Change::Put { expires, .. }) => expires.is_none_or(|at| at > now),
+                Some(Change::Table(_, change)) => matches!(change, TableChange::Item(_, Some(_))),
+                Some(Change::Delete(_) | Change::Expire(_)) | None => false,
+            },
+        );
+    }
+    Ok(live)
+}
