@@ -160,6 +160,12 @@ impl<'a> Coordinator<'a> {
         is_outdated && restarts < RESTARTS_MAX && error.kind != ErrorKind::InternalServerError
     }
 
+    /// Cancels a restart that is due, if the call has used half of its restarts. Returns whether it has.
+    fn cancel_repeated_restart(&self) -> bool {
+        let mut progress = lock(&self.progress);
+        progress.restarts >= RESTARTS_MAX / 2 && std::mem::take(&mut progress.is_outdated)
+    }
+
     /// SDKs report only their last attempt. If a retry reaches no partition, the outcome of the earlier ones stays unknown.
     pub(crate) fn write_error(&self, error: Error) -> Error {
         if !self.attempt.is_retry || error.kind != ErrorKind::ServiceUnavailable {

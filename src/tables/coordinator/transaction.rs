@@ -45,9 +45,15 @@ impl Coordinator<'_> {
         }
 
         let mut before = self.versions(&shares).await?;
-        let mut conflicts = vec![false; before.len()];
+        let mut conflicts = Vec::from_iter(before.iter().map(Option::is_none));
         for _ in 0..READS_MAX {
-            let items = self.items(&shares).await?;
+            // Each restart would wait for the writers anew, and so meet the next change of the definition.
+            let items = self.items(&shares).await;
+            if items.is_err() && conflicts.contains(&true) && self.cancel_repeated_restart() {
+                break;
+            }
+
+            let items = items?;
             let after = self.versions(&shares).await?;
             if before == after && !after.contains(&None) {
                 return Ok(Snapshot::Items(items));
