@@ -796,6 +796,8 @@ impl Simulation {
         for (_, reply) in applied.iter().flat_map(|it| &it.replies) {
             if matches!(reply, Reply::Scanned { .. }) {
                 self.count("scanned batches");
+            } else if matches!(reply, Reply::AllKeysChanged(_)) {
+                self.count("changes of all keys");
             }
         }
         applied.iter().for_each(|it| self.growths.on_applied(it));

@@ -164,6 +164,12 @@ fn tables_expire_and_are_fed_across_a_growth() {
     );
 }
 
+/// In the first, reads meet writers while their table keeps changing. In the second, a scan ends while clients are blocked.
+#[test]
+fn seeds_that_have_failed_hold() {
+    run_on_all_cores(&[96_001_107, 96_013_289].map(Seed::draw));
+}
+
 /// Runs seeds until one has all these events. A fixed seed would lose them unnoticed, as soon as a node sends one message more.
 fn holds_with(events: &[&str], seed: impl Fn(u64) -> Seed) {
     let mut runs = (1_000..1_200).map(seed).map(run);

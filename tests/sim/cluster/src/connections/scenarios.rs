@@ -105,6 +105,7 @@ impl Simulation {
         let [first, second, third, fourth] = [(); 4].map(|()| self.open(node));
         let [jobs, other] = ["wanted", "other"].map(|name| self.scenario_key(name));
         let leaders = self.view_of(node).map(|view| view.leaders);
+        let changes_of_all = self.counts.get("changes of all keys").copied();
         self.send_text(first, &format!("BLPOP {other} {jobs} 0"))?;
         for waiter in [second, third, fourth] {
             self.run(5 * MILLISECOND)?;
@@ -136,7 +137,10 @@ impl Simulation {
         if !was_woken || self.view_of(node).map(|view| view.leaders) != leaders {
             return Ok(());
         }
-        if attempts > 2 {
+
+        // The end of a scan may show items in any key, so it must wake everybody.
+        let has_other_cause = self.counts.get("changes of all keys").copied() != changes_of_all;
+        if attempts > 2 && !has_other_cause {
             return Err("a wake-up is multiplied: one item has woken three clients".to_owned());
         }
         self.count("wake-ups");
