@@ -264,7 +264,11 @@ impl CreateArgs {
             && new
                 .description
                 .is_other_cluster(&backups.last()?.description);
-        if is_apart && self.full {
+
+        // With --full, an operator may give the path to a new cluster. A follower sets that flag by itself.
+        let last = &backups.last()?.description;
+        let may_be_new = last.owner().is_none() || !new.description.may_follow(last);
+        if self.full && (is_apart || may_be_new && !self.follow) {
             return None;
         }
 

@@ -301,7 +301,7 @@ fn check_base(store: &dyn Store, base: &Manifest, mut checked: String) -> Result
     for name in names {
         match store.available(Manifest::read(store, &name))? {
             Ok(backup) if backup.description.is_other_cluster(&base.description) => {
-                checked = checked.max(name)
+                checked = checked.max(name);
             }
             Ok(backup) if backup.previous.is_none() => return Ok(None),
             Ok(_) => checked = checked.max(name),

@@ -27,7 +27,7 @@ pub(super) fn lost_keyspaces(
     let mut lost = Vec::new();
     for name in names.filter(|name| !accepted.contains(name) && !new.missing.contains(name)) {
         let source = backups.iter().rfind(|one| one.keyspaces.contains_key(name));
-        let Some(source) = source.filter(|source| is_suspect(name, source, new)) else {
+        let Some(source) = source.filter(|source| is_suspect(store, name, source, new)) else {
             continue;
         };
         let chain = chain(backups, source, name).unwrap_or_default();
@@ -51,9 +51,9 @@ pub(super) fn lost_keyspaces(
 }
 
 /// Whether a keyspace may have begun again since the backup `old`.
-fn is_suspect(name: &str, old: &Manifest, new: &Manifest) -> bool {
-    let options = old.keyspaces.get(name).and_then(|it| it.options.as_ref());
-    let eviction = options.and_then(|it| it.get("eviction"));
+fn is_suspect(store: &dyn Store, name: &str, old: &Manifest, new: &Manifest) -> bool {
+    let options = old.options(store, name).ok().flatten();
+    let eviction = options.as_ref().and_then(|it| it.get("eviction"));
     // Such a cache begins empty by design.
     if eviction.is_some_and(|it| it == "allkeys-lru") {
         return false;

@@ -236,9 +236,14 @@ fn prune(
                 .iter()
                 .filter(|one| !last.description.is_other_cluster(&one.description))
         };
-        let lacking = last.missing.iter();
-        needed
-            .extend(lacking.filter_map(|name| own().rfind(|one| one.keyspaces.contains_key(name))));
+        for name in &last.missing {
+            let earlier = own().take_while(|one| one.name != last.name);
+            needed.extend(
+                earlier
+                    .filter(|one| one.keyspaces.contains_key(name))
+                    .last(),
+            );
+        }
         needed.push(last);
         // A follower is about to continue the newest full backup.
         bases.extend(own().rfind(|one| one.previous.is_none()));

@@ -311,7 +311,11 @@ impl RestoreArgs {
         let named = backups
             .iter()
             .find(|one| self.at.as_ref() == Some(&one.name));
-        let own = own.filter(|id| clusters::newest_by_id(backups).contains_key(id));
+
+        // A rebuild also brings tokens, so it must know their cluster. And the new cluster's own backups may be nearly empty.
+        let named = named.filter(|one| !self.rebuild || one.description.cluster_id.is_some());
+        let own =
+            own.filter(|id| !self.rebuild && clusters::newest_by_id(backups).contains_key(id));
         if named.is_some() || own.is_some() {
             if named.is_none() {
                 clusters::note_several(

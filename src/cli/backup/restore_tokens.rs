@@ -92,7 +92,7 @@ pub(super) async fn restore(
         match client.post_json::<Value>("/v1/tokens", &body).await {
             Ok(_) => writeln!(out, "created token {name}")?,
             Err(error) if error.outcome() == Outcome::Refused => {
-                errors.push(format!("token {name}: {error}"))
+                errors.push(format!("token {name}: {error}"));
             }
             Err(error) => return Err(error.into()),
         }

@@ -246,10 +246,12 @@ async fn two_clusters_in_one_path_are_kept_apart() {
         );
         assert_eq!(setup.fake.lines("default"), wanted);
     }
-    assert_contains(
-        &third.run(&format!("{restore} --rebuild")).await,
-        "--cluster-id",
-    );
+    for setup in [&third, &staging] {
+        assert_contains(
+            &setup.run(&format!("{restore} --rebuild")).await,
+            "Choose one with --cluster-id",
+        );
+    }
     assert_contains(
         &third.run(&format!("{restore} --cluster-id typo")).await,
         "staging: ",
