@@ -235,8 +235,15 @@ impl StateMachine {
                 _,
             )
             | Body::Scanned(records, sender) => {
-                let (_, changed) =
-                    self.merge_records(&records, &sender, rules, Arrival::Scan, store)?;
+                // The cursor has passed a staged batch already, so its new records would count as deleted: see `coverage_of`.
+                let scan = self.state.scan.clone();
+                if queue == Queue::Scan {
+                    self.state.scan = None;
+                }
+                let merged = self.merge_records(&records, &sender, rules, Arrival::Scan, store);
+                self.state.scan = scan;
+
+                let (_, changed) = merged?;
                 revealed.changed.extend(changed);
             }
             Body::Adoption(target) => revealed.add(self.adopt(&target, store)?),

@@ -120,6 +120,11 @@ mod tests {
     }
 
     #[test]
+    fn the_last_staged_batch_of_an_overflowing_scan_is_merged() {
+        assert_eq!(keys::run_seed(96_004_851, Output::Nothing).err(), None);
+    }
+
+    #[test]
     fn fixed_seeds_hold() {
         // In 304,118, a region needs 90 seconds to catch up. In 93,000,229, a staged batch waits for one of the old protocol. In the
         // last, a torn partition is offered a member that a later clear has removed.
