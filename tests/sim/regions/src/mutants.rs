@@ -391,8 +391,8 @@ const RULES: &[Rule] = &[
     rule(
         "transactions: a decision stays until all have applied it",
         "tables/coordinator/transaction.rs",
-        ".is_err()",
-        ".is_err_and(|_| false)",
+        ".is_err()\n",
+        ".is_err_and(|_| false)\n",
     ),
     rule(
         "transactions: a recovery follows the primary's decision",
