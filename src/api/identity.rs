@@ -32,6 +32,9 @@ pub(crate) struct FullStatus {
     pub(crate) epoch: Option<u64>,
     #[serde(default)]
     pub(crate) keyspace_options: BTreeMap<String, KeyspaceOptions>,
+    /// A node without a cluster id belongs to the cluster with which it shares one of these.
+    #[serde(default)]
+    pub(crate) founders: BTreeSet<String>,
     /// Whether the node refuses writes for lack of disk space. Earlier releases say so only in words.
     pub(crate) is_disk_low: Option<bool>,
     /// Whether the node runs with `--export-only`. Earlier releases say so only in words.

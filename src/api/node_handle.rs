@@ -74,6 +74,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         None
     }
 
+    fn founders(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
     fn split(&self) -> Option<Split> {
         None
     }
@@ -209,6 +213,10 @@ impl NodeHandle for Handle {
 
     fn cluster_id(&self) -> Option<ClusterId> {
         Self::cluster_id(self)
+    }
+
+    fn founders(&self) -> Vec<u64> {
+        Self::founders(self)
     }
 
     fn split(&self) -> Option<Split> {

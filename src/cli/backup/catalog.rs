@@ -16,6 +16,7 @@ use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJs
 use sterna_wire::json::KeyspaceEntry;
 use zstd::Decoder;
 
+use super::clusters::add_missed_ids;
 use super::description::Description;
 use super::segment::{FOLDER_SUFFIX, Series};
 use super::store::{Store, unless_archived};
@@ -281,10 +282,24 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
         // Damaged manifests may name each other.
         let next = by_name.values().find(is_next).or(by_name.values().next());
         let Some(name) = next.map(|backup| backup.name.clone()) else {
+            add_missed_ids(&mut catalog.backups);
+            note_losses(&catalog.backups, notes)?;
             return Ok(catalog);
         };
         catalog.backups.extend(by_name.remove(&name));
     }
+}
+
+fn note_losses(backups: &[Manifest], notes: &mut dyn Write) -> io::Result<()> {
+    let full = backups.iter().rfind(|one| one.previous.is_none());
+    for (keyspace, backup) in full.iter().flat_map(|one| &one.description.lost) {
+        writeln!(
+            notes,
+            "note: keyspace `{keyspace}` has lost data that the chain of backup {backup} has: restore it with --at. That chain \
+             stays until a backup has --accept-loss {keyspace}"
+        )?;
+    }
+    Ok(())
 }
 
 /// Describes the problem if [`load`] has skipped a finished backup that is newer than all others.

@@ -10,6 +10,24 @@ use super::catalog::{Catalog, Manifest};
 use super::description::NO_ID;
 use crate::cli::{CommandError, Result};
 
+/// Gives the id of its cluster to each backup from a node that did not know it yet. That node shares a founder with the others.
+pub(super) fn add_missed_ids(backups: &mut [Manifest]) {
+    let mut ids = BTreeMap::new();
+    for Manifest { description, .. } in &*backups {
+        if let Some(id) = &description.cluster_id {
+            let founders = description.founders.iter();
+            ids.extend(founders.map(|founder| (founder.clone(), id.clone())));
+        }
+    }
+
+    for Manifest { description, .. } in backups {
+        if description.cluster_id.is_none() {
+            let mut founders = description.founders.iter();
+            description.cluster_id = founders.find_map(|founder| ids.get(founder)).cloned();
+        }
+    }
+}
+
 /// The newest backup of each cluster that has an id.
 pub(super) fn newest_by_id(backups: &[Manifest]) -> BTreeMap<&str, &Manifest> {
     let all = backups.iter();

@@ -22,7 +22,7 @@ use super::catalog::{
 };
 use super::clusters::keep_history;
 use super::description::{Description, tokens};
-use super::loss::lost_keyspaces;
+use super::loss::{Loss, chains_to_keep, lost_keyspaces};
 use super::store::{NewFile, Store};
 use super::verify::{damage, missing_link};
 use crate::cli::options::{NodeArgs, duration};
@@ -237,9 +237,20 @@ impl CreateArgs {
             }
         };
 
-        if let Some(why) = self.refusal(store, &backups, &manifest) {
+        let losses = self.losses(store, &backups, &manifest);
+        if let Some(why) = self.refusal(&backups, &manifest, &losses) {
             writer.abandon();
             return Err(CommandError::Negative(format!("nothing was saved: {why}")));
+        }
+
+        for Loss { text, .. } in &losses {
+            writeln!(
+                notes,
+                "note: {text}. No client has deleted that data, so `prune` keeps that backup"
+            )?;
+        }
+        if manifest.previous.is_none() {
+            manifest.description.lost = chains_to_keep(&backups, losses, &self.accept_loss);
         }
 
         // Include backups with damaged manifests, so that they do not count as the newest.
@@ -257,23 +268,24 @@ impl CreateArgs {
         })
     }
 
-    /// Why a new backup must not become the newest: it lacks data that the others have.
-    fn refusal(&self, store: &dyn Store, backups: &[Manifest], new: &Manifest) -> Option<String> {
+    /// The keyspaces of a new backup that have lost their data.
+    fn losses(&self, store: &dyn Store, backups: &[Manifest], new: &Manifest) -> Vec<Loss> {
         // `prune` and `restore` keep the backups of a cluster with another id apart.
-        let is_apart = new.description.cluster_id.is_some()
-            && new
-                .description
-                .is_other_cluster(&backups.last()?.description);
-
-        // With --full, an operator may give the path to a new cluster. A follower sets that flag by itself.
-        let last = &backups.last()?.description;
-        let may_be_new = last.owner().is_none() || !new.description.may_follow(last);
-        if self.full && (is_apart || may_be_new && !self.follow) {
-            return None;
+        let is_other = |last: &Manifest| new.description.is_other_cluster(&last.description);
+        let is_apart = new.description.cluster_id.is_some() && backups.last().is_some_and(is_other);
+        if self.full && is_apart {
+            return Vec::new();
         }
 
-        let lost = lost_keyspaces(store, backups, new, &self.accept_loss);
-        if !lost.is_empty() {
+        lost_keyspaces(store, backups, new, &self.accept_loss)
+    }
+
+    /// Why a new backup must not become the newest: it lacks data that the others have.
+    fn refusal(&self, backups: &[Manifest], new: &Manifest, losses: &[Loss]) -> Option<String> {
+        // --full has always saved whatever the cluster has. But a follower sets that flag by itself.
+        let is_forced = self.full && !self.follow;
+        if !losses.is_empty() && !is_forced {
+            let lost = Vec::from_iter(losses.iter().map(|loss| loss.text.as_str()));
             return Some(format!(
                 "{}\nno client has deleted that data: nodes have started without it, or this is another cluster. Bring back their \
                  volumes, restore the backup, or use another directory. To give the data up, make one backup with --accept-loss KEYSPACES",

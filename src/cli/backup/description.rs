@@ -1,6 +1,6 @@
 //! What a backup says about its cluster, besides the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sterna_client::{Client, Error};
@@ -17,12 +17,17 @@ pub(super) const NO_ID: &str = "none";
 #[serde(default)]
 pub(super) struct Description {
     pub(super) cluster_id: Option<String>,
+    /// They tell the cluster of a node that has missed the id.
+    pub(super) founders: BTreeSet<String>,
     pub(super) epoch: Option<u64>,
     /// A backup stores these with its keyspaces, because a segment also has dropped ones.
     #[serde(skip)]
     pub(super) keyspace_options: BTreeMap<String, KeyspaceOptions>,
     /// They have hashes in place of their secrets. `None` if the caller was no administrator.
     pub(super) tokens: Option<BTreeMap<String, AccessToken>>,
+    /// Keyspaces that have lost their data, each with the full backup whose chain still has it. Only full backups say this.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) lost: BTreeSet<(String, String)>,
 }
 
 impl Description {
@@ -31,9 +36,11 @@ impl Description {
         let status: FullStatus = client.get_json("/v1/status").await?.body;
         let description = Self {
             cluster_id: status.identified.cluster_id,
+            founders: status.founders,
             epoch: status.epoch,
             keyspace_options: status.keyspace_options,
             tokens: None,
+            lost: BTreeSet::new(),
         };
         Ok((status.identified.answer, description))
     }
@@ -45,6 +52,10 @@ impl Description {
 
     /// Whether `earlier` has an id that this cluster is known not to have.
     pub(super) fn is_other_cluster(&self, earlier: &Self) -> bool {
+        if self.cluster_id.is_none() && !self.founders.is_disjoint(&earlier.founders) {
+            return false;
+        }
+
         let ids = self.owner().zip(earlier.cluster_id.as_deref());
         ids.is_some_and(|(own, other)| own != other)
     }

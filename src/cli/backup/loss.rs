@@ -3,24 +3,49 @@
 //! Little data alone means nothing, because clients may have deleted it. But deletes add to the history of a keyspace, whereas one that has
 //! begun again on empty disks lacks changes that the last backup has read.
 
+use std::collections::BTreeSet;
+
 use indicatif::ProgressBar;
 use sterna_core::VersionVector;
 use sterna_wire::change_record::{Change, TableChange};
 
-use super::catalog::{Keyspace, Manifest, chain, check_records, records};
+use super::catalog::{Keyspace, Manifest, ancestors, chain, check_records, records};
 use super::store::Store;
 use super::summary::Summary;
 use crate::cli::Result;
 use crate::http::decode_position;
 use crate::node::Clock;
 
-/// Describes each keyspace of which `new` lacks most data, although no client has deleted it. Those in `accepted` are not examined.
+/// A keyspace that has lost its data.
+pub(super) struct Loss {
+    keyspace: String,
+    /// The full backup whose chain has the data.
+    chain: String,
+    pub(super) text: String,
+}
+
+/// The chains that `prune` must keep after a new full backup, by keyspace: those of its losses, and of earlier ones.
+pub(super) fn chains_to_keep(
+    backups: &[Manifest],
+    losses: Vec<Loss>,
+    accepted: &[String],
+) -> BTreeSet<(String, String)> {
+    let mut chains = BTreeSet::from_iter(losses.into_iter().map(|it| (it.keyspace, it.chain)));
+    if let Some(full) = backups.iter().rfind(|one| one.previous.is_none()) {
+        chains.extend(full.description.lost.clone());
+    }
+
+    chains.retain(|(keyspace, _)| !accepted.contains(keyspace));
+    chains
+}
+
+/// Finds each keyspace of which `new` lacks most data, although no client has deleted it. Those in `accepted` are not examined.
 pub(super) fn lost_keyspaces(
     store: &dyn Store,
     backups: &[Manifest],
     new: &Manifest,
     accepted: &[String],
-) -> Vec<String> {
+) -> Vec<Loss> {
     let newest = backups.last().into_iter();
     let names = newest.flat_map(|last| last.keyspaces.keys().chain(&last.missing));
 
@@ -41,10 +66,15 @@ pub(super) fn lost_keyspaces(
 
         let saved = live_lines(store, &chain).unwrap_or(saved_max);
         if 2 * lines < saved {
-            lost.push(format!(
-                "keyspace `{name}` has {lines} lines of data, and backup {} has {saved}",
-                source.name
-            ));
+            let full = ancestors(backups, source).pop().unwrap_or(source);
+            lost.push(Loss {
+                keyspace: name.clone(),
+                chain: full.name.clone(),
+                text: format!(
+                    "keyspace `{name}` has {lines} lines of data, and backup {} has {saved}",
+                    source.name
+                ),
+            });
         }
     }
     lost

@@ -248,6 +248,11 @@ fn prune(
         // A follower is about to continue the newest full backup.
         bases.extend(own().rfind(|one| one.previous.is_none()));
     }
+    // Only these chains have the data that keyspaces have lost.
+    let lost = bases.iter().flat_map(|full| &full.description.lost);
+    let lost = BTreeSet::from_iter(lost.map(|(_, chain)| chain));
+    bases.extend(backups.iter().filter(|one| lost.contains(&one.name)));
+
     // An archived manifest does not tell what it continues.
     for name in &catalog.archived {
         bases.extend(backups.iter().rfind(|one| one.name < *name));

@@ -122,11 +122,13 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         stages: StageTotals::of(&view.stages),
     };
     let reasons = api.node.not_ready();
+    let founders = api.node.founders();
     json(&FullStatus {
         identified: Identified::new(&api.node, answer),
         unavailable_strong: Some(view.strong_unavailable as u64),
         epoch: Some(revision.epoch),
         keyspace_options: keyspace_options(&revision.text),
+        founders: founders.iter().map(|it| format!("{it:016x}")).collect(),
         is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
         is_export_only: Some(api.node.warnings().contains_key("export_only")),
     })

@@ -208,6 +208,18 @@ impl Handle {
         self.shared.membership.current().stored().lineage.id
     }
 
+    /// The data directories that took part before there was an id. They tell the cluster of a node that has missed the id.
+    pub fn founders(&self) -> Vec<u64> {
+        let membership = self.shared.membership.current();
+        membership
+            .stored()
+            .lineage
+            .founders
+            .iter()
+            .copied()
+            .collect()
+    }
+
     /// Whether an earlier release has ever run in the cluster.
     pub fn is_inherited(&self) -> bool {
         self.shared

@@ -23,7 +23,7 @@ pub struct Lineage {
     /// The id of the cluster. Once it is set, it never changes.
     pub id: Option<ClusterId>,
     /// A random number for each data directory that took part before there was an id.
-    pub(super) founders: BTreeSet<u64>,
+    pub founders: BTreeSet<u64>,
     /// The keyspaces in which these may have accepted writes. [`METADATA`] stands for changes of the topology and of tokens.
     pub(super) written: BTreeSet<KeyspaceId>,
     /// An earlier release has taken part, so `founders` and `written` are incomplete.

@@ -121,7 +121,7 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
     cluster.wipe("eu-1");
     cluster.options = "--start-empty";
     cluster.rejoin(&["eu-1"]).await;
-    for options in ["", "--full", "--consistency regional"] {
+    for options in ["", "--consistency regional"] {
         let report = cluster.expect(1, "us-1", &format!("backup backups {options}"));
         assert_has(&report, &["keyspace `orders` has 0 lines"]);
     }
@@ -129,7 +129,20 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
     cluster.succeed("us-1", "backup prune backups --keep 1ms");
     cluster.succeed("us-1", "restore backups -k orders --as default --replace");
     assert_has(&cluster.succeed("us-1", "get order"), &["coffee"]);
+
+    // A forced backup succeeds, but the lost data outlasts it and the next one.
+    let count = || {
+        cluster.succeed("us-1", "backup prune backups --keep 1ms");
+        let list = cluster.succeed("us-1", "backup list backups");
+        list.matches(" full ").count()
+    };
+    for _ in 0..2 {
+        cluster.succeed("us-1", "backup backups --full");
+        assert_eq!(count(), 2);
+    }
+
     cluster.succeed("us-1", "backup backups --accept-loss orders");
+    assert_eq!(count(), 1);
     cluster.succeed("us-1", "backup backups");
 }
 
@@ -162,4 +175,32 @@ async fn a_follower_waits_until_its_wiped_cluster_is_rebuilt() {
             == 2
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_from_a_node_that_has_missed_the_id_is_one_of_its_cluster() {
+    let mut cluster = ProcessCluster::launch(&topology("shop", &[("us", 1), ("eu", 1)])).await;
+    cluster.succeed("us-1", "put drink tea --consistency all_regions");
+
+    until("the cluster has its id", async || {
+        let status = cluster.get("eu-1", "status");
+        status["cluster_id"].is_string()
+    })
+    .await;
+    cluster.succeed("eu-1", "backup backups");
+
+    // As if `us-1` had been killed just before it stored the id.
+    cluster.kill(&cluster.nodes());
+    let mut without_id: Value =
+        serde_json::from_str(&cluster.read("data-us-1/cluster.json")).unwrap();
+    without_id["lineage"]["id"] = Value::Null;
+    cluster.write("data-us-1/cluster.json", without_id.to_string());
+
+    cluster.start_all(&["us-1"]).await;
+    cluster.retry("us-1", "put drink coffee").await;
+    cluster.succeed("us-1", "backup backups --consistency regional");
+
+    cluster.rejoin(&["eu-1"]).await;
+    cluster.succeed("eu-1", "restore backups --replace");
+    assert_has(&cluster.succeed("eu-1", "get drink"), &["coffee"]);
 }

@@ -19,6 +19,7 @@ use sterna_core::{
     Session, WhenBehind, Write, WriteOp,
 };
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use super::raise_file_limit;
 use super::topology::KEYSPACE;
@@ -254,10 +255,19 @@ impl Cluster {
 
     /// Writes a value, which must succeed.
     pub(crate) async fn put(&self, node: &str, name: &str, value: impl Into<Bytes>) {
+        let connects = || {
+            let peers = self.handle(node).stats().peers;
+            peers.iter().map(|peer| peer.connects).sum::<u64>()
+        };
+        let before = connects();
+        let start = Instant::now();
+
         let outcome = self.write(node, name, value, None).await;
         assert!(
             matches!(outcome, Outcome::Written(_)),
-            "{node} {name}: {outcome:?}"
+            "{node} {name}: {outcome:?} after {:?} and {} new connections",
+            start.elapsed(),
+            connects() - before
         );
     }
 
