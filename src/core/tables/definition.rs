@@ -16,7 +16,8 @@ const EXPIRY_AGE_MICROS_MAX: u64 = 5 * 365 * 86_400 * 1_000_000;
 /// Orders the definitions of a name. The default precedes them all, and means that there is none.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct TableVersion {
-    /// Counts the tables with this name, from 1. Only a drop raises it, so regions that create a table independently create the same one.
+    /// Counts the tables with this name, from 1. Only a drop or a [fill](super::FillId) raises it, so regions that create a table
+    /// independently create the same one.
     pub generation: u64,
     /// Rises with each change of the table.
     pub revision: u32,

@@ -4,10 +4,12 @@
 //! [derives rows](crate::state::tables) from both.
 
 mod definition;
+mod fill;
 mod key;
 mod request;
 
 pub use definition::{Definition, IndexKey, KeyAttribute, Schema, TableRef, TableVersion};
+pub use fill::{FillId, FillRecord, FillTask};
 pub use key::{ItemKey, SortRange, partition_of, position, query_span, segment_span};
 pub(crate) use key::{primary_key, split_key, table_prefix};
 pub use request::{

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{KeyspaceId, Order, Origin, RecordKey, Span};
 
-use super::{Definition, IndexKey, ItemKey, TableRef};
+use super::{Definition, FillTask, IndexKey, ItemKey, TableRef};
 
 /// A read from one snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -78,6 +78,8 @@ pub enum TableData {
     Tables(Vec<TableRef>, u64),
     /// For each item, a number that changes with each write. `None` if it has an intent.
     Versions(Vec<Option<u64>>),
+    /// The partition lacks items of a restored table so far. Since cluster version 9.
+    Incomplete,
 }
 
 /// The size of an index.
@@ -118,6 +120,8 @@ pub enum TableTask {
     Forget(TransactionId),
     /// Gets [`TableOutcome::Overdue`].
     FindOverdue,
+    /// Decides about a fill. Since cluster version 9.
+    Fill(FillTask),
 }
 
 /// Identifies one attempt of a transaction over several partitions.
@@ -153,11 +157,13 @@ impl TableTask {
             Self::Write(actions, _) | Self::Prepare(_, actions) | Self::DryRun(actions) => {
                 actions.iter().map(Action::size).sum()
             }
-            Self::Define(definition) | Self::Adopt(definition) | Self::Drop(definition) => {
-                definition.description.len()
-            }
+            Self::Define(definition)
+            | Self::Adopt(definition)
+            | Self::Drop(definition)
+            | Self::Fill(FillTask::Begin(definition)) => definition.description.len(),
             Self::Decide(_, results) => results.iter().map(ActionResult::size).sum(),
             Self::TakeMandate(_)
+            | Self::Fill(_)
             | Self::Resign
             | Self::Commit(_)
             | Self::Abort(_)
@@ -276,6 +282,12 @@ pub enum TableOutcome {
     InProgress,
     /// Transactions that have been open for so long that their coordinator may have failed.
     Overdue(Vec<Transaction>),
+    /// The partition lacks items of a restored table so far. Since cluster version 9.
+    Incomplete,
+    /// The restore has no open fill of the table. Since cluster version 9.
+    FillEnded,
+    /// A fill cannot replace the table, which is protected against deletion. Since cluster version 9.
+    Protected,
 }
 
 /// The result of an [`Action`].

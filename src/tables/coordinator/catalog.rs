@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use sterna_core::tables::{
-    Count, Definition, TableData, TableOutcome, TableRead, TableRef, TableTask, TableVersion,
-    Ticket,
+    Count, Definition, FillRecord, TableData, TableOutcome, TableRead, TableRef, TableTask,
+    TableVersion, Ticket,
 };
 use sterna_core::{RegionId, Span};
 
@@ -198,14 +198,19 @@ impl Coordinator<'_> {
     /// The first names in a span of the tables that the own region knows.
     pub async fn table_names(&self, span: Span, limit: usize) -> Result<Vec<String>, Error> {
         let (tables, _) = self.tables(0, span, limit).await?;
-        Ok(tables.into_iter().map(|table| table.name).collect())
+        let names = tables.into_iter().map(|table| table.name);
+        // The states of fills sort last, so they take no table's place within the limit.
+        Ok(names
+            .filter(|name| !FillRecord::is_reserved(name.as_bytes()))
+            .collect())
     }
 
     /// Makes a partition and partition 0 agree on all tables, in case a coordinator has failed. The partition's leader calls it regularly.
     pub async fn repair_definitions(&self, partition: u16) -> Result<(), Error> {
         if (None, partition) == self.decider() {
             // Tables can then change while another region is away.
-            return self.ensure_mandate().await;
+            self.ensure_mandate().await?;
+            return self.expire_fills().await;
         }
         let all = |partition, limit| self.tables(partition, Span::prefix(&[]), limit);
         if partition == 0 || all(0, 0).await?.1 == all(partition, 0).await?.1 {
@@ -279,7 +284,7 @@ impl Coordinator<'_> {
     }
 
     /// Sends a task to the deciding partition, and returns its definition afterwards.
-    async fn decide(&self, task: TableTask) -> Result<Definition, Error> {
+    pub(super) async fn decide(&self, task: TableTask) -> Result<Definition, Error> {
         let outcome = self.send(self.decider(), task).await?;
         if let TableOutcome::Definition(definition) = outcome {
             return Ok(definition);
@@ -291,7 +296,7 @@ impl Coordinator<'_> {
     }
 
     /// Gives the deciding partition its mandate, unless it has that.
-    async fn ensure_mandate(&self) -> Result<(), Error> {
+    pub(super) async fn ensure_mandate(&self) -> Result<(), Error> {
         if self.partitions.other_regions().is_empty() {
             return Ok(());
         }
@@ -369,7 +374,7 @@ impl Coordinator<'_> {
     }
 
     /// Gives a definition to all partitions of some regions.
-    async fn copy(
+    pub(super) async fn copy(
         &self,
         definition: &Definition,
         regions: &[Option<RegionId>],
@@ -385,7 +390,7 @@ impl Coordinator<'_> {
         gather(copies).await.map(drop)
     }
 
-    async fn tables(
+    pub(super) async fn tables(
         &self,
         partition: u16,
         span: Span,

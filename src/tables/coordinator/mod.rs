@@ -3,6 +3,7 @@
 //! The functions are asynchronous, but wait for nothing except [`Partitions::call`]. So simulators can run them.
 
 mod catalog;
+mod fill;
 mod items;
 mod range;
 mod transaction;
@@ -250,6 +251,9 @@ impl<'a> Coordinator<'a> {
         let Outcome::Read(Data::Table(data), _) = outcome else {
             return Err(self.partitions.error(&outcome));
         };
+        if matches!(*data, TableData::Incomplete) {
+            return Err(fill::incomplete());
+        }
         Ok(*data)
     }
 
@@ -307,6 +311,9 @@ impl<'a> Coordinator<'a> {
                     "A keyspace can have {TABLES_MAX} tables: delete some, or use another keyspace"
                 ),
             ),
+            TableOutcome::Incomplete => fill::incomplete(),
+            TableOutcome::FillEnded => fill::fill_ended(),
+            TableOutcome::Protected => fill::protected(),
             TableOutcome::DiskFull => self
                 .partitions
                 .error(&Outcome::Unavailable(Unavailable::DiskFull)),

@@ -9,8 +9,8 @@ use sterna_core::state::tables;
 use sterna_core::tables::{Definition, Effect, LocalKey, TableOutcome, TableVersion, Ticket};
 use sterna_core::{State, StoreError};
 
-use super::TABLES_MAX;
 use super::overlay::{Overlay, encode};
+use super::{TABLES_MAX, fill};
 
 /// These bits of a revision come from its request. A revision that was lost with a region's disks may live on in the cache of a node.
 const REVISION_REQUEST_BITS: u32 = 0x3ff;
@@ -103,7 +103,12 @@ pub(super) fn adopt(next: Definition, view: &mut Overlay<'_>) -> Result<TableOut
     if next.table.version <= present.table.version {
         return Ok(TableOutcome::Definition(Definition::clone(&present)));
     }
-    view.commit(vec![Effect::Define(next.clone())]);
+
+    let mut effects = vec![Effect::Define(next.clone())];
+    if next.table.version.generation > present.table.version.generation {
+        effects.extend(fill::switch_effects(&next.table, view)?);
+    }
+    view.commit(effects);
     Ok(TableOutcome::Definition(next))
 }
 

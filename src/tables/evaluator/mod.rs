@@ -2,6 +2,7 @@
 
 mod action;
 mod catalog;
+mod fill;
 mod overlay;
 mod transaction;
 mod write;
@@ -101,6 +102,7 @@ fn run(
         TableTask::Adopt(definition) => catalog::adopt(definition.clone(), view),
         TableTask::Drop(wanted) => catalog::drop_table(wanted, round, view),
         TableTask::TakeMandate(ticket) => catalog::take_mandate(*ticket, round, view),
+        TableTask::Fill(task) => fill::decide(task, round, view),
         TableTask::Resign => catalog::resign(view),
         TableTask::Prepare(transaction, actions) => {
             transaction::prepare(transaction, actions, round, view)

@@ -4,8 +4,8 @@ use sterna_core::StoreError;
 use sterna_core::evaluation::EvalRound;
 use sterna_core::tables::{Action, ActionResult, Definition, Effect, Idempotency, TableOutcome};
 
-use super::action;
 use super::overlay::{Overlay, encode};
+use super::{action, fill};
 
 /// The most bytes that a task may read, or write and return. The items of a transaction may have 4 MB, and their encoding takes more.
 const TASK_BYTES_MAX: usize = 8 << 20;
@@ -81,11 +81,15 @@ pub(super) fn evaluate(
     let read_before = view.read_bytes;
     for action in actions {
         let definition = view.definition(&action.table.name)?;
-        if definition.table.version != action.table.version {
+        let is_hidden = action.table.version.revision == 0;
+        if !is_hidden && definition.table.version != action.table.version {
             return Ok((
                 TableOutcome::Definition(Definition::clone(&definition)),
                 Vec::new(),
             ));
+        }
+        if let Some(refusal) = fill::write_refusal(&action.table, view)? {
+            return Ok((refusal, Vec::new()));
         }
         let (result, effect) = action::evaluate(action, &definition.schema, view)?;
         if round.is_space_low && matches!(effect, Some(Effect::Item(_, Some(_)))) {

@@ -5,6 +5,7 @@
 //!
 //! The items of a dropped table need no tombstones: its definition is in the same partition, and keeps them from being merged again.
 
+mod fill;
 mod read;
 mod rebuild;
 mod rows;
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
-use crate::tables::{Definition, Effect, ItemKey, LocalKey};
+use crate::tables::{Definition, Effect, FillId, FillRecord, ItemKey, LocalKey};
 use crate::{Element, Expired, PartitionId, Read, Record, RecordKey, Timestamp, Version, Wall};
 
 use super::write::Change;
@@ -26,6 +27,7 @@ use super::{StateMachine, names};
 
 use rows::{Derivation, Location, Row};
 
+pub(super) use fill::fill_revision;
 pub use read::{definition, item, local, open_transactions, read, response, table_count};
 pub(super) use rows::RowAudit;
 
@@ -146,7 +148,8 @@ impl StateMachine {
         self.has_transactions
     }
 
-    /// Whether this is an item of a dropped table. One of an unknown generation is not: it may arrive before its definition.
+    /// Whether this is an item of a dropped table or an abandoned fill. One of an unknown generation is not: it may arrive before its
+    /// definition.
     pub(super) fn is_dropped(
         &self,
         key: &RecordKey,
@@ -159,6 +162,12 @@ impl StateMachine {
             return Ok(known.is_dropped());
         }
         let version = definition(self.partition, name, store)?.table.version;
+        if version.generation < generation
+            && let Some(fill) = FillId::of(name, generation)
+        {
+            let revision = fill_revision(self.partition, fill, FillRecord::State, store)?;
+            return Ok(revision == FillId::ABANDONED);
+        }
         Ok(version.has_dropped(generation))
     }
 

@@ -14,6 +14,7 @@ use crate::tables::{
 };
 use crate::{Order, PartitionId, Read, RecordKey, Timestamp, Wall};
 
+use super::fill::lacks_items;
 use super::live;
 use super::rebuild::Catalog;
 use super::rows::{Derivation, Location};
@@ -30,6 +31,9 @@ pub fn read(
         TableRead::Versions(keys) => return versions(partition, keys, store),
         TableRead::Definition(name) => name,
         TableRead::Range(query) => match derivation(partition, &query.table, store)? {
+            Some(_) if lacks_items(partition, &query.table, store)? => {
+                return Ok(TableData::Incomplete);
+            }
             Some(found) if found.is_complete(&query.index) => return page(partition, query, store),
             Some(_) => return Ok(TableData::Backfilling),
             None => &query.table.name,
@@ -126,8 +130,13 @@ fn items(
 ) -> Result<TableData, StoreError> {
     let (mut items, mut bytes, mut checked) = (Vec::with_capacity(keys.len()), 0, None);
     for (table, key) in keys {
-        if checked.replace(table) != Some(table) && derivation(partition, table, store)?.is_none() {
-            return definition(partition, &table.name, store).map(TableData::Definition);
+        if checked.replace(table) != Some(table) {
+            if derivation(partition, table, store)?.is_none() {
+                return definition(partition, &table.name, store).map(TableData::Definition);
+            }
+            if lacks_items(partition, table, store)? {
+                return Ok(TableData::Incomplete);
+            }
         }
         let found = item(partition, &key.record(table), store)?.map(|(item, _)| item);
         bytes += found.as_ref().map_or(0, Bytes::len);

@@ -10,7 +10,9 @@ use crate::state::index::names_in;
 use crate::state::sweep::sweep_cost;
 use crate::state::{StateMachine, names};
 use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
-use crate::tables::{Definition, IndexKey, Schema, TableVersion, split_key, table_prefix};
+use crate::tables::{
+    Definition, FillRecord, IndexKey, Schema, TableVersion, split_key, table_prefix,
+};
 use crate::{Element, Order, PartitionId, Read, Wall};
 
 use super::read::{Indexed, scan_index};
@@ -31,10 +33,12 @@ impl Catalog {
         Ok(load(store, ColumnFamily::Meta, &names::catalog(partition))?.unwrap_or_default())
     }
 
-    /// Adds or subtracts a table, if it exists.
+    /// Adds or subtracts a table, if it exists. An open fill is only in the digest, so that repairs spread its state.
     fn add(&mut self, sign: i32, prefix: &[u8], derivation: &Derivation) {
         if derivation.revision > 0 && !derivation.is_dropped() {
-            self.count = self.count.saturating_add_signed(sign);
+            if !FillRecord::is_reserved(prefix) {
+                self.count = self.count.saturating_add_signed(sign);
+            }
             self.digest ^= xxh3_64_with_seed(prefix, derivation.revision.into());
         }
     }
@@ -50,6 +54,16 @@ impl Rebuild {
     }
 }
 
+impl Derivation {
+    /// Begins a rebuild if one is needed, unless one is running.
+    pub(super) fn change_schema(&mut self, schema: Schema) {
+        let old = std::mem::take(&mut self.schema);
+        let running = self.rebuild.take();
+        self.rebuild = running.or_else(|| Rebuild::between(old, &schema));
+        self.schema = schema;
+    }
+}
+
 impl StateMachine {
     /// The record of a definition has changed. Small tables are rebuilt or purged at once.
     pub(super) fn follow_definition(
@@ -57,6 +71,8 @@ impl StateMachine {
         definition: Definition,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
+        self.follow_fill(&definition, store)?;
+
         let Definition { table, schema, .. } = definition;
         let (partition, own) = (self.partition, Bytes::from(table_prefix(&table)));
         self.derivations.open(partition, &own, store)?;
@@ -78,9 +94,9 @@ impl StateMachine {
                 derivation.revision = TableVersion::DROPPED;
             } else if prefix == own {
                 derivation.revision = table.version.revision;
-                let old = std::mem::replace(&mut derivation.schema, schema.clone());
-                let running = derivation.rebuild.take();
-                derivation.rebuild = running.or_else(|| Rebuild::between(old, &schema));
+                // After a loss of data, an abandoned fill may turn out to be the table.
+                derivation.purged.clear();
+                derivation.change_schema(schema.clone());
             }
             catalog.add(1, &prefix, derivation);
             self.advance_table(&prefix, store)?;
@@ -106,7 +122,11 @@ impl StateMachine {
     }
 
     /// Does one step of a table's purge or rebuild, and notes whether another must follow.
-    fn advance_table(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<(), StoreError> {
+    pub(super) fn advance_table(
+        &mut self,
+        prefix: &Bytes,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
         let is_left = if self
             .derivations
             .open(self.partition, prefix, store)?

@@ -1,6 +1,7 @@
 //! A keyspace in memory, and scripts of calls.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,9 +11,11 @@ use sterna_core::evaluation::{
     Task,
 };
 use sterna_core::state::{KeyTime, Sweepable, tables};
+use sterna_core::tables::ItemKey;
 use sterna_core::{
-    CLUSTER_VERSION, Command, Data, KeyspaceId, KeyspaceKind, Memory, Observation, Operation,
-    Origin, Outcome, PartitionId, RegionId, Rules, StateMachine, Timestamp, Unavailable, Wall,
+    CLUSTER_VERSION, ColumnFamily, Command, Data, KeyspaceId, KeyspaceKind, Memory, Observation,
+    Operation, Origin, Outcome, PartitionId, Read as _, RecordKey, RegionId, Rules, Span,
+    StateMachine, Timestamp, Unavailable, Wall,
 };
 
 use crate::parameters::Json;
@@ -144,6 +147,35 @@ impl Keyspace {
         }
     }
 
+    pub(super) fn wait_hours(&self, hours: u64) {
+        for partition in &self.partitions {
+            partition.lock().unwrap().now.0 += hours * 3_600_000_000;
+        }
+    }
+
+    /// From now on, a step of a rebuild takes this many items.
+    pub(super) fn limit_rebuilds(&self, items: usize) {
+        for partition in &self.partitions {
+            partition.lock().unwrap().machine.limit_rebuilds(items);
+        }
+    }
+
+    /// The number of live items in all generations of all tables.
+    pub(super) fn stored_items(&self) -> usize {
+        let mut count = 0;
+        for partition in &self.partitions {
+            let Partition { id, store, .. } = &*partition.lock().unwrap();
+            let read = store.range(ColumnFamily::Records, &Span::prefix(&[]), &mut |name, _| {
+                let key = RecordKey::of_stored(name).unwrap();
+                let is_live = tables::item(*id, &key, store).unwrap().is_some();
+                count += usize::from(is_live && ItemKey::of_record(&key).is_some());
+                ControlFlow::Continue(())
+            });
+            read.unwrap();
+        }
+        count
+    }
+
     /// Lets the partitions build their indexes.
     pub(super) fn sweep(&self) {
         for partition in &self.partitions {
@@ -228,6 +260,7 @@ struct Partition {
     store: Memory,
     is_space_low: bool,
     expires: bool,
+    now: Wall,
 }
 
 impl Partition {
@@ -241,6 +274,7 @@ impl Partition {
             store,
             is_space_low: false,
             expires: false,
+            now: NOW,
         };
         let origin = Origin {
             region,
@@ -259,7 +293,7 @@ impl Partition {
             tasks: vec![task],
             cluster_version: CLUSTER_VERSION,
             time: KeyTime {
-                now: NOW,
+                now: self.now,
                 closed: Wall(0),
             },
             changed: None,
@@ -289,7 +323,7 @@ impl Partition {
             conflicts_kept_s: 0,
         };
         self.apply(&Command::Write {
-            clock: Timestamp::at(NOW),
+            clock: Timestamp::at(self.now),
             rules,
             writes: evaluation.writes,
         });

@@ -1,5 +1,6 @@
 //! Tests of whole calls, with the real evaluator and state machine.
 
+mod fills;
 mod items;
 mod keyspace;
 mod tables;

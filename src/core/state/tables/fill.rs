@@ -1,0 +1,64 @@
+//! What the records of a [fill](FillId) mean for the items of its generation.
+
+use bytes::Bytes;
+
+use crate::state::StateMachine;
+use crate::store::{Store, StoreError};
+use crate::tables::{Definition, FillId, FillRecord, Schema, TableRef, TableVersion, table_prefix};
+use crate::{PartitionId, Read};
+
+use super::read::definition;
+
+impl StateMachine {
+    /// If this is the state of a fill, prepares the indexes of its generation, or purges its items.
+    pub(super) fn follow_fill(
+        &mut self,
+        state: &Definition,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let Some(fill) = FillRecord::State.parse(&state.table.name) else {
+            return Ok(());
+        };
+        let present = definition(self.partition, fill.table, store)?.table.version;
+        let revision = state.table.version.revision;
+        if revision == FillId::SWITCHED || present.generation >= fill.generation {
+            return Ok(());
+        }
+
+        let prefix = Bytes::from(table_prefix(&fill.hidden_table()));
+        let derivation = self.derivations.open(self.partition, &prefix, store)?;
+        if revision == FillId::ABANDONED {
+            derivation.revision = TableVersion::DROPPED;
+        } else {
+            // Hidden items do not expire. The rebuild that adds their deadlines after the switch leaves the indexes complete.
+            derivation.change_schema(Schema {
+                expiry: None,
+                ..state.schema.clone()
+            });
+        }
+        self.advance_table(&prefix, store)
+    }
+}
+
+/// The revision of a record of a fill, or 0 if the partition lacks it.
+pub(in crate::state) fn fill_revision(
+    partition: PartitionId,
+    fill: FillId<'_>,
+    record: FillRecord,
+    store: &dyn Read,
+) -> Result<u32, StoreError> {
+    let found = definition(partition, &fill.name(record), store)?;
+    Ok(found.table.version.revision)
+}
+
+/// Whether a table was restored in another region, and some of its items may still be on their way.
+pub(super) fn lacks_items(
+    partition: PartitionId,
+    table: &TableRef,
+    store: &dyn Read,
+) -> Result<bool, StoreError> {
+    match FillId::of(&table.name, table.version.generation) {
+        Some(fill) => Ok(fill_revision(partition, fill, FillRecord::Seal, store)? == 0),
+        None => Ok(false),
+    }
+}
