@@ -3,11 +3,13 @@
 use bytes::Bytes;
 
 use crate::state::StateMachine;
-use crate::store::{Store, StoreError};
-use crate::tables::{Definition, FillId, FillRecord, Schema, TableRef, TableVersion, table_prefix};
-use crate::{PartitionId, Read};
+use crate::store::{Span, Store, StoreError, continue_if};
+use crate::tables::{
+    Definition, FillId, FillRecord, IndexKey, Schema, TableRef, TableVersion, table_prefix,
+};
+use crate::{Order, PartitionId, Read, RecordKey};
 
-use super::read::definition;
+use super::read::{definition, scan_index};
 
 impl StateMachine {
     /// If this is the state of a fill, prepares the indexes of its generation, or purges its items.
@@ -49,6 +51,31 @@ pub(in crate::state) fn fill_revision(
 ) -> Result<u32, StoreError> {
     let found = definition(partition, &fill.name(record), store)?;
     Ok(found.table.version.revision)
+}
+
+/// The keys of a fill's items after a position in the primary index, and where to continue. `has_room` gets the size of each item.
+pub(in crate::state) fn keys_after(
+    partition: PartitionId,
+    fill: FillId<'_>,
+    after: &[u8],
+    mut has_room: impl FnMut(usize) -> bool,
+    store: &dyn Read,
+) -> Result<(Vec<RecordKey>, Option<Bytes>), StoreError> {
+    let prefix = Bytes::from(table_prefix(&fill.hidden_table()));
+    let span = Span::prefix(&[]).after(after);
+    let range = (&IndexKey::PRIMARY, &span, Order::Ascending);
+
+    let mut keys = Vec::new();
+    let mut next = None;
+    scan_index(partition, &prefix, range, store, &mut |position, found| {
+        let key = found.location.record();
+        if !has_room(key.size() + found.item.len()) {
+            next = Some(Bytes::copy_from_slice(position));
+        }
+        keys.push(key);
+        continue_if(next.is_none())
+    })?;
+    Ok((keys, next))
 }
 
 /// Whether a table was restored in another region, and some of its items may still be on their way.

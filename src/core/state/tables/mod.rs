@@ -27,7 +27,7 @@ use super::{StateMachine, names};
 
 use rows::{Derivation, Location, Row};
 
-pub(super) use fill::fill_revision;
+pub(super) use fill::{fill_revision, keys_after};
 pub use read::{definition, item, local, open_transactions, read, response, table_count};
 pub(super) use rows::RowAudit;
 
