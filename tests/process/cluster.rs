@@ -1,4 +1,6 @@
 //! Clusters of real nodes in this process, with QUIC, TLS and disks. They test that the modules work together.
+//!
+//! Each node needs a thread. If all share two on a busy machine, they fall silent for so long that they give up each other's requests.
 
 use std::time::Duration;
 
@@ -24,7 +26,7 @@ async fn three(name: &str, limits: &str) -> Cluster {
     Cluster::start(&topology_with(name, &regions, limits, "")).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_write_in_one_region_is_read_in_all() {
     let regions = [("us", 3), ("eu", 3), ("ap", 3)];
     let cluster = Cluster::start(&topology("all", &regions)).await;
@@ -46,7 +48,7 @@ async fn a_write_in_one_region_is_read_in_all() {
     cluster.equal().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_cut_link_is_gone_round_through_the_third_region() {
     let cluster = three("cut", "").await;
     cluster.set_cut("us", "eu", true);
@@ -65,7 +67,7 @@ async fn a_cut_link_is_gone_round_through_the_third_region() {
     cluster.equal().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_node_that_was_away_catches_up_by_the_log() {
     let mut cluster = three("away", "").await;
     cluster.put("eu-1", "before", "1").await;
@@ -79,7 +81,7 @@ async fn a_node_that_was_away_catches_up_by_the_log() {
     cluster.equal().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_wiped_node_comes_back_as_another_and_is_refilled() {
     let regions = [("us", 3), ("eu", 3)];
     let mut cluster = Cluster::start(&topology("wiped", &regions)).await;
@@ -110,7 +112,7 @@ async fn a_wiped_node_comes_back_as_another_and_is_refilled() {
     cluster.equal().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_region_away_for_longer_than_the_log_is_reconciled_by_digest() {
     let limits = "log_bytes_max = 65536\n";
     let cluster = three("trimmed", limits).await;
@@ -146,7 +148,7 @@ const UUU: &str = match std::str::from_utf8(&[b'u'; 300]) {
     Err(_) => "",
 };
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_region_needs_a_majority_and_no_other_region() {
     let regions = [("us", 3), ("eu", 3)];
     let mut cluster = Cluster::start(&topology("majority", &regions)).await;
@@ -188,7 +190,7 @@ async fn a_region_needs_a_majority_and_no_other_region() {
     cluster.equal().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_keyspace_of_another_region_is_refused() {
     let regions = [("us", 1), ("eu", 2)];
     let text = topology("home", &regions)
@@ -202,7 +204,7 @@ async fn a_keyspace_of_another_region_is_refused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
     let text = topology("upgrade", &[("us", 1), ("eu", 1), ("ap", 1)]);
     let mut cluster = Cluster::start_at(&text, Some(FIRST_CLUSTER_VERSION)).await;
@@ -242,7 +244,7 @@ async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
 }
 
 /// Otherwise revoked tokens would go on working there without a word.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn a_node_that_cannot_read_the_topology_is_not_ready() {
     let cluster = three("unreadable", "").await;
     let op = WriteOp::Put {
@@ -284,7 +286,7 @@ async fn received(subscriber: &Subscriber, count: usize) -> Vec<String> {
     messages
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     const COUNT: usize = 10_000;
     let regions = [("us", 3), ("eu", 2), ("ap", 1)];
