@@ -427,11 +427,12 @@ impl CreateArgs {
 impl BackupWriter<'_> {
     /// Reads the keyspaces in turn until all are current, so that no position becomes too old for the change log.
     async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<()> {
+        let keyspaces = copies.len();
         let mut is_current = false;
         while !is_current {
             is_current = true;
             for copy in copies.iter_mut().filter(|copy| copy.failure.is_none()) {
-                if copy.feed.is_resting() {
+                if copy.feed.is_resting(keyspaces) {
                     continue;
                 }
 

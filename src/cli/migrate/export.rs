@@ -172,7 +172,7 @@ impl Exporter<'_> {
                 continue;
             }
             let expires = u64::try_from(expires).ok();
-            if is_too_large(dump) {
+            if may_be_too_large(dump) {
                 self.put_large(key, expires).await?;
                 continue;
             }
@@ -309,7 +309,7 @@ impl Exporter<'_> {
     ) -> Result<Reply> {
         loop {
             let reply = self.ask(name, key, &arguments(*size)).await?;
-            if *size == 1 || !is_too_large(&reply) {
+            if *size == 1 || !may_be_too_large(&reply) {
                 return Ok(reply);
             }
             *size = size.div_ceil(8);
@@ -343,8 +343,9 @@ impl Exporter<'_> {
     }
 }
 
-fn is_too_large(reply: &Reply) -> bool {
-    error_of(reply).is_some_and(|text| text.starts_with("ERR the reply would take more"))
+/// That error has no code of its own. Any other one comes again with the smallest request, and is reported then.
+fn may_be_too_large(reply: &Reply) -> bool {
+    error_of(reply).is_some_and(|text| text.starts_with("ERR "))
 }
 
 fn unreadable(key: &Bytes, reply: &Reply) -> CommandError {

@@ -34,6 +34,8 @@ const URL_POSITION_BYTES_MAX: usize = 4 << 10;
 const OLD_HEAD_BYTES_MAX: usize = 40 << 10;
 /// How long a current feed rests for each of its partitions; see [`Feed::is_resting`].
 const REST_PER_PARTITION: Duration = Duration::from_millis(1);
+/// The same for each keyspace of its reader. It is several times what a request takes.
+const REST_PER_KEYSPACE: Duration = Duration::from_millis(10);
 
 /// A page of change records. They stay raw JSON, because a later release may send fields that this one does not know.
 #[derive(Deserialize)]
@@ -173,9 +175,10 @@ impl Feed {
     }
 
     /// Whether the feed was current a moment ago. A reader of several keyspaces skips it then: otherwise each page of a large keyspace
-    /// would poll all partitions of the others.
-    pub(crate) fn is_resting(&self) -> bool {
-        let rest = REST_PER_PARTITION * self.partitions.into();
+    /// would poll all partitions of the others. The more `keyspaces` it reads, the longer is that moment.
+    pub(crate) fn is_resting(&self, keyspaces: usize) -> bool {
+        let keyspaces = u32::try_from(keyspaces).unwrap_or(u32::MAX);
+        let rest = REST_PER_PARTITION * self.partitions.into() + REST_PER_KEYSPACE * keyspaces;
         self.current_at.is_some_and(|at| at.elapsed() < rest)
     }
 

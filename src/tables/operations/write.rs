@@ -285,7 +285,13 @@ fn returns(request: &Object, verb: Verb) -> Result<Returns, Error> {
 }
 
 fn check_size(actions: &[Action]) -> Result<(), Error> {
-    if actions.iter().map(Action::size).sum::<usize>() > TRANSACTION_BYTES_MAX {
+    let size = |action: &Action| match &action.kind {
+        // The item includes its key.
+        ActionKind::Put(item) | ActionKind::Update(item) => item.len() + action.expressions.len(),
+        ActionKind::Delete | ActionKind::Check => action.size(),
+    };
+
+    if actions.iter().map(size).sum::<usize>() > TRANSACTION_BYTES_MAX {
         return Err(Error::validation(
             "The size of the items and expressions in this request cannot exceed 4 MB",
         ));
