@@ -50,6 +50,7 @@ impl ClientWrite {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Tables(_)
+            | WriteOp::SetCounter(..)
             | WriteOp::Flush(_) => None,
         }
     }
@@ -85,6 +86,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
+        | WriteOp::SetCounter(..)
         | WriteOp::Flush(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
@@ -106,6 +108,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
+        | WriteOp::SetCounter(..)
         | WriteOp::Flush(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,

@@ -181,6 +181,7 @@ impl PartitionPage {
             | Data::Member(_)
             | Data::Field(..)
             | Data::Feed(_)
+            | Data::FeedWithCursor(..)
             | Data::Inspection(_)
             | Data::Table(_)
             | Data::Growth(_)

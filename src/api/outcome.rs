@@ -42,6 +42,7 @@ impl WriteKind {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
+            | WriteOp::SetCounter(..)
             | WriteOp::Flush(_) => false,
         };
         match (adds, write.condition) {

@@ -41,6 +41,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
+        | WriteOp::SetCounter(..)
         | WriteOp::Flush(_) => Ok(()),
     }
 }

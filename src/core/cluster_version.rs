@@ -126,6 +126,10 @@ pub enum Feature {
     Watermarks,
     /// Published messages for other regions follow the writes before them, and take a relay around a cut.
     Parcels,
+    /// A reader of the change feed can continue within a large change.
+    FeedCursors,
+    /// A counter of an HTTP keyspace can be set, and of concurrent settings only the last counts.
+    CounterBases,
 }
 
 impl Feature {
@@ -176,7 +180,9 @@ impl Feature {
             | Self::Witnesses
             | Self::KeptDefaults
             | Self::Watermarks
-            | Self::Parcels => 9,
+            | Self::Parcels
+            | Self::FeedCursors
+            | Self::CounterBases => 9,
         }
     }
 

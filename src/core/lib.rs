@@ -53,10 +53,10 @@ pub use selection::{Filter, ScoreBound, Selection};
 pub use session::{Dependency, Observation, Session};
 pub use slots::{SLOTS, Slot};
 pub use state::{
-    ChangeLog, Command, Deletion, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
-    FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem, ListPage, ListQuery, Listed,
-    LiveValue, MembersPage, PageQuery, ReplicationBatch, Reply, Rules, State, StateMachine, Value,
-    VisibleValue,
+    ChangeLog, Command, CursorQuery, Deletion, FeedAnswer, FeedCursor, FeedExpiry, FeedPage,
+    FeedPosition, FeedQuery, FieldValue, KeyChange, KeyPage, KeyQuery, LeafRecords, ListItem,
+    ListPage, ListQuery, Listed, LiveValue, MembersPage, PageQuery, ReplicationBatch, Reply, Rules,
+    State, StateMachine, Value, VisibleValue,
 };
 pub use store::{
     ColumnFamily, Disk, Memory, Order, Pinned, Read, Span, Store, StoreError, Visit, overlay,

@@ -199,6 +199,10 @@ pub struct Sum {
     /// In Redis keyspaces: fractions and a sketch. Since cluster version 7.
     #[serde(skip)]
     pub extra: Extra,
+    /// Whether this is no sum of additions, but a value to which a counter of an HTTP keyspace was set, at the timestamp in `mark`.
+    /// Only the latest base counts. Since cluster version 9.
+    #[serde(skip)]
+    pub is_base: bool,
 }
 
 /// A reset of a counter. It subtracts from each [`Sum`] the total that it has seen. Concurrent additions stay.
@@ -254,7 +258,14 @@ impl Sum {
 
 /// The value of a counter.
 pub fn counter_value(sums: &[Sum]) -> i128 {
-    sums.iter().map(Sum::value).sum()
+    counted_sums(sums).map(Sum::value).sum()
+}
+
+/// The sums that make up the value of a counter: all additions, and the latest base that was not reset.
+pub(crate) fn counted_sums(sums: &[Sum]) -> impl Iterator<Item = &Sum> {
+    let bases = sums.iter().filter(|sum| sum.is_base && !sum.is_reset());
+    let base = bases.max_by_key(|sum| (sum.mark, sum.began));
+    sums.iter().filter(|sum| !sum.is_base).chain(base)
 }
 
 /// A version that lost to a concurrent one. Keyspaces can keep these for some time.
@@ -591,6 +602,7 @@ mod form {
         WithBirth(Version, Timestamp),
         Superseding(Siblings, Vec<bool>),
         WithTrims(Clear, Vec<Trim>),
+        WithBases(Vec<(Sum, Timestamp, bool)>),
     }
 
     #[derive(Serialize)]
@@ -606,6 +618,7 @@ mod form {
         WithBirth(&'a Version, Timestamp),
         Superseding(&'a Siblings, Vec<bool>),
         WithTrims(&'a Clear, &'a [Trim]),
+        WithBases(Vec<(&'a Sum, Timestamp, bool)>),
     }
 
     impl From<Read> for Record {
@@ -629,6 +642,14 @@ mod form {
                     let whole = |(sum, mark, extra)| Sum { mark, extra, ..sum };
                     Self::Counter(sums.into_iter().map(whole).collect())
                 }
+                Read::WithBases(sums) => {
+                    let whole = |(sum, mark, is_base)| Sum {
+                        mark,
+                        is_base,
+                        ..sum
+                    };
+                    Self::Counter(sums.into_iter().map(whole).collect())
+                }
                 Read::MarkedCounter(sums) => {
                     let sums = sums.into_iter().map(|(sum, mark)| Sum { mark, ..sum });
                     Self::Counter(sums.collect())
@@ -649,6 +670,10 @@ mod form {
                     Written::Superseding(siblings, flags.collect())
                 }
                 Self::Siblings(siblings) => Written::Siblings(siblings),
+                Self::Counter(sums) if sums.iter().any(|sum| sum.is_base) => {
+                    let sums = sums.iter().map(|sum| (sum, sum.mark, sum.is_base));
+                    Written::WithBases(sums.collect())
+                }
                 Self::Counter(sums) if sums.iter().any(|sum| !sum.extra.is_empty()) => {
                     let sums = sums.iter().map(|sum| (sum, sum.mark, &sum.extra));
                     Written::ExtendedCounter(sums.collect())

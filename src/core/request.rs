@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::evaluation::{CommandBatch, KeyRequest, LEADER_GRACE, Task, TaskOutcome};
 use crate::growth::{GrowthData, GrowthRequest};
 use crate::state::{
-    Edit, FeedAnswer, FeedQuery, FieldValue, Inspection, KeyChange, KeyPage, KeyQuery, KeyUpdate,
-    Life, ListPage, ListQuery, LiveValue, MembersPage, Value,
+    CursorQuery, Edit, FeedAnswer, FeedCursor, FeedQuery, FieldValue, Inspection, KeyChange,
+    KeyPage, KeyQuery, KeyUpdate, Life, ListPage, ListQuery, LiveValue, MembersPage, Value,
 };
 use crate::tables::{Effect, TableData, TableRead, TableTask};
 use crate::{
@@ -111,6 +111,8 @@ pub enum Operation {
     Growth(u16, Box<GrowthRequest>),
     /// Waits until a partition has these changes in this region, and returns all that it has. Since cluster version 9.
     AwaitChanges(u16, VersionVector),
+    /// Reads the change feed of a partition, with changes of any size. Since cluster version 9.
+    FeedWithCursor(u16, Box<CursorQuery>),
 }
 
 impl Operation {
@@ -345,6 +347,8 @@ pub enum Data {
     Table(Box<TableData>),
     /// The answer to [`Operation::Growth`].
     Growth(Box<GrowthData>),
+    /// The answer to [`Operation::FeedWithCursor`].
+    FeedWithCursor(FeedAnswer, Box<FeedCursor>),
 }
 
 /// Why a request is invalid.
@@ -468,6 +472,8 @@ pub enum WriteOp {
     Edit(Box<Edit>),
     /// Changes tables. The effects name their own keys. Since cluster version 8.
     Tables(Vec<Effect>),
+    /// Resets the counter or a counter field, and gives it a [base](crate::Sum::is_base). Since cluster version 9.
+    SetCounter(Element, i64),
 }
 
 impl WriteOp {
@@ -483,6 +489,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
+            Self::SetCounter(counter, _) => counter.name().len(),
             Self::Edit(edit) => edit.size(),
             Self::Tables(effects) => effects.iter().map(Effect::size).sum(),
             Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.size(),
@@ -508,6 +515,7 @@ impl WriteOp {
             | Self::ResetCounter
             | Self::Clear(_)
             | Self::Edit(_)
+            | Self::SetCounter(..)
             | Self::Flush(_) => 1,
         }
     }
@@ -523,7 +531,7 @@ impl WriteOp {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),
-            Self::Put { .. } | Self::Add(_) | Self::Tables(_) => false,
+            Self::Put { .. } | Self::Add(_) | Self::SetCounter(..) | Self::Tables(_) => false,
         }
     }
 }

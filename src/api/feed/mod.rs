@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::{
-    Consistency, Data, Feature, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
-    Operation, Outcome, Session, VersionVector,
+    Consistency, CursorQuery, Data, Feature, FeedAnswer, FeedCursor, FeedExpiry, FeedPage,
+    FeedPosition, FeedQuery, Operation, Outcome, Session, VersionVector,
 };
 use sterna_wire::change_record::{ChangeRecord, NewestTables};
 use tokio::time::Instant;
@@ -57,6 +57,8 @@ pub(crate) struct KeyspacePosition {
     pub(crate) partitions: Vec<FeedPosition>,
     /// By partition, the changes that the reader saw in another region, and gets again when they arrive here; see [`rewind`].
     pub(crate) ahead: BTreeMap<usize, VersionVector>,
+    /// The cursors of the partitions that have one.
+    pub(crate) cursors: BTreeMap<usize, FeedCursor>,
 }
 
 impl KeyspacePosition {
@@ -65,7 +67,12 @@ impl KeyspacePosition {
             next_partition: 0,
             partitions: vec![each.clone(); partitions.into()],
             ahead: BTreeMap::new(),
+            cursors: BTreeMap::new(),
         }
+    }
+
+    fn cursor(&self, index: usize) -> FeedCursor {
+        self.cursors.get(&index).cloned().unwrap_or_default()
     }
 
     /// The first partition whose scan is not over.
@@ -90,15 +97,35 @@ pub(crate) struct ChangesQuery {
 }
 
 impl ChangesQuery {
-    fn of_partition(&self, position: FeedPosition, size: PageSize) -> FeedQuery {
-        FeedQuery {
+    fn of_partition(
+        &self,
+        position: FeedPosition,
+        cursor: FeedCursor,
+        size: PageSize,
+    ) -> CursorQuery {
+        let query = FeedQuery {
             position,
             prefix: self.prefix.clone(),
             limit: size.records,
             bytes_max: size.bytes,
             visits_max: VISITS_MAX,
+        };
+        CursorQuery {
+            query,
+            cursor,
+            expiry: self.expiry,
+            change_bytes_max: CursorQuery::CHANGE_BYTES_MAX,
         }
     }
+}
+
+/// What a partition has answered.
+struct PartitionPage {
+    page: FeedPage,
+    /// It belongs to the next position of the page.
+    cursor: FeedCursor,
+    /// Includes what was read.
+    session: Session,
 }
 
 /// A limit of change records and of their bytes.
@@ -214,6 +241,19 @@ impl<N: NodeHandle> Api<N> {
         self.require(Feature::Feed, "have no change feed")
     }
 
+    fn position_lost(&self) -> Error {
+        let large = if self.supports(Feature::FeedCursors) {
+            "keys above 12 MiB must be sent again faster than you read them"
+        } else {
+            "a change has more than 12 MiB, which the feed delivers only after `sterna upgrade finish`"
+        };
+        let message = format!(
+            "the change log no longer reaches back to this position, or a lost region has taken some of its changes along, or {large}: \
+             begin again with `after=start`, and drop keys that do not appear"
+        );
+        Error::new(ErrorKind::PositionLost, message)
+    }
+
     /// Reads the changes, then continues the scan partition by partition until the page is full.
     async fn read_page(
         &self,
@@ -259,17 +299,16 @@ impl<N: NodeHandle> Api<N> {
                 records: left.records.min(SCAN_RECORDS_MAX),
                 bytes: left.bytes.min(SCAN_BYTES_MAX),
             };
-            let scan = query.of_partition(partition.clone(), size);
+            let scan = query.of_partition(partition.clone(), position.cursor(index), size);
             let nearby = nearby.as_ref().filter(|_| partition.since.is_some());
             let request = nearby.unwrap_or(request);
-            let (answer, seen) = match self.read_partition(index, scan, query, request).await {
+            let answer = match self.read_partition(index, scan, query, request).await {
                 Ok(answer) => answer,
                 // Returning only changes would hide that the scan is stuck.
                 Err(_) if page.records.len() > changes => break,
                 Err(error) => return Err(error),
             };
-            has_all_changes &= answer.is_current || answer.next.scan.is_some();
-            page.session.join(&seen);
+            has_all_changes &= answer.page.is_current || answer.page.next.scan.is_some();
             self.add_to_page(page, position, index, answer, request)?;
             // A short page is better than one that its client no longer waits for.
             if may_take_long && start.elapsed() > request.timeout / 2 {
@@ -289,13 +328,13 @@ impl<N: NodeHandle> Api<N> {
         page: &mut PageBuilder,
         position: &mut KeyspacePosition,
         index: usize,
-        answer: FeedPage,
+        answer: PartitionPage,
         request: &RequestContext<'_>,
     ) -> Result<(), Error> {
         if request.keyspace.merge == MergePolicy::Tables {
-            page.add_table_records(&answer.items)?;
+            page.add_table_records(&answer.page.items)?;
         } else {
-            for (key, value) in answer.items {
+            for (key, value) in answer.page.items {
                 page.bytes += key.size() + value.size();
                 page.records.extend(if has_evaluator(request.keyspace) {
                     sterna_evaluator::change_record_of(&key, value)
@@ -304,33 +343,70 @@ impl<N: NodeHandle> Api<N> {
                 });
             }
         }
+        page.session.join(&answer.session);
+
         if let Some(partition) = position.partitions.get_mut(index) {
-            *partition = answer.next;
+            *partition = answer.page.next;
+        }
+        if answer.cursor.is_empty() {
+            position.cursors.remove(&index);
+        } else {
+            position.cursors.insert(index, answer.cursor);
         }
         Ok(())
+    }
+
+    /// Sends one query to a partition, in the newest form that all nodes know.
+    async fn query_feed(
+        &self,
+        index: usize,
+        query: CursorQuery,
+        request: &RequestContext<'_>,
+    ) -> Result<(FeedAnswer, FeedCursor, Session), Error> {
+        if !query.cursor.is_empty() {
+            self.require(Feature::FeedCursors, "cannot continue within a change")?;
+        }
+
+        let index = u16::try_from(index).unwrap_or(u16::MAX);
+        // Without this feature, the reader gets more records than it needs.
+        let has_key_expiry = query.expiry == FeedExpiry::Key
+            && request.keyspace.merge == MergePolicy::Redis
+            && self.supports(Feature::FeedKeyExpiry);
+        let operation = if self.supports(Feature::FeedCursors) {
+            Operation::FeedWithCursor(index, Box::new(query))
+        } else {
+            let query = Box::new(query.query);
+            match index {
+                _ if !has_key_expiry => Operation::Feed { index, query },
+                0 => Operation::FeedWithKeyExpiry(query),
+                _ => Operation::SlotFeed(index, query),
+            }
+        };
+
+        let outcome = self.call(Op::List, operation, request).await;
+        let Outcome::Read(data, latest) = outcome else {
+            return Err(self.error(&outcome, request));
+        };
+        let mut session = Session::default();
+        session.observe(self.own_region, latest);
+
+        if let Data::FeedWithCursor(answer, cursor) = data {
+            Ok((answer, *cursor, session))
+        } else if let Data::Feed(answer) = data {
+            Ok((answer, FeedCursor::default(), session))
+        } else {
+            Err(Error::wrong_answer())
+        }
     }
 
     /// Reads a page of a partition from any replica that has reached the reader's position.
     async fn read_partition(
         &self,
         index: usize,
-        query: FeedQuery,
+        query: CursorQuery,
         reader: &ChangesQuery,
         request: &RequestContext<'_>,
-    ) -> Result<(FeedPage, Session), Error> {
-        let (index, query) = (u16::try_from(index).unwrap_or(u16::MAX), Box::new(query));
-        // Without this feature, the reader gets more records than it needs.
-        let operation = if reader.expiry == FeedExpiry::Key
-            && request.keyspace.merge == MergePolicy::Redis
-            && self.supports(Feature::FeedKeyExpiry)
-        {
-            match index {
-                0 => Operation::FeedWithKeyExpiry(query),
-                _ => Operation::SlotFeed(index, query),
-            }
-        } else {
-            Operation::Feed { index, query }
-        };
+    ) -> Result<PartitionPage, Error> {
         let start = Instant::now();
         let wait_max = if reader.may_rewind {
             REWIND_AFTER.min(request.timeout)
@@ -344,17 +420,16 @@ impl<N: NodeHandle> Api<N> {
                 timeout: request.timeout.saturating_sub(start.elapsed()),
                 ..request.clone()
             };
-            let outcome = self.call(Op::List, operation.clone(), &request).await;
-            let Outcome::Read(Data::Feed(answer), latest) = outcome else {
-                return Err(self.error(&outcome, &request));
-            };
+            let (answer, cursor, session) = self.query_feed(index, query.clone(), &request).await?;
             match answer {
                 FeedAnswer::Page(page) => {
-                    let mut session = Session::default();
-                    session.observe(self.own_region, latest);
-                    return Ok((page, session));
+                    return Ok(PartitionPage {
+                        page,
+                        cursor,
+                        session,
+                    });
                 }
-                FeedAnswer::Lost => return Err(position_lost()),
+                FeedAnswer::Lost => return Err(self.position_lost()),
                 FeedAnswer::Behind => {}
             }
             if start.elapsed() + RETRY_INTERVAL > wait_max {
@@ -384,11 +459,4 @@ fn nearby<'a>(request: &RequestContext<'a>) -> RequestContext<'a> {
         fresh_as_of: None,
         ..request.clone()
     }
-}
-
-fn position_lost() -> Error {
-    Error::new(
-        ErrorKind::PositionLost,
-        "the change log no longer reaches back to this position, or a lost region has taken some of its changes along: begin again with `after=start`, and drop keys that do not appear",
-    )
 }

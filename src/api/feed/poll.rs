@@ -7,12 +7,14 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sterna_core::{Consistency, FeedPage, FeedPosition, Session, VersionVector};
+use sterna_core::{Consistency, FeedCursor, FeedPosition, VersionVector};
 
 use crate::api::{Api, Error, NodeHandle, RequestContext};
 use crate::node::Permit;
 
-use super::{ChangesQuery, KeyspacePosition, PageBuilder, PageSize, is_confirmed_afar, nearby};
+use super::{
+    ChangesQuery, KeyspacePosition, PageBuilder, PageSize, PartitionPage, is_confirmed_afar, nearby,
+};
 
 /// How many partitions are asked for records at a time.
 const READS_MAX: usize = 8;
@@ -113,7 +115,7 @@ impl<N: NodeHandle> Poll<'_, N> {
         begun.into_iter().map(|(index, _)| index).collect()
     }
 
-    /// Adds the partitions whose version vector is not the reader's to `changed`, up to the first one that fails.
+    /// Adds the partitions that have a cursor, or whose version vector is not the reader's, to `changed`, up to the first one that fails.
     async fn find_changed(
         &mut self,
         indices: &[usize],
@@ -125,13 +127,14 @@ impl<N: NodeHandle> Poll<'_, N> {
         let answers = join_all(polls).await;
 
         for (&index, answer) in indices.iter().zip(answers) {
-            let (answer, seen) = answer?;
-            self.page.session.join(&seen);
+            let answer = answer?;
+            self.page.session.join(&answer.session);
 
-            let applied = answer.next.since;
+            let applied = answer.page.next.since;
+            let has_cursor = self.position.cursors.contains_key(&index);
             match self.position.partitions.get_mut(index) {
                 Some(partition) if partition.since.is_none() => partition.since = applied,
-                Some(partition) if partition.since != applied => {
+                Some(partition) if partition.since != applied || has_cursor => {
                     changed.push(Candidate { index, applied });
                 }
                 Some(_) | None => {}
@@ -154,12 +157,11 @@ impl<N: NodeHandle> Poll<'_, N> {
             let answers = join_all(chunk.iter().map(|it| self.read_one(it, each))).await;
 
             for (&Candidate { index, .. }, answer) in chunk.iter().zip(answers) {
-                let (mut answer, seen) = answer?;
-                self.page.session.join(&seen);
-                has_all &= answer.is_current;
+                let mut answer = answer?;
+                has_all &= answer.page.is_current;
 
                 let partitions = &self.position.partitions;
-                answer.next.scan = partitions.get(index).and_then(|it| it.scan.clone());
+                answer.page.next.scan = partitions.get(index).and_then(|it| it.scan.clone());
                 self.position.next_partition =
                     u16::try_from((index + 1) % partitions.len()).unwrap_or(0);
                 self.api
@@ -174,7 +176,7 @@ impl<N: NodeHandle> Poll<'_, N> {
         &self,
         Candidate { index, applied }: &Candidate,
         size: PageSize,
-    ) -> Result<(FeedPage, Session), Error> {
+    ) -> Result<PartitionPage, Error> {
         let partition = self.position.partitions.get(*index);
         let since = partition.and_then(|it| it.since.as_ref());
 
@@ -185,10 +187,10 @@ impl<N: NodeHandle> Poll<'_, N> {
                 timeout: self.request.timeout.min(NEARBY_WAIT_MAX),
                 ..nearby(self.request)
             };
-            if let Ok((answer, seen)) = self.ask(*index, since, size, &request).await {
-                let reached = answer.next.since.as_ref();
-                if !answer.is_current || reached.is_some_and(|it| it.includes(applied)) {
-                    return Ok((answer, seen));
+            if let Ok(answer) = self.ask(*index, since, size, &request).await {
+                let reached = answer.page.next.since.as_ref();
+                if !answer.page.is_current || reached.is_some_and(|it| it.includes(applied)) {
+                    return Ok(answer);
                 }
             }
         }
@@ -202,12 +204,16 @@ impl<N: NodeHandle> Poll<'_, N> {
         since: Option<&VersionVector>,
         size: PageSize,
         request: &RequestContext<'_>,
-    ) -> Result<(FeedPage, Session), Error> {
+    ) -> Result<PartitionPage, Error> {
         let position = FeedPosition {
             since: since.cloned(),
             scan: None,
         };
-        let query = self.query.of_partition(position, size);
+        let cursor = match since {
+            Some(_) => self.position.cursor(index),
+            None => FeedCursor::default(),
+        };
+        let query = self.query.of_partition(position, cursor, size);
         self.api
             .read_partition(index, query, self.query, request)
             .await

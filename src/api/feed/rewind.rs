@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sterna_core::{
-    Data, Dot, FeedAnswer, FeedPosition, FeedQuery, Operation, Outcome, Session, VersionVector,
+    CursorQuery, Dot, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition, FeedQuery, Session,
+    VersionVector,
 };
 
 use crate::api::{Api, Error, NodeHandle, RequestContext};
-use crate::metrics::Op;
 
-use super::{KeyspacePosition, position_lost};
+use super::KeyspacePosition;
 
 /// How a partition of this region lags behind a reader.
 struct Lag {
@@ -45,6 +45,15 @@ impl<N: NodeHandle> Api<N> {
                 if let Some(Lag { applied, ahead }) = lag?
                     && let Some(since) = partition.and_then(|it| it.since.as_mut())
                 {
+                    if let Some(cursor) = position.cursors.get_mut(&index)
+                        && cursor
+                            .partial_change()
+                            .is_some_and(|dot| !applied.covers(dot))
+                    {
+                        cursor.rewind();
+                        went_back = true;
+                    }
+
                     went_back |= !applied.includes(since);
                     *since = since.meet(&applied);
                     position.ahead.insert(index, ahead);
@@ -74,6 +83,10 @@ impl<N: NodeHandle> Api<N> {
 
         let mut seen = position.ahead.get(&index).cloned().unwrap_or_default();
         seen.join(since);
+        if let Some(dot) = position.cursor(index).partial_change() {
+            seen.add(dot);
+        }
+
         let ahead: VersionVector = seen.iter().filter(|dot| !applied.covers(*dot)).collect();
         if ahead.is_empty() {
             return Ok(None);
@@ -84,7 +97,7 @@ impl<N: NodeHandle> Api<N> {
         if ahead.iter().any(is_removed)
             || self.probe(index, Some(seen), request).await? == FeedAnswer::Lost
         {
-            return Err(position_lost());
+            return Err(self.position_lost());
         }
         Ok(Some(Lag { applied, ahead }))
     }
@@ -96,25 +109,24 @@ impl<N: NodeHandle> Api<N> {
         since: Option<VersionVector>,
         request: &RequestContext<'_>,
     ) -> Result<FeedAnswer, Error> {
-        let operation = Operation::Feed {
-            index: u16::try_from(index).unwrap_or(u16::MAX),
-            query: Box::new(FeedQuery {
+        let query = CursorQuery {
+            query: FeedQuery {
                 position: FeedPosition { since, scan: None },
                 prefix: Bytes::new(),
                 limit: 1,
                 bytes_max: 1,
                 visits_max: 1,
-            }),
+            },
+            cursor: FeedCursor::default(),
+            expiry: FeedExpiry::Element,
+            change_bytes_max: 1,
         };
         let request = RequestContext {
             session: Session::default(),
             fresh_as_of: None,
             ..request.regional()
         };
-        let outcome = self.call(Op::List, operation, &request).await;
-        let Outcome::Read(Data::Feed(answer), _) = outcome else {
-            return Err(self.error(&outcome, &request));
-        };
+        let (answer, ..) = self.query_feed(index, query, &request).await?;
         Ok(answer)
     }
 }

@@ -173,6 +173,7 @@ impl Layout {
             | Operation::TableRead(index, _)
             | Operation::Growth(index, _)
             | Operation::AwaitChanges(index, _)
+            | Operation::FeedWithCursor(index, _)
             | Operation::SlotFeed(index, _) => *index,
         };
         PartitionId {

@@ -181,6 +181,11 @@ fn client(
                 partition, partitions, *query, expiry, now, store,
             )?)
         }
+        Operation::FeedWithCursor(_, query) => {
+            let (answer, cursor) =
+                state::feed_with_cursor(partition, partitions, *query, now, store)?;
+            Data::FeedWithCursor(answer, Box::new(cursor))
+        }
         Operation::Inspect(_, key) => {
             let found = state::inspect(partition, partitions, &key, 0, time, store)?;
             Data::Inspection(Box::new(found))

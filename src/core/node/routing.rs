@@ -145,6 +145,7 @@ impl Node {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
+            | WriteOp::SetCounter(..)
             | WriteOp::Flush(_) => (true, true),
         };
         if !names_fit || !is_name(&write.key) {

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::clear::Clear;
 use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, stored_key};
-use crate::record::{Record, Sum, Version};
+use crate::record::{Record, Sum, Version, counted_sums};
 use crate::store::{Span, StoreError};
 use crate::{
     Added, Collection, DIGEST_LEAVES, Element, KeyspaceKind, PartitionId, Read, RecordKey,
@@ -250,7 +250,7 @@ impl Filter {
                     .retain(|version| !is_cleared(version) && !has_expired(version.mark()));
             }
             Record::Counter(sums) => {
-                left.sums = sums;
+                left.sums = counted_sums(&sums).cloned().collect();
                 left.sums
                     .retain(|sum| !sum.is_reset() && !has_expired(sum.mark));
             }

@@ -76,7 +76,10 @@ pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use edit::Edit;
 pub use estimate::{Size, estimate_size};
-pub use feed::{FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, VisibleValue, feed};
+pub use feed::{
+    CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
+    VisibleValue, feed, feed_with_cursor,
+};
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};

@@ -24,6 +24,8 @@ pub(super) struct Change<'a> {
     pub(super) mark: Timestamp,
     /// Whether an addition begins another sum if the last one has another mark.
     pub(super) splits_sums: bool,
+    /// Whether an addition goes to the [base](Sum::is_base) of its counter.
+    sets_base: bool,
     /// Values that expire by this time are gone.
     pub(super) expired_until: Wall,
     pub(super) dot: Dot,
@@ -41,6 +43,7 @@ impl<'a> Change<'a> {
             timestamp,
             mark: Timestamp::ZERO,
             splits_sums: false,
+            sets_base: false,
             expired_until: Wall(timestamp.micros),
             dot,
             expires: None,
@@ -303,6 +306,13 @@ impl StateMachine {
                 self.reset(Element::Counter, change, store)?;
                 return Ok(Ok(Some(0)));
             }
+            WriteOp::SetCounter(counter, value) => {
+                self.reset(counter.clone(), change, store)?;
+
+                change.sets_base = true;
+                change.mark = change.timestamp;
+                result = self.add(counter.clone(), *value, change, store)?.map(drop);
+            }
             WriteOp::ChangeSet { add, remove } => {
                 for member in remove.iter().filter(|member| !add.contains(member)) {
                     self.write_element(Element::Member(member.clone()), None, change, store)?;
@@ -520,7 +530,9 @@ impl StateMachine {
     fn own_sum<'s>(sums: &'s mut Vec<Sum>, change: &Change<'_>) -> Option<&'s mut Sum> {
         let dot = change.dot;
         let is_other = |sum: &Sum| change.splits_sums && !sum.is_reset() && sum.mark != change.mark;
-        let is_own = |sum: &Sum| sum.began.origin == dot.origin && !is_other(sum);
+        let is_own = |sum: &Sum| {
+            sum.began.origin == dot.origin && sum.is_base == change.sets_base && !is_other(sum)
+        };
         let position = match sums.iter().rposition(is_own) {
             Some(position) => position,
             None => {
@@ -531,6 +543,7 @@ impl StateMachine {
                     reset: None,
                     mark: Timestamp::ZERO,
                     extra: Extra::default(),
+                    is_base: change.sets_base,
                 });
                 sums.sort_unstable_by_key(|sum| sum.began);
                 sums.iter().position(|sum| sum.began == dot)?
@@ -599,6 +612,7 @@ impl StateMachine {
                         reset: None,
                         mark: change.mark,
                         extra: Extra::default(),
+                        is_base: change.sets_base,
                     });
                     sums.sort_unstable_by_key(|sum| sum.began);
                 }

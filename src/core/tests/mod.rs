@@ -4,6 +4,7 @@
 mod anti_entropy;
 mod cleanup;
 mod clock_errors;
+mod counter_bases;
 mod deletes;
 mod feed;
 mod listings;

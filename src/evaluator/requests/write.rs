@@ -97,6 +97,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
+        | WriteOp::SetCounter(..)
         | WriteOp::Flush(_) => {
             return Err(KeyError::Invalid.into());
         }

@@ -40,6 +40,8 @@ const LIMIT: usize = 1000;
 const VERSION: u8 = 1;
 /// Format version of a position that also lists changes which this region lacks.
 const VERSION_AHEAD: u8 = 2;
+/// Format version of a position that also has cursors within large changes.
+const VERSION_CURSORS: u8 = 3;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -249,7 +251,12 @@ pub(crate) async fn write<N: NodeHandle>(
 
 fn encode(position: &KeyspacePosition, keyspace: KeyspaceId) -> String {
     let common = (keyspace, position.next_partition, &position.partitions);
-    let payload = if position.ahead.is_empty() {
+    let payload = if !position.cursors.is_empty() {
+        codec::encode(
+            VERSION_CURSORS,
+            &(common, &position.ahead, &position.cursors),
+        )
+    } else if position.ahead.is_empty() {
         codec::encode(VERSION, &common)
     } else {
         codec::encode(VERSION_AHEAD, &(common, &position.ahead))
@@ -269,16 +276,20 @@ fn decode(text: &[u8], keyspace: KeyspaceId, partitions: u16) -> Option<Keyspace
 /// Reads a position of any keyspace, and the id of that keyspace.
 pub(crate) fn decode_position(text: &[u8]) -> Option<(KeyspaceId, KeyspacePosition)> {
     let payload = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let ((found, next_partition, each), ahead): ((KeyspaceId, u16, Vec<FeedPosition>), _) =
-        match codec::decode(VERSION, &payload) {
-            Ok(common) => (common, BTreeMap::new()),
-            Err(_) => codec::decode(VERSION_AHEAD, &payload).ok()?,
-        };
+    let (common, ahead, cursors) = if let Ok(common) = codec::decode(VERSION, &payload) {
+        (common, BTreeMap::new(), BTreeMap::new())
+    } else if let Ok((common, ahead)) = codec::decode(VERSION_AHEAD, &payload) {
+        (common, ahead, BTreeMap::new())
+    } else {
+        codec::decode(VERSION_CURSORS, &payload).ok()?
+    };
+    let (found, next_partition, each): (KeyspaceId, u16, Vec<FeedPosition>) = common;
 
     let position = KeyspacePosition {
         next_partition,
         partitions: each,
         ahead,
+        cursors,
     };
     Some((found, position))
 }

@@ -534,3 +534,48 @@ async fn records_get_the_default_time_to_live_unless_the_writer_declines() {
         assert_eq!(records[0].contains("expires"), expires, "{query}");
     }
 }
+
+/// Nodes of earlier releases know neither cursors nor the bases of counters.
+#[tokio::test]
+async fn new_operations_wait_for_the_upgrade() {
+    let server = Server::start().await;
+    for version in [8, CLUSTER_VERSION] {
+        server.upgrade(version).await;
+        write(&server, PATH, [json!({"key": "c", "counter": 7})]).await;
+        assert_eq!(read(&server, "").await.0, [r#"{"counter":7,"key":"c"}"#]);
+
+        let calls = format!("{:?}", server.fake.calls.lock().unwrap());
+        for operation in ["FeedWithCursor", "SetCounter"] {
+            assert_eq!(calls.contains(operation), version > 8, "{operation}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_large_map_that_follows_its_clear_arrives_among_many_partitions() {
+    let server = start_with_default(|keyspace| keyspace.own_partitions = Some(16)).await;
+    let field =
+        |name: usize| json!({"key": "m", "field": name.to_string(), "value": "v".repeat(1 << 20)});
+    write(&server, PATH, [field(99)]).await;
+    let (_, mut next) = read(&server, "after=now").await;
+    write(&server, PATH, [json!({"key": "m", "deleted": "map"})]).await;
+    write(&server, PATH, (0..13).map(field)).await;
+
+    let mut fields = 1;
+    for number in 0.. {
+        assert!(number < 50);
+        let page = server.get(&format!("{PATH}?after={next}")).await.json();
+        for item in page["items"].as_array().unwrap() {
+            fields = if item["deleted"] == "map" {
+                0
+            } else {
+                fields + 1
+            };
+        }
+        if page["is_current"] == true {
+            break;
+        }
+        page["next"].as_str().unwrap().clone_into(&mut next);
+    }
+    assert_eq!(fields, 13);
+}

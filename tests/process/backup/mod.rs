@@ -3,6 +3,7 @@
 mod counts;
 mod failures;
 mod follow;
+mod large_changes;
 mod large_values;
 mod object_storage;
 mod partitions;
@@ -10,6 +11,7 @@ mod real_buckets;
 mod rebuild;
 mod tables;
 mod temporary_files;
+mod twice;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};

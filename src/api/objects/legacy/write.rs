@@ -133,6 +133,7 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
+            | WriteOp::SetCounter(..)
             | WriteOp::Flush(_),
             _,
         ) => return None,

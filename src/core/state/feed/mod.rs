@@ -4,6 +4,7 @@
 //! records. So a reader that has read everything has exactly the state of the partition at one instant, whichever replicas
 //! and regions have answered. Change logs have no values, so a reader sees the present state, and not what was before.
 
+mod cursor;
 mod objects;
 mod tables;
 mod values;
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
 use crate::element::KEYSPACE_BYTES;
-use crate::store::{ColumnFamily, StoreError, continue_if};
+use crate::store::{ColumnFamily, Span, StoreError, continue_if};
 use crate::tables::TableVersion;
 use crate::{
     Collection, Dot, Element, KeyspaceKind, PartitionId, Read, RecordKey, VersionVector, Wall,
@@ -28,6 +29,7 @@ use super::{ChangeLogEntry, Gaps, KeyTime, State, entries, names};
 
 use objects::Object;
 
+pub use cursor::{CursorQuery, FeedCursor};
 pub(super) use objects::register_and_counter;
 
 /// The most bytes of changes in a page.
@@ -66,7 +68,7 @@ pub struct FeedQuery {
     pub position: FeedPosition,
     /// Only keys that begin with this.
     pub prefix: Bytes,
-    /// The page ends after this many items; at least 1. Items of one change are never separated.
+    /// The page ends after this many items; at least 1. This never separates the items of one change.
     pub limit: usize,
     /// The page ends after this many bytes of names and values.
     pub bytes_max: usize,
@@ -75,7 +77,7 @@ pub struct FeedQuery {
 }
 
 /// How a reader learns when the keys of a Redis keyspace expire.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FeedExpiry {
     /// The reader drops each element at the deadline that came with it. So a new deadline resends all elements of the key.
     Element,
@@ -90,7 +92,7 @@ pub enum FeedAnswer {
     Page(FeedPage),
     /// This replica lacks changes that the reader has.
     Behind,
-    /// The change log no longer reaches back to the reader's position, or a change is too large: the reader must start again.
+    /// The change log no longer reaches back to the reader's position, or large changes cannot be delivered: the reader must start again.
     Lost,
 }
 
@@ -170,7 +172,7 @@ impl VisibleValue {
     }
 }
 
-/// Answers a query about a partition, of `partitions` in its keyspace.
+/// Answers a query about a partition, of `partitions` in its keyspace, for a reader without a cursor.
 pub fn feed(
     partition: PartitionId,
     partitions: u16,
@@ -179,27 +181,61 @@ pub fn feed(
     now: Wall,
     store: &impl Read,
 ) -> Result<FeedAnswer, StoreError> {
+    let query = CursorQuery {
+        query,
+        cursor: FeedCursor::default(),
+        expiry,
+        change_bytes_max: PAGE_BYTES_MAX,
+    };
+    let (answer, _) = read_page(partition, partitions, query, Oversize::Lost, now, store)?;
+    Ok(answer)
+}
+
+/// Like [`feed`], but delivers changes of any size. The cursor belongs to the next position of the page.
+pub fn feed_with_cursor(
+    partition: PartitionId,
+    partitions: u16,
+    query: CursorQuery,
+    now: Wall,
+    store: &impl Read,
+) -> Result<(FeedAnswer, FeedCursor), StoreError> {
+    read_page(partition, partitions, query, Oversize::Split, now, store)
+}
+
+/// What becomes of a change that does not fit into a page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Oversize {
+    Lost,
+    Split,
+}
+
+fn read_page(
+    partition: PartitionId,
+    partitions: u16,
+    CursorQuery {
+        query,
+        cursor,
+        expiry,
+        change_bytes_max,
+    }: CursorQuery,
+    oversize: Oversize,
+    now: Wall,
+    store: &impl Read,
+) -> Result<(FeedAnswer, FeedCursor), StoreError> {
     let state = State::load(partition, store)?;
-    if state.cache.is_emptying() {
-        return Ok(FeedAnswer::Behind);
-    }
     let FeedPosition { since, scan } = query.position;
-    let applied = &state.coverage.applied;
-    let mut since = since.unwrap_or_else(|| applied.clone());
-    if !applied.includes(&since) {
-        // Changes that an earlier incarnation has lost will never arrive.
-        let is_lost = since.iter().any(|dot| {
-            let current = state.coverage.incarnations.get(&dot.origin.region);
-            !applied.covers(dot) && current > Some(&dot.origin.incarnation)
-        });
-        return Ok(if is_lost {
-            FeedAnswer::Lost
-        } else {
-            FeedAnswer::Behind
-        });
+    let mut since = since.unwrap_or_else(|| state.coverage.applied.clone());
+    if let Some(refusal) = refusal(&state, &since, &cursor) {
+        return Ok((refusal, cursor));
     }
+
+    let is_resending = cursor.is_resending();
     let mut page = Page {
         partition,
+        records: partition_span(partition, partitions),
+        cursor,
+        oversize,
+        change_bytes_max: change_bytes_max.clamp(1, PAGE_BYTES_MAX),
         prefix: query.prefix,
         expiry,
         time: KeyTime::at(now, &state),
@@ -215,23 +251,32 @@ pub fn feed(
         resumed: None,
         tables: BTreeMap::new(),
     };
+
     // The scan gets at least half of the page, so that it ends however much changes.
     let share = if scan.is_some() { 2 } else { 1 };
     let (limit, bytes_max) = (query.limit.div_ceil(share), query.bytes_max.div_ceil(share));
-    let Some(has_all) = page.add_changes(&state, &mut since, limit, bytes_max)? else {
-        return Ok(FeedAnswer::Lost);
+    let Some(has_all) = page.advance(&state, &mut since, limit, bytes_max)? else {
+        return Ok((FeedAnswer::Lost, page.cursor));
     };
+
     let (limit, bytes_max) = (page.items.len() + limit, page.bytes + bytes_max);
     let scan = match scan {
-        Some(from) if page.bytes <= PAGE_BYTES_MAX => {
-            let next = page.scan(partitions, &from, limit, bytes_max, query.visits_max)?;
+        Some(from) if page.bytes <= page.change_bytes_max && !is_resending => {
+            let next = page.scan(
+                page.records.clone(),
+                &from,
+                limit,
+                bytes_max,
+                query.visits_max,
+            )?;
             if page.bytes > MESSAGE_BYTES_MAX {
-                return Ok(FeedAnswer::Lost);
+                return Ok((FeedAnswer::Lost, page.cursor));
             }
             next
         }
         Some(_) | None => scan,
     };
+
     let mut items = page.items;
     items.sort_by_key(|(key, visible)| {
         (
@@ -239,19 +284,49 @@ pub fn feed(
             *visible != VisibleValue::Nothing,
         )
     });
-    Ok(FeedAnswer::Page(FeedPage {
+    let answer = FeedAnswer::Page(FeedPage {
         items,
         is_current: has_all && scan.is_none(),
         next: FeedPosition {
             since: Some(since),
             scan,
         },
-    }))
+    });
+    Ok((answer, page.cursor))
+}
+
+/// The answer of a replica that lacks something which the reader has.
+fn refusal(state: &State, since: &VersionVector, cursor: &FeedCursor) -> Option<FeedAnswer> {
+    if state.cache.is_emptying() {
+        return Some(FeedAnswer::Behind);
+    }
+
+    let coverage = &state.coverage;
+    let read = since.iter().chain(cursor.partial_change());
+    let mut missing = read.filter(|dot| !coverage.applied.covers(*dot)).peekable();
+    missing.peek()?;
+
+    // Changes that an earlier incarnation has lost will never arrive.
+    let is_lost = missing.any(|dot| {
+        let current = coverage.incarnations.get(&dot.origin.region);
+        current > Some(&dot.origin.incarnation)
+    });
+    Some(if is_lost {
+        FeedAnswer::Lost
+    } else {
+        FeedAnswer::Behind
+    })
 }
 
 /// A page that is being read.
 struct Page<'a, S> {
     partition: PartitionId,
+    /// All records of the partition.
+    records: Span,
+    cursor: FeedCursor,
+    oversize: Oversize,
+    /// A page that exceeds this is too large. What a resend will bring counts, too.
+    change_bytes_max: usize,
     prefix: Bytes,
     expiry: FeedExpiry,
     time: KeyTime,
@@ -288,14 +363,14 @@ impl<S: Read> Page<'_, S> {
         }
     }
 
-    /// Adds what has changed. Returns whether that was all, or `None` if the log does not reach back.
+    /// Adds what has changed. Returns `false` if the reader must start again.
     fn add_changes(
         &mut self,
         state: &State,
         since: &mut VersionVector,
         limit: usize,
         bytes_max: usize,
-    ) -> Result<Option<bool>, StoreError> {
+    ) -> Result<bool, StoreError> {
         let mut known = BTreeSet::new();
         for Dot { origin, number } in state.coverage.applied.iter() {
             let after = since.get(origin);
@@ -303,7 +378,7 @@ impl<S: Read> Page<'_, S> {
                 continue;
             }
             if after < state.logs.get(&origin).map_or(0, |log| log.start) {
-                return Ok(None);
+                return Ok(false);
             }
             let span = names::changes(self.partition, origin, after, number);
             let (mut changes, mut count) = (Vec::new(), 0);
@@ -316,30 +391,45 @@ impl<S: Read> Page<'_, S> {
             for (upto, keys) in changes {
                 let (items, bytes) = (self.items.len(), self.bytes);
                 if items - self.repeated.0 >= limit || bytes - self.repeated.1 >= bytes_max {
-                    return Ok(Some(false));
+                    return Ok(true);
                 }
-                for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
-                    self.add_change(key)?;
-                    if self.bytes > PAGE_BYTES_MAX {
-                        // The change may fit into a page of its own.
-                        self.items.truncate(items);
-                        return Ok((items > 0).then_some(false));
-                    }
-                }
-                since.add(Dot {
+
+                let upto = Dot {
                     origin,
                     number: upto,
-                });
+                };
+                let may_split = self.oversize == Oversize::Split;
+                if may_split && self.must_split(&keys) {
+                    self.cursor.split(upto);
+                    return Ok(true);
+                }
+
+                for key in keys.into_iter().filter(|key| known.insert(key.clone())) {
+                    self.add_change(key)?;
+                    if self.bytes > self.change_bytes_max {
+                        self.items.truncate(items);
+                        // After other changes, it may still fit into a page of its own.
+                        if items == 0 {
+                            self.cursor.split(upto);
+                        }
+                        return Ok(items > 0 || may_split);
+                    }
+                }
+                since.add(upto);
             }
             if since.get(origin) < number {
-                return Ok(Some(false));
+                return Ok(true);
             }
         }
-        Ok(Some(true))
+        Ok(true)
     }
 
     fn add_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
+        // The change may have given the key new elements.
+        self.cursor.expired.take_if(|key| *key == changed.key);
+
         if !changed.key.starts_with(&self.prefix)
+            || self.is_covered(&changed)
             || matches!(changed.element, Element::Conflict(_))
             || self.skips_item(&changed)?
         {
@@ -351,10 +441,10 @@ impl<S: Read> Page<'_, S> {
         self.add_value_change(changed)
     }
 
-    /// Adds the visible records from a stored key on. Returns where to continue.
+    /// Adds the visible records of a span from a stored key on. Returns where to continue.
     fn scan(
         &mut self,
-        partitions: u16,
+        span: Span,
         from: &Bytes,
         limit: usize,
         bytes_max: usize,
@@ -363,18 +453,26 @@ impl<S: Read> Page<'_, S> {
         let mut first = self.partition.records().0.to_be_bytes().to_vec();
         first.extend_from_slice(from);
         self.resumed = RecordKey::of_stored(&first).map(|record| record.key);
-        let span = partition_span(self.partition, partitions).starting_at(&first);
+        let span = span.starting_at(&first);
+        if span.is_empty() {
+            return Ok(None);
+        }
+
+        let mut last_key = None;
         let (mut visits, mut next, mut failed) = (0, None, Ok(()));
         let store = self.store;
         store.range(ColumnFamily::Records, &span, &mut |name, stored| {
             visits += 1;
             if self.items.len() >= limit || self.bytes >= bytes_max || visits > visits_max {
                 next = name.get(KEYSPACE_BYTES..).map(Bytes::copy_from_slice);
+                last_key = RecordKey::of_stored(name).map(|record| record.key);
                 return ControlFlow::Break(());
             }
             failed = self.add_record(name, stored);
             continue_if(failed.is_ok())
         })?;
+
+        self.cursor.expired = last_key.filter(|key| self.has_expired(key));
         failed.map(|()| next)
     }
 

@@ -7,7 +7,7 @@ use crate::state::key_view::{ElementValue, KeyView, wall};
 use crate::store::{StoreError, continue_if};
 use crate::{Element, Read, RecordKey, Wall};
 
-use super::{FeedExpiry, PAGE_BYTES_MAX, Page, VisibleValue};
+use super::{FeedExpiry, ITEM_BYTES, Oversize, Page, VisibleValue};
 
 const LARGE_ELEMENTS: usize = 16;
 const LARGE_BYTES: usize = 4 << 10;
@@ -20,6 +20,8 @@ pub(super) struct Object {
     key_type: Option<KeyType>,
     /// Whether the key has at least [`LARGE_ELEMENTS`] elements, or [`LARGE_BYTES`] of values.
     is_large: bool,
+    /// Whether all its elements have expired. The view then shows them as they were before.
+    has_expired: bool,
 }
 
 impl Object {
@@ -37,6 +39,7 @@ impl Object {
             view,
             key_type: found.key_type,
             is_large,
+            has_expired: false,
         })
     }
 
@@ -55,9 +58,18 @@ impl<S: Read> Page<'_, S> {
         if object.key_type.is_none() && object.view.has_passed() && self.expiry == FeedExpiry::Key {
             // Another region may still give it more time. Then the reader must have its elements.
             object = Object::load(object.view.before_deadline(), self.store)?;
+            object.has_expired = true;
         }
         self.objects.insert(key.clone(), object.clone());
         Ok(object)
+    }
+
+    /// Whether this page or an earlier one has found that all elements of a key have expired.
+    pub(super) fn has_expired(&self, key: &Bytes) -> bool {
+        match self.objects.get(key) {
+            Some(object) => object.has_expired,
+            None => self.cursor.expired.as_ref() == Some(key),
+        }
     }
 
     fn view(&self, key: &Bytes) -> Result<KeyView, StoreError> {
@@ -76,7 +88,13 @@ impl<S: Read> Page<'_, S> {
     ) -> Result<Option<Object>, StoreError> {
         let RecordKey { key, element } = record;
         if self.resumed.as_ref() == Some(key) && !self.objects.contains_key(key) {
-            let view = self.view(key)?;
+            let mut view = self.view(key)?;
+            let has_expired =
+                view.has_passed() && self.expiry == FeedExpiry::Key && self.has_expired(key);
+            if has_expired {
+                view = view.before_deadline();
+            }
+
             if view.element(element.clone(), self.store)?.value.is_none() {
                 let lists_expired = view.has_passed() && self.expiry == FeedExpiry::Key;
                 let view = view.before_deadline();
@@ -89,6 +107,7 @@ impl<S: Read> Page<'_, S> {
                     key_type: Some(key_type),
                     // Only changes depend on this, and they come before the scan.
                     is_large: true,
+                    has_expired,
                 };
                 self.objects.insert(key.clone(), object);
             }
@@ -98,9 +117,6 @@ impl<S: Read> Page<'_, S> {
 
     pub(super) fn add_object_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
         let whole = RecordKey::whole(changed.key.clone());
-        if self.seen.contains(&whole) {
-            return Ok(());
-        }
         let object = &self.object(&changed.key)?;
         let key_type = KeyType::of(&changed.element);
         let key = RecordKey::new(changed.key, register_of(changed.element));
@@ -157,21 +173,29 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// Adds all visible elements of a key.
+    /// Adds all visible elements of a key, or leaves them to a resend if no page can hold them.
     fn add_object(&mut self, key: &Bytes, object: &Object) -> Result<(), StoreError> {
-        let (mut elements, mut bytes) = (Vec::new(), self.bytes);
+        // A register and its counter count twice here. A reader without a cursor must not lose its position for that.
+        let overhead = match self.oversize {
+            Oversize::Split => ITEM_BYTES,
+            Oversize::Lost => 0,
+        };
+
+        let mut elements = Vec::new();
+        let mut bytes = 0;
         object.view.elements(self.store, &mut |_, element, value| {
             if let ElementValue::Bytes(value) = value {
                 bytes += value.len();
             }
             let element = RecordKey::new(key.clone(), register_of(element));
-            bytes += element.size();
+            bytes += element.size() + overhead;
             elements.push(element);
-            continue_if(bytes <= PAGE_BYTES_MAX)
+            continue_if(bytes <= self.change_bytes_max)
         })?;
-        if bytes > PAGE_BYTES_MAX {
-            // The reader must start again.
-            self.bytes = bytes;
+
+        if bytes > self.change_bytes_max {
+            self.cursor.defer(RecordKey::whole(key.clone()));
+            self.bytes += bytes;
             return Ok(());
         }
         for element in elements {

@@ -11,14 +11,23 @@ use crate::state::read::{
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Collection, Element, Read, RecordKey};
 
-use super::{PAGE_BYTES_MAX, Page, VisibleValue};
+use super::{ITEM_BYTES, Page, VisibleValue};
 
 impl<S: Read> Page<'_, S> {
     /// Adds the current state of a changed record.
     pub(super) fn add_value_change(&mut self, changed: RecordKey) -> Result<(), StoreError> {
         if let Element::Clear(collection) = changed.element {
             self.add(changed.clone(), VisibleValue::Nothing);
-            return self.add_collection(&changed.key, collection);
+
+            let items = self.items.len();
+            let bytes = self.bytes;
+            let is_complete = self.add_collection(&changed.key, collection)?;
+            if !is_complete || self.bytes - bytes > self.change_bytes_max {
+                self.items.truncate(items);
+                self.bytes += self.change_bytes_max;
+                self.cursor.defer(changed);
+            }
+            return Ok(());
         }
         let record = load_record(self.partition.records(), &changed, self.store)?;
         let visible = self.visible_value(&changed, record)?;
@@ -41,13 +50,13 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
-    /// Adds all members or fields of a collection.
-    fn add_collection(&mut self, key: &Bytes, collection: Collection) -> Result<(), StoreError> {
+    /// Adds the members or fields of a collection. Returns `false` if they are more than a page can hold.
+    fn add_collection(&mut self, key: &Bytes, collection: Collection) -> Result<bool, StoreError> {
         let keyspace = self.partition.records();
         let query = MembersQuery {
             after: None,
-            limit: usize::MAX,
-            bytes_max: PAGE_BYTES_MAX,
+            limit: self.change_bytes_max / ITEM_BYTES + 1,
+            bytes_max: self.change_bytes_max,
         };
         let named = |element| RecordKey::new(key.clone(), element);
         match collection {
@@ -59,6 +68,7 @@ impl<S: Read> Page<'_, S> {
                     let visible = self.visible_value(&member, record)?;
                     self.add(member, visible);
                 }
+                Ok(found.next.is_none())
             }
             Collection::Map => {
                 let found = fields(keyspace, key, &query, self.time.now, self.store)?;
@@ -73,9 +83,9 @@ impl<S: Read> Page<'_, S> {
                     };
                     self.add(named(element), visible);
                 }
+                Ok(found.next.is_none())
             }
         }
-        Ok(())
     }
 
     /// The visible value of a record.

@@ -6,6 +6,7 @@ mod counting;
 mod eviction;
 mod garbage;
 mod large;
+mod large_changes;
 mod manual;
 mod nodes;
 mod nothing_lost;

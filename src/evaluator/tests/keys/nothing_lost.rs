@@ -371,6 +371,7 @@ fn a_sum_with_a_fraction_and_a_sketch_keeps_its_stored_form() {
         total: 1,
         reset: None,
         mark: Timestamp::ZERO,
+        is_base: false,
         extra: Extra {
             fraction: 3,
             reset_fraction: -1,

@@ -11,11 +11,11 @@ use sterna_core::evaluation::{
     KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_chunk};
-use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed};
+use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed, feed_with_cursor};
 use sterna_core::{
-    CLUSTER_VERSION, Command, Eviction, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery,
-    KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey, RegionId, Reply, Rules,
-    StateMachine, Timestamp, Token, Wall,
+    CLUSTER_VERSION, Command, CursorQuery, Eviction, FeedAnswer, FeedCursor, FeedExpiry,
+    FeedPosition, FeedQuery, KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey,
+    RegionId, Reply, Rules, StateMachine, Timestamp, Token, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes, change_record_of, commands_of};
 use sterna_wire::change_record::ChangeRecord;
@@ -204,6 +204,15 @@ impl Region {
             }
             position = page.next;
         }
+    }
+
+    /// Reads a page of the change feed, and adds what that has read from the store to [`Self::reads`].
+    pub(crate) fn feed_page(&self, now: u64, query: CursorQuery) -> (FeedAnswer, FeedCursor) {
+        let store = Counting::new(&self.store, &self.cost);
+        let records = &Records::open(self.partition, &store).unwrap();
+        let answer = feed_with_cursor(self.partition, 1, query, Wall(now), records).unwrap();
+        self.reads.update(|reads| reads + store.reads.get());
+        answer
     }
 
     /// A new region to which the change feed of this one was written. Its pages are tiny, so that they begin within keys.

@@ -170,6 +170,7 @@ impl Simulation {
         let count = self.final_count(request.keyspace);
         let layout = &self.machine(node)?.layout;
         if let Operation::Task(index, _)
+        | Operation::FeedWithCursor(index, _)
         | Operation::SlotFeed(index, _)
         | Operation::ListKeys { index, .. }
         | Operation::Feed { index, .. } = &mut request.operation

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::state::feed;
+use sterna_core::state::feed_with_cursor;
 use sterna_core::{
-    Collection, Element, FeedAnswer, FeedExpiry, FeedPage, FeedPosition, FeedQuery, Memory,
-    PartitionId, RecordKey, VisibleValue, Wall,
+    Collection, CursorQuery, Element, FeedAnswer, FeedCursor, FeedExpiry, FeedPage, FeedPosition,
+    FeedQuery, Memory, PartitionId, RecordKey, VisibleValue, Wall,
 };
 
 use crate::network::SimResult;
@@ -16,6 +16,7 @@ pub(crate) struct Reader {
     /// Its own, so that it does not change what the regions do.
     rng: Rng,
     position: FeedPosition,
+    cursor: FeedCursor,
     pub(crate) copy: BTreeMap<RecordKey, VisibleValue>,
 }
 
@@ -24,6 +25,7 @@ impl Reader {
         Self {
             rng: Rng::with_seed(seed),
             position: FeedPosition::START,
+            cursor: FeedCursor::default(),
             copy: BTreeMap::new(),
         }
     }
@@ -42,17 +44,25 @@ impl Reader {
             bytes_max: 1_000,
             visits_max: self.rng.usize(1..4),
         };
-        let expiry = FeedExpiry::Element;
-        let answer =
-            feed(partition, 1, query, expiry, now, store).map_err(|error| error.to_string())?;
+        let query = CursorQuery {
+            query,
+            cursor: self.cursor.clone(),
+            expiry: FeedExpiry::Element,
+            change_bytes_max: change_bytes_max(&mut self.rng),
+        };
+
+        let (answer, cursor) =
+            feed_with_cursor(partition, 1, query, now, store).map_err(|error| error.to_string())?;
         match answer {
             FeedAnswer::Page(page) => {
                 let is_current = page.is_current;
                 self.apply(page);
+                self.cursor = cursor;
                 return Ok(is_current);
             }
             FeedAnswer::Lost => {
                 self.copy.clear();
+                self.cursor = FeedCursor::default();
                 self.position = FeedPosition::START;
             }
             FeedAnswer::Behind => {}
@@ -90,5 +100,14 @@ impl Reader {
             }
             true
         });
+    }
+}
+
+/// For half of all pages, a few records are a large change.
+pub(crate) fn change_bytes_max(rng: &mut Rng) -> usize {
+    if rng.bool() {
+        rng.usize(1..500)
+    } else {
+        CursorQuery::CHANGE_BYTES_MAX
     }
 }

@@ -7,8 +7,9 @@ use sterna_core::node::{Input, RequestId};
 use sterna_core::state::{self, tables};
 use sterna_core::tables::ItemKey;
 use sterna_core::{
-    Consistency, Data, Duration, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, NodeId,
-    Operation, Outcome, PartitionId, RecordKey, Request, Session, VisibleValue, Wall, WhenBehind,
+    Consistency, CursorQuery, Data, Duration, Feature, FeedAnswer, FeedCursor, FeedExpiry,
+    FeedPosition, FeedQuery, NodeId, Operation, Outcome, PartitionId, RecordKey, Request, Session,
+    VisibleValue, Wall, WhenBehind,
 };
 use sterna_test_support::history::SimResult;
 
@@ -22,6 +23,7 @@ const PAGES_MAX: usize = 10_000;
 /// The reader of one partition.
 pub(super) struct Reader {
     position: FeedPosition,
+    cursor: FeedCursor,
     copy: BTreeMap<RecordKey, Bytes>,
     /// It ignores the answers to earlier requests.
     last_request: Option<RequestId>,
@@ -31,6 +33,7 @@ impl Default for Reader {
     fn default() -> Self {
         Self {
             position: FeedPosition::START,
+            cursor: FeedCursor::default(),
             copy: BTreeMap::new(),
             last_request: None,
         }
@@ -38,18 +41,25 @@ impl Default for Reader {
 }
 
 impl Reader {
-    fn query(&self) -> FeedQuery {
-        FeedQuery {
+    fn query(&self) -> CursorQuery {
+        let query = FeedQuery {
             position: self.position.clone(),
             prefix: Bytes::new(),
             limit: 5,
             bytes_max: 2_000,
             visits_max: 20,
+        };
+        CursorQuery {
+            query,
+            cursor: self.cursor.clone(),
+            expiry: FeedExpiry::Element,
+            // A transaction is a large change.
+            change_bytes_max: 400,
         }
     }
 
     /// Returns whether the copy is current.
-    fn on_answer(&mut self, answer: FeedAnswer) -> bool {
+    fn on_answer(&mut self, answer: FeedAnswer, cursor: FeedCursor) -> bool {
         let page = match answer {
             FeedAnswer::Page(page) => page,
             FeedAnswer::Behind => return false,
@@ -69,6 +79,7 @@ impl Reader {
             }
         }
         self.position = page.next;
+        self.cursor = cursor;
         page.is_current
     }
 
@@ -80,8 +91,9 @@ impl Reader {
         disk: &Disk,
     ) -> SimResult<BTreeMap<RecordKey, Bytes>> {
         for _ in 0..PAGES_MAX {
-            let answer = state::feed(partition, 1, self.query(), FeedExpiry::Element, now, disk);
-            if self.on_answer(answer.map_err(|error| error.to_string())?) {
+            let answer = state::feed_with_cursor(partition, 1, self.query(), now, disk);
+            let (answer, cursor) = answer.map_err(|error| error.to_string())?;
+            if self.on_answer(answer, cursor) {
                 return Ok(self.copy);
             }
         }
@@ -97,18 +109,23 @@ impl Simulation {
     pub(super) fn poll_feed(&mut self, node: NodeId) -> SimResult {
         let partitions = partitions_of(&self.machine(node)?.layout, TABLES);
         let partition = self.rng.choice(partitions).ok_or("there are no tables")?;
+        let has_cursors = Feature::FeedCursors.is_in(self.machine(node)?.layout.cluster_version);
         let id = self.tables.next_request();
         self.tables.feed_requests.insert(id, partition);
         let reader = self.tables.readers.entry(partition).or_default();
         reader.last_request = Some(id);
 
+        let index = partition.number();
+        let operation = if has_cursors || !reader.cursor.is_empty() {
+            Operation::FeedWithCursor(index, Box::new(reader.query()))
+        } else {
+            let query = Box::new(reader.query().query);
+            Operation::Feed { index, query }
+        };
         let request = Box::new(Request {
             region: None,
             keyspace: partition.keyspace,
-            operation: Operation::Feed {
-                index: partition.number(),
-                query: Box::new(reader.query()),
-            },
+            operation,
             consistency: Some(Consistency::Eventual),
             session: Session::default(),
             fresh_as_of: None,
@@ -132,9 +149,13 @@ impl Simulation {
         if let Some(partition) = self.tables.feed_requests.remove(&id)
             && let Some(reader) = self.tables.readers.get_mut(&partition)
             && reader.last_request == Some(id)
-            && let Outcome::Read(Data::Feed(answer), _) = outcome
+            && let Outcome::Read(data, _) = outcome
         {
-            reader.on_answer(answer);
+            if let Data::FeedWithCursor(answer, cursor) = data {
+                reader.on_answer(answer, *cursor);
+            } else if let Data::Feed(answer) = data {
+                reader.on_answer(answer, FeedCursor::default());
+            }
             self.count("answers of table feeds");
         }
     }

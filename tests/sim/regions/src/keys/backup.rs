@@ -6,15 +6,16 @@ use std::convert::Infallible;
 use fastrand::Rng;
 use sterna_consensus::Position;
 use sterna_core::evaluation::EvalRound;
-use sterna_core::state::{KeyTime, feed};
+use sterna_core::state::{KeyTime, feed_with_cursor};
 use sterna_core::{
-    CLUSTER_VERSION, Command, FeedAnswer, FeedExpiry, FeedPosition, FeedQuery, Memory, Origin,
-    RegionId, StateMachine, Timestamp, Wall,
+    CLUSTER_VERSION, Command, CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition,
+    FeedQuery, Memory, Origin, RegionId, StateMachine, Timestamp, Wall,
 };
 use sterna_evaluator::{Evaluator, change_record_of, commands_of, compaction};
-use sterna_wire::change_record::ChangeRecord;
+use sterna_wire::change_record::{Change, ChangeRecord};
 
 use crate::network::{SimResult, records, rules, text};
+use crate::reader::change_bytes_max;
 
 use super::client::{self, Kind, PARTITION};
 
@@ -22,6 +23,7 @@ use super::client::{self, Kind, PARTITION};
 pub(super) struct Backup {
     expiry: FeedExpiry,
     position: FeedPosition,
+    cursor: FeedCursor,
     lines: Vec<ChangeRecord>,
 }
 
@@ -30,6 +32,7 @@ impl Backup {
         Self {
             expiry,
             position: FeedPosition::START,
+            cursor: FeedCursor::default(),
             lines: Vec::new(),
         }
     }
@@ -43,21 +46,22 @@ impl Backup {
             bytes_max: 10_000,
             visits_max: rng.usize(1..60),
         };
-        match feed(
-            PARTITION,
-            1,
+        let query = CursorQuery {
             query,
-            self.expiry,
-            now,
-            &records(PARTITION, store)?,
-        )
-        .map_err(text)?
-        {
+            cursor: self.cursor.clone(),
+            expiry: self.expiry,
+            change_bytes_max: change_bytes_max(rng),
+        };
+
+        let store = &records(PARTITION, store)?;
+        let (answer, cursor) = feed_with_cursor(PARTITION, 1, query, now, store).map_err(text)?;
+        match answer {
             FeedAnswer::Page(page) => {
                 let items = page.items.into_iter();
                 let lines = items.filter_map(|(key, shown)| change_record_of(&key, shown));
                 self.lines.extend(lines);
                 self.position = page.next;
+                self.cursor = cursor;
                 return Ok(page.is_current);
             }
             FeedAnswer::Lost => *self = Self::new(self.expiry),
@@ -96,6 +100,8 @@ impl Backup {
                 .map(|(number, line)| compaction::mark(number, line)),
         );
         let last = |subject| Ok::<_, Infallible>(marks.get(&subject).copied());
+        // As with `?ttl=none`, which must never remove a time to live that the key really has.
+        let undoes_default = rng.bool();
         let mut commands = Vec::new();
         for (number, line) in (1..).zip(&self.lines) {
             let Ok(Some(line)) = compaction::surviving(number, line.clone(), last) else {
@@ -103,6 +109,9 @@ impl Backup {
             };
             let found = commands_of(&line, now);
             commands.extend(found.map_err(|why| format!("K1: {line:?} is refused: {why}"))?);
+            if undoes_default && matches!(line.change, Change::Put { expires: None, .. }) {
+                commands.push(vec!["PERSIST".into(), line.key]);
+            }
         }
         let (region, mut store) = (RegionId(9), Memory::default());
         let time = KeyTime { now, closed: now };
