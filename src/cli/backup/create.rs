@@ -220,11 +220,7 @@ impl CreateArgs {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
                 {
-                    writeln!(
-                        notes,
-                        "note: the cluster has forgotten changes since the last backup, so this is a full one. Unless a keyspace \
-                         has grown or was created again, set `changes_kept_ms` to more than the time between two backups"
-                    )?;
+                    writeln!(notes, "note: {}", lost_position_note(&status))?;
                     previous = None;
                 }
                 Err(CommandError::Client(error))
@@ -565,6 +561,18 @@ impl Write for SummedFile {
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
     }
+}
+
+/// Why an incremental backup has become a full one, and how to avoid that.
+fn lost_position_note(status: &Status) -> String {
+    let note = "the cluster has forgotten changes since the last backup, so this is a full one. Unless a keyspace has grown or was \
+                created again, set `changes_kept_ms` to more than the time between two backups";
+    if status.level >= Some(Feature::FeedCursors.cluster_version()) {
+        return note.to_owned();
+    }
+    format!(
+        "{note}. If it is that long already, a change may have had more than 12 MiB: increments take those after `sterna upgrade finish`"
+    )
 }
 
 /// Names the regions for which a backup has waited in vain. The error is that of whichever node was asked last.

@@ -821,11 +821,9 @@ impl RestoreArgs {
                 is_everywhere = false;
             }
         }
-        if !is_everywhere {
-            writeln!(
-                out,
-                "  The data arrives by itself. Do not restore there as well: counters would double"
-            )?;
+        if !is_everywhere && let Some(job) = jobs.first() {
+            let warning = job.target.second_restore_warning();
+            writeln!(out, "  The data arrives by itself{warning}")?;
         }
         Ok(is_everywhere)
     }

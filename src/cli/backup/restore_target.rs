@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use sterna_client::internal::{keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
-use sterna_core::Consistency;
+use sterna_core::{Consistency, Feature};
 use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
 use sterna_wire::header;
 use sterna_wire::json::{KeyspaceEntry, Status};
@@ -168,10 +168,19 @@ impl<'a> Target<'a> {
         let regions = Vec::from_iter(self.other_regions().filter(is_cut_off).map(str::to_owned));
         self.skipped.get_or_init(|| regions);
         tracing::warn!(
-            "{why}: `{}` arrives there later, and merges with what is there. Do not restore there as well: counters would double",
-            self.keyspace.name
+            "{why}: `{}` arrives there later, and merges with what is there{}",
+            self.keyspace.name,
+            self.second_restore_warning()
         );
         Ok(true)
+    }
+
+    /// What to append to a sentence about a region that lacks the data. Empty if a restore there does no harm.
+    pub(super) fn second_restore_warning(&self) -> &'static str {
+        if self.status.level >= Some(Feature::CounterBases.cluster_version()) {
+            return "";
+        }
+        ". Do not restore there as well: counters would double"
     }
 
     /// Whether the keyspace has nothing but the names of dropped tables.
