@@ -126,6 +126,8 @@ pub enum Feature {
     Watermarks,
     /// Published messages for other regions follow the writes before them, and take a relay around a cut.
     Parcels,
+    /// Partitions keep the items of their latest transactions, so that backups have these whole.
+    RedoLog,
     /// A reader of the change feed can continue within a large change.
     FeedCursors,
     /// A counter of an HTTP keyspace can be set, and of concurrent settings only the last counts.
@@ -181,6 +183,7 @@ impl Feature {
             | Self::KeptDefaults
             | Self::Watermarks
             | Self::Parcels
+            | Self::RedoLog
             | Self::FeedCursors
             | Self::CounterBases => 9,
         }

@@ -10,6 +10,7 @@ mod evaluator;
 mod expression;
 mod operations;
 pub mod parameters;
+mod roll_forward;
 mod table;
 mod value;
 
@@ -23,5 +24,6 @@ pub use expression::{
     WriteKind,
 };
 pub use operations::{Call, Operation, Response, check_table_name, execute, parse_object};
+pub use roll_forward::RollForward;
 pub use table::{Attribute, Description, Index, KeySchema, Table};
 pub use value::{ITEM_BYTES_MAX, Item, Number, ScalarType, Value};

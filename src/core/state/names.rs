@@ -257,6 +257,11 @@ pub(super) fn local(partition: PartitionId, key: &LocalKey) -> Vec<u8> {
     out
 }
 
+/// The number of entries that the redo log has ever had.
+pub(super) fn redo_length(partition: PartitionId) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"r"].concat()
+}
+
 /// The list of open transactions. A scan of their own rows would pass over all the deleted ones.
 pub(super) fn open_transactions(partition: PartitionId) -> Vec<u8> {
     tagged(LOCAL, partition)

@@ -359,6 +359,8 @@ impl StateMachine {
                 for effect in effects {
                     self.apply_effect(effect, change, store)?;
                 }
+                let dot = (!change.changed_keys.is_empty()).then_some(change.dot);
+                self.append_redo(effects, dot, change.timestamp, store)?;
             }
             WriteOp::Flush(database) => self.note_flush(*database, change.timestamp),
         }

@@ -6,12 +6,14 @@
 mod definition;
 mod fill;
 mod key;
+mod redo;
 mod request;
 
 pub use definition::{Definition, IndexKey, KeyAttribute, Schema, TableRef, TableVersion};
 pub use fill::{FillId, FillRecord, FillTask};
 pub use key::{ItemKey, SortRange, partition_of, position, query_span, segment_span};
 pub(crate) use key::{primary_key, split_key, table_prefix};
+pub use redo::{ItemWrite, RedoEntry, RedoPosition, RedoQuery, RedoTail};
 pub use request::{
     Action, ActionKind, ActionResult, Count, Effect, Idempotency, LocalKey, RangeQuery, Returns,
     TableData, TableOutcome, TableRead, TableTask, Ticket, Transaction, TransactionId,

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{KeyspaceId, Order, Origin, RecordKey, Span};
 
-use super::{Definition, FillTask, IndexKey, ItemKey, TableRef};
+use super::{Definition, FillTask, IndexKey, ItemKey, ItemWrite, RedoQuery, RedoTail, TableRef};
 
 /// A read from one snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,6 +37,8 @@ pub enum TableRead {
     },
     /// Gets [`TableData::Versions`].
     Versions(Vec<RecordKey>),
+    /// Gets [`TableData::Redo`], which has no entries without a query. Since cluster version 9.
+    Redo(Option<RedoQuery>),
 }
 
 /// Asks for items in the order of an index.
@@ -78,6 +80,8 @@ pub enum TableData {
     Tables(Vec<TableRef>, u64),
     /// For each item, a number that changes with each write. `None` if it has an intent.
     Versions(Vec<Option<u64>>),
+    /// The end of the redo log. `None` if the log does not reach back to the position, or the answer would be too large.
+    Redo(Option<RedoTail>),
     /// The partition lacks items of a restored table so far. Since cluster version 9.
     Incomplete,
 }
@@ -339,6 +343,8 @@ pub enum Effect {
     Remember(u128, u16, Bytes),
     /// Replaces or deletes a row that no other region sees.
     Local(LocalKey, Option<Bytes>),
+    /// Adds the items of this write to the redo log, with this [`RedoEntry::id`](super::RedoEntry::id). Since cluster version 9.
+    Redo(Option<TransactionId>),
 }
 
 /// Names a row that the evaluator keeps in its region.
@@ -360,6 +366,14 @@ impl LocalKey {
 }
 
 impl Effect {
+    /// What an [`Effect::Item`] writes.
+    pub fn item_write(&self) -> Option<ItemWrite> {
+        let Self::Item(key, item) = self else {
+            return None;
+        };
+        Some((key.clone(), item.clone()))
+    }
+
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
         match self {
@@ -367,6 +381,7 @@ impl Effect {
             Self::Expire(key) => key.size(),
             Self::Define(definition) => definition.description.len(),
             Self::Remember(_, _, response) => response.len(),
+            Self::Redo(_) => 0,
             Self::Local(_, value) => value.as_ref().map_or(0, Bytes::len),
         }
     }

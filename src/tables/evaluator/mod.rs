@@ -18,6 +18,8 @@ use sterna_core::{PartitionId, Read, RecordKey, StoreError};
 
 use overlay::{Overlay, Unapplied};
 
+pub(crate) use transaction::Share;
+
 /// The most tables in a keyspace.
 pub(crate) const TABLES_MAX: u32 = 10_000;
 /// A round takes no further tasks once its effects exceed `effects_bytes_max / EFFECTS_FULL_DIVISOR`.
@@ -107,9 +109,11 @@ fn run(
         TableTask::Prepare(transaction, actions) => {
             transaction::prepare(transaction, actions, round, view)
         }
-        TableTask::Decide(transaction, results) => transaction::decide(transaction, results, view),
+        TableTask::Decide(transaction, results) => {
+            transaction::decide(transaction, results, round, view)
+        }
         TableTask::DryRun(actions) => transaction::dry_run(actions, round, view),
-        TableTask::Commit(id) => transaction::commit(*id, view),
+        TableTask::Commit(id) => transaction::commit(*id, round, view),
         TableTask::Abort(id) => transaction::abort(*id, view),
         TableTask::Forget(id) => transaction::forget(*id, view),
         TableTask::FindOverdue => transaction::overdue(round.time.now, view),

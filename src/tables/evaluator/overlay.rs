@@ -20,8 +20,11 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(value: Option<Bytes>) -> Result<Option<T>, StoreError> {
-    let decoded = value.map(|it| codec::decode(VERSION, &it)).transpose();
-    decoded.map_err(|cause| StoreError::Newer {
+    value.as_deref().map(decode_row).transpose()
+}
+
+pub(super) fn decode_row<T: DeserializeOwned>(row: &[u8]) -> Result<T, StoreError> {
+    codec::decode(VERSION, row).map_err(|cause| StoreError::Newer {
         what: "a row of tables".to_owned(),
         cause,
     })
@@ -150,6 +153,7 @@ impl<'a> Overlay<'a> {
                     drop(definitions.insert(next.table.name.clone(), (self.round, Arc::new(next))));
                 }
                 Effect::Local(key, value) => drop(locals.insert(key, (self.round, value))),
+                Effect::Redo(_) => {}
                 Effect::Remember(id, _, response) => {
                     drop(responses.insert(id, (self.round, response)));
                 }

@@ -8,8 +8,8 @@ use sterna_core::tables::{
 };
 use sterna_core::{StoreError, Wall};
 
-use super::overlay::{Overlay, encode};
-use super::write::{are_done, evaluate, remember, remembered};
+use super::overlay::{Overlay, decode_row, encode};
+use super::write::{are_done, evaluate, redo, remember, remembered};
 
 /// Leaders recover a transaction that is open for this long. Safety does not depend on it.
 const OVERDUE_MICROS: u64 = 5_000_000;
@@ -18,20 +18,24 @@ const OVERDUE_MAX: usize = 256;
 
 /// What a partition stores of an open transaction.
 #[derive(Serialize, Deserialize)]
-enum Share {
+pub(crate) enum Share {
     Prepared(Intents),
     /// The primary's decision. An abort needs none.
     Committed(Transaction),
 }
 
 #[derive(Serialize, Deserialize)]
-struct Intents {
-    transaction: Transaction,
+pub(crate) struct Intents {
+    pub(crate) transaction: Transaction,
     locks: Vec<LocalKey>,
-    writes: Vec<Effect>,
+    pub(crate) writes: Vec<Effect>,
 }
 
 impl Share {
+    pub(crate) fn decode(row: &[u8]) -> Result<Self, StoreError> {
+        decode_row(row)
+    }
+
     fn load(id: TransactionId, view: &Overlay<'_>) -> Result<Option<Self>, StoreError> {
         view.local(&LocalKey::Transaction(id))
     }
@@ -120,6 +124,7 @@ pub(super) fn dry_run(
 pub(super) fn decide(
     transaction: &Transaction,
     results: &[ActionResult],
+    round: &EvalRound,
     view: &mut Overlay<'_>,
 ) -> Result<TableOutcome, StoreError> {
     let Transaction {
@@ -134,6 +139,7 @@ pub(super) fn decide(
         Some(Share::Committed(_)) => return Ok(TableOutcome::Committed(id, results.to_vec())),
         Some(Share::Prepared(intents)) if are_done(results) => {
             let mut effects = intents.apply(view)?;
+            effects.extend(redo(Some(id), round));
             effects.push(Share::Committed(transaction.clone()).save(id));
             (TableOutcome::Committed(id, results.to_vec()), effects)
         }
@@ -150,10 +156,15 @@ pub(super) fn decide(
 
 pub(super) fn commit(
     id: TransactionId,
+    round: &EvalRound,
     view: &mut Overlay<'_>,
 ) -> Result<TableOutcome, StoreError> {
     if let Some(Share::Prepared(intents)) = Share::load(id, view)? {
-        let effects = intents.apply(view)?;
+        let has_writes = !intents.writes.is_empty();
+        let mut effects = intents.apply(view)?;
+        if has_writes {
+            effects.extend(redo(Some(id), round));
+        }
         view.commit(effects);
     }
     Ok(TableOutcome::Done)

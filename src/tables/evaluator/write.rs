@@ -1,8 +1,10 @@
 //! Evaluates the actions of a write, and remembers its outcome for retries.
 
-use sterna_core::StoreError;
 use sterna_core::evaluation::EvalRound;
-use sterna_core::tables::{Action, ActionResult, Definition, Effect, Idempotency, TableOutcome};
+use sterna_core::tables::{
+    Action, ActionResult, Definition, Effect, Idempotency, TableOutcome, TransactionId,
+};
+use sterna_core::{Feature, StoreError};
 
 use super::overlay::{Overlay, encode};
 use super::{action, fill};
@@ -23,9 +25,23 @@ pub(super) fn at_once(
         return Ok(earlier);
     }
     let (outcome, mut effects) = evaluate(actions, round, view)?;
+
+    // A transaction over several partitions may build on this one. Batches have no idempotency key, and need not stay whole.
+    let is_only_partition = matches!(view.partition.own_place(), Some((_, 1)));
+    if effects.len() > 1 && idempotency.is_some() && !is_only_partition {
+        effects.extend(redo(None, round));
+    }
+
     effects.extend(idempotency.and_then(|it| remember(it, &outcome)));
     view.commit(effects);
     Ok(outcome)
+}
+
+/// The effect that adds a share of a transaction to the redo log, if the partition has one.
+pub(super) fn redo(id: Option<TransactionId>, round: &EvalRound) -> Option<Effect> {
+    Feature::RedoLog
+        .is_in(round.cluster_version)
+        .then_some(Effect::Redo(id))
 }
 
 /// The outcome of an earlier attempt.

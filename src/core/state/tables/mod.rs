@@ -8,6 +8,7 @@
 mod fill;
 mod read;
 mod rebuild;
+mod redo;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -115,6 +116,8 @@ impl StateMachine {
                 );
                 return Ok(());
             }
+            // `append_redo` follows when all effects are applied.
+            Effect::Redo(_) => return Ok(()),
             Effect::Local(key, value) => {
                 return self.set_local(key, value.as_ref(), change.expired_until, store);
             }

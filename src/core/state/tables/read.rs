@@ -17,6 +17,7 @@ use crate::{Order, PartitionId, Read, RecordKey, Timestamp, Wall};
 use super::fill::lacks_items;
 use super::live;
 use super::rebuild::Catalog;
+use super::redo::tail;
 use super::rows::{Derivation, Location};
 
 /// Answers a read.
@@ -29,6 +30,9 @@ pub fn read(
         TableRead::Items { keys, bytes_max } => return items(partition, keys, *bytes_max, store),
         TableRead::Tables { span, limit } => return tables(partition, span, *limit, store),
         TableRead::Versions(keys) => return versions(partition, keys, store),
+        TableRead::Redo(query) => {
+            return tail(partition, query.as_ref(), store).map(TableData::Redo);
+        }
         TableRead::Definition(name) => name,
         TableRead::Range(query) => match derivation(partition, &query.table, store)? {
             Some(_) if lacks_items(partition, &query.table, store)? => {
