@@ -6,6 +6,7 @@ mod poll;
 mod rewind;
 mod table_record;
 mod table_write;
+mod transactions;
 mod write;
 
 use std::collections::BTreeMap;
@@ -94,6 +95,8 @@ pub(crate) struct ChangesQuery {
     pub(crate) wait: Duration,
     /// Whether to rewind if this region lacks changes that the reader has seen.
     pub(crate) may_rewind: bool,
+    /// Whether a current page must complete the transactions of tables; see [`transactions`].
+    pub(crate) wants_whole_transactions: bool,
 }
 
 impl ChangesQuery {
@@ -197,7 +200,8 @@ impl<N: NodeHandle> Api<N> {
                 ..PageBuilder::default()
             };
             let mut next = position.clone();
-            let progress = match self.read_page(&mut page, &mut next, &query, request).await {
+            let read = self.read_whole_page(&mut page, &mut next, &query, request);
+            let progress = match Box::pin(read).await {
                 Err(error) if error.kind == ErrorKind::NotYet => {
                     // Readers that may not rewind must also learn if their position is lost.
                     let all = Vec::from_iter(0..position.partitions.len());

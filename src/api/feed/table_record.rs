@@ -1,5 +1,6 @@
 //! Converts stored definitions and items into change records.
 
+use bytes::Bytes;
 use sterna_core::tables::{Definition, ItemKey};
 use sterna_core::{RecordKey, VisibleValue};
 use sterna_tables::{Item, Value};
@@ -15,33 +16,55 @@ impl PageBuilder {
         &mut self,
         stored: &[(RecordKey, VisibleValue)],
     ) -> Result<(), Error> {
-        let records = stored.iter().map(|(key, value)| record_of(key, value));
-        let records = records.collect::<Option<Vec<_>>>().ok_or_else(|| {
-            let message =
-                "a table has data that this node cannot decode: ask a node of the newest release";
-            Error::new(ErrorKind::Internal, message)
-        })?;
+        let records = stored
+            .iter()
+            .map(|(key, value)| record_of(key, latest(value)));
+        let records = records
+            .collect::<Option<Vec<_>>>()
+            .ok_or_else(undecodable)?;
         for (record, (key, value)) in records.into_iter().zip(stored) {
-            if let Change::Table(_, TableChange::Item(_, item)) = &record.change {
-                // The JSON of an item may be many times as large as its encoding.
-                self.bytes += key.size() + item.as_ref().map_or(0, |item| item.text().len());
-                self.records.push(record);
-            } else if self.tables.add(0, &record) {
-                self.bytes += key.size() + value.size();
-                self.records.push(record);
-            }
+            self.add_table_record(record, key, value.size());
         }
         Ok(())
     }
+
+    /// Adds a stored definition or item.
+    pub(super) fn add_table_value(
+        &mut self,
+        key: &RecordKey,
+        value: Option<&Bytes>,
+    ) -> Result<(), Error> {
+        let record = record_of(key, value).ok_or_else(undecodable)?;
+        self.add_table_record(record, key, value.map_or(0, Bytes::len));
+        Ok(())
+    }
+
+    fn add_table_record(&mut self, record: ChangeRecord, key: &RecordKey, stored_bytes: usize) {
+        if let Change::Table(_, TableChange::Item(_, item)) = &record.change {
+            // The JSON of an item may be many times as large as its encoding.
+            self.bytes += key.size() + item.as_ref().map_or(0, |item| item.text().len());
+            self.records.push(record);
+        } else if self.tables.add(0, &record) {
+            self.bytes += key.size() + stored_bytes;
+            self.records.push(record);
+        }
+    }
+}
+
+pub(super) fn undecodable() -> Error {
+    let message = "a table has data that this node cannot decode: ask a node of the newest release";
+    Error::new(ErrorKind::Internal, message)
+}
+
+fn latest(visible: &VisibleValue) -> Option<&Bytes> {
+    let VisibleValue::Values(values) = visible else {
+        return None;
+    };
+    Some(&values.first()?.value)
 }
 
 /// `None` if the value cannot be decoded.
-fn record_of(key: &RecordKey, visible: &VisibleValue) -> Option<ChangeRecord> {
-    let value = if let VisibleValue::Values(values) = visible {
-        Some(&values.first()?.value)
-    } else {
-        None
-    };
+fn record_of(key: &RecordKey, value: Option<&Bytes>) -> Option<ChangeRecord> {
     let Some((name, generation, item_key)) = ItemKey::of_record(key) else {
         let Definition {
             table, description, ..

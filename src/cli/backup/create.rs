@@ -28,7 +28,9 @@ use super::verify::{damage, missing_link};
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::topology::current::current;
-use crate::cli::transfer::feed::{Feed, START, cut_off};
+use crate::cli::transfer::feed::{
+    Feed, START, can_complete_transactions, cut_off, has_distributed_transactions,
+};
 use crate::cli::{CommandError, Exit, Result};
 use crate::placement::units;
 
@@ -373,8 +375,11 @@ impl CreateArgs {
         }
         writer.read(&mut copies).await?;
         // The second pass is short, so it captures all keyspaces at about the same time.
-        for copy in &mut copies {
+        for (copy, keyspace) in copies.iter_mut().zip(&status.keyspaces) {
             copy.feed.catch_up(self.consistency);
+            if has_distributed_transactions(keyspace) {
+                self.complete_transactions(copy, status, notes)?;
+            }
         }
         writer.read(&mut copies).await?;
         let (mut keyspaces, mut failures) = (BTreeMap::new(), BTreeMap::new());
@@ -417,6 +422,28 @@ impl CreateArgs {
             keyspaces,
             missing: failures.into_keys().collect(),
         })
+    }
+
+    /// Makes a copy end with whole transactions, or says why it may not.
+    fn complete_transactions(
+        &self,
+        copy: &mut KeyspaceCopy,
+        status: &Status,
+        notes: &mut dyn Write,
+    ) -> io::Result<()> {
+        let remedy = if !can_complete_transactions(status) {
+            "upgrade all nodes, and type `sterna upgrade finish`"
+        } else if self.consistency < Consistency::Regional {
+            "use --consistency regional or all_regions"
+        } else {
+            copy.feed.complete_transactions();
+            return Ok(());
+        };
+        writeln!(
+            notes,
+            "note: transactions of keyspace {} that run now may be saved in part. To save them whole, {remedy}",
+            copy.name
+        )
     }
 }
 

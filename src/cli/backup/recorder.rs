@@ -4,7 +4,7 @@
 //! unavailable does not hold up the others.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
@@ -20,7 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::catalog::{FORMAT, Keyspace, Manifest, time_of};
 use super::description::{Description, tokens};
 use super::segment::{Header, PRECISION_MICROS, Track, compress};
-use crate::cli::transfer::feed::{Feed, find_keyspace, nodes};
+use crate::cli::transfer::feed::{
+    Feed, can_complete_transactions, find_keyspace, has_distributed_transactions, nodes,
+};
 use crate::cli::{CommandError, Result};
 use crate::node::Clock;
 
@@ -44,6 +46,8 @@ pub(super) struct Recorder {
     header: RefCell<Header>,
     /// The compressed records of the next segment, by track.
     records: RefCell<BTreeMap<u64, Vec<u8>>>,
+    /// The tracks whose last page was empty, and left them with whole transactions.
+    settled: RefCell<BTreeSet<u64>>,
     pub(super) pending_bytes_max: usize,
     /// Whether the cluster has forgotten changes, so that some keyspace needs a new base.
     pub(super) is_lost: Cell<bool>,
@@ -104,6 +108,7 @@ impl Recorder {
             header: RefCell::new(header),
             checked_at: Cell::new(time_of(&base.began)),
             records: RefCell::default(),
+            settled: RefCell::default(),
             pending_bytes_max: PENDING_BYTES_MAX,
             is_lost: Cell::new(false),
         }
@@ -329,10 +334,24 @@ impl Recorder {
             .with_numbers(&status)
             .with_rewind();
         feed.catch_up(Consistency::Regional);
-        let page = match feed.next().await {
+
+        // Completing transactions takes two more queries of each partition. An idle keyspace is spared these.
+        let must_complete =
+            has_distributed_transactions(keyspace) && can_complete_transactions(&status);
+        let was_settled = self.settled.borrow_mut().remove(&id);
+        if must_complete && !was_settled {
+            feed.complete_transactions();
+        }
+
+        let mut page = match feed.next().await {
             Err(_) if feed.is_replaced() => return Ok(Progress::Replaced),
             page => page?,
         };
+        if must_complete && page.is_current && page.items.is_empty() {
+            self.settled.borrow_mut().insert(id);
+        } else if was_settled {
+            page.is_current = false;
+        }
 
         let header = &mut *self.header.borrow_mut();
         if let Some(track) = header.tracks.get_mut(&id) {

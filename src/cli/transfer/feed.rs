@@ -174,6 +174,12 @@ impl Feed {
         }
     }
 
+    /// From now on, a page is current only with whole transactions. See [`can_complete_transactions`].
+    pub(crate) fn complete_transactions(&mut self) {
+        self.current_at = None;
+        self.parameters += "&transactions=whole";
+    }
+
     /// Whether the feed was current a moment ago. A reader of several keyspaces skips it then: otherwise each page of a large keyspace
     /// would poll all partitions of the others. The more `keyspaces` it reads, the longer is that moment.
     pub(crate) fn is_resting(&self, keyspaces: usize) -> bool {
@@ -281,6 +287,16 @@ impl Feed {
         let path = format!("{}?after={after}&{query}", self.path);
         client.fetch_json(&path, None).await
     }
+}
+
+/// Whether a keyspace may have transactions over several partitions.
+pub(crate) fn has_distributed_transactions(keyspace: &KeyspaceEntry) -> bool {
+    keyspace.merge == "tables" && keyspace.partition_count > 1
+}
+
+/// Whether the cluster version allows [`Feed::complete_transactions`].
+pub(crate) fn can_complete_transactions(status: &Status) -> bool {
+    status.level >= Some(Feature::RedoLog.cluster_version())
 }
 
 /// Whether an error says that another keyspace has taken the name of the one that was read.

@@ -115,6 +115,7 @@ fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOp
         expiry: FeedExpiry::Element,
         wait: Duration::ZERO,
         may_rewind: false,
+        wants_whole_transactions: false,
     };
     let mut has_numbers = false;
     for (name, value) in query_bytes(uri)? {
@@ -131,6 +132,11 @@ fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOp
             ("behind", b"wait") => query.may_rewind = false,
             ("behind", b"rewind") => query.may_rewind = true,
             ("behind", _) => return Err(bad_query("behind must be `wait` or `rewind`")),
+            ("transactions", b"partial") => query.wants_whole_transactions = false,
+            ("transactions", b"whole") => query.wants_whole_transactions = true,
+            ("transactions", _) => {
+                return Err(bad_query("transactions must be `partial` or `whole`"));
+            }
             ("wait", text) => {
                 let wait = std::str::from_utf8(text).ok().and_then(parse_long_duration);
                 query.wait = wait
@@ -139,7 +145,7 @@ fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOp
             }
             (name, _) => {
                 return Err(bad_query(format!(
-                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, entries, behind, wait"
+                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, entries, behind, transactions, wait"
                 )));
             }
         }

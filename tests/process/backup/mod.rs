@@ -11,6 +11,7 @@ mod real_buckets;
 mod rebuild;
 mod tables;
 mod temporary_files;
+mod transactions;
 mod twice;
 mod undo;
 
