@@ -42,7 +42,9 @@ pub(crate) use budget::Budget;
 pub(crate) use client_write::ClientWrite;
 pub(crate) use digests::NodeDigests;
 pub(crate) use error::{Error, ErrorKind};
-pub(crate) use feed::{ChangesPage, ChangesQuery, KeyspacePosition, MissingExpiry, Progress};
+pub(crate) use feed::{
+    ChangesPage, ChangesQuery, FillStep, KeyspacePosition, MissingExpiry, Progress,
+};
 pub(crate) use identity::{FullStatus, Identified, SideEntry};
 pub(crate) use inspect::{KeyCopy, Preview, type_name};
 pub(crate) use keyspace_options::keyspace_options;

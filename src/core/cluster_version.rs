@@ -132,6 +132,8 @@ pub enum Feature {
     FeedCursors,
     /// A counter of an HTTP keyspace can be set, and of concurrent settings only the last counts.
     CounterBases,
+    /// A restore fills a hidden generation of a table, and then switches to it.
+    TableFills,
 }
 
 impl Feature {
@@ -182,6 +184,7 @@ impl Feature {
             | Self::Witnesses
             | Self::KeptDefaults
             | Self::Watermarks
+            | Self::TableFills
             | Self::Parcels
             | Self::RedoLog
             | Self::FeedCursors

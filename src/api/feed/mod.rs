@@ -4,12 +4,13 @@ mod change_record;
 mod object_write;
 mod poll;
 mod rewind;
+mod table_fill;
 mod table_record;
 mod table_write;
 mod transactions;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ use super::objects::has_evaluator;
 use super::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 use poll::Poll;
 
+pub(crate) use table_fill::FillStep;
 pub(crate) use write::MissingExpiry;
 
 /// A page ends when its items have this many bytes.
@@ -157,6 +159,8 @@ struct PageBuilder {
     session: Session,
     /// The definitions in the page. Each partition reports them, but once is enough.
     tables: NewestTables,
+    /// The tables that a partition has switched to a fill.
+    switched: BTreeSet<String>,
 }
 
 impl PageBuilder {
@@ -201,7 +205,7 @@ impl<N: NodeHandle> Api<N> {
             };
             let mut next = position.clone();
             let read = self.read_whole_page(&mut page, &mut next, &query, request);
-            let progress = match Box::pin(read).await {
+            let mut progress = match Box::pin(read).await {
                 Err(error) if error.kind == ErrorKind::NotYet => {
                     // Readers that may not rewind must also learn if their position is lost.
                     let all = Vec::from_iter(0..position.partitions.len());
@@ -213,6 +217,11 @@ impl<N: NodeHandle> Api<N> {
                 progress => progress?,
             };
             position = next;
+            if !page.switched.is_empty() && position.partitions.len() > 1 {
+                // Other partitions may have answered before their switch. A backup that ended here would have a part of the table.
+                self.spread_switches(&page.switched, request).await;
+                progress = Progress::Behind;
+            }
             if page.bytes > PAGE_BYTES_MAX {
                 permit.merge(
                     self.budget_for(request)

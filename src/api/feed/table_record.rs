@@ -1,7 +1,7 @@
 //! Converts stored definitions and items into change records.
 
 use bytes::Bytes;
-use sterna_core::tables::{Definition, ItemKey};
+use sterna_core::tables::{Definition, FillRecord, ItemKey};
 use sterna_core::{RecordKey, VisibleValue};
 use sterna_tables::{Item, Value};
 use sterna_wire::change_record::{Change, ChangeRecord, Json, PrimaryKey, TableChange};
@@ -16,6 +16,18 @@ impl PageBuilder {
         &mut self,
         stored: &[(RecordKey, VisibleValue)],
     ) -> Result<(), Error> {
+        let (switches, stored): (Vec<_>, Vec<_>) = stored
+            .iter()
+            .partition(|(key, _)| FillRecord::is_reserved(&key.key));
+        for (key, _) in switches {
+            let name = String::from_utf8_lossy(&key.key);
+            self.switched.extend(
+                FillRecord::Switch
+                    .parse(&name)
+                    .map(|it| it.table.to_owned()),
+            );
+        }
+
         let records = stored
             .iter()
             .map(|(key, value)| record_of(key, latest(value)));

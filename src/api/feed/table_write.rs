@@ -11,7 +11,8 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::tables::{Action, ActionKind, ItemKey, Returns};
 use sterna_tables::{
-    Attempt, Description, Error, ErrorKind, Item, Table, Value, check_table_name, parse_object,
+    Attempt, Coordinator, Description, Error, ErrorKind, Item, Table, Value, check_table_name,
+    parse_object,
 };
 use sterna_wire::change_record::{
     Change, ChangeRecordError, Json, NewestTables, PrimaryKey, TableChange,
@@ -23,18 +24,21 @@ use crate::api::{self, Api, NodeHandle, RequestContext};
 use super::write::{IndexedRecord, Outcomes};
 
 /// Tables that are written at the same time.
-const CONCURRENT_TABLES: usize = 16;
+pub(super) const CONCURRENT_TABLES: usize = 16;
 
 /// The records of a request for one table, with their indices.
 #[derive(Default)]
 struct TableRecords {
     drops: Vec<(usize, u64)>,
     definition: Option<(usize, Json)>,
-    items: Vec<(usize, PrimaryKey, Option<Json>)>,
+    items: Vec<ItemRecord>,
 }
 
+/// The index of a record, the key of its item, and the item unless it is deleted.
+pub(super) type ItemRecord = (usize, PrimaryKey, Option<Json>);
+
 /// The outcomes of records, by their indices.
-type Results = Vec<(usize, Result<(), Error>)>;
+pub(super) type Results = Vec<(usize, Result<(), Error>)>;
 
 impl<N: NodeHandle> Api<N> {
     /// Writes the records of each table's newest generation in the request.
@@ -147,9 +151,7 @@ impl<N: NodeHandle> Tables<'_, N> {
 
     /// Creates a table, unless one exists that can take its place.
     async fn create(&self, name: &str, description: &Json) -> Result<(), Error> {
-        let wanted: Description = serde_json::from_value(parse(description)?)
-            .map_err(|cause| Error::validation(format!("invalid definition: {cause}")))?;
-        wanted.check()?;
+        let wanted = parse_description(description)?;
         let table = if let Some(table) = self.live_table(name).await? {
             table
         } else {
@@ -162,47 +164,58 @@ impl<N: NodeHandle> Tables<'_, N> {
         })
     }
 
-    /// Writes the last record of each item.
-    async fn write_items(
-        &self,
-        name: &str,
-        items: &[(usize, PrimaryKey, Option<Json>)],
-    ) -> Result<Results, Error> {
+    /// Writes to the table that has the name now.
+    async fn write_items(&self, name: &str, items: &[ItemRecord]) -> Result<Results, Error> {
         let coordinator = self.coordinator(attempt());
         loop {
             let table = coordinator.table(name).await?;
-            let mut results = Results::new();
-            let (mut actions, mut indices) =
-                (BTreeMap::new(), BTreeMap::<ItemKey, Vec<usize>>::new());
-            for (index, key, item) in items {
-                match action(&table, key, item.as_ref()) {
-                    Ok(action) => {
-                        indices.entry(action.key.clone()).or_default().push(*index);
-                        actions.insert(action.key.clone(), action);
-                    }
-                    Err(error) => results.push((*index, Err(error))),
-                }
-            }
-            let written = coordinator
-                .write_batch(actions.into_values().collect())
-                .await;
-            for (number, indices) in indices.into_values().enumerate() {
-                let result = match &written {
-                    Ok(done) if done.contains_key(&number) => Ok(()),
-                    Ok(_) => Err(Error::new(
-                        ErrorKind::ServiceUnavailable,
-                        "the item's partition has not taken it: try again",
-                    )),
-                    Err(error) => Err(error.clone()),
-                };
-                results.extend(indices.into_iter().map(|index| (index, result.clone())));
-            }
+            let results = write_to_table(&coordinator, &table, items).await;
             match results.iter().find_map(|(_, result)| result.clone().err()) {
                 Some(error) if coordinator.must_restart(&error).await => {}
                 Some(_) | None => return Ok(results),
             }
         }
     }
+}
+
+/// Writes the last record of each item.
+pub(super) async fn write_to_table(
+    coordinator: &Coordinator<'_>,
+    table: &Table,
+    items: &[ItemRecord],
+) -> Results {
+    let mut results = Results::new();
+    let (mut actions, mut indices) = (BTreeMap::new(), BTreeMap::<ItemKey, Vec<usize>>::new());
+    for (index, key, item) in items {
+        match action(table, key, item.as_ref()) {
+            Ok(action) => {
+                indices.entry(action.key.clone()).or_default().push(*index);
+                actions.insert(action.key.clone(), action);
+            }
+            Err(error) => results.push((*index, Err(error))),
+        }
+    }
+    let written = coordinator
+        .write_batch(actions.into_values().collect())
+        .await;
+    for (number, indices) in indices.into_values().enumerate() {
+        let result = match &written {
+            Ok(done) if done.contains_key(&number) => Ok(()),
+            Ok(_) => Err(Error::new(
+                ErrorKind::ServiceUnavailable,
+                "the item's partition has not taken it: try again",
+            )),
+            Err(error) => Err(error.clone()),
+        };
+        results.extend(indices.into_iter().map(|index| (index, result.clone())));
+    }
+    results
+}
+
+pub(super) fn parse_description(json: &Json) -> Result<Description, Error> {
+    let description: Description = serde_json::from_value(parse(json)?)
+        .map_err(|cause| Error::validation(format!("invalid definition: {cause}")))?;
+    description.check().map(|()| description)
 }
 
 /// Why a table cannot take the place of the wanted one. It may have more indexes, and other tags and settings.
@@ -274,14 +287,14 @@ fn parse(json: &Json) -> Result<serde_json::Value, Error> {
     parse_object(json.text().as_bytes()).map(serde_json::Value::Object)
 }
 
-fn attempt() -> Attempt {
+pub(super) fn attempt() -> Attempt {
     Attempt {
         request: fastrand::u128(..),
         is_retry: false,
     }
 }
 
-fn api_error(mut error: Error) -> api::Error {
+pub(super) fn api_error(mut error: Error) -> api::Error {
     let kind = match error.kind {
         ErrorKind::Throttling => api::ErrorKind::Overloaded,
         // The name of a dropped table becomes free by itself.

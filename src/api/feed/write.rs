@@ -55,14 +55,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_version()?;
-        let (mut outcomes, mut valid) = (Outcomes::new(), Vec::new());
-        for (index, record) in records.into_iter().enumerate() {
-            let record = record.map_err(Error::from);
-            match record.and_then(|record| request.caller.check_key(&record.key).map(|()| record)) {
-                Ok(record) => valid.push((index, record)),
-                Err(error) => drop(outcomes.insert(index, Err(error))),
-            }
-        }
+        let (valid, mut outcomes) = check_records(records, request);
         outcomes.extend(if has_evaluator(request.keyspace) {
             self.write_as_commands(valid, missing_expiry, request).await
         } else if request.keyspace.merge == MergePolicy::Tables {
@@ -229,6 +222,22 @@ impl RecordWrite {
         self.bytes += next.bytes;
         true
     }
+}
+
+/// The records that are valid and that the caller may write, and the errors of the others.
+pub(super) fn check_records(
+    records: Vec<Result<ChangeRecord, ChangeRecordError>>,
+    request: &RequestContext<'_>,
+) -> (Vec<IndexedRecord>, Outcomes) {
+    let (mut outcomes, mut valid) = (Outcomes::new(), Vec::new());
+    for (index, record) in records.into_iter().enumerate() {
+        let record = record.map_err(Error::from);
+        match record.and_then(|record| request.caller.check_key(&record.key).map(|()| record)) {
+            Ok(record) => valid.push((index, record)),
+            Err(error) => drop(outcomes.insert(index, Err(error))),
+        }
+    }
+    (valid, outcomes)
 }
 
 fn put(content: &Content, cluster_version: u16) -> Result<Vec<WriteOp>, Error> {

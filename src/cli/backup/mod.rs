@@ -10,6 +10,7 @@ mod marks;
 mod rebuild;
 mod recorder;
 pub(super) mod restore;
+mod restore_fill;
 mod restore_tables;
 mod restore_target;
 mod restore_tokens;

@@ -6,6 +6,7 @@ use std::mem;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::Args;
 use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -23,6 +24,7 @@ use super::catalog::{
 };
 use super::description::{Description, file_entry, regions};
 use super::rebuild::{Rebuild, region_pair};
+use super::restore_fill::Fills;
 use super::restore_target::Target;
 use super::segment::PRECISION_MICROS;
 use super::selection::{Selection, SelectionArgs};
@@ -59,6 +61,8 @@ const PRINTED_MAX: usize = 20;
 /// With --key or --prefix, only these keys are made as they were, and all others stay as they are. In a keyspace for tables, they
 /// select whole tables by name.
 ///
+/// Tables are filled unseen, and then each replaces the present one at once. Until then, clients use the present tables.
+///
 /// An empty keyspace does not wait for a region that is cut off: that region is named, and gets the data later.
 ///
 /// A token needs `read` and `write`, and must have no prefix.
@@ -74,6 +78,7 @@ Examples:
   sterna restore s3://bucket/shop --rebuild                   keyspaces, data and tokens
   sterna restore /backups --keyspace users --key user:1       undo a mistake
   sterna restore /backups --keyspace redis --prefix app:      of a Redis client
+  sterna restore /backups -k shop --key cart --as-table old   beside the present table
   sterna restore /backups --keyspace users --as users-old     beside the present data
   sterna restore /backups --keyspace users --replace          instead of the present data")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
@@ -93,6 +98,9 @@ pub(crate) struct RestoreArgs {
     /// Write it to this keyspace
     #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
     target: Option<String>,
+    /// Give the table that --key selects this name, and leave the present one as it is. If that name is taken, --replace is needed
+    #[arg(long, requires_all = ["keyspace", "key"], conflicts_with = "prefix", value_name = "NAME")]
+    as_table: Option<String>,
     #[command(flatten)]
     keys: SelectionArgs,
     /// First delete everything that the keyspaces have
@@ -128,6 +136,8 @@ struct Job<'a> {
     /// The backup folders with the keyspace's records, the oldest first.
     chain: Vec<(&'a str, &'a Keyspace)>,
     sender: Sender,
+    /// The name that the only selected table gets instead of its own.
+    new_name: Option<Bytes>,
 }
 
 /// The records of a keyspace that were sent.
@@ -146,6 +156,13 @@ impl RestoreArgs {
         }
 
         let (client, keys) = (self.node.client()?, self.keys.selection()?);
+        if self.as_table.is_some()
+            && !matches!(&keys, Selection::Keys(_, names) if names.len() == 1)
+        {
+            return Err(CommandError::usage(
+                "--as-table names one table: give --key only once",
+            ));
+        }
         let (mut status, own) = Description::fetch(&client).await?;
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
@@ -209,7 +226,11 @@ impl RestoreArgs {
             .iter()
             .map(|job| Self::check(store, job, status.limits, &bar));
         let summaries = summaries.collect::<Result<Vec<_>, _>>()?;
-        if keys != Selection::All && summaries.iter().all(|summary| summary.records == 0) {
+        if self.as_table.is_some() {
+            for (job, summary) in jobs.iter().zip(&summaries) {
+                restore_tables::check_renamable(&job.target, &summary.tables)?;
+            }
+        } else if keys != Selection::All && summaries.iter().all(|summary| summary.records == 0) {
             self.report_no_match(backup, notes)?;
         }
         for Job { target, .. } in &jobs {
@@ -229,7 +250,11 @@ impl RestoreArgs {
                 count,
                 expired,
                 refused,
-            } = Self::write(store, job, summary, &mut eviction_check, &bar).await?;
+            } = if job.target.has_fills() {
+                Box::pin(self.replace_tables(store, job, summary, &bar)).await?
+            } else {
+                Self::write(store, job, summary, &mut eviction_check, &bar).await?
+            };
             writeln!(out, "{}: {count} lines", job.target.keyspace.name)?;
             if expired > 0 {
                 writeln!(
@@ -247,7 +272,11 @@ impl RestoreArgs {
                 )?;
             }
             errors.extend(refused.into_iter().map(|(_, reason)| reason));
-            write!(notes, "{}", restore_tables::expiry_notes(&summary.tables))?;
+            write!(
+                notes,
+                "{}",
+                restore_tables::expiry_notes(&summary.tables, self.as_table.as_deref())
+            )?;
             errors.extend(restore_tables::undefined(&summary.tables));
         }
         bar.finish_and_clear();
@@ -607,6 +636,7 @@ impl RestoreArgs {
                 keys,
                 chain,
                 sender,
+                new_name: self.as_table.clone().map(Bytes::from),
             });
         }
         // Tables depend on other regions, which must not hold up the other keyspaces.
@@ -670,12 +700,16 @@ impl RestoreArgs {
         Ok(summary)
     }
 
-    /// Deletes the selected keys and tables, unless one of the tables cannot be replaced.
+    /// Deletes the selected keys and tables, unless one of the tables cannot be replaced. Tables that fills replace stay for now.
     async fn make_all_empty(&self, jobs: &[Job<'_>], summaries: &[Summary]) -> Result<()> {
         let (mut drops, mut others) = (Vec::new(), Vec::new());
         for (job, summary) in jobs.iter().zip(summaries) {
             if job.target.keyspace.merge != "tables" {
                 others.push(job);
+            } else if let Some(name) = &self.as_table {
+                if !self.replace {
+                    restore_tables::check_unused(&job.target, name).await?;
+                }
             } else if self.replace || *job.keys != Selection::All {
                 let unchanged = |why: CommandError| {
                     CommandError::Stopped(format!("nothing was changed: {why}"))
@@ -685,12 +719,10 @@ impl RestoreArgs {
                     .await
                     .map_err(unchanged)?;
                 let names = restore_tables::to_drop(target, job.keys, saved).await;
-                drops.extend(
-                    names
-                        .map_err(unchanged)?
-                        .into_iter()
-                        .map(|name| (job, name)),
-                );
+                let names = names.map_err(unchanged)?;
+                if !target.has_fills() {
+                    drops.extend(names.into_iter().map(|name| (job, name)));
+                }
             } else if !job.target.is_empty().await? {
                 return Err(job.has_data());
             }
@@ -752,53 +784,70 @@ impl RestoreArgs {
         eviction_check: &mut EvictionCheck,
         bar: &ProgressBar,
     ) -> Result<Written> {
-        let entries = job.chain.iter();
-        let mut all = entries.flat_map(|(folder, entry)| records(store, folder, entry, bar));
-        let (mut number, mut written) = (0, Written::default());
-        let tables = definitions(&summary.tables);
-        written.count += tables.len() as u64;
-        job.send_all(tables).await?;
-        loop {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
-            while !job.sender.is_full(rows.len(), bytes)
-                && let Some(record) = all.next()
-            {
-                let record = record.map_err(store.error("read", ""));
-                let record = record.map_err(|error| job.stopped(&error.to_string()))?;
-                let Some(record) = record.filter(|record| job.keys.contains(record)) else {
-                    continue;
-                };
-                number += 1;
-                let record = summary.surviving(number, record);
-                let Some(record) = record.map_err(|error| job.stopped(&error.to_string()))? else {
-                    continue;
-                };
-                written.count += 1;
-                written.expired += u64::from(
-                    matches!(record.change, Change::Put { expires: Some(at), .. } if at <= Clock::wall()),
-                );
-                let item = serde_json::to_string(&record).map_err(io::Error::from)?;
-                bytes += item.len();
-                rows.push(Row {
-                    line: number,
-                    key: Blob(row_key(&record)),
-                    item,
-                });
-            }
-            if rows.is_empty() {
-                return Ok(written);
-            }
+        job.send_all(definitions(&summary.tables)).await?;
+
+        let send = async |rows: Vec<Row>| {
             eviction_check.add(&rows);
-            let errors = job.send(rows).await?;
+            let errors = job.sender.send(rows).await?;
             eviction_check.mark_incomplete(&errors);
-            written.refused.extend(errors);
+            Ok(errors)
+        };
+        let written = job.send_records(store, summary, bar, send).await;
+        written.map_err(|error| job.stopped(&error.to_string()))
+    }
+
+    /// Fills the saved tables unseen, drops those that the backup lacks, and switches to the filled ones.
+    async fn replace_tables(
+        &self,
+        store: &dyn Store,
+        job: &Job<'_>,
+        summary: &Summary,
+        bar: &ProgressBar,
+    ) -> Result<Written> {
+        let fills = Fills::new(&job.sender, &summary.tables, job.new_name.clone());
+        let mut progress = "no table was changed";
+
+        let steps = async {
+            let send = async |rows| fills.send_items(rows).await.map(|()| Vec::new());
+            let written = fills
+                .fill(job.send_records(store, summary, bar, send))
+                .await?;
+
+            // A region that has the switch before the items cannot serve the table until they arrive.
+            job.target
+                .lacking_regions(self.patience_with_regions())
+                .await?;
+
+            progress = "each table is either restored or as it was";
+            if self.as_table.is_none() && (self.replace || *job.keys != Selection::All) {
+                restore_tables::drop_unsaved(&job.target, job.keys, &summary.tables).await?;
+            }
+            fills.switch().await.map(|()| written)
+        };
+        let error = match steps.await {
+            Ok(written) => return Ok(written),
+            Err(error) => error,
+        };
+
+        fills.abandon().await;
+        Err(CommandError::Stopped(format!(
+            "the restore has stopped, and in `{}`, {progress}: {error}\nto begin again, repeat the command{}",
+            job.target.keyspace.name,
+            job.repeat_option()
+        )))
+    }
+
+    fn patience_with_regions(&self) -> Duration {
+        if self.consistency == Consistency::AllRegions {
+            self.patience
+        } else {
+            Duration::ZERO
         }
     }
 
     /// Waits until all regions have the data, and names those that do not. Returns whether all have it.
     async fn await_regions(&self, jobs: &[Job<'_>], out: &mut dyn Write) -> Result<bool> {
-        let waits = self.consistency == Consistency::AllRegions;
-        let patience = if waits { self.patience } else { Duration::ZERO };
+        let patience = self.patience_with_regions();
         let lacking =
             try_join_all(jobs.iter().map(|job| job.target.lacking_regions(patience))).await?;
         for (job, regions) in jobs.iter().zip(&lacking) {
@@ -830,14 +879,64 @@ impl RestoreArgs {
 }
 
 impl Job<'_> {
-    async fn send(&self, rows: Vec<Row>) -> Result<Vec<RecordError>> {
-        let sent = self.sender.send(rows).await;
-        sent.map_err(|error| self.stopped(&error.to_string()))
+    /// Passes the surviving records to `send`, a round at a time. Definitions of tables are only counted.
+    async fn send_records(
+        &self,
+        store: &dyn Store,
+        summary: &Summary,
+        bar: &ProgressBar,
+        mut send: impl AsyncFnMut(Vec<Row>) -> Result<Vec<RecordError>>,
+    ) -> Result<Written> {
+        let entries = self.chain.iter();
+        let mut all = entries.flat_map(|(folder, entry)| records(store, folder, entry, bar));
+        let mut number = 0;
+        let mut written = Written::default();
+        written.count += definitions(&summary.tables).len() as u64;
+
+        loop {
+            let mut rows = Vec::new();
+            let mut bytes = 0;
+            while !self.sender.is_full(rows.len(), bytes)
+                && let Some(record) = all.next()
+            {
+                let record = record.map_err(store.error("read", ""))?;
+                let Some(record) = record.filter(|record| self.keys.contains(record)) else {
+                    continue;
+                };
+                number += 1;
+                let Some(mut record) = summary.surviving(number, record)? else {
+                    continue;
+                };
+                if let Some(name) = &self.new_name {
+                    record.key = name.clone();
+                }
+
+                written.count += 1;
+                written.expired += u64::from(
+                    matches!(record.change, Change::Put { expires: Some(at), .. } if at <= Clock::wall()),
+                );
+                let item = serde_json::to_string(&record).map_err(io::Error::from)?;
+                bytes += item.len();
+                rows.push(Row {
+                    line: number,
+                    key: Blob(row_key(&record)),
+                    item,
+                });
+            }
+
+            if rows.is_empty() {
+                return Ok(written);
+            }
+            written.refused.extend(send(rows).await?);
+        }
     }
 
     /// Stops the restore if a row is refused.
     async fn send_all(&self, rows: Vec<Row>) -> Result<()> {
-        let refused = self.send(rows).await?.pop();
+        let sent = self.sender.send(rows).await;
+        let refused = sent
+            .map_err(|error| self.stopped(&error.to_string()))?
+            .pop();
         refused.map_or(Ok(()), |(_, reason)| Err(self.stopped(&reason)))
     }
 
@@ -849,12 +948,16 @@ impl Job<'_> {
         ))
     }
 
-    fn stopped(&self, reason: &str) -> CommandError {
-        let how = if *self.keys == Selection::All {
+    fn repeat_option(&self) -> &'static str {
+        if *self.keys == Selection::All {
             ", with --replace"
         } else {
             ""
-        };
+        }
+    }
+
+    fn stopped(&self, reason: &str) -> CommandError {
+        let how = self.repeat_option();
         CommandError::Stopped(format!(
             "the restore has stopped, and `{}` may have only a part of its data. Its last request failed: {reason}\n\
              to begin again, repeat the command in the same region{how}",

@@ -1,5 +1,8 @@
-//! A restore drops each table that it replaces, and creates it again. So it gets a new generation, and has only the backup's items.
+//! Checks which tables a restore can replace, and drops tables.
+//!
+//! Before cluster version 9, a restore drops each table that it replaces, and creates it again. Later it uses [fills](super::restore_fill).
 
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
 use sterna_tables::Description;
 use sterna_wire::change_record::NewestTables;
@@ -8,18 +11,20 @@ use super::restore_target::Target;
 use super::selection::Selection;
 use crate::cli::{CommandError, Result};
 
+/// Calls that are made at the same time. Each may take a round trip to another region.
+const CONCURRENT_CALLS: usize = 32;
+/// A name that no table is likely to have.
+const UNUSED_NAME: &str = "sterna-restore.unused";
+
 /// The names of the selected tables in a keyspace. Fails if one is protected, or if its name would not become free after a drop.
 pub(super) async fn to_drop(
     target: &Target<'_>,
     keys: &Selection,
     saved: &NewestTables,
 ) -> Result<Vec<String>> {
-    let mut names = list(target).await?;
-    names.retain(|name| {
-        keys.has_key(0, name.as_bytes()) && !saved.lacks_definition(name.as_bytes())
-    });
-    for name in &names {
-        let reply = call(target, "DescribeTable", name).await?;
+    let names = selected(target, keys, saved).await?;
+    let replies = call_each(target, "DescribeTable", &names).await?;
+    for (name, reply) in names.iter().zip(replies) {
         if reply.pointer("/Table/DeletionProtectionEnabled") == Some(&Value::Bool(true)) {
             return Err(CommandError::Stopped(format!(
                 "table `{name}` is protected against deletion, perhaps by an earlier restore. Turn that off with `aws dynamodb \
@@ -27,7 +32,7 @@ pub(super) async fn to_drop(
             )));
         }
     }
-    if !names.is_empty() && !target.keyspace.strong {
+    if !names.is_empty() && !target.keyspace.strong && !target.has_fills() {
         target.check_regions().await.map_err(|why| {
             CommandError::Stopped(format!(
                 "{why}, and a table can be replaced only while all regions of `{}` are available",
@@ -40,12 +45,14 @@ pub(super) async fn to_drop(
 
 /// Fails if a saved table is missing and cannot be created now. A node asks the deciding region before it says that a table is missing.
 pub(super) async fn check_creatable(target: &Target<'_>, saved: &NewestTables) -> Result<()> {
-    for (name, _) in saved
-        .iter()
-        .filter(|(_, table)| table.description.is_some())
-    {
-        let name = String::from_utf8_lossy(name);
-        let reply = call(target, "DescribeTable", &name).await?;
+    let names = saved_names(saved);
+    if target.has_fills() && !names.is_empty() {
+        // A fill can take any name, so only the deciding region must answer.
+        return call(target, "DescribeTable", UNUSED_NAME).await.map(drop);
+    }
+
+    let replies = call_each(target, "DescribeTable", &names).await?;
+    for (name, reply) in names.iter().zip(replies) {
         if reply.pointer("/Table/TableStatus").and_then(Value::as_str) == Some("DELETING") {
             return Err(CommandError::Stopped(format!(
                 "table `{name}` is being deleted, and its name is free only when all regions are connected"
@@ -53,6 +60,46 @@ pub(super) async fn check_creatable(target: &Target<'_>, saved: &NewestTables) -
         }
     }
     Ok(())
+}
+
+/// Fails unless the backup has the table, and the cluster can restore it under another name.
+pub(super) fn check_renamable(target: &Target<'_>, saved: &NewestTables) -> Result<()> {
+    let problem = if target.keyspace.merge != "tables" {
+        "--as-table is for keyspaces with tables: choose one with -k"
+    } else if !target.has_fills() {
+        "--as-table needs cluster version 9. If all nodes run this release, type `sterna upgrade finish`"
+    } else if saved_names(saved).is_empty() {
+        "the backup has no such table: check --key, or give a time at which the table existed with --at"
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::usage(format!(
+        "nothing was changed: {problem}"
+    )))
+}
+
+/// Fails if a table has this name.
+pub(super) async fn check_unused(target: &Target<'_>, name: &str) -> Result<()> {
+    let reply = call(target, "DescribeTable", name).await?;
+    let status = reply.pointer("/Table/TableStatus").and_then(Value::as_str);
+    if status.is_none_or(|status| status == "DELETING") {
+        return Ok(());
+    }
+    Err(CommandError::usage(format!(
+        "nothing was changed: table `{name}` exists: choose another name, or add --replace"
+    )))
+}
+
+/// Drops the selected tables that the backup lacks.
+pub(super) async fn drop_unsaved(
+    target: &Target<'_>,
+    keys: &Selection,
+    saved: &NewestTables,
+) -> Result<()> {
+    let kept = saved_names(saved);
+    let mut names = selected(target, keys, saved).await?;
+    names.retain(|name| kept.binary_search(name).is_err());
+    call_each(target, "DeleteTable", &names).await.map(drop)
 }
 
 /// Calls an operation for a table. The reply is `null` if there is none.
@@ -82,16 +129,48 @@ pub(super) fn undefined(saved: &NewestTables) -> impl Iterator<Item = String> {
 }
 
 /// A line of notes for each table with a time to live.
-pub(super) fn expiry_notes(saved: &NewestTables) -> String {
+pub(super) fn expiry_notes(saved: &NewestTables, new_name: Option<&str>) -> String {
     let notes = saved.iter().filter_map(|(name, table)| {
         let description: Description =
             serde_json::from_str(table.description.as_ref()?.text()).ok()?;
-        let (name, attribute) = (name.escape_ascii(), description.time_to_live?);
+        let name = new_name.map_or(&name[..], str::as_bytes).escape_ascii();
+        let attribute = description.time_to_live?;
         Some(format!(
             "note: table `{name}` now deletes the items whose `{attribute}` has passed\n"
         ))
     });
     notes.collect()
+}
+
+/// The names of the tables that the backup has, in order.
+fn saved_names(saved: &NewestTables) -> Vec<String> {
+    let defined = saved
+        .iter()
+        .filter(|(_, table)| table.description.is_some());
+    defined
+        .map(|(name, _)| String::from_utf8_lossy(name).into_owned())
+        .collect()
+}
+
+/// The names of the present tables that the restore replaces or drops.
+async fn selected(
+    target: &Target<'_>,
+    keys: &Selection,
+    saved: &NewestTables,
+) -> Result<Vec<String>> {
+    let mut names = list(target).await?;
+    names.retain(|name| {
+        keys.has_key(0, name.as_bytes()) && !saved.lacks_definition(name.as_bytes())
+    });
+    Ok(names)
+}
+
+async fn call_each(target: &Target<'_>, operation: &str, tables: &[String]) -> Result<Vec<Value>> {
+    let calls = Vec::from_iter(tables.iter().map(|table| call(target, operation, table)));
+    stream::iter(calls)
+        .buffered(CONCURRENT_CALLS)
+        .try_collect()
+        .await
 }
 
 async fn list(target: &Target<'_>) -> Result<Vec<String>> {

@@ -53,6 +53,12 @@ impl<'a> Target<'a> {
         })
     }
 
+    /// Whether the keyspace has tables, and the cluster can fill them unseen.
+    pub(super) fn has_fills(&self) -> bool {
+        let has_feature = |version| Feature::TableFills.is_in(version);
+        self.keyspace.merge == "tables" && self.status.level.is_some_and(has_feature)
+    }
+
     /// A feed with all that the region has acknowledged.
     pub(super) fn feed(&self, position: &str) -> Result<Feed> {
         let name = &self.keyspace.name;

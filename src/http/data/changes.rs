@@ -16,8 +16,8 @@ use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Changes
 use sterna_wire::json::Results;
 
 use crate::api::{
-    ChangesPage, ChangesQuery, ErrorKind, KeyspacePosition, MissingExpiry, NodeHandle, Progress,
-    RequestContext, TIMEOUT_MAX,
+    ChangesPage, ChangesQuery, ErrorKind, FillStep, KeyspacePosition, MissingExpiry, NodeHandle,
+    Progress, RequestContext, TIMEOUT_MAX,
 };
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Problem, Reason};
@@ -220,18 +220,7 @@ pub(crate) async fn write<N: NodeHandle>(
     request: RequestContext<'_>,
     body: Body,
 ) -> Result<Response, Problem> {
-    let mut missing_expiry = MissingExpiry::Default;
-    for (name, value) in query_bytes(uri)? {
-        missing_expiry = match (name.as_str(), value.as_slice()) {
-            ("ttl", b"default") => MissingExpiry::Default,
-            ("ttl", b"none") => MissingExpiry::Never,
-            _ => {
-                return Err(bad_query(
-                    "this route takes only `ttl=default` or `ttl=none`",
-                ));
-            }
-        };
-    }
+    let query = WriteQuery::parse(uri)?;
 
     let (records, _permit) =
         read_batch::<RecordsJson, N>(http, &request, body, BODY_BYTES_MAX).await?;
@@ -239,10 +228,14 @@ pub(crate) async fn write<N: NodeHandle>(
     let records = records.items.items;
     let keys: Vec<Blob> = records.iter().map(|record| record.key.clone()).collect();
     let records = records.into_iter().map(ChangeRecord::try_from).collect();
-    let outcomes = http
-        .api
-        .write_changes(records, missing_expiry, &request)
-        .await?;
+    let outcomes = match query {
+        WriteQuery::Visible(missing_expiry) => {
+            http.api
+                .write_changes(records, missing_expiry, &request)
+                .await?
+        }
+        WriteQuery::Fill(id, step) => http.api.fill_tables(records, &id, step, &request).await?,
+    };
     let results = keys.into_iter().zip(outcomes).map(|(key, outcome)| {
         let error = outcome.err().map(Problem::from);
         let status = error
@@ -253,6 +246,49 @@ pub(crate) async fn write<N: NodeHandle>(
     Ok(json(&Results {
         results: results.collect(),
     }))
+}
+
+/// Where a request writes its records.
+enum WriteQuery {
+    Visible(MissingExpiry),
+    /// To the hidden tables of the restore with this id.
+    Fill(Vec<u8>, FillStep),
+}
+
+impl WriteQuery {
+    fn parse(uri: &Uri) -> Result<Self, Problem> {
+        let invalid = || {
+            let steps = FillStep::ALL.map(FillStep::name).join(", ");
+            bad_query(format!(
+                "this route takes only `ttl=default` or `ttl=none`, and `fill=ID` together with a `step`: {steps}"
+            ))
+        };
+
+        let mut missing_expiry = MissingExpiry::Default;
+        let mut id = None;
+        let mut step = None;
+        for (name, value) in query_bytes(uri)? {
+            match (name.as_str(), value.as_slice()) {
+                ("ttl", b"default") => missing_expiry = MissingExpiry::Default,
+                ("ttl", b"none") => missing_expiry = MissingExpiry::Never,
+                ("fill", [_, ..]) => id = Some(value),
+                ("step", _) => {
+                    let mut all = FillStep::ALL.into_iter();
+                    step = Some(
+                        all.find(|it| it.name().as_bytes() == value)
+                            .ok_or_else(invalid)?,
+                    );
+                }
+                _ => return Err(invalid()),
+            }
+        }
+
+        match (id, step) {
+            (None, None) => Ok(Self::Visible(missing_expiry)),
+            (Some(id), Some(step)) => Ok(Self::Fill(id, step)),
+            _ => Err(invalid()),
+        }
+    }
 }
 
 fn encode(position: &KeyspacePosition, keyspace: KeyspaceId) -> String {

@@ -9,6 +9,7 @@ mod object_storage;
 mod partitions;
 mod real_buckets;
 mod rebuild;
+mod table_switch;
 mod tables;
 mod temporary_files;
 mod transactions;

@@ -9,7 +9,7 @@ use crate::harness::{ProcessCluster, assert_has, topology, until};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
     let keyspace = "[[keyspace]]\nname = \"tables\"\nmerge = \"tables\"\npartitions = 2\n";
-    let mut cluster =
+    let cluster =
         ProcessCluster::launch(&(topology("tables", &[("us", 1), ("eu", 1)]) + keyspace)).await;
     let client = cluster.client("us-1");
     let call = async |operation: &str, mut request: Value| {
@@ -57,20 +57,4 @@ async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
     let is_restored =
         async || call("Scan", json!({"IndexName": "by_city"})).await["Items"] == json!([kept]);
     until("the item has expired", &is_restored).await;
-
-    // The name of a dropped table would not become free.
-    cluster.stop("eu-1").await;
-    until("the region is missed", async || {
-        client
-            .status()
-            .await
-            .unwrap()
-            .peers
-            .iter()
-            .all(|peer| !peer.up)
-    })
-    .await;
-    let refusal = cluster.expect(2, "us-1", &format!("{restore} --consistency regional"));
-    assert_has(&refusal, &["nothing was changed: us cannot reach eu"]);
-    assert!(is_restored().await);
 }

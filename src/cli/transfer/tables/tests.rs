@@ -31,10 +31,14 @@ struct Setup {
 
 impl Setup {
     async fn new() -> Self {
+        Self::at(CLUSTER_VERSION).await
+    }
+
+    async fn at(cluster_version: u16) -> Self {
         let fake = Fake::with_tables().alone();
         let raise = MetadataChange::Raise {
             epoch: 0,
-            cluster_version: CLUSTER_VERSION,
+            cluster_version,
         };
         fake.change_metadata(raise, "ada".to_owned(), false)
             .await
@@ -376,7 +380,13 @@ async fn the_largest_item_comes_back_through_an_export() {
 
 #[tokio::test]
 async fn a_restore_has_the_last_generation_and_replaces_only_what_is_asked() {
-    let setup = Setup::new().await;
+    // Version 8 has no fills.
+    for cluster_version in [8, CLUSTER_VERSION] {
+        check_restores(Setup::at(cluster_version).await).await;
+    }
+}
+
+async fn check_restores(setup: Setup) {
     let backup = "backup @b";
     let restore = |options| format!("restore @b -k wide{options}");
     setup
@@ -417,6 +427,118 @@ async fn a_restore_has_the_last_generation_and_replaces_only_what_is_asked() {
         .await;
     assert_eq!(setup.items("wide", "orders").await, "b2 d3");
     assert_eq!(setup.items("wide", "users").await, "e4");
+}
+
+#[tokio::test]
+async fn a_table_is_restored_under_another_name() {
+    let setup = Setup::new().await;
+    setup.write(&[put("a", 1)]).await;
+    setup.succeed("backup @b", "").await;
+    setup.write(&[put("a", 2)]).await;
+
+    let restore = "restore @b -k wide --as-table old";
+    setup
+        .succeed(&format!("{restore} --key orders"), "2 lines")
+        .await;
+    for (options, problem) in [
+        ("--key orders", "table `old` exists"),
+        ("--key orders --key users", "only once"),
+        ("--key users --replace", "no such table"),
+    ] {
+        setup
+            .expect(None, &format!("{restore} {options}"), problem)
+            .await;
+    }
+    setup
+        .succeed(&format!("{restore} --key orders --replace"), "2 lines")
+        .await;
+    assert_eq!(setup.items("wide", "old").await, "a1");
+    assert_eq!(setup.items("wide", "orders").await, "a2");
+
+    // The backup has no table of that name.
+    setup
+        .succeed("restore @b -k wide --replace", "2 lines")
+        .await;
+    let listed = setup
+        .client
+        .call_dynamodb("wide", "ListTables", &json!({}))
+        .await;
+    assert_eq!(listed.unwrap()["TableNames"], json!(["orders"]));
+}
+
+#[tokio::test]
+async fn backups_have_the_old_table_until_the_switch_and_then_the_whole_new_one() {
+    let setup = Setup::new().await;
+    let step = async |step: &str, records: &[Value]| {
+        let statuses = setup
+            .post(&format!("wide?fill=7&step={step}"), records)
+            .await;
+        assert_eq!(statuses, vec![204; records.len()]);
+    };
+    let saved_items = async |lines| {
+        setup.succeed("backup @b", "").await;
+        setup
+            .succeed("restore @b -k wide --as tables --replace", lines)
+            .await;
+    };
+    setup.write(&[put("a", 1)]).await;
+    saved_items("tables: 2 lines").await;
+
+    // All are in one partition, which needs several pages for them.
+    let large = (0..20).map(|number| {
+        let sort = json!({"N": number.to_string()});
+        let record = with(put("b", 2), "item.text.S", "x".repeat(200_000));
+        with(with(record, "sort_key", sort.clone()), "item.n", sort)
+    });
+    let (_, position) = setup.page("after=now").await;
+    step("begin", &[define("orders")]).await;
+    step(
+        "items",
+        &Vec::from_iter(large.chain([put("c", 2), put("d", 2)])),
+    )
+    .await;
+    assert!(setup.page(&position).await.0.is_empty());
+    assert_eq!(setup.page("after=start").await.0.len(), 2);
+    saved_items("tables: 2 lines").await;
+
+    step("switch", &[define("orders")]).await;
+    assert!(setup.page(&format!("{position}&prefix=ord")).await.0.len() > 1);
+    assert!(
+        setup
+            .page(&format!("{position}&prefix=x"))
+            .await
+            .0
+            .is_empty()
+    );
+    saved_items("tables: 23 lines").await;
+}
+
+#[tokio::test]
+async fn a_step_of_a_fill_needs_its_records_and_cluster_version_9() {
+    let setup = Setup::new().await;
+    let records = [put("a", 1), define("orders"), drop_table()];
+    assert_eq!(
+        setup.post("wide?fill=7&step=items", &records).await,
+        [412, 400, 400]
+    );
+    assert_eq!(
+        setup.post("wide?fill=7&step=switch", &records).await,
+        [400, 412, 400]
+    );
+
+    let earlier = Setup::at(8).await;
+    for (query, problem) in [
+        ("fill=7", "together with a `step`"),
+        ("fill=7&step=end", "begin, items"),
+        ("fill=7&step=begin", "upgrade finish"),
+    ] {
+        let path = format!("/v1/changes/wide?{query}");
+        let reply = earlier
+            .client
+            .post_items(&path, &[&define("orders").to_string()])
+            .await;
+        assert_contains(&reply.map(drop).unwrap_err().to_string(), problem);
+    }
 }
 
 #[tokio::test]

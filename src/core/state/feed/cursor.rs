@@ -48,6 +48,7 @@ impl CursorQuery {
 pub struct FeedCursor {
     split: Option<Split>,
     /// The keys and collections that the reader must get again, each named by its [`Element::Clear`]. The last one comes first.
+    /// The items of a restored table are named by the record of its switch, and go by their positions in the primary index.
     resends: Vec<RecordKey>,
     /// While resends run: the stored key, without the keyspace, at which the current one continues. Empty at its start.
     resend_from: Option<Bytes>,
@@ -154,7 +155,7 @@ impl<S: Read> Page<'_, S> {
 
     /// Whether the names of these records alone are too large for a page.
     pub(super) fn must_split(&self, keys: &[RecordKey]) -> bool {
-        let wanted = keys.iter().filter(|it| it.key.starts_with(&self.prefix));
+        let wanted = keys.iter().filter(|it| self.is_wanted(it));
         let bytes: usize = wanted.map(|key| key.size() + ITEM_BYTES).sum();
         bytes > self.change_bytes_max
     }
@@ -196,9 +197,7 @@ impl<S: Read> Page<'_, S> {
 
         let mut keys = Vec::new();
         let visit = |name: &[u8], entry: ChangeLogEntry| {
-            let is_unsent = |it: &RecordKey| {
-                it.key.starts_with(&self.prefix) && Some(it) > split.after.as_ref()
-            };
+            let is_unsent = |it: &RecordKey| self.is_wanted(it) && Some(it) > split.after.as_ref();
             keys.extend(entry.keys.into_iter().filter(is_unsent));
             split.upto.number = names::upto_of(name).min(number);
             continue_if(split.upto.number < number && keys.len() < KEYS_MAX)
@@ -215,6 +214,24 @@ impl<S: Read> Page<'_, S> {
         let Some(cleared) = self.cursor.resends.last().cloned() else {
             return Ok(());
         };
+        self.cursor.resend_from = match self.switched_fill(&cleared) {
+            Some(fill) => self.add_items(fill, from, self.part_bytes())?,
+            None => self.resend_key(&cleared, from)?,
+        };
+
+        if !self.cursor.is_resending() {
+            self.cursor.resends.pop();
+            self.cursor.resend_from = (!self.cursor.resends.is_empty()).then(Bytes::new);
+        }
+        Ok(())
+    }
+
+    /// Adds the next elements of a key or collection. Returns where to continue.
+    fn resend_key(
+        &mut self,
+        cleared: &RecordKey,
+        from: &Bytes,
+    ) -> Result<Option<Bytes>, StoreError> {
         if from.is_empty() && cleared.key.starts_with(&self.prefix) {
             self.add(cleared.clone(), VisibleValue::Nothing);
         }
@@ -222,14 +239,8 @@ impl<S: Read> Page<'_, S> {
         let bytes_max = self.bytes + self.part_bytes();
         // A page of tombstones takes about as long as one of short elements.
         let visits_max = self.part_bytes().div_ceil(2 * ITEM_BYTES);
-        let span = self.span_of(&cleared);
-        self.cursor.resend_from = self.scan(span, from, usize::MAX, bytes_max, visits_max)?;
-
-        if !self.cursor.is_resending() {
-            self.cursor.resends.pop();
-            self.cursor.resend_from = (!self.cursor.resends.is_empty()).then(Bytes::new);
-        }
-        Ok(())
+        let span = self.span_of(cleared);
+        self.scan(span, from, usize::MAX, bytes_max, visits_max)
     }
 
     /// The records that a reader drops when it gets this clear.

@@ -428,8 +428,13 @@ impl<S: Read> Page<'_, S> {
         // The change may have given the key new elements.
         self.cursor.expired.take_if(|key| *key == changed.key);
 
-        if !changed.key.starts_with(&self.prefix)
-            || self.is_covered(&changed)
+        if !self.is_wanted(&changed) {
+            return Ok(());
+        }
+        if let Some(fill) = self.switched_fill(&changed) {
+            return self.add_switch(fill);
+        }
+        if self.is_covered(&changed)
             || matches!(changed.element, Element::Conflict(_))
             || self.skips_item(&changed)?
         {
