@@ -51,6 +51,7 @@ impl ClientWrite {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)
+            | WriteOp::PutSiblings { .. }
             | WriteOp::Flush(_) => None,
         }
     }
@@ -87,6 +88,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
+        | WriteOp::PutSiblings { .. }
         | WriteOp::Flush(_) => 0,
         WriteOp::Add(_) | WriteOp::ResetCounter => 1,
         WriteOp::ChangeSet { .. } | WriteOp::Clear(Collection::Set) => 2,
@@ -109,6 +111,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
+        | WriteOp::PutSiblings { .. }
         | WriteOp::Flush(_) => Op::Put,
         WriteOp::Delete { .. } => Op::Delete,
         WriteOp::Add(_) | WriteOp::ResetCounter => Op::CounterWrite,

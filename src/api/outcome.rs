@@ -43,6 +43,7 @@ impl WriteKind {
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)
+            | WriteOp::PutSiblings { .. }
             | WriteOp::Flush(_) => false,
         };
         match (adds, write.condition) {

@@ -42,6 +42,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
+        | WriteOp::PutSiblings { .. }
         | WriteOp::Flush(_) => Ok(()),
     }
 }

@@ -132,6 +132,8 @@ pub enum Feature {
     FeedCursors,
     /// A counter of an HTTP keyspace can be set, and of concurrent settings only the last counts.
     CounterBases,
+    /// One write restores many siblings, also more than `siblings_max`.
+    BulkSiblings,
     /// A restore fills a hidden generation of a table, and then switches to it.
     TableFills,
 }
@@ -188,7 +190,8 @@ impl Feature {
             | Self::Parcels
             | Self::RedoLog
             | Self::FeedCursors
-            | Self::CounterBases => 9,
+            | Self::CounterBases
+            | Self::BulkSiblings => 9,
         }
     }
 

@@ -59,6 +59,10 @@ impl Limits {
     /// The most bytes that one write or command batch changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold
     /// up the heartbeats until another leader is elected.
     pub const STRONG_WRITE_BYTES_MAX: usize = 2 << 20;
+    /// The siblings that a restore may give a key: what four regions can write. The time of a merge grows with their square.
+    pub const RESTORED_SIBLINGS_MAX: usize = 4 * 4096;
+    /// Their bytes: what two regions can write. A record must fit into a message between nodes.
+    pub const RESTORED_SIBLINGS_BYTES_MAX: usize = 48 << 20;
 }
 
 impl Default for Limits {

@@ -474,6 +474,13 @@ pub enum WriteOp {
     Tables(Vec<Effect>),
     /// Resets the counter or a counter field, and gives it a [base](crate::Sum::is_base). Since cluster version 9.
     SetCounter(Element, i64),
+    /// Like a [`WriteOp::Put`] of each value in a `siblings` keyspace, with the higher limits of a restore. Since cluster version 9.
+    PutSiblings {
+        /// The values, the latest last.
+        values: Vec<Bytes>,
+        /// The versions that they replace.
+        context: VersionVector,
+    },
 }
 
 impl WriteOp {
@@ -489,6 +496,7 @@ impl WriteOp {
                 pairs.chain(counters).sum::<usize>() + all(remove)
             }
             Self::Change(change) => change.size(),
+            Self::PutSiblings { values, .. } => all(values),
             Self::SetCounter(counter, _) => counter.name().len(),
             Self::Edit(edit) => edit.size(),
             Self::Tables(effects) => effects.iter().map(Effect::size).sum(),
@@ -516,6 +524,7 @@ impl WriteOp {
             | Self::Clear(_)
             | Self::Edit(_)
             | Self::SetCounter(..)
+            | Self::PutSiblings { .. }
             | Self::Flush(_) => 1,
         }
     }
@@ -531,7 +540,11 @@ impl WriteOp {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),
-            Self::Put { .. } | Self::Add(_) | Self::SetCounter(..) | Self::Tables(_) => false,
+            Self::Put { .. }
+            | Self::Add(_)
+            | Self::SetCounter(..)
+            | Self::PutSiblings { .. }
+            | Self::Tables(_) => false,
         }
     }
 }

@@ -4,6 +4,7 @@ mod change_record;
 mod object_write;
 mod poll;
 mod rewind;
+mod siblings;
 mod table_fill;
 mod table_record;
 mod table_write;

@@ -19,7 +19,7 @@ use crate::placement::MergePolicy;
 /// Keys that are written at the same time.
 const CONCURRENT_KEYS: usize = 256;
 /// Records are combined into writes of at most this size, which fit a replication batch and the limit of strong keyspaces.
-const WRITE_BYTES_FULL: usize = 1 << 20;
+pub(super) const WRITE_BYTES_FULL: usize = 1 << 20;
 
 /// A change record with its index in the request.
 pub(super) type IndexedRecord = (usize, ChangeRecord);
@@ -39,7 +39,7 @@ pub(crate) enum MissingExpiry {
 /// The write for one or more change records of a key, in a keyspace without an evaluator.
 struct RecordWrite {
     indices: Vec<usize>,
-    /// One operation, or one for each sibling.
+    /// One operation, or several for siblings.
     ops: Vec<WriteOp>,
     /// The size of the names and values in `ops`.
     bytes: usize,
@@ -74,7 +74,7 @@ impl<N: NodeHandle> Api<N> {
         let (mut outcomes, now) = (Outcomes::new(), self.node.now());
         let mut keys: BTreeMap<Bytes, Vec<RecordWrite>> = BTreeMap::new();
         for (index, record) in records {
-            let write = match self.record_write(index, &record, now) {
+            let write = match self.record_write(index, &record, request.keyspace.merge, now) {
                 Ok(write) => write,
                 Err(error) => {
                     outcomes.insert(index, Err(error));
@@ -101,6 +101,7 @@ impl<N: NodeHandle> Api<N> {
         &self,
         index: usize,
         record: &ChangeRecord,
+        merge: MergePolicy,
         now: Wall,
     ) -> Result<RecordWrite, Error> {
         let (ops, expires) = match &record.change {
@@ -110,7 +111,14 @@ impl<N: NodeHandle> Api<N> {
             Change::Put {
                 content, expires, ..
             } => {
-                let ops = put(content, self.node.revision().cluster_version)?;
+                let ops = if let Content::Siblings(values) = content
+                    && merge == MergePolicy::Siblings
+                    && self.supports(Feature::BulkSiblings)
+                {
+                    super::siblings::put_all(values)?
+                } else {
+                    put(content, self.node.revision().cluster_version)?
+                };
                 if expires.is_some_and(|at| at <= now) {
                     // An expired record still replaces the previous value.
                     (vec![delete(content.deletion())?], None)
@@ -160,7 +168,10 @@ impl<N: NodeHandle> Api<N> {
         // The first value replaces what is there, and the others become its siblings.
         if let Some(WriteOp::Put { context, .. }) = ops.first_mut() {
             *context = self.causal_context(key, request).await?;
+        } else if let Some(WriteOp::PutSiblings { context, .. }) = ops.first_mut() {
+            *context = self.causal_context(key, request).await?.unwrap_or_default();
         }
+
         for op in ops {
             check_elements(&self.topology.limits, &op)?;
             let label = write_label(&op);

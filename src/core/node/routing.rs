@@ -127,6 +127,7 @@ impl Node {
         let is_value = |value: &bytes::Bytes| value.len() <= limits.value_bytes_max;
         let (names_fit, values_fit) = match &write.op {
             WriteOp::Put { value, .. } => (true, is_value(value)),
+            WriteOp::PutSiblings { values, .. } => (true, values.iter().all(is_value)),
             WriteOp::ChangeSet { add, remove } => (add.iter().chain(remove).all(is_name), true),
             WriteOp::ChangeMap { put, add, remove } => {
                 let put_names = put.iter().map(|(name, _)| name);

@@ -10,7 +10,8 @@ use crate::store::{
     save, version_of,
 };
 use crate::{
-    Addition, Dot, Element, Extra, Feature, Read, RecordKey, Timestamp, VersionVector, Wall, codec,
+    Addition, Dot, Element, Extra, Feature, Limits, Read, RecordKey, Timestamp, VersionVector,
+    Wall, codec,
 };
 
 use super::read::{etag_of, read_record};
@@ -156,7 +157,9 @@ impl StateMachine {
             let dot = Dot { origin, number };
             let (result, keys) = self.apply_write(write, rules, clock, dot, store)?;
             if !keys.is_empty() {
-                upto += 1;
+                // A write of several siblings takes a number for each.
+                let last = result.as_ref().ok().and_then(|written| written.dot);
+                upto = last.map_or(number, |dot| dot.number);
                 changed.extend(keys);
             }
             results.push(result);
@@ -246,7 +249,7 @@ impl StateMachine {
         }
         let written = Written {
             timestamp: self.state.closed_timestamp,
-            dot: is_change.then_some(dot),
+            dot: is_change.then_some(change.dot),
             etag: change.etag,
             counter,
         };
@@ -295,6 +298,9 @@ impl StateMachine {
         match &write.op {
             WriteOp::Put { value, context } => {
                 result = self.write_value(write, Some(value), context.as_ref(), change, store)?;
+            }
+            WriteOp::PutSiblings { values, context } => {
+                result = self.put_siblings(values, context, change, store)?;
             }
             WriteOp::Delete { context } => {
                 result = self.write_value(write, None, context.as_ref(), change, store)?;
@@ -472,6 +478,43 @@ impl StateMachine {
             return Err(Denied::Siblings);
         }
         Ok(siblings)
+    }
+
+    /// Replaces the versions in the context by many. Each gets a dot and a timestamp of its own, and `change` ends with the last ones.
+    fn put_siblings(
+        &mut self,
+        values: &[Bytes],
+        context: &VersionVector,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> OpResult {
+        let key = change.element(Element::Value);
+        let mut siblings = Siblings::of(self.load(&key, store)?);
+        siblings.remove(&self.without_future_changes(context), change.dot);
+
+        let kept = siblings.versions.iter().filter_map(|it| it.value.as_ref());
+        let bytes: usize = kept.chain(values).map(Bytes::len).sum();
+        if !change.rules.has_siblings
+            || siblings.versions.len() + values.len() > Limits::RESTORED_SIBLINGS_MAX
+            || bytes > Limits::RESTORED_SIBLINGS_BYTES_MAX
+        {
+            return Ok(Err(Denied::Siblings));
+        }
+
+        for (index, value) in values.iter().enumerate() {
+            if index > 0 {
+                change.dot.number += 1;
+                change.timestamp = change.timestamp.next();
+            }
+            siblings
+                .versions
+                .push(change.version(Timestamp::ZERO, Some(value.clone())));
+        }
+        siblings
+            .versions
+            .sort_unstable_by_key(|version| version.dot);
+        self.put(key, &Record::Siblings(siblings), change, store)
+            .map(Ok)
     }
 
     /// Returns the context without changes of this region that it has not made yet.

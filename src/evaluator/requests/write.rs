@@ -98,6 +98,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
+        | WriteOp::PutSiblings { .. }
         | WriteOp::Flush(_) => {
             return Err(KeyError::Invalid.into());
         }

@@ -1,10 +1,11 @@
 //! Values of the greatest size, and long members: in other regions, after a restart, and in backups.
 
 use bytes::Bytes;
+use serde_json::json;
 use sterna_core::evaluation::Reply;
 
-use super::start;
-use crate::harness::{ProcessCluster, text_of, until};
+use super::{MORE, start};
+use crate::harness::{ProcessCluster, text_of, topology, until};
 
 const LARGEST: usize = 8 << 20;
 
@@ -110,4 +111,28 @@ async fn three_concurrent_values_of_the_greatest_size_are_merged_and_restored() 
     until("eu has all", async || has_all(&source, "eu-1")).await;
     source.succeed("ap-1", "backup backups");
     assert!(has_all(&restored(&source).await, "us-1"));
+}
+
+/// Regions that merge can give a key more siblings, and more bytes of them, than one region may write.
+#[tokio::test(flavor = "multi_thread")]
+async fn siblings_beyond_the_limits_of_writes_are_restored_and_replicated() {
+    let text = topology("siblings", &[("us", 1), ("eu", 1)]) + MORE;
+    let limits = "[limits]\nvalue_bytes_max = 100000\n";
+    let text = text.replace("[limits]\n", limits);
+    let cluster = ProcessCluster::launch(&text).await;
+    let write = |values: &[String]| {
+        let body = json!({"items": [{"key": "cart", "siblings": values}]});
+        cluster.post("us-1", "changes/carts", &body).json()["results"][0]["status"].take()
+    };
+
+    // These are more than 64, with more than 2 MiB.
+    let values = Vec::from_iter((0..1_100).map(|number| format!("{number:2000}")));
+    assert_eq!(write(&values), 204);
+    assert_eq!(write(&values), 204);
+    assert_eq!(write(&vec![String::new(); 16_385]), 409);
+
+    cluster.succeed("eu-1", "backup backups");
+    cluster.succeed("eu-1", "restore backups -k carts --replace");
+    let page = cluster.get("us-1", "changes/carts");
+    assert_eq!(page["items"][0]["siblings"], json!(values));
 }

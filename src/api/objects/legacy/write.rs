@@ -134,6 +134,7 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)
+            | WriteOp::PutSiblings { .. }
             | WriteOp::Flush(_),
             _,
         ) => return None,
