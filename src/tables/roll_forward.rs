@@ -2,7 +2,7 @@
 //!
 //! The reader does three steps, each in all partitions before the next begins:
 //! 1. It *marks* the end of the redo log, at any replica.
-//! 2. It reads the feed until that is current, linearizably.
+//! 2. It reads the feed until that is current, and meanwhile takes a second mark, both linearizably.
 //! 3. It reads the redo log from the mark on, linearizably.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,9 +17,10 @@ use crate::evaluator::Share;
 #[derive(Debug)]
 pub struct RollForward {
     queries: Vec<RedoQuery>,
-    /// The transactions to complete. All were decided before the latest reading of the logs began, so that has all their late shares.
+    /// The transactions to complete. All were decided before the third step began, so that finds all their late shares.
     wanted: BTreeSet<TransactionId>,
-    is_second_reading: bool,
+    /// The numbers of the first entries after the second marks.
+    second_marks: Vec<u64>,
 }
 
 /// A share of a transaction that the reader lacks.
@@ -29,11 +30,15 @@ struct LateShare {
 }
 
 impl RollForward {
-    /// The read of the first step.
+    /// The read that takes a mark.
     pub const MARK: TableRead = TableRead::Redo(None);
 
-    /// Takes the answers of the first step, and the changes that the reader has after the second.
-    pub fn new(marks: &[RedoTail], known: Vec<VersionVector>) -> Result<Self, StoreError> {
+    /// Takes both marks, and the changes that the reader has after the second step.
+    pub fn new(
+        marks: &[RedoTail],
+        second_marks: &[RedoTail],
+        known: Vec<VersionVector>,
+    ) -> Result<Self, StoreError> {
         // If a share was applied before its mark and another is late, the primary had the decision at its own mark, or logs it later.
         let mut wanted = BTreeSet::new();
         for row in marks.iter().flat_map(|mark| &mark.open) {
@@ -49,7 +54,7 @@ impl RollForward {
         Ok(Self {
             queries: queries.collect(),
             wanted,
-            is_second_reading: false,
+            second_marks: second_marks.iter().map(|mark| mark.end.number).collect(),
         })
     }
 
@@ -59,17 +64,19 @@ impl RollForward {
         queries.map(|query| TableRead::Redo(Some(query))).collect()
     }
 
-    /// Takes the answers, and returns the items that the reader must add. `None` asks for a second reading, and never for a third.
+    /// Takes the answers, and returns the items that the reader must add.
     pub fn finish(
-        &mut self,
+        mut self,
         tails: Vec<RedoTail>,
-    ) -> Result<Option<BTreeMap<RecordKey, Option<Bytes>>>, StoreError> {
+    ) -> Result<BTreeMap<RecordKey, Option<Bytes>>, StoreError> {
         let mut late = Vec::new();
-        let mut undated = BTreeSet::new();
-        for (tail, query) in tails.into_iter().zip(&self.queries) {
-            for entry in tail.entries {
+        let partitions = self.queries.iter().zip(&self.second_marks);
+        for (tail, (query, second_mark)) in tails.into_iter().zip(partitions) {
+            for (number, entry) in (query.from.number..).zip(tail.entries) {
                 match entry.dot {
-                    None => undated.extend(entry.id),
+                    // A primary that only checks items makes no change, so the reader's position does not tell when it has decided.
+                    None if number < *second_mark => self.wanted.extend(entry.id),
+                    None => {}
                     Some(dot) if query.known.covers(dot) => self.wanted.extend(entry.id),
                     Some(_) => late.push(LateShare {
                         id: entry.id,
@@ -89,20 +96,11 @@ impl RollForward {
             }
         }
 
-        // A primary that only checks items makes no change, so nothing tells whether it has decided before this reading.
-        let mut late_ids = late.iter().filter_map(|share| share.id);
-        let is_in_doubt = late_ids.any(|id| undated.contains(&id) && !self.wanted.contains(&id));
-        if is_in_doubt && !self.is_second_reading {
-            self.is_second_reading = true;
-            self.wanted.append(&mut undated);
-            return Ok(None);
-        }
-
         let needed = self.needed(&late).into_iter();
         let shares = needed.filter_map(|index| late.get(index));
         let mut items = BTreeMap::new();
         items.extend(shares.flat_map(|share| share.writes.iter().cloned()));
-        Ok(Some(items))
+        Ok(items)
     }
 
     /// The indexes of the shares of wanted transactions, and of all transactions that have written one of their items before them.
@@ -176,15 +174,19 @@ mod tests {
         logs.map(tail).into()
     }
 
-    fn reader() -> RollForward {
+    /// The second marks follow the first entry of each log.
+    fn finish(logs: [Vec<RedoEntry>; 3]) -> String {
+        let marks = tails([vec![], vec![], vec![]]);
+        let mut second_marks = marks.clone();
+        for mark in &mut second_marks {
+            mark.end.number = 1;
+        }
         let known = vec![VersionVector::from_iter([dot(KNOWN)]); 3];
-        RollForward::new(&tails([vec![], vec![], vec![]]), known).unwrap()
-    }
+        let reader = RollForward::new(&marks, &second_marks, known).unwrap();
 
-    fn finish(reader: &mut RollForward, logs: [Vec<RedoEntry>; 3]) -> Option<String> {
-        let items = reader.finish(tails(logs)).unwrap()?.into_iter();
+        let items = reader.finish(tails(logs)).unwrap().into_iter();
         let text = items.flat_map(|(key, item)| [key.key, item.unwrap()].concat());
-        Some(text.map(char::from).collect())
+        text.map(char::from).collect()
     }
 
     #[test]
@@ -200,20 +202,16 @@ mod tests {
             ],
             vec![entry(2, 7, "d")],
         ];
-        assert_eq!(finish(&mut reader(), logs).unwrap(), "b5c3d7");
+        assert_eq!(finish(logs), "b5c3d7");
     }
 
     #[test]
-    fn a_primary_without_writes_takes_one_more_reading() {
-        let mut reader = reader();
-        let first = [vec![entry(1, 0, "")], vec![entry(1, 2, "b")], vec![]];
-        assert_eq!(finish(&mut reader, first), None);
-
-        let second = [
+    fn a_primary_without_writes_counts_up_to_the_second_mark() {
+        let logs = [
             vec![entry(1, 0, ""), entry(2, 0, "")],
             vec![entry(1, 2, "b"), entry(2, 3, "b")],
             vec![entry(1, 4, "c")],
         ];
-        assert_eq!(finish(&mut reader, second).unwrap(), "b2c4");
+        assert_eq!(finish(logs), "b2c4");
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use sterna_core::tables::{Definition, FillId, ItemKey, RedoTail, TableData, TableRead};
 use sterna_core::{Consistency, Data, Feature, Operation, Outcome, RecordKey};
 use sterna_tables::RollForward;
@@ -62,48 +62,44 @@ impl<N: NodeHandle> Api<N> {
         // A replica may be so far behind that the redo log no longer reaches back to its mark.
         for source in [&replicas, &leaders] {
             let reads = vec![RollForward::MARK; partitions];
-            let (marks, _permit) = match self.read_tails(reads, source).await {
+            let (marks, _permit) = match self.read_tails(reads.clone(), source).await {
                 Ok(Some(marks)) => marks,
                 Err(error) if source.consistency == leaders.consistency => return Err(error),
                 Ok(None) | Err(_) => continue,
             };
 
-            let progress = self.read_page(page, position, query, &linearizable).await?;
+            // Together they take only one round trip to distant leaders.
+            let reading = self.read_page(page, position, query, &linearizable);
+            let (progress, second_marks) = join(reading, self.read_tails(reads, &leaders)).await;
+            let progress = progress?;
             if progress != Progress::Current {
                 return Ok(progress);
             }
+            let Some((second_marks, _permit)) = second_marks? else {
+                continue;
+            };
 
-            if let Some(mut items) = self.roll_forward(&marks, position, &leaders).await? {
-                items.retain(|key, _| {
-                    ItemKey::of_record(key)
-                        .is_some_and(|(name, ..)| name.as_bytes().starts_with(&query.prefix))
-                });
-                return self.add_items(page, &items, &leaders).await;
-            }
+            let known = position
+                .partitions
+                .iter()
+                .map(|it| it.since.clone().unwrap_or_default());
+            let step = RollForward::new(&marks, &second_marks, known.collect());
+            let step = step.map_err(|_cause| undecodable())?;
+            let Some((tails, _permit)) = self.read_tails(step.reads(), &leaders).await? else {
+                continue;
+            };
+
+            let mut items = step.finish(tails).map_err(|_cause| undecodable())?;
+            items.retain(|key, _| {
+                ItemKey::of_record(key)
+                    .is_some_and(|(name, ..)| name.as_bytes().starts_with(&query.prefix))
+            });
+            return self.add_items(page, &items, &leaders).await;
         }
         Err(Error::new(
             ErrorKind::Unavailable,
             "a partition cannot list the transactions that ran while this page was read, because that took too long or they are too large: try again",
         ))
-    }
-
-    /// The items that complete the reader's transactions. `None` if a partition cannot list its transactions since its mark.
-    async fn roll_forward(
-        &self,
-        marks: &[RedoTail],
-        position: &KeyspacePosition,
-        request: &RequestContext<'_>,
-    ) -> Result<Option<Items>, Error> {
-        let partitions = position.partitions.iter();
-        let known = partitions.map(|it| it.since.clone().unwrap_or_default());
-        let mut step = RollForward::new(marks, known.collect()).map_err(|_cause| undecodable())?;
-
-        while let Some((tails, _permit)) = self.read_tails(step.reads(), request).await? {
-            if let Some(items) = step.finish(tails).map_err(|_cause| undecodable())? {
-                return Ok(Some(items));
-            }
-        }
-        Ok(None)
     }
 
     /// Sends each partition its read, and reserves memory for the answers. `None` if one has no answer.

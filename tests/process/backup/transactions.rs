@@ -148,5 +148,6 @@ async fn backups_and_restore_points_have_whole_transfers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn those_of_a_strong_keyspace_have_whole_transfers() {
-    check_bank(&[("us", 1), ("eu", 1), ("ap", 1)], "strong = true").await;
+    let options = "strong = true\nregions = [\"eu\", \"us\", \"ap\"]";
+    check_bank(&[("us", 1), ("eu", 1), ("ap", 1)], options).await;
 }

@@ -10,8 +10,8 @@ use sterna_consensus::Position;
 use crate::growth::{GrowthData, GrowthRequest, PageQuery};
 use crate::state::{audit, growth, names, read_record};
 use crate::tables::{
-    ActionResult, Definition, Effect, IndexKey, ItemKey, KeyAttribute, Schema, TableOutcome,
-    TableRef, TableVersion,
+    ActionResult, Definition, Effect, IndexKey, ItemKey, KeyAttribute, RedoQuery, Schema,
+    TableOutcome, TableRef, TableVersion, TransactionId,
 };
 use crate::{
     ColumnFamily, Command, KeyspaceId, Memory, Origin, PartitionId, Read as _, RecordKey, RegionId,
@@ -210,6 +210,41 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
         text == include_str!("../../../../tests/fixtures/level-8-tables.txt"),
         "the bytes are now:\n{text}"
     );
+}
+
+#[test]
+fn the_redo_log_has_overwritten_items_and_admits_when_they_are_swept() {
+    let tail = |replica: &Replica, query: Option<&RedoQuery>| {
+        super::redo::tail(PARTITION, query, &replica.store).unwrap()
+    };
+    let mut replica = Replica::new(1);
+    replica.apply(&define(1));
+    assert_eq!(tail(&replica, None), None);
+
+    replica.apply(&Command::Raise { cluster_version: 9 });
+    let query = RedoQuery {
+        from: tail(&replica, None).unwrap().end,
+        known: replica.machine.state().coverage.applied.clone(),
+    };
+    let redo = Effect::Redo(Some(TransactionId(7)));
+    replica.apply(&write(vec![Effect::Item(key(0), None), redo]));
+    replica.apply(&put_items(1));
+    replica.apply(&Command::Sweep);
+    let entries = tail(&replica, Some(&query)).unwrap().entries;
+    assert_eq!(entries[0].writes, [(key(0), None)]);
+    assert_eq!(
+        hex(&codec::encode(1, &entries).unwrap()),
+        "010101070101010201116f726465727300000000000000000153700d02420000"
+    );
+
+    replica.apply(&Command::Write {
+        clock: Timestamp::at(Wall(NOW + 31_000_000)),
+        rules: Rules::default(),
+        writes: Vec::new(),
+    });
+    replica.apply(&Command::Sweep);
+    assert_eq!(tail(&replica, Some(&query)), None);
+    assert_eq!(replica.rows(b"EI"), replica.rows(b""));
 }
 
 #[test]
