@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::state::tables;
 use sterna_core::tables::{Action, ActionKind, ActionResult, ItemKey};
-use sterna_core::{PartitionId, Read, RegionId, StoreError};
+use sterna_core::{PartitionId, Read, RecordKey, RegionId, StoreError};
 use sterna_tables::{Coordinator, Error, ErrorKind, Item, Snapshot, Table, Value};
 
 use crate::tables::{action, description, integer, key, toggle_index};
@@ -22,6 +22,21 @@ fn account(group: RegionId, number: i64) -> Item {
 
 fn keys(group: RegionId) -> impl Iterator<Item = ItemKey> {
     (0..ACCOUNTS).filter_map(move |number| description().key.of_item(&account(group, number)).ok())
+}
+
+/// Finds the accounts of a group in a copy of the keyspace.
+pub fn accounts_in(
+    copy: &BTreeMap<RecordKey, Option<Bytes>>,
+    group: RegionId,
+) -> Vec<Option<Bytes>> {
+    let find = |wanted: ItemKey| {
+        let is_wanted = |record| {
+            ItemKey::of_record(record).is_some_and(|(name, _, key)| name == TABLE && key == wanted)
+        };
+        let (_, item) = copy.iter().find(|&(record, _)| is_wanted(record))?;
+        item.clone()
+    };
+    keys(group).map(find).collect()
 }
 
 /// What a client asks for.

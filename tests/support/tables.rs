@@ -65,12 +65,21 @@ impl<T: 'static> Call<T> {
         attempt: Attempt,
         work: impl AsyncFn(&Coordinator<'_>) -> Result<T, Error> + 'static,
     ) -> Self {
+        Self::with_partitions(keyspace, attempt, async move |it, _| work(it).await)
+    }
+
+    /// Like [`Call::new`], for work that also asks the partitions directly.
+    pub fn with_partitions(
+        keyspace: Keyspace,
+        attempt: Attempt,
+        work: impl AsyncFn(&Coordinator<'_>, &dyn Partitions) -> Result<T, Error> + 'static,
+    ) -> Self {
         let (sender, requests) = channel();
         let future = Box::pin(async move {
             let outbox = Outbox { keyspace, sender };
             let coordinator = Coordinator::new(&outbox, &outbox.keyspace.cache, attempt);
             loop {
-                match work(&coordinator).await {
+                match work(&coordinator, &outbox).await {
                     Err(error) if coordinator.must_restart(&error).await => {}
                     result => return result,
                 }

@@ -145,6 +145,15 @@ fn connections_with_expiring_keys_follow_a_growth() {
 }
 
 #[test]
+fn backups_have_whole_transactions() {
+    holds_with(&["backups of tables", "crashes"], |number| Seed {
+        has_tables: true,
+        lowest_version: CLUSTER_VERSION,
+        ..plain(number)
+    });
+}
+
+#[test]
 fn tables_expire_and_are_fed_across_a_growth() {
     holds_with(
         &[

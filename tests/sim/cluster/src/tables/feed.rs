@@ -22,9 +22,9 @@ const PAGES_MAX: usize = 10_000;
 
 /// The reader of one partition.
 pub(super) struct Reader {
-    position: FeedPosition,
+    pub(super) position: FeedPosition,
     cursor: FeedCursor,
-    copy: BTreeMap<RecordKey, Bytes>,
+    pub(super) copy: BTreeMap<RecordKey, Bytes>,
     /// It ignores the answers to earlier requests.
     last_request: Option<RequestId>,
 }
@@ -41,7 +41,7 @@ impl Default for Reader {
 }
 
 impl Reader {
-    fn query(&self) -> CursorQuery {
+    pub(super) fn query(&self) -> CursorQuery {
         let query = FeedQuery {
             position: self.position.clone(),
             prefix: Bytes::new(),
@@ -59,7 +59,7 @@ impl Reader {
     }
 
     /// Returns whether the copy is current.
-    fn on_answer(&mut self, answer: FeedAnswer, cursor: FeedCursor) -> bool {
+    pub(super) fn on_answer(&mut self, answer: FeedAnswer, cursor: FeedCursor) -> bool {
         let page = match answer {
             FeedAnswer::Page(page) => page,
             FeedAnswer::Behind => return false,

@@ -1,6 +1,7 @@
 //! Clients of tables. The real coordinator serves them, and they retry as an SDK does: on any node, and also while their previous
 //! attempt still runs. What they ask and must see is in [`sterna_test_support::bank`].
 
+mod backup;
 mod feed;
 mod work;
 
@@ -11,10 +12,10 @@ use std::ops::ControlFlow;
 use fastrand::Rng;
 use sterna_core::node::{Input, Layout, RequestId};
 use sterna_core::{
-    ColumnFamily, Consistency, Duration, KeyspaceId, KeyspaceKind, NodeId, Outcome, PartitionId,
-    Read, RegionId, Request, Session, Span, Time, WhenBehind,
+    ColumnFamily, Consistency, Duration, Feature, KeyspaceId, KeyspaceKind, NodeId, Operation,
+    Outcome, PartitionId, Read, RegionId, Request, Session, Span, Time, WhenBehind,
 };
-use sterna_tables::{Attempt, Error, ErrorKind, Freshness};
+use sterna_tables::{Attempt, Error, ErrorKind, Freshness, RollForward};
 use sterna_test_support::bank::{self, Answer, Ledger};
 use sterna_test_support::history::SimResult;
 use sterna_test_support::tables::{self, Call, Keyspace, Responder};
@@ -137,6 +138,13 @@ impl Simulation {
             self.poll_feed(node)?;
         }
 
+        let layout = &self.machine(node)?.layout;
+        let has_redo_logs =
+            Feature::RedoLog.is_in(layout.cluster_version) && partition_count(layout, TABLES) > 1;
+        if has_redo_logs && self.rng.u8(..4) == 0 {
+            self.begin_backup(node)?;
+        }
+
         let (group, (id, keyspace)) = (self.group_of(self.region_of(node)), self.tables_at(node)?);
         let Tables {
             clients,
@@ -179,11 +187,40 @@ impl Simulation {
             client.work.clone(),
         );
         client.attempts += 1;
-        let call = Call::new(keyspace, attempt, async move |it| {
-            work.run(it, group, number).await
+        let call = Call::with_partitions(keyspace, attempt, async move |it, partitions| {
+            work.run(it, partitions, group, number).await
         });
         attempts.insert((node, number, client.attempts), (id, call));
         self.drive_tables(node)
+    }
+
+    /// Gives a node a backup, beside the calls of other clients. It has only one attempt.
+    fn begin_backup(&mut self, node: NodeId) -> SimResult {
+        let group = self.group_of(self.region_of(node));
+        let (id, keyspace) = self.tables_at(node)?;
+        self.tables.last_call += 1;
+        let number = self.tables.last_call;
+
+        let client = Client {
+            group,
+            work: Work::Backup,
+            began: self.now,
+            attempts: ATTEMPTS_MAX,
+            must_succeed: false,
+        };
+        self.tables.clients.insert(number, client);
+
+        let attempt = Attempt {
+            request: number.into(),
+            is_retry: false,
+        };
+        let call = Call::with_partitions(keyspace, attempt, async move |it, partitions| {
+            Work::Backup.run(it, partitions, group, number).await
+        });
+        self.tables
+            .attempts
+            .insert((node, number, ATTEMPTS_MAX), (id, call));
+        Ok(())
     }
 
     pub(crate) fn has_transactions(&self) -> bool {
@@ -285,12 +322,17 @@ impl Simulation {
     ) -> SimResult {
         let id = self.tables.next_request();
         self.tables.requests.insert((node, id), request.responder);
+        let is_mark = matches!(&request.operation, Operation::TableRead(_, read) if **read == RollForward::MARK);
+        let consistency = if is_mark && request.freshness == Freshness::Default {
+            Some(Consistency::Eventual)
+        } else {
+            (request.freshness == Freshness::AllRegions).then_some(Consistency::AllRegions)
+        };
         let request = Box::new(Request {
             region: request.region,
             keyspace,
             operation: request.operation,
-            consistency: (request.freshness == Freshness::AllRegions)
-                .then_some(Consistency::AllRegions),
+            consistency,
             session: Session::default(),
             fresh_as_of: None,
             wait: Duration::from_secs(1),
@@ -327,7 +369,14 @@ impl Simulation {
         let Some(client) = clients.get(&number).filter(|it| it.attempts == attempt) else {
             return Ok(());
         };
+        let is_backup = matches!(client.work, Work::Backup);
         let what = match result {
+            Ok(Answer::Accounts(accounts)) if is_backup => {
+                let checked = ledger.check(client.group, client.began, &accounts);
+                checked.map_err(|why| format!("in a backup, {why}"))?;
+                "backups of tables"
+            }
+            Ok(Answer::Done) if is_backup => "abandoned backups",
             Ok(Answer::Accounts(accounts)) => {
                 ledger.check(client.group, client.began, &accounts)?;
                 "table reads"

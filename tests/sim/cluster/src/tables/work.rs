@@ -5,13 +5,15 @@ use sterna_core::RegionId;
 use sterna_core::evaluation::COMMAND_MICROS_MAX;
 use sterna_core::state::tables::{definition, item};
 use sterna_core::tables::{ActionKind, ActionResult};
-use sterna_tables::{Coordinator, Error, ErrorKind, Item};
+use sterna_tables::{Coordinator, Error, ErrorKind, Item, Partitions};
 use sterna_test_support::bank::{self, Answer};
 use sterna_test_support::history::SimResult;
 use sterna_test_support::tables::{action, description, key, number};
 
 use crate::layout::{TABLES, partitions_of};
 use crate::simulation::{SECOND, Simulation};
+
+use super::backup::back_up;
 
 const SESSIONS: &str = "sessions";
 const SCRATCH: &str = "scratch";
@@ -26,6 +28,8 @@ pub(super) enum Work {
     PutSession(u64),
     PutScratch,
     DropScratch,
+    /// Reads all accounts from the change feed.
+    Backup,
 }
 
 impl Work {
@@ -43,12 +47,14 @@ impl Work {
     pub(super) async fn run(
         &self,
         coordinator: &Coordinator<'_>,
+        partitions: &dyn Partitions,
         group: RegionId,
         call: u64,
     ) -> Result<Answer, Error> {
         match self {
             Self::Bank(work) => work.run(coordinator, group, call).await,
             Self::PutSession(expiry) => put(coordinator, SESSIONS, call, *expiry).await,
+            Self::Backup => back_up(partitions, group).await,
             Self::PutScratch => put(coordinator, SCRATCH, call, DISTANT).await,
             Self::DropScratch => {
                 coordinator.drop_table(SCRATCH, |_| Ok(())).await?;
