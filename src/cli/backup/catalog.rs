@@ -17,7 +17,7 @@ use sterna_wire::json::KeyspaceEntry;
 use zstd::Decoder;
 
 use super::clusters::add_missed_ids;
-use super::description::Description;
+use super::description::{Description, LostKeyspace};
 use super::segment::{FOLDER_SUFFIX, Series};
 use super::store::{Store, unless_archived};
 use crate::api::keyspace_options;
@@ -127,6 +127,12 @@ impl Manifest {
         } else {
             "changes"
         }
+    }
+
+    /// Whether it is a full backup that names all lost keyspaces. Those of earlier releases do not.
+    pub(super) fn records_losses(&self) -> bool {
+        let Description { epoch, lost, .. } = &self.description;
+        self.previous.is_none() && (epoch.is_some() || !lost.is_empty())
     }
 
     pub(super) fn lines(&self) -> u64 {
@@ -282,7 +288,7 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
         // Damaged manifests may name each other.
         let next = by_name.values().find(is_next).or(by_name.values().next());
         let Some(name) = next.map(|backup| backup.name.clone()) else {
-            add_missed_ids(&mut catalog.backups);
+            add_missed_ids(&mut catalog.backups, None);
             note_losses(&catalog.backups, notes)?;
             return Ok(catalog);
         };
@@ -290,13 +296,21 @@ pub(super) fn load(store: &dyn Store, notes: &mut dyn Write) -> Result<Catalog> 
     }
 }
 
+/// The keyspaces whose lost data only earlier backups have.
+pub(super) fn recorded_losses(backups: &[Manifest]) -> impl Iterator<Item = &LostKeyspace> {
+    let newest = backups.iter().rfind(|one| one.records_losses());
+    newest.into_iter().flat_map(|one| &one.description.lost)
+}
+
 fn note_losses(backups: &[Manifest], notes: &mut dyn Write) -> io::Result<()> {
-    let full = backups.iter().rfind(|one| one.previous.is_none());
-    for (keyspace, backup) in full.iter().flat_map(|one| &one.description.lost) {
+    for LostKeyspace {
+        keyspace, backup, ..
+    } in recorded_losses(backups)
+    {
         writeln!(
             notes,
-            "note: keyspace `{keyspace}` has lost data that the chain of backup {backup} has: restore it with --at. That chain \
-             stays until a backup has --accept-loss {keyspace}"
+            "note: keyspace `{keyspace}` has lost data: `restore --at {backup}` brings it back. That backup stays until a new one \
+             has --accept-loss {keyspace}"
         )?;
     }
     Ok(())

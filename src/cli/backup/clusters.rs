@@ -7,20 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use super::catalog::{Catalog, Manifest};
-use super::description::NO_ID;
+use super::description::{Description, NO_ID};
 use crate::cli::{CommandError, Result};
 
-/// Gives the id of its cluster to each backup from a node that did not know it yet. That node shares a founder with the others.
-pub(super) fn add_missed_ids(backups: &mut [Manifest]) {
+/// Gives the id of its cluster to each backup from a node that did not know it yet, and to the `running` cluster. Such a node shares a
+/// founder with the others.
+pub(super) fn add_missed_ids(backups: &mut [Manifest], running: Option<&mut Description>) {
+    let saved = backups.iter_mut().map(|one| &mut one.description);
+    let all = Vec::from_iter(saved.chain(running));
+
     let mut ids = BTreeMap::new();
-    for Manifest { description, .. } in &*backups {
+    for description in &all {
         if let Some(id) = &description.cluster_id {
             let founders = description.founders.iter();
             ids.extend(founders.map(|founder| (founder.clone(), id.clone())));
         }
     }
 
-    for Manifest { description, .. } in backups {
+    for description in all {
         if description.cluster_id.is_none() {
             let mut founders = description.founders.iter();
             description.cluster_id = founders.find_map(|founder| ids.get(founder)).cloned();

@@ -20,9 +20,9 @@ use super::catalog::{
     FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ZSTD_LEVEL, ancestors,
     hex, load, sum, sums_text,
 };
-use super::clusters::keep_history;
+use super::clusters::{add_missed_ids, keep_history};
 use super::description::{Description, tokens};
-use super::loss::{Loss, chains_to_keep, lost_keyspaces};
+use super::loss::{Loss, lost_keyspaces, unaccepted};
 use super::store::{NewFile, Store};
 use super::verify::{damage, missing_link};
 use crate::cli::options::{NodeArgs, duration};
@@ -42,6 +42,9 @@ pub(super) struct CreateArgs {
     /// Copy all data, not only what has changed since the last backup. This also happens after seven days
     #[arg(long)]
     pub(super) full: bool,
+    /// A follower has decided on this backup, and on `full`.
+    #[arg(skip)]
+    pub(super) is_automatic: bool,
     /// Make a full backup although these keyspaces have lost their data, as after a start on empty disks
     #[arg(
         long,
@@ -167,6 +170,7 @@ impl CreateArgs {
         let _lock = store.lock()?;
         let mut catalog = load(store, notes)?;
         let names = catalog.names.clone();
+        add_missed_ids(&mut catalog.backups, Some(&mut description));
         if let Some(id) = &description.cluster_id {
             keep_history(&mut catalog, id);
         }
@@ -248,7 +252,7 @@ impl CreateArgs {
             )?;
         }
         if manifest.previous.is_none() {
-            manifest.description.lost = chains_to_keep(&backups, losses, &self.accept_loss);
+            manifest.description.lost = unaccepted(&backups, losses, &self.accept_loss);
         }
 
         // Include backups with damaged manifests, so that they do not count as the newest.
@@ -280,8 +284,8 @@ impl CreateArgs {
 
     /// Why a new backup must not become the newest: it lacks data that the others have.
     fn refusal(&self, backups: &[Manifest], new: &Manifest, losses: &[Loss]) -> Option<String> {
-        // --full has always saved whatever the cluster has. But a follower sets that flag by itself.
-        let is_forced = self.full && !self.follow;
+        // --full has always saved whatever the cluster has.
+        let is_forced = self.full && !self.is_automatic;
         if !losses.is_empty() && !is_forced {
             let lost = Vec::from_iter(losses.iter().map(|loss| loss.text.as_str()));
             return Some(format!(

@@ -25,9 +25,19 @@ pub(super) struct Description {
     pub(super) keyspace_options: BTreeMap<String, KeyspaceOptions>,
     /// They have hashes in place of their secrets. `None` if the caller was no administrator.
     pub(super) tokens: Option<BTreeMap<String, AccessToken>>,
-    /// Keyspaces that have lost their data, each with the full backup whose chain still has it. Only full backups say this.
+    /// Only full backups say this.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) lost: BTreeSet<(String, String)>,
+    pub(super) lost: BTreeSet<LostKeyspace>,
+}
+
+/// A keyspace that has lost its data, and where that still is.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) struct LostKeyspace {
+    pub(super) keyspace: String,
+    /// The last backup that has the data.
+    pub(super) backup: String,
+    /// The full backup with which its chain begins.
+    pub(super) chain: String,
 }
 
 impl Description {

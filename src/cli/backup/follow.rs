@@ -162,6 +162,7 @@ impl Follower {
             // While the positions hold, it is the same cluster, however much data was deleted.
             let mut args = self.args.clone();
             args.full = !is_broken;
+            args.is_automatic = true;
             match self.begin(args, run.recorder.client()).await {
                 Ok(next) => return next,
                 Err(error) => tracing::warn!("a new backup is due, but has failed: {error}"),

@@ -9,34 +9,32 @@ use indicatif::ProgressBar;
 use sterna_core::VersionVector;
 use sterna_wire::change_record::{Change, TableChange};
 
-use super::catalog::{Keyspace, Manifest, ancestors, chain, check_records, records};
+use super::catalog::{
+    Keyspace, Manifest, ancestors, chain, check_records, recorded_losses, records,
+};
+use super::description::LostKeyspace;
 use super::store::Store;
 use super::summary::Summary;
 use crate::cli::Result;
 use crate::http::decode_position;
 use crate::node::Clock;
 
-/// A keyspace that has lost its data.
+/// A loss that a new backup has found.
 pub(super) struct Loss {
-    keyspace: String,
-    /// The full backup whose chain has the data.
-    chain: String,
+    lost: LostKeyspace,
     pub(super) text: String,
 }
 
-/// The chains that `prune` must keep after a new full backup, by keyspace: those of its losses, and of earlier ones.
-pub(super) fn chains_to_keep(
+/// What a new full backup records as lost: its own losses and earlier ones, until they are accepted.
+pub(super) fn unaccepted(
     backups: &[Manifest],
     losses: Vec<Loss>,
     accepted: &[String],
-) -> BTreeSet<(String, String)> {
-    let mut chains = BTreeSet::from_iter(losses.into_iter().map(|it| (it.keyspace, it.chain)));
-    if let Some(full) = backups.iter().rfind(|one| one.previous.is_none()) {
-        chains.extend(full.description.lost.clone());
-    }
-
-    chains.retain(|(keyspace, _)| !accepted.contains(keyspace));
-    chains
+) -> BTreeSet<LostKeyspace> {
+    let mut all = BTreeSet::from_iter(losses.into_iter().map(|it| it.lost));
+    all.extend(recorded_losses(backups).cloned());
+    all.retain(|it| !accepted.contains(&it.keyspace));
+    all
 }
 
 /// Finds each keyspace of which `new` lacks most data, although no client has deleted it. Those in `accepted` are not examined.
@@ -68,8 +66,11 @@ pub(super) fn lost_keyspaces(
         if 2 * lines < saved {
             let full = ancestors(backups, source).pop().unwrap_or(source);
             lost.push(Loss {
-                keyspace: name.clone(),
-                chain: full.name.clone(),
+                lost: LostKeyspace {
+                    keyspace: name.clone(),
+                    backup: source.name.clone(),
+                    chain: full.name.clone(),
+                },
                 text: format!(
                     "keyspace `{name}` has {lines} lines of data, and backup {} has {saved}",
                     source.name

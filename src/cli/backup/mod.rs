@@ -248,10 +248,13 @@ fn prune(
         needed.push(last);
         // A follower is about to continue the newest full backup.
         bases.extend(own().rfind(|one| one.previous.is_none()));
+
+        let recording = own().rfind(|one| one.records_losses());
+        bases.extend(recording.filter(|one| !one.description.lost.is_empty()));
     }
     // Only these chains have the data that keyspaces have lost.
     let lost = bases.iter().flat_map(|full| &full.description.lost);
-    let lost = BTreeSet::from_iter(lost.map(|(_, chain)| chain));
+    let lost = BTreeSet::from_iter(lost.map(|it| &it.chain));
     bases.extend(backups.iter().filter(|one| lost.contains(&one.name)));
 
     // An archived manifest does not tell what it continues.

@@ -19,8 +19,8 @@ use sterna_wire::{Blob, Utc};
 use tokio::time::Instant;
 
 use super::catalog::{
-    Catalog, Keyspace, Manifest, chain, check_records, ends, is_name, load, records,
-    unreadable_newest,
+    Catalog, Keyspace, Manifest, chain, check_records, ends, is_name, load, recorded_losses,
+    records, unreadable_newest,
 };
 use super::description::{Description, file_entry, regions};
 use super::rebuild::{Rebuild, region_pair};
@@ -163,11 +163,13 @@ impl RestoreArgs {
                 "--as-table names one table: give --key only once",
             ));
         }
-        let (mut status, own) = Description::fetch(&client).await?;
+        let (mut status, mut own) = Description::fetch(&client).await?;
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
         let (mut catalog, start) = (load(store, notes)?, Instant::now());
+        clusters::add_missed_ids(&mut catalog.backups, Some(&mut own));
         self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;
+        self.check_losses(&catalog)?;
         let tokens = self
             .rebuild
             .then(|| restore_tokens::newest(&catalog.backups, notes));
@@ -296,6 +298,17 @@ impl RestoreArgs {
             backup.name, backup.ended
         )?;
         Ok(Exit::success_if(errors.is_empty() && is_everywhere))
+    }
+
+    /// A rebuild must not take a backup that was made after a loss, unless the operator has chosen it.
+    fn check_losses(&self, catalog: &Catalog) -> Result<()> {
+        match recorded_losses(&catalog.backups).next() {
+            Some(lost) if self.rebuild && self.at.is_none() => Err(CommandError::usage(format!(
+                "nothing was changed: keyspace `{}` lost its data after backup {}. Choose that backup, or a later one, with --at",
+                lost.keyspace, lost.backup
+            ))),
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn print_topology(

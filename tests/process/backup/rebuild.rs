@@ -141,6 +141,12 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
         assert_eq!(count(), 2);
     }
 
+    // The backup that is named has the last changes before the loss.
+    let refusal = cluster.expect(2, "us-1", "restore backups --rebuild");
+    let name = &refusal.split_once("restore --at ").unwrap().1[..24];
+    cluster.succeed("us-1", &format!("restore backups -k orders --at {name}"));
+    assert_has(&cluster.succeed("eu-1", "get order -k orders"), &["coffee"]);
+
     cluster.succeed("us-1", "backup backups --accept-loss orders");
     assert_eq!(count(), 1);
     cluster.succeed("us-1", "backup backups");
