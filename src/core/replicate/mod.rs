@@ -16,6 +16,7 @@ mod legacy;
 mod message;
 mod outlines;
 mod receive;
+mod rest;
 mod scan;
 mod send;
 mod snapshots;
@@ -296,6 +297,7 @@ pub struct Replicator {
     staging: StagingWatch,
     /// Until when statuses say that [a client is waiting](Subscription::is_waiting).
     waiting_until: Time,
+    rest: rest::Rest,
     legacy: Legacy,
     /// Up to where this leader has proposed to truncate the change logs.
     truncated: VersionVector,
@@ -351,6 +353,7 @@ impl Replicator {
             scan: Scan::default(),
             staging: StagingWatch::default(),
             waiting_until: Time(0),
+            rest: rest::Rest::default(),
             legacy: Legacy::default(),
             truncated: VersionVector::default(),
             log_ends: BTreeMap::new(),
@@ -382,6 +385,7 @@ impl Replicator {
         effects: &mut Vec<Effect>,
     ) {
         let state = local.state;
+        self.rest.end();
         self.follow_origin(moment, state, effects);
         if state.cache.is_emptying() {
             return self.sweep(moment.time, true, local, effects);
@@ -405,6 +409,7 @@ impl Replicator {
         self.collect(moment, local, effects);
         self.truncate_logs(moment.time, state, effects);
         self.compare(moment, local, effects);
+        self.rest_if_idle(moment.time, local);
     }
 
     /// A command has been applied.

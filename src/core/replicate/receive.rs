@@ -19,6 +19,7 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
+        self.rest.end();
         if let RegionMessage::Status(status) = &message {
             self.delay_catch_up(moment.time, from, status, state);
         }

@@ -9,6 +9,8 @@ use crate::{Duration, KeyspaceId, Observation, PartitionId, Timestamp, Wall};
 
 /// A keyspace closes the timestamps of other keyspaces this often.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
+/// A node that leads more partitions of a keyspace closes its time less often, because each of them sends a message.
+const WATERMARKS_PER_TICK: u32 = 128;
 
 impl StepContext<'_> {
     /// A partition shows more changes than before.
@@ -60,7 +62,7 @@ impl Node {
     pub(in crate::node) fn close_used_keyspaces(&mut self, clocks: ClockReading) {
         let mut due = Vec::new();
         for (&keyspace, progress) in &mut self.services.closing.keyspaces {
-            if progress.wanted > progress.closed && clocks.time.since(progress.closed_at) >= TICK {
+            if progress.wanted > progress.closed && clocks.time >= progress.pauses_until {
                 due.push((keyspace, std::mem::take(&mut progress.wanted)));
             }
         }
@@ -88,14 +90,18 @@ impl Node {
         closing.are_others_due = true;
         let progress = closing.keyspaces.entry(keyspace).or_default();
         progress.closed = timestamp;
-        progress.closed_at = clocks.time;
 
+        let mut led: u32 = 0;
         for (partition, replica) in &mut self.replicas {
             if partition.keyspace == keyspace && replica.is_leader() {
                 replica.request_watermark();
                 self.dirty.insert(*partition);
+                led += 1;
             }
         }
+
+        let pause = TICK * led.div_ceil(WATERMARKS_PER_TICK);
+        progress.pauses_until = clocks.time.after(pause.clamp(TICK, IDLE_EVERY));
     }
 
     /// Closes time in all keyspaces, together with the statuses of idle partitions.

@@ -25,7 +25,8 @@ pub(super) struct Closing {
 struct Progress {
     wanted: Timestamp,
     closed: Timestamp,
-    closed_at: Time,
+    /// The keyspace does not close time again before this.
+    pauses_until: Time,
 }
 
 impl Closing {

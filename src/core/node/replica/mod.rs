@@ -937,11 +937,15 @@ impl Replica {
         if self.leader().is_some() {
             self.leaderless_since = step.clocks.time;
         }
-        if let Some(replicator) = &mut self.replicator {
-            replicator.on_links(|region| step.services.links.state(region));
+
+        if !self.is_resting(step.clocks.time) {
+            if let Some(replicator) = &mut self.replicator {
+                replicator.on_links(|region| step.services.links.state(region));
+            }
+            self.advance(step);
+            self.maintain_watermarks(step);
         }
-        self.advance(step);
-        self.maintain_watermarks(step);
+
         self.leave(step);
         if !step.services.settled.partitions.contains(&self.partition)
             && self.is_settled(step.context)

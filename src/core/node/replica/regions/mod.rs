@@ -173,6 +173,13 @@ impl Replica {
         }
     }
 
+    /// Whether this replica leads an idle partition, and nobody waits for it.
+    pub(super) fn is_resting(&self, now: Time) -> bool {
+        self.replicator().is_some_and(|it| it.is_resting(now))
+            && !self.readiness.is_new()
+            && self.region_waits.is_empty()
+    }
+
     /// Sends what other regions need. Call it when time has passed or the state has changed.
     pub(super) fn replicate(&mut self, step: &mut StepContext<'_>) {
         self.update_readiness(step.clocks.time, step.context);

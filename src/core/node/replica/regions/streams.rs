@@ -17,6 +17,9 @@ impl Replica {
         if !self.has_rejected && self.replicator().is_some_and(Replicator::has_status_due) {
             self.replicate(step);
         }
+        if self.is_resting(step.clocks.time) {
+            return;
+        }
 
         let Some(replicator) = &self.replicator else {
             return;
