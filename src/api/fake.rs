@@ -67,9 +67,9 @@ struct MemoryNode {
 }
 
 impl MemoryNode {
-    fn new(topology: &Topology) -> Self {
+    fn new(topology: &Topology, cluster_version: u16) -> Self {
         let config = NodeConfig {
-            layout: layout(topology, 0, 1, NodeId::of("us-1")),
+            layout: layout(topology, 0, cluster_version, NodeId::of("us-1")),
             disk: DiskId(1),
             consensus: sterna_consensus::Config::default(),
             // Never wait for another region.
@@ -229,9 +229,14 @@ impl Fake {
         Self::of(topology)
     }
 
+    /// Starts again with empty partitions of this cluster version. A raise of the cluster does not reach them.
+    pub(crate) fn reset_partitions(&self, cluster_version: u16) {
+        *self.node.lock().unwrap() = MemoryNode::new(&self.topology, cluster_version);
+    }
+
     fn of(topology: Topology) -> Arc<Self> {
         Arc::new(Self {
-            node: Mutex::new(MemoryNode::new(&topology)),
+            node: Mutex::new(MemoryNode::new(&topology, 1)),
             trackers: Trackers::new(NodeId::of("us-1")),
             topology: Arc::new(topology),
             wall: AtomicU64::new(1_000_000),

@@ -36,6 +36,7 @@ impl Setup {
 
     async fn at(cluster_version: u16) -> Self {
         let fake = Fake::with_tables().alone();
+        fake.reset_partitions(cluster_version);
         let raise = MetadataChange::Raise {
             epoch: 0,
             cluster_version,
