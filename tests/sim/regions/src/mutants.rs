@@ -371,6 +371,12 @@ const RULES: &[Rule] = &[
         "Freshness::Consistent",
     ),
     rule(
+        "tables: a restored table answers only with its seal",
+        "core/state/tables/fill.rs",
+        "FillRecord::Seal, store)? == 0",
+        "FillRecord::Seal, store)? == 1",
+    ),
+    rule(
         "transactions: the primary prepares first",
         "tables/coordinator/transaction.rs",
         "[&[transaction.primary][..], &transaction.secondaries]",

@@ -16,6 +16,8 @@ pub(super) const NAMES: [&str; 2] = ["orders", "orders2"];
 pub(super) const UPDATES_MAX: i64 = 2;
 /// The partition key of two items that are only written together.
 pub(super) const PAIR: i64 = 100;
+/// The partition keys of the items that only restores write.
+pub(super) const RESTORED: [i64; 4] = [200, 201, 202, 203];
 /// Their order differs from that of their text.
 pub(super) const SORT_KEYS: [i64; 3] = [-1, 2, 10];
 
@@ -25,6 +27,8 @@ pub(super) enum Work {
     ToggleIndex(&'static str, (&'static str, Option<&'static str>)),
     ToggleExpiry(&'static str),
     Drop(&'static str),
+    /// Replaces the table by one with an index, expiry, and the items of [`RESTORED`].
+    Restore(&'static str),
     Repair(u16),
     /// One write, or a transaction.
     Write(&'static str, Vec<(Kind, Item)>),
@@ -84,6 +88,7 @@ impl Work {
                 coordinator.define(name, &change).await.map(drop)
             }
             Self::Drop(name) => coordinator.drop_table(name, |_| Ok(())).await.map(drop),
+            Self::Restore(name) => restore(coordinator, name, request).await,
             Self::Repair(partition) => coordinator.repair_definitions(*partition).await,
             Self::Write(name, writes) => {
                 let table = coordinator.table(name).await?;
@@ -105,6 +110,29 @@ impl Work {
             table.time_to_live = table.time_to_live.xor(Some("t".to_owned()));
         }
         table
+    }
+}
+
+async fn restore(coordinator: &Coordinator<'_>, name: &str, request: u128) -> Result<(), Error> {
+    let mut saved = description();
+    toggle_index(&mut saved, "a", None);
+    saved.time_to_live = Some("t".to_owned());
+    coordinator.begin_fill(name, &saved).await?;
+
+    let table = coordinator.hidden_table(name).await?;
+    let puts = RESTORED.into_iter().map(|partition| {
+        let mut item = key(partition, 0);
+        item.insert("a".to_owned(), number(1));
+        to_action(&table, (Kind::Put, item), request)
+    });
+    let written = coordinator
+        .write_batch(puts.collect::<Result<_, _>>()?)
+        .await?;
+
+    if written.len() == RESTORED.len() {
+        coordinator.switch_to_fill(name).await
+    } else {
+        coordinator.abandon_fill(name).await
     }
 }
 

@@ -323,6 +323,15 @@ impl Cluster {
                 return Err(format!("cannot drop {name}: {error}"));
             }
         }
+        // Only the states of open fills are left. Their leases end after six hours.
+        self.settle()?;
+        if !self.partition(0)?.tables()?.is_empty() {
+            self.wait(6 * 3_600 * SECOND);
+            self.settle()?;
+            self.perform(self.deciding_region, Work::Repair(0))?
+                .map_err(|error| format!("cannot abandon fills: {error}"))?;
+        }
+
         // Responses are kept for ten minutes.
         self.wait(660 * SECOND);
         self.settle()?;

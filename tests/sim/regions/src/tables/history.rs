@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 
 use sterna_core::state::tables;
 use sterna_core::tables::{
-    Action, ActionKind, ActionResult, Definition, Idempotency, ItemKey, TableOutcome, TableTask,
-    TableVersion,
+    Action, ActionKind, ActionResult, Definition, FillId, FillRecord, Idempotency, ItemKey,
+    TableOutcome, TableTask, TableVersion,
 };
 use sterna_core::{
     ColumnFamily, Dot, PartitionId, Read as _, RecordKey, RegionId, Span, Timestamp, Wall, Written,
@@ -166,7 +166,11 @@ impl History {
                 .versions
                 .get(name)
                 .is_some_and(|it| it.has_dropped(generation));
-            if self.has_losses || is_dropped || !applied.covers(*dot) {
+            if self.has_losses
+                || is_dropped
+                || stored.is_abandoned(name, generation)?
+                || !applied.covers(*dot)
+            {
                 continue;
             }
             let found = stored.item(key)?;
@@ -261,6 +265,14 @@ impl Stored<'_> {
 
     pub(super) fn definition(self, name: &str) -> SimResult<Definition> {
         tables::definition(self.0, name, &self.1.store).map_err(text)
+    }
+
+    fn is_abandoned(self, name: &str, generation: u64) -> SimResult<bool> {
+        let Some(fill) = FillId::of(name, generation) else {
+            return Ok(false);
+        };
+        let state = self.definition(&fill.name(FillRecord::State))?;
+        Ok(state.table.version.revision == FillId::ABANDONED)
     }
 
     /// The items that a round may change.

@@ -1,5 +1,5 @@
-//! Tables in three regions, with faults. The real coordinators create, change, drop, write and query them. The real evaluator and state
-//! machine do the rest.
+//! Tables in three regions, with faults. The real coordinators create, change, drop, restore, write and query them. The real evaluator
+//! and state machine do the rest.
 
 mod calls;
 mod cluster;
@@ -10,6 +10,7 @@ pub(crate) mod transfers;
 
 use fastrand::Rng;
 use sterna_core::RegionId;
+use sterna_core::tables::FillId;
 
 use crate::network::{Output, SimResult};
 
@@ -18,11 +19,25 @@ use cluster::Cluster;
 
 const REGIONS: [RegionId; 3] = [RegionId(1), RegionId(2), RegionId(3)];
 const SECOND: u64 = 1_000_000;
+/// A generation is the timestamp of its definition. As with real clocks, those of restores must be in the past.
+const RESTORES_FROM: u64 = 1_000 * FillId::GENERATION_STEP;
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
+    run(seed, output, 0, step)?;
+    // A run of their own, because restores would cut the histories of tables short.
+    run(seed, output, RESTORES_FROM, step_with_restores)
+}
+
+fn run(
+    seed: u64,
+    output: Output,
+    start_micros: u64,
+    step: fn(&mut Cluster, &mut Rng, bool) -> SimResult,
+) -> SimResult {
     let mut rng = Rng::with_seed(seed);
     let count = rng.choice([1, 1, 1, 1, 2, 2, 2, 4]).unwrap_or(1);
     let mut cluster = Cluster::new(rng.fork(), count, output)?;
+    cluster.wait(start_micros);
     let may_lose_majority = seed % 8 == 7;
     for _ in 0..rng.u32(30..400) {
         step(&mut cluster, &mut rng, may_lose_majority)?;
@@ -34,6 +49,20 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
             .try_for_each(|name| survey::check(&mut cluster, id, name))?;
     }
     cluster.drop_all()
+}
+
+fn step_with_restores(cluster: &mut Cluster, rng: &mut Rng, may_lose_majority: bool) -> SimResult {
+    let id = RegionId(rng.u32(1..=3));
+    let name = calls::draw_name(rng);
+    match rng.u32(..100) {
+        0..2 => cluster.begin(id, Work::Restore(name)),
+        2 => drop(cluster.perform(id, Work::Restore(name))?),
+        3..6 => survey::check(cluster, id, name)?,
+        // A restore has many requests.
+        6..30 => cluster.deliver(|_| true)?,
+        _ => return step(cluster, rng, may_lose_majority),
+    }
+    cluster.poll()
 }
 
 fn step(cluster: &mut Cluster, rng: &mut Rng, may_lose_majority: bool) -> SimResult {

@@ -7,10 +7,10 @@ use fastrand::Rng;
 use sterna_core::evaluation::{EvalRound, Evaluate as _, Evaluated, Task, TaskOutcome};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{KeyTime, audit, tables};
-use sterna_core::tables::Definition;
+use sterna_core::tables::{Definition, FillRecord, TableData, TableRead};
 use sterna_core::{
     CLUSTER_VERSION, ColumnFamily, Command, Data, Memory, Observation, Operation, Outcome,
-    PartitionId, RegionId, Reply, StateMachine,
+    PartitionId, RegionId, Reply, Span, StateMachine,
 };
 use sterna_tables::Evaluator;
 use sterna_test_support::tables::Responder;
@@ -291,7 +291,7 @@ impl Partition {
         }
     }
 
-    /// The tables that exist in the first region.
+    /// The tables that exist in the first region, and the states of its open fills.
     pub(super) fn tables(&mut self) -> SimResult<Vec<Definition>> {
         let stored = self.stored(RegionId(1))?;
         let mut all = NAMES
@@ -299,6 +299,19 @@ impl Partition {
             .map(|name| stored.definition(name))
             .collect::<SimResult<Vec<_>>>()?;
         all.retain(|it| it.table.version.is_live());
+
+        let span = Span::prefix(FillRecord::State.prefix().as_bytes());
+        let read = TableRead::Tables {
+            span,
+            limit: usize::MAX,
+        };
+        if let TableData::Tables(open, _) =
+            tables::read(stored.0, &read, &stored.1.store).map_err(text)?
+        {
+            for state in open {
+                all.push(stored.definition(&state.name)?);
+            }
+        }
         Ok(all)
     }
 
@@ -320,8 +333,8 @@ impl Partition {
             let stored = Stored(self.id, region);
             let mut left = stored.names(ColumnFamily::Meta)?;
             left.retain(|name| !matches!(name.first(), Some(b'P' | b'L' | b'A')));
-            // The row of the mandate stays.
-            left.retain(|name| !matches!(name[..], [b'N', _, _, _, _, _, _, b'm']));
+            // The mandate and the length of the redo log stay.
+            left.retain(|name| !matches!(name[..], [b'N', _, _, _, _, _, _, b'm' | b'r']));
             // So do the counters of staging.
             if region.machine.state().staging.bytes() == 0 {
                 left.retain(|name| !matches!(name[..], [b'Z', _, _, _, _, _, _, b'W']));

@@ -3,14 +3,16 @@
 use std::ops::{Bound, RangeBounds as _};
 
 use fastrand::Rng;
-use sterna_core::tables::{Count, IndexKey, ItemKey, RangeQuery, SortRange, position, query_span};
+use sterna_core::tables::{
+    Count, FillId, IndexKey, ItemKey, RangeQuery, SortRange, TableRef, position, query_span,
+};
 use sterna_core::{Order, RegionId, Span, Token};
 use sterna_tables::{Coordinator, Error, ErrorKind, Freshness, Item, KeySchema, Status};
 use sterna_test_support::tables::{Call, integer, number};
 
 use crate::network::SimResult;
 
-use super::calls::SORT_KEYS;
+use super::calls::{RESTORED, SORT_KEYS};
 use super::cluster::Cluster;
 
 /// A partition key, and a range of sort keys.
@@ -30,8 +32,11 @@ pub(super) fn check(cluster: &mut Cluster, region: RegionId, name: &'static str)
         return Ok(());
     };
     let (mut items, reference) = (Vec::new(), table.reference());
+    let has_losses = cluster.partitions.iter().any(|it| it.history.has_losses);
+    let mut is_torn = false;
     for partition in &mut cluster.partitions {
         let stored = partition.stored(region)?;
+        is_torn |= stored.1.machine.state().torn().next().is_some();
         for key in stored.keys()? {
             if ItemKey::of_record(&key).is_some_and(|(.., own)| own.record(reference) == key) {
                 items.extend(stored.item(&key)?);
@@ -80,6 +85,12 @@ pub(super) fn check(cluster: &mut Cluster, region: RegionId, name: &'static str)
                 {
                     continue;
                 }
+                Err(error)
+                    if error.message.contains("still on their way")
+                        && (has_losses || !cluster.is_calm) =>
+                {
+                    return Ok(());
+                }
                 found => {
                     return Err(format!(
                         "an index answers {found:?}, not {expected:?}, to {question:?}"
@@ -97,6 +108,27 @@ pub(super) fn check(cluster: &mut Cluster, region: RegionId, name: &'static str)
                 return Err(format!("an index counts {count:?} for {expected:?}"));
             }
         }
+    }
+
+    if has_losses || is_torn {
+        return Ok(());
+    }
+    check_restored(reference, &items)
+}
+
+/// A table that answers a scan has all items of one restore if that has made it, and otherwise none.
+fn check_restored(table: &TableRef, items: &[Item]) -> SimResult {
+    let value = |item: &Item, name| item.get(name).and_then(integer);
+    let restored = items
+        .iter()
+        .filter(|item| value(item, "p").is_some_and(|it| RESTORED.contains(&it)));
+    let writers = Vec::from_iter(restored.map(|item| value(item, "by")));
+
+    let expected = FillId::of(&table.name, table.version.generation).map_or(0, |_| RESTORED.len());
+    if writers.len() != expected || writers.iter().min() != writers.iter().max() {
+        return Err(format!(
+            "{table:?} has the items of the restores {writers:?}"
+        ));
     }
     Ok(())
 }
