@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use sterna_core::tables::{Definition, FillId, ItemKey, RedoTail, TableData, TableRead};
+use sterna_core::tables::{
+    Definition, FillId, FillRecord, ItemKey, RedoTail, TableData, TableRead,
+};
 use sterna_core::{Consistency, Data, Feature, Operation, Outcome, RecordKey};
 use sterna_tables::RollForward;
 use sterna_wire::change_record::{Change, TableChange};
@@ -18,7 +20,10 @@ use crate::node::Permit;
 use crate::placement::MergePolicy;
 
 use super::table_record::undecodable;
-use super::{ChangesQuery, KeyspacePosition, PageBuilder, Progress, nearby};
+use super::{
+    ChangesQuery, KeyspacePosition, PageBuilder, PageSize, Progress, SCAN_BYTES_MAX, VISITS_MAX,
+    nearby,
+};
 
 /// How long nearby replicas may take for their marks before the leaders are asked.
 const NEARBY_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -94,7 +99,9 @@ impl<N: NodeHandle> Api<N> {
                 ItemKey::of_record(key)
                     .is_some_and(|(name, ..)| name.as_bytes().starts_with(&query.prefix))
             });
-            return self.add_items(page, &items, &leaders).await;
+            return self
+                .add_items(page, &items, position, query, &leaders)
+                .await;
         }
         Err(Error::new(
             ErrorKind::Unavailable,
@@ -135,6 +142,8 @@ impl<N: NodeHandle> Api<N> {
         &self,
         page: &mut PageBuilder,
         items: &Items,
+        position: &KeyspacePosition,
+        query: &ChangesQuery,
         request: &RequestContext<'_>,
     ) -> Result<Progress, Error> {
         // For each table and generation, an item. Its partition has the definition.
@@ -150,21 +159,22 @@ impl<N: NodeHandle> Api<N> {
         }
 
         let mut reads = Vec::new();
-        for (&(name, _), item) in &undefined {
+        for (&(name, generation), item) in &undefined {
             let index = self.partition_of(request.keyspace, &item.key);
             let read = TableRead::Definition(name.to_owned());
-            reads.push(self.ask_partition(index, read, request));
+            let definition = self.ask_partition(index, read, request);
+            let fill = FillId::of(name, generation);
+            let switch = self.may_lack_switch(fill, index.into(), position, query, request);
+            reads.push(join(definition, switch));
         }
         let answers = join_all(reads).await;
 
-        for ((name, generation), answer) in undefined.into_keys().zip(answers) {
+        for ((name, generation), (answer, may_lack_switch)) in undefined.into_keys().zip(answers) {
             let TableData::Definition(definition) = answer? else {
                 return Err(Error::wrong_answer());
             };
             // A restore may have switched the table since the page was read. Its definition alone would leave the reader an empty table.
-            if definition.table.version.generation != generation
-                || FillId::of(name, generation).is_some()
-            {
+            if definition.table.version.generation != generation || may_lack_switch? {
                 return Ok(Progress::Behind);
             }
 
@@ -176,6 +186,31 @@ impl<N: NodeHandle> Api<N> {
             page.add_table_value(key, item.as_ref())?;
         }
         Ok(Progress::Current)
+    }
+
+    /// Whether a partition may have switched a restored table after the reader's position.
+    async fn may_lack_switch(
+        &self,
+        fill: Option<FillId<'_>>,
+        index: usize,
+        position: &KeyspacePosition,
+        query: &ChangesQuery,
+        request: &RequestContext<'_>,
+    ) -> Result<bool, Error> {
+        let Some((fill, after)) = fill.zip(position.partitions.get(index)) else {
+            return Ok(false);
+        };
+
+        let size = PageSize {
+            records: VISITS_MAX,
+            bytes: SCAN_BYTES_MAX,
+        };
+        let mut later = query.of_partition(after.clone(), position.cursor(index), size);
+        later.query.prefix = Bytes::copy_from_slice(fill.table.as_bytes());
+        let answer = self.read_partition(index, later, query, request).await?;
+
+        let switch = Definition::key(&fill.name(FillRecord::Switch));
+        Ok(!answer.page.is_current || answer.page.items.iter().any(|(key, _)| *key == switch))
     }
 
     async fn ask_partition(

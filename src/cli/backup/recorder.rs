@@ -335,7 +335,7 @@ impl Recorder {
             .with_rewind();
         feed.catch_up(Consistency::Regional);
 
-        // Completing transactions takes two more queries of each partition. An idle keyspace is spared these.
+        // Completing transactions takes three more queries of each partition. An idle keyspace is spared these.
         let must_complete =
             has_distributed_transactions(keyspace) && can_complete_transactions(&status);
         let was_settled = self.settled.borrow_mut().remove(&id);

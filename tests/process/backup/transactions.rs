@@ -151,3 +151,23 @@ async fn those_of_a_strong_keyspace_have_whole_transfers() {
     let options = "strong = true\nregions = [\"eu\", \"us\", \"ap\"]";
     check_bank(&[("us", 1), ("eu", 1), ("ap", 1)], options).await;
 }
+
+/// Otherwise a backup of many busy tables may never end once they were restored.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_completes_transfers_of_a_restored_table_of_which_it_has_no_change() {
+    let keyspace = "[[keyspace]]\nname = \"bank\"\nmerge = \"tables\"\npartitions = 4\n";
+    let cluster = ProcessCluster::launch(&(topology("bank", &[("us", 1)]) + keyspace)).await;
+    cluster.create_table("us-1", "bank", "accounts").await;
+    cluster.succeed("us-1", "backup backups");
+    cluster.succeed("us-1", "restore backups -k bank --replace");
+
+    let transfers = Transfers::start(&cluster);
+    transfers.await_more().await;
+    until("a page completes a transfer", async || {
+        let page = cluster.get("us-1", "changes/bank?after=now&transactions=whole");
+        assert_eq!(page["is_current"], true);
+        page["items"] != json!([])
+    })
+    .await;
+    transfers.stop();
+}
