@@ -177,7 +177,13 @@ impl RestoreArgs {
 
         let backup = &self.choose(store, &mut catalog, &keys, notes)?;
         self.check_not_archived(&catalog, backup)?;
-        let backups = catalog.backups;
+        let mut backups = catalog.backups;
+        for name in self.keyspaces(backup, &keys)? {
+            if !backup.keyspaces.contains_key(name) {
+                timeline::end_at_restore_point(store, &mut backups, name)?;
+            }
+        }
+
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         for name in self.keyspaces(backup, &keys)? {
             match backups.iter().rfind(|one| one.keyspaces.contains_key(name)) {

@@ -80,6 +80,23 @@ pub(super) fn moment(
     }))
 }
 
+/// If a follower was the last to read a keyspace, leaves out the lines after its last restore point. They may have a part of a transaction,
+/// or of a large key.
+pub(super) fn end_at_restore_point(
+    store: &dyn Store,
+    backups: &mut [Manifest],
+    keyspace: &str,
+) -> Result<()> {
+    let mut all = backups.iter_mut();
+    if let Some(last) = all.rfind(|one| one.keyspaces.contains_key(keyspace))
+        && let Some(mut found) = moment(store, last, Query::default())?
+    {
+        let entry = found.backup.keyspaces.remove_entry(keyspace);
+        last.keyspaces.extend(entry);
+    }
+    Ok(())
+}
+
 /// The states for a time, or the newest ones, given the index of the last ordinary backup before it. The best comes last.
 ///
 /// A follower may be stuck in one keyspace. So a state lacks the keyspaces that the backup or an earlier state has read later.
