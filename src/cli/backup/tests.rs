@@ -9,10 +9,13 @@ use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
 use sterna_client::Client;
+use sterna_core::Wall;
+use sterna_wire::Utc;
 use tokio::net::TcpListener;
 
 use super::ago;
-use super::catalog::{MANIFEST, SUMS, sum, sums_text};
+use super::catalog::{MANIFEST, Manifest, SUMS, sum, sums_text, time_of};
+use super::segment::{Header, Track, compress};
 use super::selection::Selection;
 use crate::cli::Exit;
 use crate::cli::fake::{assert_contains, capture, run_to_exit};
@@ -309,6 +312,72 @@ fn edit_manifest(folder: &Path, edit: impl FnOnce(&mut Value)) {
         )
     });
     fs::write(folder.join(SUMS), sums_text(&sums.collect())).unwrap();
+}
+
+/// Adds a segment to a backup, with a line of `carts` that no restore point follows. Returns its name.
+fn add_unfinished_segment(folder: &Path, end_of: fn(&Manifest) -> Wall) -> String {
+    let base: Manifest = serde_json::from_slice(&fs::read(folder.join(MANIFEST)).unwrap()).unwrap();
+    let time = end_of(&base);
+    let records = compress("{\"key\":\"half\",\"counter\":5}\n").unwrap();
+
+    let mut track = Track {
+        name: "carts".to_owned(),
+        length: records.len(),
+        ..Track::default()
+    };
+    track.entry.merge = "siblings".to_owned();
+    track.entry.after = Some(base.keyspaces["carts"].position.clone());
+    track.add_point(time, time);
+    track.entry.lines = 1;
+
+    let header = Header {
+        format: base.format,
+        cluster: base.cluster,
+        description: base.description,
+        release: base.release,
+        base: folder.file_name().unwrap().to_str().unwrap().to_owned(),
+        number: 0,
+        began: time,
+        ended: time,
+        tracks: [(0, track)].into(),
+    };
+    let (name, content) = header.encode([(0, records)].into()).unwrap();
+    let path = folder.parent().unwrap().join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+    format!("{}+{}", Utc(time), header.base).replace(':', "-")
+}
+
+#[tokio::test]
+async fn the_name_of_a_segment_stands_for_its_last_restore_point() {
+    let setup = backed_up().await;
+    let wanted = setup.fake.lines("carts");
+    let after_base = |base: &Manifest| Wall(time_of(&base.ended).0 + 1000);
+    let segment = add_unfinished_segment(&folders(&setup)[1], after_base);
+
+    let restore = format!("restore @backups -k carts --replace --at {segment}");
+    assert_contains(&setup.run(&restore).await, " 0 errors");
+    assert_eq!(setup.fake.lines("carts"), wanted);
+}
+
+#[tokio::test]
+async fn a_keyspace_from_an_earlier_follower_ends_at_its_last_restore_point() {
+    let setup = backed_up().await;
+    let wanted = setup.fake.lines("carts");
+    let folders = folders(&setup);
+
+    // The region of `carts` fails between two pages, and the next backup goes on without it.
+    let segment = add_unfinished_segment(&folders[0], |base| time_of(&base.began));
+    edit_manifest(&folders[1], |manifest| {
+        let keyspaces = manifest["keyspaces"].as_object_mut().unwrap();
+        keyspaces.remove("carts");
+        manifest["missing"] = json!(["carts"]);
+    });
+
+    setup.fake.change("carts", r#"{"key":"new","counter":5}"#);
+    let notes = setup.notes("restore @backups -k carts --replace").await;
+    assert_contains(&notes, &format!("comes from backup {segment}"));
+    assert_eq!(setup.fake.lines("carts"), wanted);
 }
 
 #[tokio::test]
