@@ -21,6 +21,8 @@ const LEASE_MICROS: u64 = 6 * 3_600 * 1_000_000;
 const LEASES_MAX: usize = 256;
 /// A delayed request is recognized if its fill is at most this many before the present table.
 const EARLIER_FILLS_MAX: u64 = 16;
+/// A generation is the timestamp of its definition, and regions hold back timestamps from the future. This one is in the year 2001.
+const GENERATION_MAX: u64 = 1_000_000 * FillId::GENERATION_STEP;
 
 pub(super) fn decide(
     task: &FillTask,
@@ -101,6 +103,9 @@ fn begin(
         } else {
             TableOutcome::FillEnded
         });
+    }
+    if next.generation > GENERATION_MAX {
+        return Ok(TableOutcome::FillEnded);
     }
     if is_protected(&*view.definition(table)?) {
         return Ok(TableOutcome::Protected);

@@ -217,3 +217,22 @@ fn a_region_that_has_the_switch_before_the_seal_serves_no_items() {
         DeleteTable {$T}",
     );
 }
+
+#[test]
+fn a_name_takes_a_million_fills() {
+    let keyspace = Keyspace::new(1);
+    let table = step(&keyspace, 0, async |it| it.table("tab").await).unwrap();
+    let mut definition = table.definition.clone();
+    definition.table.version.generation = 999_999 * FillId::GENERATION_STEP;
+    let operation = Operation::Task(0, Box::new(Task::Table(TableTask::Adopt(definition))));
+    keyspace
+        .call(None, operation, Freshness::Consistent)
+        .now_or_never()
+        .unwrap();
+
+    assert_eq!(begin(&keyspace, FIRST), Ok(()));
+    assert_eq!(
+        begin(&keyspace, SECOND),
+        Err(ErrorKind::ConditionalCheckFailed)
+    );
+}
