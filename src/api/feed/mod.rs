@@ -218,9 +218,9 @@ impl<N: NodeHandle> Api<N> {
                 progress => progress?,
             };
             position = next;
-            if !page.switched.is_empty() && position.partitions.len() > 1 {
-                // Other partitions may have answered before their switch. A backup that ended here would have a part of the table.
-                self.spread_switches(&page.switched, request).await;
+            if !page.switched.is_empty() {
+                // Partitions may have answered before their switch or seal. A backup that ended here would have a part of the table.
+                self.spread_switches(&page.switched, request).await?;
                 progress = Progress::Behind;
             }
             if page.bytes > PAGE_BYTES_MAX {

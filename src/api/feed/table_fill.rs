@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use sterna_core::Feature;
 use sterna_tables::{Attempt, Coordinator, Error, check_table_name};
 use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordError, Json, TableChange};
@@ -112,25 +112,48 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// Brings all partitions of the region to the newest definitions of some tables. If one does not answer, the next page fails anyway.
+    ///
+    /// Fails if the region lacks items of one. Its reader would give up the old table for a part of the new one.
     pub(super) async fn spread_switches(
         &self,
         names: &BTreeSet<String>,
         request: &RequestContext<'_>,
-    ) {
+    ) -> Result<(), api::Error> {
         let tables = &self.tables(request);
         let spreads = names.iter().map(|name| {
             async move {
                 let coordinator = tables.coordinator(attempt());
-                while let Err(error) = coordinator.status(name).await
-                    && coordinator.must_restart(&error).await
-                {}
+                let table = loop {
+                    match coordinator.status(name).await {
+                        Ok(status) => break status.table,
+                        Err(error) if coordinator.must_restart(&error).await => {}
+                        Err(_) => return Ok(()),
+                    }
+                };
+
+                // In a strong keyspace, the seals always precede the switch.
+                if !request.keyspace.is_strong
+                    && coordinator.lacks_items(&table).await.unwrap_or(false)
+                {
+                    return Err(incomplete(name));
+                }
+                Ok(())
             }
             .boxed()
         });
 
         let all = stream::iter(Vec::from_iter(spreads)).buffer_unordered(CONCURRENT_TABLES);
-        _ = tokio::time::timeout(request.timeout / 2, all.count()).await;
+        let spread = tokio::time::timeout(request.timeout / 2, all.try_collect::<()>()).await;
+        spread.unwrap_or(Ok(()))
     }
+}
+
+fn incomplete(table: &str) -> api::Error {
+    let message = format!(
+        "table `{table}` was restored in another region, and its items are still on their way: try again. If that region is lost, \
+         restore the table again, or delete it"
+    );
+    api::Error::new(ErrorKind::Unavailable, message)
 }
 
 async fn fill_table(

@@ -837,6 +837,11 @@ impl RestoreArgs {
                 .lacking_regions(self.patience_with_regions())
                 .await?;
 
+            let new_name = self.as_table.as_deref();
+            if !self.replace && (new_name.is_some() || *job.keys == Selection::All) {
+                restore_tables::check_still_empty(&job.target, &summary.tables, new_name).await?;
+            }
+
             progress = "each table is either restored or as it was";
             if self.as_table.is_none() && (self.replace || *job.keys != Selection::All) {
                 restore_tables::drop_unsaved(&job.target, job.keys, &summary.tables).await?;

@@ -90,6 +90,27 @@ pub(super) async fn check_unused(target: &Target<'_>, name: &str) -> Result<()> 
     )))
 }
 
+/// Fails if a table that the switch would replace has items. A hidden table does not keep clients from taking its name.
+pub(super) async fn check_still_empty(
+    target: &Target<'_>,
+    saved: &NewestTables,
+    new_name: Option<&str>,
+) -> Result<()> {
+    let restored = new_name.map_or_else(|| saved_names(saved), |name| vec![name.to_owned()]);
+    let mut taken = list(target).await?;
+    taken.retain(|name| restored.binary_search(name).is_ok());
+
+    let replies = call_each(target, "DescribeTable", &taken).await?;
+    for (name, reply) in taken.iter().zip(replies) {
+        if reply.pointer("/Table/ItemCount").and_then(Value::as_u64) > Some(0) {
+            return Err(CommandError::Stopped(format!(
+                "a client has created table `{name}` meanwhile, and only --replace deletes its items"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Drops the selected tables that the backup lacks.
 pub(super) async fn drop_unsaved(
     target: &Target<'_>,

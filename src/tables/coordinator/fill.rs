@@ -68,6 +68,19 @@ impl Coordinator<'_> {
         self.copy(&state, &[None]).await
     }
 
+    /// Whether a table was restored in another region, and a partition of this one still waits for its items.
+    pub async fn lacks_items(&self, table: &Table) -> Result<bool, Error> {
+        let table = table.reference();
+        let seal = match FillId::of(&table.name, table.version.generation) {
+            Some(fill) if table.version.is_live() => fill.name(FillRecord::Seal),
+            Some(_) | None => return Ok(false),
+        };
+
+        let read = |partition| self.definition((None, partition), &seal).boxed();
+        let seals = gather((0..self.partitions.count()).map(read).collect()).await?;
+        Ok(seals.iter().any(|it| it.table.version.revision == 0))
+    }
+
     /// In the deciding region, abandons the fills of restores that were killed. Repairs tell the other partitions.
     pub(super) async fn expire_fills(&self) -> Result<(), Error> {
         let states = Span::prefix(FillRecord::State.prefix().as_bytes());
@@ -138,7 +151,7 @@ fn states_prefix(table: &str) -> String {
 
 pub(super) fn fill_ended() -> Error {
     let message = "this restore is not filling the table: another restore of it has begun, or this one has ended, has paused for six \
-                   hours, or has moved to another region";
+                   hours, or has moved to another region. A name that has had a million restores takes no more";
     Error::new(ErrorKind::ConditionalCheckFailed, message)
 }
 

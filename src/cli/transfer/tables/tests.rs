@@ -5,9 +5,12 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use flate2::{Compression, write::GzEncoder};
+use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 use sterna_client::Client;
-use sterna_core::{CLUSTER_VERSION, Outcome, Unavailable};
+use sterna_core::evaluation::Task;
+use sterna_core::tables::{FillId, FillTask, TableTask};
+use sterna_core::{CLUSTER_VERSION, Operation, Outcome, Unavailable};
 use sterna_wire::change_record::{ChangeRecord, NewestTables};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -540,6 +543,77 @@ async fn a_step_of_a_fill_needs_its_records_and_cluster_version_9() {
             .await;
         assert_contains(&reply.map(drop).unwrap_err().to_string(), problem);
     }
+}
+
+#[tokio::test]
+async fn no_backup_has_a_table_whose_items_are_on_their_way() {
+    let setup = Setup::new().await;
+    let step = async |step: &str, record: Value| {
+        let path = format!("wide?fill=7&step={step}");
+        assert_eq!(setup.post(&path, &[record]).await, [204]);
+    };
+    let (_, position) = setup.page("after=now").await;
+    step("begin", define("orders")).await;
+    step("items", put("a", 1)).await;
+
+    // The deciding partition gets this from a region that has sealed only its own partitions.
+    let restore = begun_restore(&setup.fake).unwrap();
+    let switch = FillTask::Switch("orders".to_owned(), restore, Some(FillId::GENERATION_STEP));
+    let (mut request, timeout) = setup.fake.take_call();
+    request.operation = Operation::Task(0, Box::new(Task::Table(TableTask::Fill(switch))));
+    setup.fake.call(request, timeout).await;
+
+    for query in ["after=start", &position] {
+        let reply = setup
+            .client
+            .get_text(&format!("/v1/changes/wide?{query}"))
+            .await;
+        assert_contains(
+            &reply.map(drop).unwrap_err().to_string(),
+            "still on their way",
+        );
+    }
+
+    step("seal", define("orders")).await;
+    assert_eq!(setup.page(&position).await.0.len(), 2);
+    setup.succeed("backup @b", "").await;
+}
+
+#[tokio::test]
+async fn a_restore_without_replace_spares_the_items_of_a_table_that_is_created_meanwhile() {
+    for (options, keyspace, table) in [
+        ("--as tables", "tables", "orders"),
+        ("--key orders --as-table old", "wide", "old"),
+    ] {
+        let setup = Setup::new().await;
+        setup.write(&[put("a", 1)]).await;
+        setup.succeed("backup @b", "").await;
+
+        // The command pauses while nobody polls it.
+        let words = format!("restore @b -k wide {options}");
+        let mut restore = Box::pin(setup.expect(None, &words, "only --replace deletes"));
+        while begun_restore(&setup.fake).is_none() {
+            assert!(restore.as_mut().now_or_never().is_none());
+            tokio::task::yield_now().await;
+        }
+
+        let records = [define(table), with(put("b", 2), "key", table)];
+        assert_eq!(setup.post(keyspace, &records).await, [204, 204]);
+        restore.await;
+        assert_eq!(setup.items(keyspace, table).await, "b2");
+    }
+}
+
+/// The id of the first restore that has begun a fill.
+fn begun_restore(fake: &Fake) -> Option<u128> {
+    fake.calls.lock().unwrap().iter().find_map(|(request, _)| {
+        if let Operation::Task(_, task) = &request.operation
+            && let Task::Table(TableTask::Fill(FillTask::Begin(wanted))) = &**task
+        {
+            return Some(wanted.request);
+        }
+        None
+    })
 }
 
 #[tokio::test]

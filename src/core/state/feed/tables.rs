@@ -20,6 +20,11 @@ const SMALL_TABLES_MAX: usize = 64;
 impl<S: Read> Page<'_, S> {
     /// Adds the definition of an item's table. Returns whether to leave the item out. Of other records, only those of fills are.
     pub(super) fn skips_item(&mut self, key: &RecordKey) -> Result<bool, StoreError> {
+        // A scan reports a switch that is ahead of its items, so that the node does not pass on a part of the table.
+        if let Some(fill) = self.switched_fill(key) {
+            return Ok(fill_revision(self.partition, fill, FillRecord::Seal, self.store)? > 0);
+        }
+
         let Some((name, generation, _)) = ItemKey::of_record(key) else {
             let has_tables = self.partition.kind() == KeyspaceKind::Tables;
             return Ok(has_tables && FillRecord::is_reserved(&key.key));
