@@ -55,6 +55,7 @@ impl Replicator {
 
             has_same_data
                 && !is_scanning
+                && self.demand(now, *region, state).is_none()
                 && peer.early.is_empty()
                 && self.is_reachable(now, *region)
         });
