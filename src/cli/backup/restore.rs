@@ -331,7 +331,7 @@ impl RestoreArgs {
                 writeln!(
                     notes,
                     "note: this is the topology of backup {}",
-                    backup.name
+                    backup.series.as_ref().map_or(&backup.name, |it| &it.base)
                 )?;
                 write!(out, "{text}")?;
                 return Ok(Exit::Success);

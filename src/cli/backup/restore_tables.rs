@@ -28,7 +28,8 @@ pub(super) async fn to_drop(
         if reply.pointer("/Table/DeletionProtectionEnabled") == Some(&Value::Bool(true)) {
             return Err(CommandError::Stopped(format!(
                 "table `{name}` is protected against deletion, perhaps by an earlier restore. Turn that off with `aws dynamodb \
-                 update-table --table-name {name} --no-deletion-protection-enabled`, or restore to another keyspace with --as"
+                 update-table --endpoint-url URL --table-name {name} --no-deletion-protection-enabled`, or restore it beside the present \
+                 one, with --as-table or --as"
             )));
         }
     }

@@ -86,7 +86,7 @@ async fn the_most_partitions_are_read_with_few_queries() {
 
     tokio::time::pause();
     assert!(feed.is_resting(1));
-    tokio::time::advance(std::time::Duration::from_secs(5)).await;
+    tokio::time::advance(Duration::from_secs(5)).await;
     assert!(!feed.is_resting(1));
     assert!(feed.is_resting(5_000));
     feed.catch_up(sterna_core::Consistency::Regional);
