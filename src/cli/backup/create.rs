@@ -38,6 +38,7 @@ use crate::placement::units;
 pub(super) const FULL_EVERY: Duration = Duration::from_hours(24 * 7);
 
 #[derive(Args, Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(super) struct CreateArgs {
     /// Copy all data, not only what has changed since the last backup. This also happens after seven days
     #[arg(long)]

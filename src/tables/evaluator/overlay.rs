@@ -20,7 +20,7 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(value: Option<Bytes>) -> Result<Option<T>, StoreError> {
-    value.as_deref().map(decode_row).transpose()
+    value.map(|row| decode_row(&row)).transpose()
 }
 
 pub(super) fn decode_row<T: DeserializeOwned>(row: &[u8]) -> Result<T, StoreError> {
