@@ -89,3 +89,8 @@ pub(super) fn lacks_items(
         None => Ok(false),
     }
 }
+
+/// Whether a table has the definition that a restore has switched to.
+pub(super) fn is_as_restored(table: &TableRef) -> bool {
+    FillId::of(&table.name, table.version.generation).is_some() && table.version.revision == 1
+}

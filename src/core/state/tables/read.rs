@@ -14,7 +14,7 @@ use crate::tables::{
 };
 use crate::{Order, PartitionId, Read, RecordKey, Timestamp, Wall};
 
-use super::fill::lacks_items;
+use super::fill::{is_as_restored, lacks_items};
 use super::live;
 use super::rebuild::Catalog;
 use super::redo::tail;
@@ -39,6 +39,8 @@ pub fn read(
                 return Ok(TableData::Incomplete);
             }
             Some(found) if found.is_complete(&query.index) => return page(partition, query, store),
+            // The items have come here before their schema. No client has asked for this index, so none expects a backfill.
+            Some(_) if is_as_restored(&query.table) => return Ok(TableData::Incomplete),
             Some(_) => return Ok(TableData::Backfilling),
             None => &query.table.name,
         },

@@ -10,12 +10,13 @@ use sterna_consensus::Position;
 use crate::growth::{GrowthData, GrowthRequest, PageQuery};
 use crate::state::{audit, growth, names, read_record};
 use crate::tables::{
-    ActionResult, Definition, Effect, IndexKey, ItemKey, KeyAttribute, RedoQuery, Schema,
-    TableOutcome, TableRef, TableVersion, TransactionId,
+    ActionResult, Definition, Effect, FillId, FillRecord, IndexKey, ItemKey, KeyAttribute,
+    RangeQuery, RedoQuery, Schema, TableData, TableOutcome, TableRead, TableRef, TableVersion,
+    TransactionId,
 };
 use crate::{
-    ColumnFamily, Command, KeyspaceId, Memory, Origin, PartitionId, Read as _, RecordKey, RegionId,
-    Rules, Span, StateMachine, Store as _, Timestamp, Wall, Write, WriteOp, codec,
+    ColumnFamily, Command, KeyspaceId, Memory, Order, Origin, PartitionId, Read as _, RecordKey,
+    RegionId, Rules, Span, StateMachine, Store as _, Timestamp, Wall, Write, WriteOp, codec,
 };
 
 const PARTITION: PartitionId = PartitionId {
@@ -245,6 +246,46 @@ fn the_redo_log_has_overwritten_items_and_admits_when_they_are_swept() {
     replica.apply(&Command::Sweep);
     assert_eq!(tail(&replica, Some(&query)), None);
     assert_eq!(replica.rows(b"EI"), replica.rows(b""));
+}
+
+#[test]
+fn readers_try_again_until_a_restored_table_has_its_index() {
+    let mut restored = definition(2);
+    restored.table.version = TableVersion {
+        generation: FillId::GENERATION_STEP,
+        revision: 1,
+    };
+    let query = TableRead::Range(RangeQuery {
+        table: restored.table.clone(),
+        index: restored.schema.indexes.first().unwrap().clone(),
+        span: Span::prefix(&[]),
+        order: Order::Ascending,
+        limit: 100,
+        bytes_max: 1 << 20,
+    });
+    let read = |replica: &Replica| super::read(PARTITION, &query, &replica.store).unwrap();
+
+    // A region that was away gets the items first.
+    let mut replica = Replica::new(1);
+    replica.apply(&Command::Raise { cluster_version: 9 });
+    for number in 0..5 {
+        let key = ItemKey {
+            partition: "Sp".into(),
+            sort: vec![b'B', number].into(),
+        };
+        let item = Effect::Item(key.record(&restored.table), Some(ITEM.into()));
+        replica.apply(&write(vec![item]));
+    }
+
+    let fill = FillId::of("orders", FillId::GENERATION_STEP).unwrap();
+    let seal = fill.record(FillRecord::Seal, TableVersion::DROPPED);
+    replica.apply(&write(vec![Effect::Define(seal), Effect::Define(restored)]));
+    assert_eq!(read(&replica), TableData::Incomplete);
+
+    for _ in 0..10 {
+        replica.apply(&Command::Sweep);
+    }
+    assert!(matches!(read(&replica), TableData::Page { rows, .. } if rows.len() == 5));
 }
 
 #[test]
