@@ -876,9 +876,15 @@ impl RestoreArgs {
             try_join_all(jobs.iter().map(|job| job.target.lacking_regions(patience))).await?;
         for (job, regions) in jobs.iter().zip(&lacking) {
             for (region, error) in regions {
+                // The node's advice is for clients of its route.
+                let why = if error.is_code("not_yet") {
+                    "it has not confirmed the data in time [not_yet]".to_owned()
+                } else {
+                    error.to_string()
+                };
                 writeln!(
                     out,
-                    "  {region} lacks `{}` so far: {error}",
+                    "  {region} lacks `{}` so far: {why}",
                     job.target.keyspace.name
                 )?;
             }
