@@ -51,6 +51,10 @@ impl Rebuild<'_> {
         let topology = current(self.client).await?.text;
         let present = keyspace_options(&topology);
 
+        let mut nodes: toml::Table = topology.parse().unwrap_or_default();
+        nodes.remove("keyspace");
+        let nodes = nodes.to_string();
+
         let mut steps = Vec::new();
         for (&name, options) in saved {
             let mut step = Step {
@@ -59,7 +63,7 @@ impl Rebuild<'_> {
                 wanted: options.clone(),
             };
             self.place(&mut step)?;
-            step.fit(&topology, notes)?;
+            step.fit(&nodes, notes)?;
             self.check_empty(&step).await?;
             steps.push(step);
         }
@@ -216,9 +220,7 @@ impl Step<'_> {
     }
 
     /// Checks that the nodes of a topology can have the keyspace. If they are too few for its `replication`, it gets what the cluster has.
-    fn fit(&mut self, topology: &str, notes: &mut dyn Write) -> Result<()> {
-        let mut nodes: toml::Table = topology.parse().unwrap_or_default();
-        nodes.remove("keyspace");
+    fn fit(&mut self, nodes: &str, notes: &mut dyn Write) -> Result<()> {
         let name = self.name;
         let problem = |options: &KeyspaceOptions| {
             Topology::parse("topology", &format!("{nodes}{}", file_entry(name, options))).err()

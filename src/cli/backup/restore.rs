@@ -1,6 +1,6 @@
 //! `sterna restore`: writes the data of a backup to a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::mem;
 use std::path::PathBuf;
@@ -241,8 +241,13 @@ impl RestoreArgs {
         } else if keys != Selection::All && summaries.iter().all(|summary| summary.records == 0) {
             self.report_no_match(backup, notes)?;
         }
+
+        // A status lists all keyspaces, so one for each of them would take quadratic time.
+        let mut checked = BTreeSet::new();
         for Job { target, .. } in &jobs {
-            target.check_disks().await?;
+            if checked.insert((&target.region, target.keyspace.replication)) {
+                target.check_disks().await?;
+            }
             if self.consistency == Consistency::AllRegions {
                 target.catch_up().await?;
             }
@@ -833,9 +838,10 @@ impl RestoreArgs {
                 .await?;
 
             // A region that has the switch before the items cannot serve the table until they arrive.
-            job.target
-                .lacking_regions(self.patience_with_regions())
-                .await?;
+            if let Some(session) = job.target.session().await? {
+                let patience = self.patience_with_regions();
+                job.target.lacking_regions(session, patience).await?;
+            }
 
             let new_name = self.as_table.as_deref();
             if !self.replace && (new_name.is_some() || *job.keys == Selection::All) {
@@ -872,10 +878,26 @@ impl RestoreArgs {
     /// Waits until all regions have the data, and names those that do not. Returns whether all have it.
     async fn await_regions(&self, jobs: &[Job<'_>], out: &mut dyn Write) -> Result<bool> {
         let patience = self.patience_with_regions();
-        let lacking =
-            try_join_all(jobs.iter().map(|job| job.target.lacking_regions(patience))).await?;
-        for (job, regions) in jobs.iter().zip(&lacking) {
-            for (region, error) in regions {
+
+        // A wait covers all keyspaces of a region, so those with the same route share one.
+        let mut written = Vec::new();
+        let mut waits = BTreeMap::new();
+        for job in jobs {
+            if let Some(session) = job.target.session().await? {
+                waits.insert(
+                    job.target.route(),
+                    job.target.lacking_regions(session, patience),
+                );
+                written.push(job);
+            }
+        }
+
+        let routes = Vec::from_iter(waits.keys().cloned());
+        let answers = try_join_all(waits.into_values()).await?;
+        let lacking = BTreeMap::from_iter(routes.into_iter().zip(answers));
+
+        for job in written {
+            for (region, error) in lacking.get(&job.target.route()).into_iter().flatten() {
                 // The node's advice is for clients of its route.
                 let why = if error.is_code("not_yet") {
                     "it has not confirmed the data in time [not_yet]".to_owned()
@@ -889,7 +911,7 @@ impl RestoreArgs {
                 )?;
             }
         }
-        let mut is_everywhere = lacking.iter().all(Vec::is_empty);
+        let mut is_everywhere = lacking.values().all(Vec::is_empty);
         for Job { target, .. } in jobs
             .iter()
             .filter(|job| self.replace || *job.keys != Selection::All)

@@ -26,7 +26,7 @@ pub(super) struct Target<'a> {
     endpoint: &'a Client,
     status: &'a Status,
     /// The nearest region that has the keyspace. It gets the writes.
-    region: String,
+    pub(super) region: String,
     /// The node that gets the writes.
     pub(super) client: Client,
     patience: Duration,
@@ -207,14 +207,17 @@ impl<'a> Target<'a> {
         }
     }
 
+    /// A session that has seen the restored data. `None` if the keyspace was never written.
+    pub(super) async fn session(&self) -> Result<Option<String>> {
+        Ok(self.feed(NOW)?.next().await?.session)
+    }
+
     /// The other regions that do not confirm the restored data in time, each with its error.
     pub(super) async fn lacking_regions(
         &self,
+        session: String,
         patience: Duration,
     ) -> Result<Vec<(&'a str, Error)>> {
-        let Some(session) = self.feed(NOW)?.next().await?.session else {
-            return Ok(Vec::new());
-        };
         let client = with_patience(&self.client, patience);
         let client = &client.with_header(header::SESSION, Some(session))?;
         let waits = self.other_regions().map(|region| async move {
@@ -228,6 +231,11 @@ impl<'a> Target<'a> {
             }
         });
         Ok(join_all(waits).await.into_iter().flatten().collect())
+    }
+
+    /// The region that gets the writes, and those that must confirm them.
+    pub(super) fn route(&self) -> (&str, Vec<&'a str>) {
+        (&self.region, self.other_regions().collect())
     }
 
     pub(super) fn skipped(&self) -> &[String] {
