@@ -434,7 +434,15 @@ impl<N: NodeHandle> Api<N> {
                 timeout: request.timeout.saturating_sub(start.elapsed()),
                 ..request.clone()
             };
-            let (answer, cursor, session) = self.query_feed(index, query.clone(), &request).await?;
+            let is_late = start.elapsed() > request.timeout.max(RETRY_INTERVAL);
+            let answered = self.query_feed(index, query.clone(), &request).await;
+            let (answer, cursor, session) = match answered {
+                // The partition has been behind for most of the time. That is the cause, also if the rest is too short for an answer.
+                Err(error) if is_late && error.kind == ErrorKind::Unavailable => {
+                    return Err(self.error(&Outcome::NotYet, &request));
+                }
+                answered => answered?,
+            };
             match answer {
                 FeedAnswer::Page(page) => {
                     return Ok(PartitionPage {
