@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::element::{KeyType, is_stream_entry};
-use crate::{Dot, Element, Selection, Version, VersionVector};
+use crate::{Dot, Element, Selection, Sum, Version, VersionVector};
 
 /// The removals from a set or map. They hide its members at once, and sweeps delete them later.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +49,8 @@ pub enum TrimRange {
     EntriesUpTo(Bytes),
     /// The versions with certain values. Since cluster version 9.
     Selected(Box<Selection>),
+    /// The sums of all fields and scores. A sum is hidden if its last addition was observed, until it is reset. Since cluster version 9.
+    Sums,
 }
 
 impl Clear {
@@ -58,6 +60,28 @@ impl Clear {
         let trims =
             |trim: &Trim| trim.range.contains(element, version) && trim.observed.covers(dot);
         self.all.covers(dot) || self.trims.iter().any(trims)
+    }
+
+    /// Whether it may [hide](Self::hides) sums.
+    pub(crate) fn has_sums(&self) -> bool {
+        self.trims.iter().any(|trim| trim.range == TrimRange::Sums)
+    }
+
+    /// Whether it removes a sum of a field or score that is not reset yet.
+    pub(crate) fn hides(&self, sum: &Sum) -> bool {
+        let covers =
+            |trim: &Trim| trim.range == TrimRange::Sums && trim.observed.covers(sum.last_dot());
+        !sum.is_reset() && self.trims.iter().any(covers)
+    }
+
+    /// Resets the sums that it hides. Returns whether there were any.
+    pub(crate) fn reset_hidden(&self, sums: &mut [Sum], by: Dot) -> bool {
+        let mut has_changed = false;
+        for sum in sums.iter_mut().filter(|sum| self.hides(sum)) {
+            sum.reset_by(by);
+            has_changed = true;
+        }
+        has_changed
     }
 
     /// The changes that the full clear and each trim have observed.
@@ -119,7 +143,7 @@ impl TrimRange {
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
         match self {
-            Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_) => 32,
+            Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_) | Self::Sums => 32,
             Self::Selected(selection) => 32 + selection.size(),
         }
     }
@@ -132,7 +156,9 @@ impl TrimRange {
             (Self::EntriesUpTo(last), Element::Item(position)) => {
                 is_stream_entry(position) && position <= last
             }
-            (Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_), _) => false,
+            (Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_) | Self::Sums, _) => {
+                false
+            }
             (Self::Selected(selection), _) => {
                 selection.contains(element, version.value.as_deref().unwrap_or_default())
             }
@@ -145,6 +171,7 @@ impl TrimRange {
             | (Self::EntriesUpTo(own), Self::EntriesUpTo(other)) => own <= other,
             (Self::ItemsFrom(own), Self::ItemsFrom(other)) => own >= other,
             (Self::Selected(own), Self::Selected(other)) => own.is_within(other),
+            (Self::Sums, Self::Sums) => true,
             _ => false,
         }
     }
@@ -174,6 +201,7 @@ mod tests {
             value: Some(f64::from(score).to_be_bytes().to_vec().into()),
             birth: Timestamp::ZERO,
             supersedes: false,
+            ratchet: None,
         }
     }
 
@@ -225,6 +253,11 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_trim_of_sums_keeps_its_stored_form() {
+        assert_eq!(postcard::from_bytes(b"\x04"), Ok(TrimRange::Sums));
     }
 
     #[test]

@@ -113,6 +113,12 @@ pub enum Feature {
     Streaming,
     /// A trim may select elements by their values, such as a range of scores.
     Selections,
+    /// The version of a score records whether `GT` or `LT` has written it.
+    Ratchets,
+    /// The clear of a large Redis key hides its sums, and sweeps reset them.
+    ClearedSums,
+    /// The start of a consumer group records whether `XGROUP SETID` has written it.
+    GroupRewinds,
     /// Caps of links and priorities of keyspaces in the topology file.
     TrafficPolicy,
     /// Nodes greet before they replicate. This depends on the version of the connection. A cluster of this version admits no data
@@ -181,6 +187,9 @@ impl Feature {
             | Self::TokenKeyspaces => 8,
             Self::Streaming
             | Self::Selections
+            | Self::Ratchets
+            | Self::ClearedSums
+            | Self::GroupRewinds
             | Self::TrafficPolicy
             | Self::Greetings
             | Self::Witnesses

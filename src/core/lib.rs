@@ -20,6 +20,7 @@ mod hlc;
 mod ids;
 mod limits;
 pub mod node;
+mod ratchet;
 mod record;
 pub mod replicate;
 mod request;
@@ -44,6 +45,7 @@ pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use element::{Collection, Element, RecordKey};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use limits::Limits;
+pub use ratchet::{Direction, Ratchet};
 pub use record::{Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge};
 pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Clear, Coverage, Dot, Element, Extra, Timestamp, VersionVector, Wall};
+use crate::{Clear, Coverage, Dot, Element, Extra, Ratchet, Timestamp, VersionVector, Wall};
 
 pub(crate) use form::{has_value, has_versions};
 
@@ -36,6 +36,9 @@ pub struct Version {
     /// cluster version 8.
     #[serde(skip)]
     pub supersedes: bool,
+    /// The condition with which a score was written. Since cluster version 9.
+    #[serde(skip)]
+    pub ratchet: Option<Ratchet>,
 }
 
 impl Version {
@@ -237,7 +240,7 @@ impl Sum {
         (self.extra.reset_fraction, self.extra.sketch) = (self.extra.fraction, None);
     }
 
-    fn last_dot(&self) -> Dot {
+    pub(crate) fn last_dot(&self) -> Dot {
         Dot {
             number: self.last,
             ..self.began
@@ -479,8 +482,15 @@ impl Record {
         }
     }
 
-    /// Removes the versions of a member or field that a clear covers.
-    pub(crate) fn without_cleared(self, element: &Element, clear: &Clear) -> Option<Self> {
+    /// Removes the versions of a member or field that a clear covers, or the sums that it hides. A counter must not be stored or sent
+    /// without these.
+    pub(crate) fn without_cleared(mut self, element: &Element, clear: &Clear) -> Option<Self> {
+        if let Self::Counter(sums) = &mut self
+            && *element != Element::Counter
+        {
+            sums.retain(|sum| !clear.hides(sum));
+        }
+
         let Self::Siblings(mut siblings) = self else {
             return Some(self);
         };
@@ -565,14 +575,15 @@ mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
     use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
-    use crate::{Dot, Extra, Timestamp, Trim, Wall};
+    use crate::{Dot, Extra, Ratchet, Timestamp, Trim, Wall};
 
     /// Whether an encoded record is [`Siblings`] with any version. `None` if it is of another kind.
     pub(crate) fn has_versions(encoded: &[u8]) -> Option<bool> {
         const SIBLINGS: u8 = 1;
         const SUPERSEDING: u8 = 9;
+        const WITH_RATCHETS: u8 = 12;
         match encoded {
-            [SIBLINGS | SUPERSEDING, length, ..] => Some(*length != 0),
+            [SIBLINGS | SUPERSEDING | WITH_RATCHETS, length, ..] => Some(*length != 0),
             _ => None,
         }
     }
@@ -603,6 +614,7 @@ mod form {
         Superseding(Siblings, Vec<bool>),
         WithTrims(Clear, Vec<Trim>),
         WithBases(Vec<(Sum, Timestamp, bool)>),
+        WithRatchets(Siblings, Vec<(bool, Option<Ratchet>)>),
     }
 
     #[derive(Serialize)]
@@ -619,6 +631,7 @@ mod form {
         Superseding(&'a Siblings, Vec<bool>),
         WithTrims(&'a Clear, &'a [Trim]),
         WithBases(Vec<(&'a Sum, Timestamp, bool)>),
+        WithRatchets(&'a Siblings, Vec<(bool, Option<Ratchet>)>),
     }
 
     impl From<Read> for Record {
@@ -630,6 +643,14 @@ mod form {
                 Read::Superseding(mut siblings, flags) => {
                     for (version, supersedes) in siblings.versions.iter_mut().zip(flags) {
                         version.supersedes = supersedes;
+                    }
+                    Self::Siblings(siblings)
+                }
+                Read::WithRatchets(mut siblings, extras) => {
+                    for (version, (supersedes, ratchet)) in siblings.versions.iter_mut().zip(extras)
+                    {
+                        version.supersedes = supersedes;
+                        version.ratchet = ratchet;
                     }
                     Self::Siblings(siblings)
                 }
@@ -665,6 +686,15 @@ mod form {
                     Written::Latest(version)
                 }
                 Self::Latest(version) => Written::WithBirth(version, version.birth),
+                Self::Siblings(siblings)
+                    if siblings.versions.iter().any(|it| it.ratchet.is_some()) =>
+                {
+                    let extras = siblings
+                        .versions
+                        .iter()
+                        .map(|it| (it.supersedes, it.ratchet));
+                    Written::WithRatchets(siblings, extras.collect())
+                }
                 Self::Siblings(siblings) if siblings.versions.iter().any(|it| it.supersedes) => {
                     let flags = siblings.versions.iter().map(|it| it.supersedes);
                     Written::Superseding(siblings, flags.collect())

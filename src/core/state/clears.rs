@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use crate::element::{cleared_tags, stored_key};
 use crate::store::{Span, Store, StoreError, continue_if};
 use crate::{
-    Clear, Collection, Dot, Element, Feature, Observed, Record, RecordKey, Trim, TrimRange,
-    VersionVector,
+    Clear, Collection, Dot, Element, Feature, KeyspaceKind, Observed, Record, RecordKey, Trim,
+    TrimRange, VersionVector,
 };
 
 use super::write::Change;
@@ -33,6 +33,8 @@ impl StateMachine {
     }
 
     /// Clears a collection with a single record. [`super::Command::Sweep`] deletes its members or value fields later.
+    ///
+    /// Counters are reset at once, unless a Redis key has many; see [`super::cleared_sums`].
     pub(super) fn clear(
         &mut self,
         collection: Collection,
@@ -41,7 +43,12 @@ impl StateMachine {
     ) -> Result<(), StoreError> {
         let (applied, has_ahead) = (self.applied_before(change), self.has_ahead());
         let prefix = stored_key(self.partition.records(), change.key);
+        let may_hide_sums = self.partition.kind() == KeyspaceKind::Redis
+            && Feature::ClearedSums.is_in(self.state.cluster_version);
+
         let mut ahead = BTreeSet::new();
+        let mut early_counters = Vec::new();
+        let mut hides_sums = false;
         let mut counters = Vec::new();
         let mut is_empty = true;
         for &tag in cleared_tags(collection) {
@@ -53,8 +60,15 @@ impl StateMachine {
                         let dots = siblings.versions.iter().map(|version| version.dot);
                         ahead.extend(dots.filter(|dot| !applied.covers(*dot)));
                     }
-                    Record::Counter(_) => {
-                        counters.extend(RecordKey::of_stored(name).map(|key| key.element));
+                    Record::Counter(sums) => {
+                        let counter = RecordKey::of_stored(name).map(|key| key.element);
+                        if sums.iter().any(|sum| !applied.covers(sum.last_dot())) {
+                            early_counters.extend(counter);
+                        } else if may_hide_sums && counters.len() >= self.resets_max {
+                            hides_sums = true;
+                        } else {
+                            counters.extend(counter);
+                        }
                     }
                     Record::Latest(_)
                     | Record::Clear(_)
@@ -62,20 +76,32 @@ impl StateMachine {
                     | Record::Expired(_) => {}
                 }
                 // Read all members only if some may have changes that arrived early.
-                continue_if(has_ahead || matches!(record, Record::Counter(_)))
+                continue_if(has_ahead || !hides_sums && matches!(record, Record::Counter(_)))
             })?;
         }
-        for counter in counters {
+
+        if hides_sums {
+            counters.clear();
+        }
+        for counter in counters.into_iter().chain(early_counters) {
             self.reset(counter, change, store)?;
         }
         if is_empty {
             return Ok(());
         }
+
+        let sums = hides_sums.then(|| Trim {
+            range: TrimRange::Sums,
+            observed: Observed {
+                upto: applied.clone(),
+                ahead: BTreeSet::new(),
+            },
+        });
         let all = Observed {
             upto: applied,
             ahead,
         };
-        self.put_clear(collection, all, None, change, store)
+        self.put_clear(collection, all, sums, change, store)
     }
 
     /// Removes a range of elements with a single record.

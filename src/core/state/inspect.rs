@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::clear::Clear;
 use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, stored_key};
+use crate::ratchet::winner;
 use crate::record::{Record, Sum, Version, counted_sums};
 use crate::store::{Span, StoreError};
 use crate::{
@@ -175,13 +176,13 @@ impl InspectedVersion {
 /// What is left of a record without all that is deleted, cleared or expired.
 #[derive(Default, Serialize)]
 pub(super) struct Visible {
-    /// The latest comes first.
+    /// The one that wins comes first, and then the latest.
     versions: Vec<Version>,
     pub(super) sums: Vec<Sum>,
 }
 
 impl Visible {
-    /// Clients see all siblings of a value, but only the latest version of a member or field.
+    /// Clients see all siblings of a value, but only the winning version of a member or field.
     pub(super) fn visible_versions(&self, element: &Element) -> impl Iterator<Item = &Version> {
         let limit = if *element == Element::Value {
             usize::MAX
@@ -250,15 +251,22 @@ impl Filter {
                     .retain(|version| !is_cleared(version) && !has_expired(version.mark()));
             }
             Record::Counter(sums) => {
+                let is_cleared = |sum: &Sum| clear.is_some_and(|clear| clear.hides(sum));
                 left.sums = counted_sums(&sums).cloned().collect();
                 left.sums
-                    .retain(|sum| !sum.is_reset() && !has_expired(sum.mark));
+                    .retain(|sum| !sum.is_reset() && !is_cleared(sum) && !has_expired(sum.mark));
             }
             Record::Latest(_) | Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => {}
         }
         left.versions.retain(|version| version.is_live(self.now));
         left.versions
             .sort_unstable_by_key(|version| std::cmp::Reverse(version.rank()));
+        if left.versions.len() > 1
+            && let Some(winner) = winner(left.versions.clone())
+        {
+            left.versions
+                .sort_by_key(|version| version.dot != winner.dot);
+        }
         if left.versions.is_empty() && left.sums.is_empty() {
             return None;
         }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
 use crate::element::{KeyType, LIFE, stored_key};
+use crate::ratchet::winner;
 use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, continue_if, load};
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     Wall,
 };
 
-use super::read::read_record;
+use super::read::read_visible;
 use super::{Records, State, decoded, scan_records};
 
 /// A key with at most this many records is deleted record by record.
@@ -409,10 +410,9 @@ impl KeyView {
                 value.map(ElementValue::Bytes)
             }
             Record::Siblings(siblings) => {
-                let versions = siblings.versions.into_iter();
-                let visible = versions.filter(|version| is_visible(version.mark()));
-                let latest = visible.max_by_key(Version::rank);
-                latest.and_then(|version| version.value.map(ElementValue::Bytes))
+                let mut versions = siblings.versions;
+                versions.retain(|version| is_visible(version.mark()));
+                winner(versions).and_then(|version| version.value.map(ElementValue::Bytes))
             }
             Record::Counter(sums) => {
                 let visible = sums
@@ -437,7 +437,7 @@ impl KeyView {
     ) -> Result<VisibleElement, StoreError> {
         let key_type = KeyType::of(&element);
         let key = RecordKey::new(self.key.clone(), element);
-        let record = read_record(self.keyspace, &key, store)?;
+        let record = read_visible(self.keyspace, &key, store)?;
         let content = key_type.zip(record).map(|(of, it)| self.visible(of, it));
         Ok(content.unwrap_or_default())
     }

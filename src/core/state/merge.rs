@@ -299,7 +299,7 @@ impl StateMachine {
             }
             _ => false,
         };
-        let merged = self.merge_record(key, theirs.clone(), merging, store)?;
+        let merged = self.merge_under_clear(key, theirs.clone(), merging, store)?;
         // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {
             _ if !Feature::Floors.is_in(self.state.cluster_version) => true,
@@ -307,7 +307,9 @@ impl StateMachine {
                 false
             }
             _ if is_obsolete => false,
-            (Element::Value, _) => merged.is_live,
+            (Element::Value | Element::FieldCounter(_) | Element::AddedScore(_), _) => {
+                merged.is_live
+            }
             (Element::Expiry | Element::Birth(_), Some(Record::Expired(_))) => leaves_elements,
             (Element::Floor, _) if is_last => {
                 merged.has_changed && self.is_floor_hiding(&key.key, &mut 0, store)?
@@ -412,6 +414,26 @@ impl StateMachine {
     /// Whether this region knows an incarnation that the sender does not.
     pub(super) fn is_outdated(&self, sender: &Coverage) -> bool {
         !sender.knows_incarnations_of(&self.state.coverage)
+    }
+
+    /// Merges a record of a Redis key, and resets its [hidden sums](super::cleared_sums).
+    fn merge_under_clear(
+        &mut self,
+        key: &RecordKey,
+        theirs: Option<Record>,
+        merging: &mut Merging<'_>,
+        store: &mut impl Store,
+    ) -> Result<Merged, StoreError> {
+        let Some(clear) = self.clear_of_sums(key, store)? else {
+            return self.merge_record(key, theirs, merging, store);
+        };
+
+        let is_live = self.prepare_sums(key, theirs.as_ref(), &clear, store)?;
+        let merged = self.merge_record(key, theirs, merging, store)?;
+
+        // The sweep may have passed this record already.
+        self.reset_hidden(&key.key, vec![key.element.clone()], &clear, store)?;
+        Ok(Merged { is_live, ..merged })
     }
 
     fn merge_record(

@@ -5,6 +5,7 @@
 
 mod cache;
 mod candidates;
+mod cleared_sums;
 mod clears;
 mod collect;
 mod command;
@@ -220,6 +221,8 @@ pub struct StateMachine {
     journal: Journal,
     /// What one step of a table's rebuild or purge spends.
     rebuild_budget: usize,
+    /// The most counters of a Redis key that its deletion resets at once.
+    resets_max: usize,
     /// The row layout, which may differ between replicas; see [`heads`].
     converted: Converted,
     head_bytes_max: usize,
@@ -250,6 +253,7 @@ impl StateMachine {
             has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
             journal: Journal::load(partition, store)?,
             rebuild_budget: SWEEP_BUDGET,
+            resets_max: SWEEP_BUDGET,
             progress: SweepProgress::default(),
             converted: Converted::load(partition, store)?,
             head_bytes_max: HEAD_BYTES_MAX,
@@ -264,6 +268,11 @@ impl StateMachine {
     /// Lets tests rebuild and purge tables in steps of this many items. All replicas need the same number.
     pub fn limit_rebuilds(&mut self, items: usize) {
         self.rebuild_budget = items;
+    }
+
+    /// Lets tests treat a key with more counters than this as a large one when it is deleted. All replicas need the same number.
+    pub fn limit_resets(&mut self, counters: usize) {
+        self.resets_max = counters;
     }
 
     /// Whether [`StateMachine::convert`] has something to do.

@@ -315,6 +315,22 @@ pub fn read_record(
     without_cleared(keyspace, key, load_record(keyspace, key, store)?, store)
 }
 
+/// Like [`read_record`], and without the sums that a clear hides. Only clients may get this.
+pub(super) fn read_visible(
+    keyspace: KeyspaceId,
+    key: &RecordKey,
+    store: &(impl Read + ?Sized),
+) -> Result<Option<Record>, StoreError> {
+    let record = read_record(keyspace, key, store)?;
+    if matches!(record, Some(Record::Counter(_)))
+        && key.element != Element::Counter
+        && let Some(clear) = clear_of(keyspace, &key.key, Collection::Map, store)?
+    {
+        return Ok(record.and_then(|record| record.without_cleared(&key.element, &clear)));
+    }
+    Ok(record)
+}
+
 /// The collection whose clear can remove an element.
 pub(super) fn collection_of(element: &Element) -> Option<Collection> {
     if matches!(element, Element::Member(_)) {

@@ -230,9 +230,16 @@ impl StateMachine {
             scan_records(store, &span, visit)?;
         }
         let now = Wall(self.state.closed_timestamp.micros);
-        for (key, left) in &covered {
-            self.replace(key, left.as_ref(), now, store)?;
+        let mut counters = Vec::new();
+        for (member, left) in covered {
+            if matches!(left, Some(Record::Counter(_))) {
+                counters.push(member.element);
+            } else {
+                self.replace(&member, left.as_ref(), now, store)?;
+            }
         }
+        self.reset_hidden(&key.key, counters, &clear, store)?;
+
         let Some(upto) = upto.filter(|_| *budget == 0) else {
             *budget = budget.saturating_sub(CLEAR_COST);
             return Ok(true);

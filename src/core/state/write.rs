@@ -10,8 +10,8 @@ use crate::store::{
     save, version_of,
 };
 use crate::{
-    Addition, Dot, Element, Extra, Feature, Limits, Read, RecordKey, Timestamp, VersionVector,
-    Wall, codec,
+    Addition, Direction, Dot, Element, Extra, Feature, Limits, Ratchet, Read, RecordKey, Timestamp,
+    VersionVector, Wall, codec,
 };
 
 use super::read::{etag_of, read_record};
@@ -63,6 +63,7 @@ impl<'a> Change<'a> {
             value,
             birth: Timestamp::ZERO,
             supersedes: false,
+            ratchet: None,
         }
     }
 
@@ -536,12 +537,19 @@ impl StateMachine {
     pub(super) fn write_element(
         &mut self,
         element: Element,
-        value: Option<Bytes>,
+        mut value: Option<Bytes>,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.element(element);
         let mut siblings = Siblings::of(read_record(self.partition.records(), &key, store)?);
+
+        let score = value
+            .as_mut()
+            .filter(|_| matches!(key.element, Element::Score(_)));
+        let direction = score.and_then(Direction::take_from);
+        let ratchet = direction.map(|direction| Ratchet::after(&siblings.versions, direction));
+
         let is_there = !siblings.versions.is_empty();
         let is_own = |version: &Version| version.dot.origin == change.dot.origin;
         let supersedes = is_there
@@ -556,6 +564,7 @@ impl StateMachine {
         match value {
             Some(value) => siblings.add(Version {
                 supersedes,
+                ratchet,
                 ..change.version(change.mark, Some(value))
             }),
             None if !is_there => return Ok(()),
@@ -564,7 +573,7 @@ impl StateMachine {
         self.put(key, &Record::Siblings(siblings), change, store)
     }
 
-    fn sums(&self, key: &RecordKey, store: &impl Read) -> Result<Vec<Sum>, StoreError> {
+    pub(super) fn sums(&self, key: &RecordKey, store: &impl Read) -> Result<Vec<Sum>, StoreError> {
         Ok(match self.load(key, store)? {
             Some(Record::Counter(sums)) => sums,
             Some(_) | None => Vec::new(),
@@ -634,6 +643,12 @@ impl StateMachine {
     ) -> OpResult<i128> {
         let key = change.element(element);
         let mut sums = self.sums(&key, store)?;
+        if !sums.is_empty()
+            && let Some(clear) = self.clear_of_sums(&key, store)?
+        {
+            clear.reset_hidden(&mut sums, change.dot);
+        }
+
         if let Some(sum) = Self::own_sum(&mut sums, change) {
             if let Some(addition) = addition {
                 sum.extra.add(addition);

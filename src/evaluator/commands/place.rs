@@ -132,7 +132,11 @@ fn place_in_group(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) ->
         return Ok(Reply::OK);
     }
     db.check_length(arguments.rest().iter().map(Bytes::len).sum())?;
-    let record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
+    let mut record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
+    if let Record::Start(.., start) = &mut record {
+        // Nodes of an earlier release could not read the start.
+        start.is_set &= Feature::GroupRewinds.is_in(db.cluster_version());
+    }
     db.write::<Stream>(key)?.groups.put(group, record);
     Ok(Reply::OK)
 }

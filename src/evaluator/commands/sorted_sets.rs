@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
+use sterna_core::{Direction, Feature};
 use sterna_wire::resp::format_float;
 
 use super::arguments::Arguments;
@@ -101,11 +101,22 @@ impl Options {
         }
         self
     }
+
+    /// The condition that other regions must know, if this cluster version can store it.
+    fn direction(self, cluster_version: u16) -> Option<Direction> {
+        let direction = if self.only_greater {
+            Some(Direction::Up)
+        } else {
+            self.only_less.then_some(Direction::Down)
+        };
+        direction.filter(|_| Feature::Ratchets.is_in(cluster_version))
+    }
 }
 
 /// `given` are the options that the name of the command implies.
 fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result<Reply> {
     let key = arguments.next()?;
+    let options = given.read(&mut arguments);
     let Options {
         only_new,
         only_old,
@@ -113,7 +124,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
         only_less,
         counts_changes,
         adds,
-    } = given.read(&mut arguments);
+    } = options;
     if arguments.is_empty() || !arguments.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
     }
@@ -145,6 +156,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
     } else {
         Fractions::Overwrite
     };
+    let direction = options.direction(db.cluster_version());
     let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
     for (number, member) in given {
@@ -166,9 +178,9 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             return Err(Error::new("ERR resulting score is not a number (NaN)"));
         }
         if adds {
-            set.add(member, number, fractions);
+            set.add(member, number, fractions, direction);
         } else {
-            set.set(member, score);
+            set.set_towards(member, score, direction);
         }
         sum = Reply::Double(score);
         match before {

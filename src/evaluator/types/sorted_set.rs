@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::state::{ElementValue, KeyType};
-use sterna_core::{Element, Filter, KeyChange, ScoreBound};
+use sterna_core::{Direction, Element, Filter, KeyChange, ScoreBound};
 
 use super::fraction::{Fraction, score_of, score_units};
 use super::hash_ordered::HashOrdered;
@@ -35,6 +35,8 @@ struct Score {
     is_set: bool,
     is_reset: bool,
     delta: Option<i64>,
+    /// The condition that all writes of the score in this round had.
+    direction: Option<Direction>,
 }
 
 impl Score {
@@ -65,7 +67,10 @@ impl Score {
         score_units(self.without_fraction())?.checked_add(self.fraction.sum())
     }
 
-    fn set(&mut self, score: f64) {
+    fn set(&mut self, score: f64, direction: Option<Direction>) {
+        // Writes with different conditions lead to this score from any other, like one write without a condition.
+        self.direction = direction.filter(|_| !self.is_set || self.direction == direction);
+
         // There is no negative zero.
         self.written = Some(score + 0.0);
         self.is_set = true;
@@ -76,7 +81,7 @@ impl Score {
     }
 
     /// Adds to the counter, so that the increments of all regions count. If that does not give the exact sum, overwrites the score.
-    fn add(&mut self, delta: f64, fractions: Fractions) {
+    fn add(&mut self, delta: f64, fractions: Fractions, direction: Option<Direction>) {
         let sum = self.value() + delta;
         let is_exact = |number: f64| number.fract() == 0.0 && number.abs() < EXACT_MAX / 2.0;
         let is_whole = is_exact(self.written.unwrap_or(0.0)) && self.fraction.sum() == 0;
@@ -96,7 +101,7 @@ impl Score {
                 return;
             }
         }
-        self.set(sum);
+        self.set(sum, direction);
     }
 }
 
@@ -316,15 +321,31 @@ impl SortedSet {
 
     /// Sets the score of a member. Returns whether it is new.
     pub(crate) fn set(&mut self, member: &Bytes, score: f64) -> bool {
-        self.change(member, |entry| entry.set(score))
+        self.set_towards(member, score, None)
     }
 
-    /// Adds to the score of a member, or creates it. The sum must be a number.
-    pub(crate) fn add(&mut self, member: &Bytes, delta: f64, fractions: Fractions) -> bool {
+    /// Like [`SortedSet::set`]. With a direction, the score replaces a concurrent one only if it lies that way.
+    pub(crate) fn set_towards(
+        &mut self,
+        member: &Bytes,
+        score: f64,
+        direction: Option<Direction>,
+    ) -> bool {
+        self.change(member, |entry| entry.set(score, direction))
+    }
+
+    /// Adds to the score of a member, or creates it. The sum must be a number. The direction matters if the sum overwrites the score.
+    pub(crate) fn add(
+        &mut self,
+        member: &Bytes,
+        delta: f64,
+        fractions: Fractions,
+        direction: Option<Direction>,
+    ) -> bool {
         if is_long(member) {
-            return self.set(member, self.score(member).unwrap_or(0.0) + delta);
+            return self.set_towards(member, self.score(member).unwrap_or(0.0) + delta, direction);
         }
-        self.change(member, |entry| entry.add(delta, fractions))
+        self.change(member, |entry| entry.add(delta, fractions, direction))
     }
 
     fn change(&mut self, member: &Bytes, change: impl FnOnce(&mut Score)) -> bool {
@@ -454,7 +475,10 @@ impl Kind for SortedSet {
             if std::mem::take(&mut score.is_set) {
                 let written = score.written.unwrap_or(0.0).to_be_bytes();
                 let element = Element::Score(name.clone());
-                change.put.push((element, Bytes::copy_from_slice(&written)));
+                let suffix = score.direction.map(Direction::suffix);
+                change
+                    .put
+                    .push((element, written.into_iter().chain(suffix).collect()));
             }
             let counter = Element::AddedScore(name);
             score.fraction.take_change(&counter, change);

@@ -134,6 +134,7 @@ fn lost(number: u64, value: Option<&'static str>) -> (Bytes, Conflict) {
         loser: Version {
             birth: Timestamp::ZERO,
             supersedes: false,
+            ratchet: None,
             timestamp,
             dot,
             replaced: Timestamp::ZERO,

@@ -51,6 +51,7 @@ fn record(name: &[u8], bytes: Option<usize>) -> Bytes {
         value: Some(vec![0; bytes].into()),
         birth: Timestamp::ZERO,
         supersedes: bytes % 2 == 1,
+        ratchet: None,
     };
     let versions = bytes.map(version).into_iter().collect();
     encode_value(

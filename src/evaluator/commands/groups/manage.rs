@@ -13,7 +13,7 @@ use crate::commands::arguments::Arguments;
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
-use crate::types::groups::{Group, Groups, Progress, Record, check_name};
+use crate::types::groups::{Group, Groups, Progress, Record, Start, check_name};
 use crate::types::stream::Stream;
 
 const NO_KEY: Error = Error::new(
@@ -83,7 +83,7 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
         }
         _ => return Err(wrong()),
     };
-    let start = Progress {
+    let progress = Progress {
         read: options.read,
         ..start(id, stream, region)?
     };
@@ -92,6 +92,8 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
     }
     check_name(name)?;
     let kept = group.map(Group::generation);
+    let is_set = kept.is_some() && Feature::GroupRewinds.is_in(db.cluster_version());
+    let start = Start { progress, is_set };
     let generation = kept.unwrap_or_else(|| db.new_generation());
     let stream = db.write::<Stream>(key)?;
     stream.create();

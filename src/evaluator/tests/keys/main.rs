@@ -1,6 +1,7 @@
 //! Tests the evaluator together with the state machine.
 #![cfg(test)]
 
+mod cleared_sums;
 mod costs;
 mod counting;
 mod eviction;
@@ -11,6 +12,8 @@ mod manual;
 mod nodes;
 mod nothing_lost;
 mod random;
+mod ratchets;
 mod region;
 mod removals;
+mod rewinds;
 mod selections;

@@ -11,7 +11,9 @@ use sterna_core::evaluation::{
     KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_chunk};
-use sterna_core::state::{KeyTime, LiveSize, Records, Sweepable, audit, feed, feed_with_cursor};
+use sterna_core::state::{
+    Inspection, KeyTime, LiveSize, Records, Sweepable, audit, feed, feed_with_cursor, inspect,
+};
 use sterna_core::{
     CLUSTER_VERSION, Command, CursorQuery, Eviction, FeedAnswer, FeedCursor, FeedExpiry,
     FeedPosition, FeedQuery, KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey,
@@ -56,6 +58,8 @@ pub(crate) struct Region {
     changed: Option<Vec<RecordKey>>,
     /// How many records the evaluator has read.
     pub(crate) reads: Cell<usize>,
+    /// How many records the state machine has read.
+    pub(crate) applied_reads: usize,
     /// What the evaluator and the state machine have asked of the store.
     pub(crate) cost: RefCell<Cost>,
     /// The loads that the next round ends.
@@ -87,6 +91,15 @@ impl Region {
     }
 
     fn of(partition: PartitionId, name: &str, sizes: Sizes) -> Self {
+        Self::with_version(partition, name, sizes, CLUSTER_VERSION)
+    }
+
+    pub(crate) fn with_version(
+        partition: PartitionId,
+        name: &str,
+        sizes: Sizes,
+        cluster_version: u16,
+    ) -> Self {
         let origin = Origin {
             region: RegionId::of(name),
             incarnation: 1,
@@ -95,9 +108,8 @@ impl Region {
         region.apply(&Command::StartIncarnation { origin });
         let all = REGIONS.map(|name| (RegionId::of(name), 1));
         region.apply(&Command::Incarnations(all.into()));
-        region.apply(&Command::Raise {
-            cluster_version: CLUSTER_VERSION,
-        });
+        region.apply(&Command::Raise { cluster_version });
+        region.cluster_version = cluster_version;
         region
     }
 
@@ -114,6 +126,7 @@ impl Region {
             lagging: None,
             changed: None,
             reads: Cell::new(0),
+            applied_reads: 0,
             cost: RefCell::default(),
             cancelled: Vec::new(),
             form: Task::commands,
@@ -153,6 +166,15 @@ impl Region {
         let (mut applier, _) = Applier::open(1, &[], &store).unwrap();
         applier.stage(vec![install], &mut store).unwrap();
         Self::open(self.partition, self.origin, store, sizes)
+    }
+
+    /// What the console shows of a key.
+    pub(crate) fn inspect(&self, now: u64, key: &'static str) -> Inspection {
+        let time = KeyTime {
+            now: Wall(now),
+            closed: Wall(0),
+        };
+        inspect(self.partition, 1, &key.into(), 0, time, &self.records()).unwrap()
     }
 
     /// Gives this many more records head rows.
@@ -301,7 +323,7 @@ impl Region {
         self.lagging = None;
     }
 
-    fn apply(&mut self, command: &Command) -> Reply {
+    pub(crate) fn apply(&mut self, command: &Command) -> Reply {
         self.index += 1;
         let position = Position {
             term: 1,
@@ -310,6 +332,7 @@ impl Region {
         let store = &mut Counting::new(&mut self.store, &self.cost);
         let applied = self.machine.apply(position, command, store);
         self.machine.save(store);
+        self.applied_reads += store.reads.get();
         applied.unwrap()
     }
 

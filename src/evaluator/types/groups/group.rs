@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use sterna_core::RegionId;
 
-use super::record::{Generation, Name, Pending, Progress, Record, Stamp};
+use super::record::{Generation, Name, Pending, Progress, Record, Stamp, Start};
 use crate::types::entry_id::EntryId;
 use crate::types::stream::{EntryKey, places};
 
@@ -17,8 +17,8 @@ const RECORD_BYTES: usize = 256;
 /// A consumer group. It exists if it has a start: other records may arrive before that, or outlive it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
-    /// If regions have created the group concurrently, the first start wins, as on one server.
-    starts: BTreeMap<(Stamp, Generation), Progress>,
+    /// Concurrent starts; see [`Group::winning_start`].
+    starts: BTreeMap<(Stamp, Generation), Start>,
     /// The generation of the winning start, and of the entries in `pending`.
     generation: Generation,
     /// The cursor of each region. Only those that belong to the winning start count.
@@ -40,7 +40,7 @@ pub(crate) struct Group {
 impl Group {
     /// The stamp of the winning start.
     pub(crate) fn stamp(&self) -> Option<Stamp> {
-        self.starts.keys().next().map(|(stamp, _)| *stamp)
+        self.winning_start().map(|((stamp, _), _)| *stamp)
     }
 
     pub(crate) fn generation(&self) -> Generation {
@@ -214,13 +214,23 @@ impl Group {
         }
     }
 
+    /// A creation counts only if it is the first start, as on one server. Of the starts that count, the one that skips least wins, so
+    /// that no rewind is lost. Of equal ones, the latest wins.
+    fn winning_start(&self) -> Option<(&(Stamp, Generation), &Start)> {
+        let mut starts = self.starts.iter();
+        let first = starts.next();
+        let latest_first = starts.rev().filter(|(_, start)| start.is_set).chain(first);
+        latest_first.min_by_key(|(_, start)| (start.progress.last, start.progress.floor))
+    }
+
     fn join(&mut self) {
-        let mut progress = self.starts.values().next().cloned().unwrap_or_default();
+        let start = self.winning_start().map(|(_, it)| it.progress.clone());
+        let mut progress = start.unwrap_or_default();
         for cursor in self.cursors.keys().filter_map(|it| self.cursor(*it)) {
             progress.join(cursor);
         }
         self.progress = progress;
-        if let Some(&(_, generation)) = self.starts.keys().next()
+        if let Some((&(_, generation), _)) = self.winning_start()
             && generation != self.generation
         {
             self.show(generation);

@@ -18,7 +18,9 @@ use super::value::element_bytes;
 use record::{CONSUMER_FIELD, Stamp, position_prefix};
 
 pub(crate) use group::Group;
-pub(crate) use record::{Generation, Name, Pending, Progress, Record, check_name, split_position};
+pub(crate) use record::{
+    Generation, Name, Pending, Progress, Record, Start, check_name, split_position,
+};
 
 /// The consumer groups of one stream.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +70,7 @@ impl Groups {
         group: &Bytes,
         (now, region): Stamp,
         generation: Generation,
-        start: Progress,
+        start: Start,
     ) {
         let found = self.groups.get(group);
         // A cursor that is still being replicated must not match the new start.
@@ -241,7 +243,7 @@ mod tests {
             let [group, consumer] = [(); 2].map(|()| Bytes::from("n".repeat(rng.usize(..3))));
             let generation = Generation(rng.u64(..3));
             let record = if rng.u8(..5) == 0 {
-                Record::Start((0, RegionId(1)), generation, Progress::default())
+                Record::Start((0, RegionId(1)), generation, Start::default())
             } else if rng.bool() {
                 Record::Consumer(consumer, 0)
             } else {

@@ -17,6 +17,9 @@ const NAME_BYTES_MAX: usize = 4_000;
 /// The first field of a pending entry, and of no other record.
 pub(super) const CONSUMER_FIELD: &str = "consumer";
 
+/// The last field of a start that is from `SETID`, and its text.
+static SET_FIELD: [Bytes; 2] = [Bytes::from_static(b"by"), Bytes::from_static(b"setid")];
+
 /// When and where a group was created or set to another id. The time is in milliseconds since 1970.
 pub(crate) type Stamp = (u64, RegionId);
 
@@ -44,6 +47,14 @@ pub(crate) struct Progress {
     pub(crate) read: Option<i64>,
 }
 
+/// Where `XGROUP CREATE` or `SETID` has put a group.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Start {
+    pub(crate) progress: Progress,
+    /// Whether it is from `SETID`. Since cluster version 9.
+    pub(crate) is_set: bool,
+}
+
 /// An entry that was delivered, and not acknowledged yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pending {
@@ -65,8 +76,7 @@ pub(crate) enum Name {
 /// A record of a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
-    /// Where `XGROUP CREATE` or `SETID` has put the group.
-    Start(Stamp, Generation, Progress),
+    Start(Stamp, Generation, Start),
     /// What a region has delivered since a start. Only this region writes it.
     Cursor(RegionId, Stamp, Progress),
     /// A consumer, and when it was last seen.
@@ -150,8 +160,13 @@ impl Record {
     /// The inverse of [`Record::fields`].
     pub(crate) fn parse(name: Name, fields: &[Bytes]) -> Option<Self> {
         Some(match (name, fields) {
-            (Name::Start(stamp, generation), progress) => {
-                Self::Start(stamp, generation, Progress::parse(progress)?)
+            (Name::Start(stamp, generation), fields) => {
+                let rest = fields.strip_suffix(&SET_FIELD);
+                let start = Start {
+                    progress: Progress::parse(rest.unwrap_or(fields))?,
+                    is_set: rest.is_some(),
+                };
+                Self::Start(stamp, generation, start)
             }
             (Name::Cursor(region), [_, time, _, of, progress @ ..]) => {
                 let stamp = (number(time)?, RegionId(number(of)?));
@@ -183,7 +198,10 @@ impl Record {
     /// Its value: names, each followed by a text.
     pub(super) fn fields(&self) -> Vec<Bytes> {
         match self {
-            Self::Start(.., progress) => progress.fields(),
+            Self::Start(.., start) if start.is_set => {
+                [start.progress.fields(), SET_FIELD.to_vec()].concat()
+            }
+            Self::Start(.., start) => start.progress.fields(),
             Self::Cursor(_, (time, of), progress) => {
                 let start = vec!["start".into(), text(time), "in".into(), text(&of.0)];
                 [start, progress.fields()].concat()

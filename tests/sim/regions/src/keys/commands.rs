@@ -1,5 +1,7 @@
 //! Random commands on few keys. Each writes something that no other one does; see [`Item`](super::view::Item).
 
+use std::ops::Range;
+
 use fastrand::Rng;
 
 use super::view::{Words, words};
@@ -12,8 +14,8 @@ const DIGITS: u32 = 25;
 
 /// Commands for each type, between which `;` stands. A command is drawn from few of these rows, so that there are long histories.
 ///
-/// `K` and `L` are keys, `N` is a new number, `V` a new text, `F` one of two names, `T` a time to live, `I` an index, and `MANY` are
-/// so many new texts that the key is a large one.
+/// `K` and `L` are keys, `N` is a new number that rises, `H` a high one that falls,
+/// `V` a new text, `F` one of two names, `T` a time to live, `I` an index, and `MANY` are so many new texts that the key is large.
 const FAMILIES: [&str; 6] = [
     "SET K N;SET K N PX T;SET K N KEEPTTL;SET K N NX PX T;INCRBY K N;INCRBY K N;INCRBY K N;GETDEL K;GETEX K PERSIST",
     "HSET K F N;HSET K F N;HINCRBY K F N;HINCRBY K F N;HDEL K F;HDEL K f g;HSET K MANY",
@@ -25,6 +27,14 @@ const FAMILIES: [&str; 6] = [
 /// Commands around the removal of ranges from a sorted set. Equal scores make the bounds depend on names.
 const RANGES: &str = "ZADD K N F;ZADD K N F;ZADD K N F N V;ZADD K 1 V 1 V 1 V;ZINCRBY K N F;ZINCRBY K N F;ZREM K F;\
     ZREMRANGEBYRANK K I I;ZREMRANGEBYRANK K 0 -2;ZREMRANGEBYRANK K 1 -2;ZREMRANGEBYSCORE K 0 5000;ZREMRANGEBYSCORE K 200 inf";
+/// Commands around conditional scores, and around the deletion of many sums. A run has one of these rows.
+const SCORES: [&str; 5] = [
+    "ZADD K GT N F;ZADD K GT H F;ZADD K GT H F;ZADD K XX GT H F;ZPOPMIN K",
+    "ZADD K LT N F;ZADD K LT N F;ZADD K LT H F;ZREMRANGEBYRANK K 0 -2",
+    "ZADD K GT N F;ZADD K GT H F;ZADD K LT N F;ZADD K LT H F;ZADD K N F;ZINCRBY K N F;ZREMRANGEBYSCORE K 0 5000",
+    "ZINCRBY K N F;ZINCRBY K N F;ZINCRBY K N F, ZADD K 1 V 1 V 1 V 1 V 1 V 1 V 1 V 1 V;ZREM K F;DEL K",
+    "HINCRBY K F N;HINCRBY K F N;HINCRBY K F N, HSET K MANY;HSET K F N;DEL K",
+];
 /// Commands for keys of any type.
 const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PERSIST K;RENAME K L;COPY K L REPLACE";
 /// Two commands that come together, between which `,` stands.
@@ -38,7 +48,8 @@ pub(super) struct Commands {
     times: &'static [u64],
     /// Whether every command that may create a key is followed by `PEXPIRE`, as in a rate limiter.
     always_expires: bool,
-    numbers: u32,
+    /// The digits that no number has yet.
+    digits: Range<u32>,
     texts: u32,
 }
 
@@ -57,7 +68,7 @@ impl Commands {
             times: &[20, 1_000, 3_000, 60_000, 10_000_000],
             always_expires,
             // 1 is the score that the members of a set get in a sorted set.
-            numbers: 1,
+            digits: 1..DIGITS,
             texts: 0,
         }
     }
@@ -73,6 +84,14 @@ impl Commands {
     pub(super) fn for_ranges(&mut self, rng: &mut Rng) {
         self.forms = rng.choose_multiple(self.forms.drain(..), 2);
         self.forms.extend(RANGES.split(';'));
+        self.keys = 1;
+    }
+
+    /// Makes most commands those of a row of [`SCORES`], on one key.
+    pub(super) fn for_scores(&mut self, rng: &mut Rng) {
+        self.forms = rng.choose_multiple(self.forms.drain(..), 1);
+        self.forms
+            .extend(rng.choice(SCORES).unwrap_or_default().split(';'));
         self.keys = 1;
     }
 
@@ -116,11 +135,8 @@ impl Commands {
         for word in form.split(' ') {
             match word {
                 "K" | "L" => command.push((*KEYS.get(rng.usize(0..self.keys))?).to_owned()),
-                "N" if self.numbers == DIGITS => return None,
-                "N" => {
-                    command.push((1_u64 << (2 * self.numbers)).to_string());
-                    self.numbers += 1;
-                }
+                "N" => command.push(4_u64.pow(self.digits.next()?).to_string()),
+                "H" => command.push(4_u64.pow(self.digits.next_back()?).to_string()),
                 "V" => command.push(self.text()),
                 "MANY" => command.extend((0..36).map(|_| self.text())),
                 "F" => command.push(rng.choice(["f", "g"])?.to_owned()),

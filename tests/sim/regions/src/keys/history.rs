@@ -1,6 +1,7 @@
 //! What acknowledged commands have done to a key, and what may be left of it in the end. The numbers are those of the guarantees for
 //! Redis keys in `docs/reliability.md`. Only what clients saw is used here, and which changes their regions had.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::{Dot, RegionId, Timestamp, VersionVector};
@@ -65,6 +66,17 @@ impl Seen {
         matches!(self.name(), "RENAME" | "COPY") || self.name().ends_with("STORE")
     }
 
+    /// The condition of a `ZADD`: how its score must compare to the one that it replaces.
+    pub(super) fn condition(&self) -> Option<Ordering> {
+        self.command
+            .iter()
+            .find_map(|word| match (self.name(), word.as_str()) {
+                ("ZADD", "GT") => Some(Ordering::Greater),
+                ("ZADD", "LT") => Some(Ordering::Less),
+                _ => None,
+            })
+    }
+
     /// What it has removed. A copy replaces everything, also by equal elements.
     fn removed(&self) -> BTreeSet<Item> {
         if self.is_copy() {
@@ -102,6 +114,21 @@ impl Change {
     pub(super) fn after(&self) -> View {
         let last = self.commands.last();
         last.map(|seen| seen.after.clone()).unwrap_or_default()
+    }
+
+    /// Whether it has a `ZADD` with this condition.
+    fn has_condition(&self, condition: Ordering) -> bool {
+        self.commands
+            .iter()
+            .any(|seen| seen.condition() == Some(condition))
+    }
+
+    /// Whether it has left the member of an element with a score that lies beyond it in this direction.
+    fn exceeds(&self, element: &Item, direction: Ordering) -> bool {
+        let score = |item: &Item| item.token.parse::<u64>().ok();
+        let is_beyond =
+            |it: &Item| it.name == element.name && score(it).cmp(&score(element)) == direction;
+        self.after().elements().iter().any(is_beyond)
     }
 
     /// Whether it has written the same string, field, score or item as that of an element.
@@ -194,7 +221,15 @@ impl History {
         let has_lost = concurrent.any(|other| {
             let is_later = (other.timestamp, other.dot) > (change.timestamp, change.dot);
             let hides = (other.after().key_type).is_some_and(|of| of < element.key_type);
-            hides || is_register && !is_pushed && is_later && other.overwrites(element)
+            let wins = match seen.condition() {
+                Some(condition) => {
+                    other.exceeds(element, condition)
+                        || is_later && !self.has_only(condition)
+                        || other.has_condition(condition.reverse())
+                }
+                None => is_later,
+            };
+            hides || is_register && !is_pushed && wins && other.overwrites(element)
         });
         // It may arrive before the removal of an earlier type, which hides it until the next write.
         let was_hidden = self.commands().any(|(other, seen)| {
@@ -217,6 +252,14 @@ impl History {
         let first = self.first_with(change.after().deadline);
         let has_expired = self.passed > first.unwrap_or(change).now;
         has_lost || was_hidden || has_expired || self.may_have_ended(change, seen) || is_cleared()
+    }
+
+    /// Whether all commands that set scores have this condition.
+    fn has_only(&self, condition: Ordering) -> bool {
+        let mut writes = self
+            .commands()
+            .filter(|(_, seen)| seen.name() == "ZADD" || seen.is_copy());
+        writes.all(|(_, seen)| seen.condition() == Some(condition))
     }
 
     /// The change that has set a deadline.

@@ -297,9 +297,12 @@ impl History {
             |element: &Item| shown.contains(element) || self.removed_singly.contains(element);
         elements.iter().all(|element| {
             let written = self.writers(element).map(|(it, _)| it.timestamp).min();
+            let is_conditional = self
+                .writers(element)
+                .any(|(_, it)| it.condition().is_some());
             let is_heir = |other: &Item| {
                 let replaces = |(it, seen): (&Change, &Seen)| {
-                    Some(it.timestamp) >= written
+                    (Some(it.timestamp) >= written || is_conditional)
                         && (seen.name().contains("SET") || seen.name() == "ZADD")
                 };
                 (other.key_type, &other.name) == (element.key_type, &element.name)

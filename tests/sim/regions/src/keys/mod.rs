@@ -46,12 +46,17 @@ enum Workload {
     Mixed,
     /// Mostly those of one sorted set, from which ranges are removed.
     Ranges,
+    /// Mostly conditional scores, or increments in a key that is deleted like a large one.
+    Scores,
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     run_life(seed, Workload::Mixed, output)?;
     if seed.is_multiple_of(3) {
         run_life(seed, Workload::Ranges, output)?;
+    }
+    if seed % 3 == 1 {
+        run_life(seed, Workload::Scores, output)?;
     }
     if seed.is_multiple_of(5) {
         nothing_lost::run(seed, output)?;
@@ -97,14 +102,21 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
     if plan == Plan::Races {
         commands.narrow(&mut rng);
     }
-    if workload == Workload::Ranges {
-        commands.for_ranges(&mut rng);
+    match workload {
+        Workload::Mixed => {}
+        Workload::Ranges => commands.for_ranges(&mut rng),
+        Workload::Scores => commands.for_scores(&mut rng),
     }
     if is_cache {
         commands.for_cache(are_unique);
     }
     let steps = rng.u32(if plan == Plan::Races { 6..24 } else { 30..400 });
-    let network = Network::new(rng, PARTITION, count, settings, output)?;
+    let mut network = Network::new(rng, PARTITION, count, settings, output)?;
+    if workload == Workload::Scores {
+        for region in &mut network.regions {
+            region.machine.limit_resets(0);
+        }
+    }
     let old = if seed % 20 < 10 {
         Feature::KeyLife
     } else {

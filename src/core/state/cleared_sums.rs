@@ -1,0 +1,68 @@
+//! Resets the sums that the clear of a large Redis key hides; see [`TrimRange::Sums`](crate::TrimRange::Sums). Since cluster version 9.
+//!
+//! Such a sum cannot just be deleted. Its origin may have added to it meanwhile, and then the old total must be subtracted. So each
+//! region resets its copy, by an ordinary replicated change: in a sweep, or earlier if an addition is about to overwrite that total.
+
+use bytes::Bytes;
+
+use crate::store::{Store, StoreError};
+use crate::{Clear, Collection, Element, KeyspaceKind, Read, Record, RecordKey, Sum};
+
+use super::StateMachine;
+use super::read::clear_of;
+
+impl StateMachine {
+    /// The clear that may hide sums of this record.
+    pub(super) fn clear_of_sums(
+        &self,
+        key: &RecordKey,
+        store: &impl Read,
+    ) -> Result<Option<Clear>, StoreError> {
+        let has_sums = matches!(
+            key.element,
+            Element::FieldCounter(_) | Element::AddedScore(_)
+        );
+        if !has_sums || self.partition.kind() != KeyspaceKind::Redis {
+            return Ok(None);
+        }
+
+        let clear = clear_of(self.partition.records(), &key.key, Collection::Map, store)?;
+        Ok(clear.filter(Clear::has_sums))
+    }
+
+    /// Resets the hidden sums of these counters, in one change.
+    pub(super) fn reset_hidden(
+        &mut self,
+        key: &Bytes,
+        counters: Vec<Element>,
+        clear: &Clear,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        self.change_internally(key, store, |this, change, store| {
+            for counter in counters {
+                let name = change.element(counter);
+                let mut sums = this.sums(&name, store)?;
+                if clear.reset_hidden(&mut sums, change.dot) {
+                    this.put(name, &Record::Counter(sums), change, store)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Prepares the merge of a counter whose key has this clear. Returns whether either copy has a sum that clients can see.
+    pub(super) fn prepare_sums(
+        &mut self,
+        key: &RecordKey,
+        theirs: Option<&Record>,
+        clear: &Clear,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        let is_visible = |sum: &Sum| !sum.is_reset() && !clear.hides(sum);
+        if matches!(theirs, Some(Record::Counter(sums)) if sums.iter().any(is_visible)) {
+            self.reset_hidden(&key.key, vec![key.element.clone()], clear, store)?;
+            return Ok(true);
+        }
+        Ok(self.sums(key, store)?.iter().any(is_visible))
+    }
+}
