@@ -246,6 +246,7 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
     ) -> BoxFuture<'_, Outcome> {
         let consistency = match freshness {
             Freshness::Default => None,
+            Freshness::Eventual => Some(Consistency::Eventual),
             Freshness::Consistent => Some(Consistency::Regional),
             Freshness::AllRegions => Some(Consistency::AllRegions),
         };

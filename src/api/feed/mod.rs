@@ -160,8 +160,8 @@ struct PageBuilder {
     session: Session,
     /// The definitions in the page. Each partition reports them, but once is enough.
     tables: NewestTables,
-    /// The tables that a partition has switched to a fill.
-    switched: BTreeSet<String>,
+    /// The tables that a partition has switched to a fill, with its generation.
+    switched: BTreeSet<(String, u64)>,
 }
 
 impl PageBuilder {

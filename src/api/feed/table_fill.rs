@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use sterna_core::Feature;
+use sterna_core::tables::FillId;
 use sterna_tables::{Attempt, Coordinator, Error, check_table_name};
 use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordError, Json, TableChange};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -106,54 +107,53 @@ impl<N: NodeHandle> Api<N> {
             .map(|(name, records)| fill_table(coordinator, name, step, records).boxed());
         let steps = stream::iter(Vec::from_iter(steps)).buffer_unordered(CONCURRENT_TABLES);
         for (index, result) in steps.concat().await {
-            outcomes.insert(index, result.map_err(api_error));
+            match result.map_err(api_error) {
+                // A restore goes on after an item that is refused, but must stop if its fill has ended.
+                Err(ended)
+                    if step == FillStep::Items && ended.kind == ErrorKind::ConditionFailed =>
+                {
+                    return Err(ended);
+                }
+                outcome => drop(outcomes.insert(index, outcome)),
+            }
         }
         Ok(outcomes.into_values().collect())
     }
 
-    /// Brings all partitions of the region to the newest definitions of some tables. If one does not answer, the next page fails anyway.
+    /// Brings all partitions of the region to some restored tables, which are given with their generations.
     ///
-    /// Fails if the region lacks items of one. Its reader would give up the old table for a part of the new one.
+    /// Fails if one does not confirm its switch and its items. The reader would give up the old table for a part of the new one.
     pub(super) async fn spread_switches(
         &self,
-        names: &BTreeSet<String>,
+        switched: &BTreeSet<(String, u64)>,
         request: &RequestContext<'_>,
     ) -> Result<(), api::Error> {
         let tables = &self.tables(request);
-        let spreads = names.iter().map(|name| {
+        let spreads = switched.iter().map(|(table, generation)| {
             async move {
-                let coordinator = tables.coordinator(attempt());
-                let table = loop {
-                    match coordinator.status(name).await {
-                        Ok(status) => break status.table,
-                        Err(error) if coordinator.must_restart(&error).await => {}
-                        Err(_) => return Ok(()),
-                    }
+                let fill = FillId {
+                    table,
+                    generation: *generation,
                 };
-
-                // In a strong keyspace, the seals always precede the switch.
-                if !request.keyspace.is_strong
-                    && coordinator.lacks_items(&table).await.unwrap_or(false)
-                {
-                    return Err(incomplete(name));
-                }
-                Ok(())
+                let result = tables.coordinator(attempt()).ensure_whole(fill).await;
+                result.map_err(|cause| {
+                    let message = format!(
+                        "cannot read the restored table `{table}` yet. {}",
+                        cause.message
+                    );
+                    api::Error::new(ErrorKind::Unavailable, message)
+                })
             }
             .boxed()
         });
 
         let all = stream::iter(Vec::from_iter(spreads)).buffer_unordered(CONCURRENT_TABLES);
         let spread = tokio::time::timeout(request.timeout / 2, all.try_collect::<()>()).await;
-        spread.unwrap_or(Ok(()))
+        spread.map_err(|_elapsed| {
+            let message = "not all partitions have confirmed a restored table in time: try again";
+            api::Error::new(ErrorKind::Unavailable, message)
+        })?
     }
-}
-
-fn incomplete(table: &str) -> api::Error {
-    let message = format!(
-        "table `{table}` was restored in another region, and its items are still on their way: try again. If that region is lost, \
-         restore the table again, or delete it"
-    );
-    api::Error::new(ErrorKind::Unavailable, message)
 }
 
 async fn fill_table(

@@ -24,7 +24,7 @@ impl PageBuilder {
             self.switched.extend(
                 FillRecord::Switch
                     .parse(&name)
-                    .map(|it| it.table.to_owned()),
+                    .map(|it| (it.table.to_owned(), it.generation)),
             );
         }
 

@@ -832,7 +832,7 @@ impl RestoreArgs {
         let mut progress = "no table was changed";
 
         let steps = async {
-            let send = async |rows| fills.send_items(rows).await.map(|()| Vec::new());
+            let send = async |rows| fills.send_items(rows).await;
             let written = fills
                 .fill(job.send_records(store, summary, bar, send))
                 .await?;

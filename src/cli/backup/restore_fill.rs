@@ -8,7 +8,7 @@ use sterna_wire::Blob;
 use sterna_wire::change_record::{ChangeRecord, NewestTables, TableChange};
 
 use crate::api::FillStep;
-use crate::cli::transfer::sender::{Row, Sender};
+use crate::cli::transfer::sender::{RecordError, Row, Sender};
 use crate::cli::{CommandError, Result};
 
 /// The cluster abandons a fill after six hours without a renewal.
@@ -52,8 +52,8 @@ impl<'a> Fills<'a> {
         Ok(written)
     }
 
-    /// Fails if an item is refused, because its table would not be whole.
-    pub(super) async fn send_items(&self, rows: Vec<Row>) -> Result<()> {
+    /// Returns the items that are refused. Fails if a fill has ended.
+    pub(super) async fn send_items(&self, rows: Vec<Row>) -> Result<Vec<RecordError>> {
         self.send(FillStep::Items, rows).await
     }
 
@@ -87,10 +87,14 @@ impl<'a> Fills<'a> {
                 key: Blob(record.key),
             })
         });
-        self.send(step, rows.collect()).await
+
+        match self.send(step, rows.collect()).await?.pop() {
+            Some((_, reason)) => Err(CommandError::Stopped(reason)),
+            None => Ok(()),
+        }
     }
 
-    async fn send(&self, step: FillStep, rows: Vec<Row>) -> Result<()> {
+    async fn send(&self, step: FillStep, rows: Vec<Row>) -> Result<Vec<RecordError>> {
         let sender = Sender {
             client: self.sender.client.clone(),
             path: format!(
@@ -101,9 +105,6 @@ impl<'a> Fills<'a> {
             ),
             ..*self.sender
         };
-        match sender.send(rows).await?.pop() {
-            Some((_, reason)) => Err(CommandError::Stopped(reason)),
-            None => Ok(()),
-        }
+        Ok(sender.send(rows).await?)
     }
 }

@@ -23,6 +23,8 @@ pub struct FillId<'a> {
 pub enum FillRecord {
     /// Has the future schema and description. It is live while the fill is open, and its `created` is the start of its lease.
     State,
+    /// The filling region writes this before the first item. Its dot names the incarnation of the partition that gets the items.
+    Start,
     /// The filling region writes this after the last item, and only replication spreads it. So a partition that has it has all items.
     Seal,
     /// Written with the generation's first definition. In the change log, it stands for all items, which the feed has hidden so far.
@@ -98,6 +100,7 @@ impl FillRecord {
     pub const fn prefix(self) -> &'static str {
         match self {
             Self::State => "~fill/",
+            Self::Start => "~start/",
             Self::Seal => "~seal/",
             Self::Switch => "~switch/",
         }
@@ -119,6 +122,7 @@ mod tests {
         let fill = FillId::of("orders", 2_000_000_000).unwrap();
         for (record, name) in [
             (FillRecord::State, "~fill/orders/2000000000"),
+            (FillRecord::Start, "~start/orders/2000000000"),
             (FillRecord::Seal, "~seal/orders/2000000000"),
             (FillRecord::Switch, "~switch/orders/2000000000"),
         ] {

@@ -8,6 +8,9 @@ use crate::{Dot, Origin, RecordKey, VersionVector};
 
 use super::TransactionId;
 
+/// What an entry counts besides its writes.
+const ENTRY_BYTES: usize = 80;
+
 /// The key of an item, and its new value. `None` deletes it.
 pub type ItemWrite = (RecordKey, Option<Bytes>);
 
@@ -60,9 +63,9 @@ impl RedoTail {
 }
 
 impl RedoEntry {
-    /// Its approximate size, in bytes.
+    /// Its approximate size, in bytes. All replicas truncate the log by it, so it is part of the format.
     pub(crate) fn size(&self) -> usize {
         let size = |(key, item): &ItemWrite| key.size() + item.as_ref().map_or(0, Bytes::len);
-        size_of::<Self>() + self.writes.iter().map(size).sum::<usize>()
+        ENTRY_BYTES + self.writes.iter().map(size).sum::<usize>()
     }
 }

@@ -163,7 +163,7 @@ impl Coordinator<'_> {
                 counts: BTreeMap::new(),
             });
         }
-        let cached = lock(&self.cache.0).get(name).cloned();
+        let cached = lock(&self.cache.tables).get(name).cloned();
         let table = match cached.filter(|it| it.reference().version > definition.table.version) {
             // Another partition is ahead.
             Some(later) => later,

@@ -30,7 +30,13 @@ impl Coordinator<'_> {
                 return Err(fill_ended());
             }
         }
-        Ok(())
+
+        let fill = FillId {
+            table: name,
+            generation: state.table.version.generation,
+        };
+        let start = fill.record(FillRecord::Start, TableVersion::DROPPED);
+        self.copy(&start, &[None]).await
     }
 
     /// The table to which [`Coordinator::write_batch`] writes the items of the fill.
@@ -44,7 +50,7 @@ impl Coordinator<'_> {
         self.decide_fill(task).await.map(drop)
     }
 
-    /// Declares that the fill has all its items. It takes no more afterwards.
+    /// Declares that the fill has all its items. It takes no more afterwards. Fails if a partition may have lost some.
     pub async fn seal_fill(&self, name: &str) -> Result<(), Error> {
         self.seal(name).await?.map(drop).ok_or_else(fill_ended)
     }
@@ -55,7 +61,7 @@ impl Coordinator<'_> {
         let task = FillTask::Switch(name.to_owned(), self.attempt.request, sealed);
         let definition = self.decide_fill(task).await?;
 
-        lock(&self.cache.0).remove(&states_prefix(name));
+        lock(&self.cache.tables).remove(&states_prefix(name));
         self.copy(&definition, &[None]).await
     }
 
@@ -64,21 +70,8 @@ impl Coordinator<'_> {
         let task = FillTask::Abandon(name.to_owned(), self.attempt.request);
         let state = self.decide_fill(task).await?;
 
-        lock(&self.cache.0).remove(&states_prefix(name));
+        lock(&self.cache.tables).remove(&states_prefix(name));
         self.copy(&state, &[None]).await
-    }
-
-    /// Whether a table was restored in another region, and a partition of this one still waits for its items.
-    pub async fn lacks_items(&self, table: &Table) -> Result<bool, Error> {
-        let table = table.reference();
-        let seal = match FillId::of(&table.name, table.version.generation) {
-            Some(fill) if table.version.is_live() => fill.name(FillRecord::Seal),
-            Some(_) | None => return Ok(false),
-        };
-
-        let read = |partition| self.definition((None, partition), &seal).boxed();
-        let seals = gather((0..self.partitions.count()).map(read).collect()).await?;
-        Ok(seals.iter().any(|it| it.table.version.revision == 0))
     }
 
     /// In the deciding region, abandons the fills of restores that were killed. Repairs tell the other partitions.
@@ -112,7 +105,7 @@ impl Coordinator<'_> {
     /// The restore's hidden table. One from the cache may have ended: partitions notice that.
     async fn find_fill(&self, name: &str) -> Result<Option<Arc<Table>>, Error> {
         let prefix = states_prefix(name);
-        let cached = lock(&self.cache.0).get(&prefix).cloned();
+        let cached = lock(&self.cache.tables).get(&prefix).cloned();
         if let Some(own) = cached.filter(|it| it.definition.request == self.attempt.request) {
             return Ok(Some(own));
         }
@@ -128,7 +121,7 @@ impl Coordinator<'_> {
                 let table = fill.hidden_table();
                 let hidden = Arc::new(Table::of(Definition { table, ..state })?);
 
-                let mut cache = lock(&self.cache.0);
+                let mut cache = lock(&self.cache.tables);
                 if cache.len() < TABLES_MAX as usize {
                     cache.insert(prefix, Arc::clone(&hidden));
                 }
@@ -151,7 +144,7 @@ fn states_prefix(table: &str) -> String {
 
 pub(super) fn fill_ended() -> Error {
     let message = "this restore is not filling the table: another restore of it has begun, or this one has ended, has paused for six \
-                   hours, or has moved to another region. A name that has had a million restores takes no more";
+                   hours, or has moved to another region, or its region has lost data. A name that has had a million restores takes no more";
     Error::new(ErrorKind::ConditionalCheckFailed, message)
 }
 
@@ -162,6 +155,6 @@ pub(super) fn protected() -> Error {
 
 pub(super) fn incomplete() -> Error {
     let message = "Nothing happened: the table was restored in another region, and its items are still on their way. Try again. If that \
-                   region is lost, restore the table again";
+                   region is lost, restore the table again, or delete it";
     Error::new(ErrorKind::ServiceUnavailable, message)
 }

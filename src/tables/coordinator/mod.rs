@@ -6,6 +6,7 @@ mod catalog;
 mod fill;
 mod items;
 mod range;
+mod switch;
 mod transaction;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use sterna_core::evaluation::{Task, TaskOutcome};
 use sterna_core::tables::{
-    Definition, ItemKey, TableData, TableOutcome, TableRead, TableRef, TableTask, partition_of,
+    Definition, FillId, ItemKey, TableData, TableOutcome, TableRead, TableRef, TableTask,
+    partition_of,
 };
 use sterna_core::{Data, Operation, Outcome, RegionId, Unavailable};
 
@@ -74,6 +76,8 @@ pub trait Partitions: Sync {
 pub enum Freshness {
     /// That of the keyspace.
     Default,
+    /// Any replica answers, even one without a leader.
+    Eventual,
     /// Linearizable in the region, or in a strong keyspace.
     Consistent,
     /// The region first fetches the changes of all others.
@@ -82,7 +86,11 @@ pub enum Freshness {
 
 /// The tables of one keyspace that a node has used. They may be outdated: partitions notice that.
 #[derive(Debug, Default)]
-pub struct TableCache(Mutex<BTreeMap<String, Arc<Table>>>);
+pub struct TableCache {
+    tables: Mutex<BTreeMap<String, Arc<Table>>>,
+    /// By the names of restored tables, and of their seals.
+    spreads: Mutex<BTreeMap<String, switch::Spread>>,
+}
 
 /// One attempt of a client's call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,12 +136,17 @@ impl<'a> Coordinator<'a> {
     pub async fn table(&self, name: &str) -> Result<Arc<Table>, Error> {
         let table = match self.used_table(name) {
             Some(used) => return Ok(used),
-            None => lock(&self.cache.0).get(name).cloned(),
+            None => lock(&self.cache.tables).get(name).cloned(),
         };
         let table = match table {
             Some(cached) => cached,
             None => self.remember(Box::pin(self.look_up(name)).await?)?,
         };
+
+        if FillId::of(name, table.reference().version.generation).is_some() {
+            Box::pin(self.complete_switch(&table.definition)).await?;
+        }
+
         lock(&self.progress).tables.push(Arc::clone(&table));
         Ok(table)
     }
@@ -191,7 +204,7 @@ impl<'a> Coordinator<'a> {
     /// Updates the cache. Fails if the table does not exist.
     fn remember(&self, definition: Definition) -> Result<Arc<Table>, Error> {
         let (TableRef { name, version }, mut cache) =
-            (definition.table.clone(), lock(&self.cache.0));
+            (definition.table.clone(), lock(&self.cache.tables));
         if !version.is_live() {
             cache.remove(&name);
             return Err(not_found(&name));

@@ -6,7 +6,9 @@
 use serde::{Deserialize, Serialize};
 use sterna_core::evaluation::EvalRound;
 use sterna_core::state::tables;
-use sterna_core::tables::{Definition, Effect, LocalKey, TableOutcome, TableVersion, Ticket};
+use sterna_core::tables::{
+    Definition, Effect, FillRecord, LocalKey, TableOutcome, TableVersion, Ticket,
+};
 use sterna_core::{State, StoreError};
 
 use super::overlay::{Overlay, encode};
@@ -102,6 +104,13 @@ pub(super) fn adopt(next: Definition, view: &mut Overlay<'_>) -> Result<TableOut
     let present = view.definition(&next.table.name)?;
     if next.table.version <= present.table.version {
         return Ok(TableOutcome::Definition(Definition::clone(&present)));
+    }
+
+    // A seal promises all items that the partition has acknowledged.
+    if let Some(fill) = FillRecord::Seal.parse(&next.table.name)
+        && tables::may_have_lost_items(view.partition, fill, view.store)?
+    {
+        return Ok(TableOutcome::FillEnded);
     }
 
     let mut effects = vec![Effect::Define(next.clone())];

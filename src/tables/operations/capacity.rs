@@ -72,7 +72,7 @@ pub(super) fn read_units(bytes: usize, freshness: Freshness) -> f64 {
     let units = bytes.div_ceil(READ_UNIT_BYTES).max(1) as f64;
     match freshness {
         Freshness::Consistent | Freshness::AllRegions => units,
-        Freshness::Default => units / 2.0,
+        Freshness::Default | Freshness::Eventual => units / 2.0,
     }
 }
 

@@ -171,6 +171,58 @@ async fn a_keyspace_grows_during_a_fill() {
     assert_eq!(count(&cluster, "us-1", "names"), Some(100));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_table_and_an_open_fill_outlast_a_restart() {
+    let mut cluster = launch(&["us", "eu"], "").await;
+    back_up(&cluster).await;
+    cluster.succeed("us-1", RESTORE);
+    write(&cluster, "?fill=7&step=begin", [definition("names")]).await;
+    write(&cluster, "?fill=7&step=items", [item("names", 1)]).await;
+
+    cluster.kill(&cluster.nodes());
+    cluster.rejoin(&["us-1", "eu-1"]).await;
+    for node in ["us-1", "eu-1"] {
+        until("the table is back", async || {
+            count(&cluster, node, "names") == Some(ITEMS)
+        })
+        .await;
+    }
+
+    write(&cluster, "?fill=7&step=switch", [definition("names")]).await;
+    assert_eq!(count(&cluster, "us-1", "names"), Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fill_whose_region_has_lost_its_disks_replaces_no_table() {
+    let mut cluster = launch(&["eu", "us"], "").await;
+    write(&cluster, "?fill=7&step=begin", [definition("names")]).await;
+    write(&cluster, "", [item("names", 0)]).await;
+    // This brings all changes so far to the other region.
+    cluster.succeed("eu-1", "backup backups");
+
+    cluster.kill(&["eu-1"]);
+    write(
+        &cluster,
+        "?fill=7&step=items",
+        (0..50).map(|number| item("names", number)),
+    )
+    .await;
+    cluster.kill(&["us-1"]);
+    cluster.wipe("us-1");
+    cluster.rejoin(&["eu-1", "us-1"]).await;
+    cluster.retry("us-1", "verify").await;
+
+    let head = "POST /v1/changes/tables?fill=7&step=switch\ncontent-type: application/json";
+    let body = json!({"items": [definition("names")]}).to_string();
+    until("the switch is refused", async || {
+        let reply = cluster.http("us-1", head, &body).json();
+        assert_ne!(reply["results"][0]["status"], 204);
+        reply["results"][0]["status"] == 412
+    })
+    .await;
+    assert_eq!(count(&cluster, "eu-1", "names"), Some(1));
+}
+
 /// `STERNA_TABLES` sets their number.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_tables_share_their_round_trips_to_the_deciding_region() {

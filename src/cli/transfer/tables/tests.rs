@@ -522,9 +522,15 @@ async fn a_step_of_a_fill_needs_its_records_and_cluster_version_9() {
     let setup = Setup::new().await;
     let records = [put("a", 1), define("orders"), drop_table()];
     assert_eq!(
-        setup.post("wide?fill=7&step=items", &records).await,
-        [412, 400, 400]
+        setup.post("wide?fill=7&step=items", &records[1..]).await,
+        [400, 400]
     );
+    let path = "/v1/changes/wide?fill=7&step=items";
+    let reply = setup
+        .client
+        .post_items(path, &[&records[0].to_string()])
+        .await;
+    assert!(reply.is_err_and(|error| error.is_code("condition_failed")));
     assert_eq!(
         setup.post("wide?fill=7&step=switch", &records).await,
         [400, 412, 400]
@@ -557,11 +563,7 @@ async fn no_backup_has_a_table_whose_items_are_on_their_way() {
     step("items", put("a", 1)).await;
 
     // The deciding partition gets this from a region that has sealed only its own partitions.
-    let restore = begun_restore(&setup.fake).unwrap();
-    let switch = FillTask::Switch("orders".to_owned(), restore, Some(FillId::GENERATION_STEP));
-    let (mut request, timeout) = setup.fake.take_call();
-    request.operation = Operation::Task(0, Box::new(Task::Table(TableTask::Fill(switch))));
-    setup.fake.call(request, timeout).await;
+    decide_switch(&setup.fake).await;
 
     for query in ["after=start", &position] {
         let reply = setup
@@ -602,6 +604,56 @@ async fn a_restore_without_replace_spares_the_items_of_a_table_that_is_created_m
         restore.await;
         assert_eq!(setup.items(keyspace, table).await, "b2");
     }
+}
+
+#[tokio::test]
+async fn a_full_backup_between_the_switches_of_two_partitions_has_the_whole_table() {
+    let setup = Setup::new().await;
+    let items = Vec::from_iter((0..20).map(|id| put(&id.to_string(), 1)));
+    let table = vec![define("orders")];
+    for (step, records) in [("begin", &table), ("items", &items), ("seal", &table)] {
+        setup
+            .post(&format!("wide?fill=7&step={step}"), records)
+            .await;
+    }
+    decide_switch(&setup.fake).await;
+
+    setup.succeed("backup @b", "").await;
+    setup.succeed("restore @b -k wide --as tables", "").await;
+    assert_eq!(setup.items("tables", "orders").await.split(' ').count(), 20);
+}
+
+#[tokio::test]
+async fn a_restore_names_a_refused_item_and_brings_back_the_others() {
+    for cluster_version in [8, CLUSTER_VERSION] {
+        let setup = Setup::at(cluster_version).await;
+        setup.write(&[put("a", 1), put("b", 2)]).await;
+        setup.succeed("backup @b", "").await;
+
+        let folders = fs::read_dir(setup.dir.path().join("b")).unwrap();
+        let mut files = folders.map(|it| it.unwrap().path().join("wide.0001.ndjson.zst"));
+        let file = files.find(|it| it.exists()).unwrap();
+        let text = zstd::decode_all(fs::File::open(&file).unwrap()).unwrap();
+        let text = String::from_utf8(text)
+            .unwrap()
+            .replace(r#""N":"2""#, r#""N":"x""#);
+        fs::write(file, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();
+
+        let report = r#"not restored: key "orders/b/7""#;
+        setup
+            .expect(Some(Exit::Negative), "restore @b -k wide --replace", report)
+            .await;
+        assert_eq!(setup.items("wide", "orders").await, "a1");
+    }
+}
+
+/// Switches `orders` only in the deciding partition.
+async fn decide_switch(fake: &Arc<Fake>) {
+    let restore = begun_restore(fake).unwrap();
+    let switch = FillTask::Switch("orders".to_owned(), restore, Some(FillId::GENERATION_STEP));
+    let (mut request, timeout) = fake.take_call();
+    request.operation = Operation::Task(0, Box::new(Task::Table(TableTask::Fill(switch))));
+    fake.call(request, timeout).await;
 }
 
 /// The id of the first restore that has begun a fill.

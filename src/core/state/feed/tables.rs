@@ -26,8 +26,7 @@ impl<S: Read> Page<'_, S> {
         }
 
         let Some((name, generation, _)) = ItemKey::of_record(key) else {
-            let has_tables = self.partition.kind() == KeyspaceKind::Tables;
-            return Ok(has_tables && FillRecord::is_reserved(&key.key));
+            return self.skips_definition(key);
         };
         if !name.as_bytes().starts_with(&self.prefix) || self.is_hidden(name, generation)? {
             return Ok(true);
@@ -41,6 +40,23 @@ impl<S: Read> Page<'_, S> {
             self.add_value_change(Definition::key(name))?;
         }
         Ok(version.has_dropped(generation))
+    }
+
+    /// Adds the switch to the definition of a restored table, because other partitions may still have the table that it replaces.
+    fn skips_definition(&mut self, key: &RecordKey) -> Result<bool, StoreError> {
+        if self.partition.kind() != KeyspaceKind::Tables {
+            return Ok(false);
+        }
+        if FillRecord::is_reserved(&key.key) {
+            return Ok(true);
+        }
+
+        let name = String::from_utf8_lossy(&key.key);
+        let version = definition(self.partition, &name, self.store)?.table.version;
+        if let Some(fill) = FillId::of(&name, version.generation).filter(|_| version.is_live()) {
+            self.add_value_change(Definition::key(&fill.name(FillRecord::Switch)))?;
+        }
+        Ok(false)
     }
 
     /// The fill, if this is the record of its switch.

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::state::StateMachine;
-use crate::store::{Span, Store, StoreError, continue_if};
+use crate::growth::Progress;
+use crate::state::{State, StateMachine, load_record, names};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load};
 use crate::tables::{
     Definition, FillId, FillRecord, IndexKey, Schema, TableRef, TableVersion, table_prefix,
 };
-use crate::{Order, PartitionId, Read, RecordKey};
+use crate::{Order, PartitionId, Read, Record, RecordKey};
 
 use super::read::{definition, scan_index};
 
@@ -40,6 +41,29 @@ impl StateMachine {
         }
         self.advance_table(&prefix, store)
     }
+}
+
+/// Whether a partition of the filling region has lost data since a fill began. It then has another incarnation.
+pub fn may_have_lost_items(
+    partition: PartitionId,
+    fill: FillId<'_>,
+    store: &dyn Read,
+) -> Result<bool, StoreError> {
+    let key = Definition::key(&fill.name(FillRecord::Start));
+    let Some(Record::Latest(start)) = load_record(partition.records(), &key, store)? else {
+        return Ok(true);
+    };
+
+    // A growth also gives it another one, but loses nothing of its ancestors.
+    let state = State::load(partition, store)?;
+    let copy: Option<Progress> = load(store, ColumnFamily::Meta, &names::copy_progress(partition))?;
+    let mut intact = copy.unwrap_or_default().ancestors;
+    intact.extend(state.origin);
+
+    let first = start.dot.origin;
+    let origins = state.coverage.applied.iter().map(|dot| dot.origin);
+    let later = origins.filter(|it| it.region == first.region && *it > first);
+    Ok(later.chain([first]).any(|it| !intact.contains(&it)))
 }
 
 /// The revision of a record of a fill, or 0 if the partition lacks it.

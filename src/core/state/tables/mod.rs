@@ -28,6 +28,7 @@ use super::{StateMachine, names};
 
 use rows::{Derivation, Location, Row};
 
+pub use fill::may_have_lost_items;
 pub(super) use fill::{fill_revision, keys_after};
 pub use read::{definition, item, local, open_transactions, read, response, table_count};
 pub(super) use rows::RowAudit;

@@ -5,14 +5,16 @@ use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use sterna_consensus::Position;
 
 use crate::growth::{GrowthData, GrowthRequest, PageQuery};
 use crate::state::{audit, growth, names, read_record};
 use crate::tables::{
-    ActionResult, Definition, Effect, FillId, FillRecord, IndexKey, ItemKey, KeyAttribute,
-    RangeQuery, RedoQuery, Schema, TableData, TableOutcome, TableRead, TableRef, TableVersion,
-    TransactionId,
+    ActionResult, Definition, Effect, FillId, FillRecord, FillTask, IndexKey, ItemKey,
+    KeyAttribute, RangeQuery, RedoPosition, RedoQuery, Schema, TableData, TableOutcome, TableRead,
+    TableRef, TableTask, TableVersion, TransactionId,
 };
 use crate::{
     ColumnFamily, Command, KeyspaceId, Memory, Order, Origin, PartitionId, Read as _, RecordKey,
@@ -151,7 +153,30 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The file has each log entry, and then the rows that it deletes and writes.
+/// Each log entry, and then the records and the rows with these tags that it deletes and writes.
+fn transcript(log: impl IntoIterator<Item = Command>, tags: &[u8]) -> String {
+    let mut replica = Replica::new(1);
+    let mut text = String::new();
+    let mut before = BTreeMap::<Vec<u8>, _>::new();
+    for command in log {
+        let entry = codec::encode(1, &command).unwrap();
+        replica.apply(&codec::decode(1, &entry).unwrap());
+        let after = replica.rows(tags);
+        writeln!(text, "{}", hex(&entry)).unwrap();
+        for name in before.keys().filter(|name| !after.contains_key(*name)) {
+            writeln!(text, "  - {}", hex(name)).unwrap();
+        }
+        for (name, value) in after
+            .iter()
+            .filter(|(name, value)| before.get(*name) != Some(*value))
+        {
+            writeln!(text, "  + {}={}", hex(name), hex(value)).unwrap();
+        }
+        before = after;
+    }
+    text
+}
+
 #[test]
 fn log_entries_and_rows_have_their_recorded_bytes() {
     let done = ActionResult::Done {
@@ -186,31 +211,100 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
         },
         define(TableVersion::DROPPED),
     ];
-    let (mut replica, mut text, mut before) = (
-        Replica::new(1),
-        String::new(),
-        BTreeMap::<Vec<u8>, _>::new(),
-    );
-    for command in log {
-        let entry = codec::encode(1, &command).unwrap();
-        replica.apply(&codec::decode(1, &entry).unwrap());
-        let after = replica.rows(b"ADEIJTUX");
-        writeln!(text, "{}", hex(&entry)).unwrap();
-        for name in before.keys().filter(|name| !after.contains_key(*name)) {
-            writeln!(text, "  - {}", hex(name)).unwrap();
-        }
-        for (name, value) in after
-            .iter()
-            .filter(|(name, value)| before.get(*name) != Some(*value))
-        {
-            writeln!(text, "  + {}={}", hex(name), hex(value)).unwrap();
-        }
-        before = after;
-    }
+    let text = transcript(log, b"ADEIJTUX");
     assert!(
         text == include_str!("../../../../tests/fixtures/level-8-tables.txt"),
         "the bytes are now:\n{text}"
     );
+}
+
+#[test]
+fn fills_and_the_redo_log_have_their_recorded_bytes() {
+    fn line<T: Serialize + DeserializeOwned + PartialEq>(message: &T) -> String {
+        let bytes = codec::encode(1, message).unwrap();
+        assert!(codec::decode::<T>(1, &bytes).unwrap() == *message);
+        hex(&bytes) + "\n"
+    }
+
+    let fill = FillId::of("orders", FillId::GENERATION_STEP).unwrap();
+    let record = |kind, revision| write(vec![Effect::Define(fill.record(kind, revision))]);
+    let log = [
+        Command::Raise { cluster_version: 9 },
+        record(FillRecord::State, 1),
+        record(FillRecord::Start, TableVersion::DROPPED),
+        record(FillRecord::Seal, TableVersion::DROPPED),
+        record(FillRecord::Switch, TableVersion::DROPPED),
+        record(FillRecord::State, FillId::SWITCHED),
+        write(vec![
+            Effect::Item(key(0), Some(ITEM.into())),
+            Effect::Redo(Some(TransactionId(7))),
+        ]),
+    ];
+    let mut text = transcript(log, b"AEINTUX") + "\n";
+
+    for task in [
+        FillTask::Begin(definition(2)),
+        FillTask::Renew("orders".to_owned(), 7),
+        FillTask::Switch("orders".to_owned(), 7, Some(fill.generation)),
+        FillTask::Abandon("orders".to_owned(), 7),
+        FillTask::Expire,
+    ] {
+        text += &line(&TableTask::Fill(task));
+    }
+    for outcome in [
+        TableOutcome::Incomplete,
+        TableOutcome::FillEnded,
+        TableOutcome::Protected,
+    ] {
+        text += &line(&outcome);
+    }
+    text += &line(&TableData::Incomplete);
+
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../tests/fixtures/level-9-tables.txt"
+    );
+    assert!(
+        text == std::fs::read_to_string(path).unwrap(),
+        "the bytes are now:\n{text}"
+    );
+}
+
+#[test]
+fn the_redo_log_keeps_its_last_128_mib() {
+    let mut replica = Replica::new(1);
+    replica.apply(&Command::Raise { cluster_version: 9 });
+    let item = Bytes::from(vec![0; (4 << 20) - 1_000]);
+    let transaction = write(vec![Effect::Item(key(0), Some(item)), Effect::Redo(None)]);
+
+    // Entries that a sweep has deleted do not count.
+    for _ in 0..5 {
+        replica.apply(&transaction);
+    }
+    replica.apply(&Command::Write {
+        clock: Timestamp::at(Wall(NOW + 31_000_000)),
+        rules: Rules::default(),
+        writes: Vec::new(),
+    });
+    replica.apply(&Command::Sweep);
+    for _ in 0..34 {
+        replica.apply(&transaction);
+    }
+
+    let state = replica.machine.state();
+    let entries_from = |number| {
+        let query = RedoQuery {
+            from: RedoPosition {
+                origin: state.origin,
+                number,
+            },
+            known: state.coverage.applied.clone(),
+        };
+        let tail = super::redo::tail(PARTITION, Some(&query), &replica.store).unwrap();
+        tail.map(|it| it.entries.len())
+    };
+    assert_eq!([6, 7].map(entries_from), [None, Some(32)]);
+    assert_eq!(replica.rows(b"E").len(), replica.rows(b"").len() + 32);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use sterna_core::tables::{Action, ActionKind, FillId, FillTask, Returns, TableTa
 
 use crate::{
     Attempt, Coordinator, Description, Error, ErrorKind, Freshness, Item, Partitions as _,
+    TableCache,
 };
 
 use super::keyspace::{CREATE, Fault, Keyspace};
@@ -67,6 +68,16 @@ fn write(keyspace: &Keyspace, restore: u128, count: usize) -> Result<(), ErrorKi
 
 fn switch(keyspace: &Keyspace, restore: u128) -> Result<(), ErrorKind> {
     step(keyspace, restore, async |it| it.switch_to_fill("tab").await)
+}
+
+/// Switches only the deciding partition.
+fn decide_switch(keyspace: &Keyspace) {
+    let task = FillTask::Switch("tab".to_owned(), FIRST, Some(FillId::GENERATION_STEP));
+    let operation = Operation::Task(0, Box::new(Task::Table(TableTask::Fill(task))));
+    keyspace
+        .call(None, operation, Freshness::Consistent)
+        .now_or_never()
+        .unwrap();
 }
 
 fn repair(keyspace: &Keyspace) {
@@ -203,12 +214,7 @@ fn a_table_that_is_protected_meanwhile_is_not_replaced() {
 #[test]
 fn a_region_that_has_the_switch_before_the_seal_serves_no_items() {
     let mut keyspace = filled(20);
-    let task = FillTask::Switch("tab".to_owned(), FIRST, Some(FillId::GENERATION_STEP));
-    let operation = Operation::Task(0, Box::new(Task::Table(TableTask::Fill(task))));
-    keyspace
-        .call(None, operation, Freshness::Consistent)
-        .now_or_never()
-        .unwrap();
+    decide_switch(&keyspace);
 
     keyspace.run(
         "Scan {$T} => ServiceUnavailable restored;
@@ -235,4 +241,78 @@ fn a_name_takes_a_million_fills() {
         begin(&keyspace, SECOND),
         Err(ErrorKind::ConditionalCheckFailed)
     );
+}
+
+/// The restore of 20 items was killed when one partition had switched.
+fn half_switched() -> Keyspace {
+    let keyspace = filled(20);
+    step(&keyspace, FIRST, async |it| it.seal_fill("tab").await).unwrap();
+    decide_switch(&keyspace);
+    keyspace
+}
+
+fn sees_restored_item(keyspace: &mut Keyspace, number: usize) -> bool {
+    let call = format!("GetItem {{$T, 'Key':{{'p':{{'S':'{FIRST}-{number}'}}, 's':{{'N':'1'}}}}}}");
+    keyspace.answer(&call)["Item"].is_object()
+}
+
+#[test]
+fn no_write_goes_to_the_old_table_after_another_node_has_served_the_new_one() {
+    for number in 0..20 {
+        let mut keyspace = half_switched();
+        let outdated = std::mem::take(&mut keyspace.cache);
+        assert!(sees_restored_item(&mut keyspace, 0));
+
+        keyspace.cache = outdated;
+        keyspace.run(&format!(
+            "PutItem {{$T, 'Item':{{'p':{{'S':'{number}'}}, 's':{{'N':'1'}}}}}}"
+        ));
+        keyspace.run("Scan {$T} => {'Count':21}");
+    }
+}
+
+#[test]
+fn nobody_sees_the_new_table_while_a_partition_may_serve_the_old_one() {
+    let mut keyspace = half_switched();
+    let fill = FillId::of("tab", FillId::GENERATION_STEP).unwrap();
+    let ensure_whole =
+        |keyspace: &Keyspace| step(keyspace, 0, async |it| it.ensure_whole(fill).await);
+
+    keyspace.leaderless = Some(3);
+    assert!(!(0..20).any(|number| sees_restored_item(&mut keyspace, number)));
+    assert_eq!(ensure_whole(&keyspace), Err(ErrorKind::ServiceUnavailable));
+
+    keyspace.leaderless = None;
+    assert_eq!(ensure_whole(&keyspace), Ok(()));
+    assert!((0..20).all(|number| sees_restored_item(&mut keyspace, number)));
+}
+
+#[test]
+fn a_partition_that_fails_after_the_switch_holds_up_no_other() {
+    // A node checks so many in two steps.
+    let mut keyspace = Keyspace::new(128);
+    begin(&keyspace, FIRST).unwrap();
+    write(&keyspace, FIRST, 1).unwrap();
+    switch(&keyspace, FIRST).unwrap();
+
+    keyspace.cache = TableCache::default();
+    keyspace.leaderless = Some(100);
+    assert!(sees_restored_item(&mut keyspace, 0));
+
+    keyspace.down = Some(100);
+    assert!(sees_restored_item(&mut keyspace, 0));
+}
+
+#[test]
+fn a_partition_that_has_lost_data_during_a_fill_does_not_seal_it() {
+    let mut keyspace = filled(20);
+    keyspace.recover(2);
+    assert_eq!(
+        switch(&keyspace, FIRST),
+        Err(ErrorKind::ConditionalCheckFailed)
+    );
+    keyspace.run("Scan {$T} => {'Count':1}");
+
+    begin(&keyspace, SECOND).unwrap();
+    assert_eq!(switch(&keyspace, SECOND), Ok(()));
 }

@@ -318,3 +318,20 @@ fn a_transaction_reads_a_limited_amount() {
     keyspace
         .run(&"TransactWriteItems {'TransactItems':[@]} => Validation size".replace('@', &checks));
 }
+
+#[test]
+fn a_transaction_takes_4_mib_in_which_each_key_counts_once() {
+    for (item_bytes, expected) in [(41_900, "{}"), (42_000, "ValidationException 4 MB")] {
+        let text = "x".repeat(item_bytes - 2_048);
+        let put = |number| {
+            format!(
+                "{{'Put':{{$T, 'Item':{{'p':{{'S':'{number:02048}'}}, 's':{{'N':'1'}}, 'v':{{'S':'{text}'}}}}}}}}"
+            )
+        };
+
+        let puts = Vec::from_iter((0..100).map(put)).join(",");
+        run(&format!(
+            "TransactWriteItems {{'TransactItems':[{puts}]}} => {expected}"
+        ));
+    }
+}

@@ -78,6 +78,8 @@ pub(super) struct Keyspace {
     pub(super) is_retry: bool,
     /// A partition that refuses all requests.
     pub(super) down: Option<u16>,
+    /// A partition that answers only eventual reads.
+    pub(super) leaderless: Option<u16>,
     /// The faults of the next requests.
     pub(super) faults: Mutex<VecDeque<Fault>>,
 }
@@ -134,6 +136,18 @@ impl Keyspace {
             return serde_json::json!({});
         }
         serde_json::from_slice(&response.body).unwrap()
+    }
+
+    /// Gives a partition the incarnation that follows a loss of data.
+    pub(super) fn recover(&self, number: usize) {
+        let origin = Origin {
+            region: RegionId::of("us"),
+            incarnation: 2,
+        };
+        self.partitions[number]
+            .lock()
+            .unwrap()
+            .apply(&Command::StartIncarnation { origin });
     }
 
     pub(super) fn fill_disk(&self) {
@@ -226,14 +240,16 @@ impl Partitions for Keyspace {
         &self,
         _: Option<RegionId>,
         operation: Operation,
-        _: Freshness,
+        freshness: Freshness,
     ) -> BoxFuture<'_, Outcome> {
         let (Operation::TableRead(number, _) | Operation::Task(number, _)) = operation else {
             panic!("{operation:?}")
         };
         let mut partition = self.partitions[usize::from(number)].lock().unwrap();
         let fault = self.faults.lock().unwrap().pop_front();
-        let is_refused = fault == Some(Fault::Refused) || self.down == Some(number);
+        let is_refused = fault == Some(Fault::Refused)
+            || self.down == Some(number)
+            || self.leaderless == Some(number) && freshness != Freshness::Eventual;
         let outcome = match (is_refused, operation) {
             (false, Operation::Task(_, task)) => partition.evaluate(*task),
             (false, Operation::TableRead(_, read)) => {
