@@ -15,16 +15,16 @@ use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep_until};
 use zstd::Encoder;
 
-use super::ago;
 use super::catalog::{
     FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ZSTD_LEVEL, ancestors,
     hex, load, sum, sums_text,
 };
 use super::clusters::{add_missed_ids, keep_history};
 use super::description::{Description, tokens};
-use super::loss::{Loss, lost_keyspaces, unaccepted};
+use super::loss::{Cluster, Loss, lost_keyspaces, unaccepted};
 use super::store::{NewFile, Store};
 use super::verify::{damage, missing_link};
+use super::{ago, hold};
 use crate::cli::options::{NodeArgs, duration};
 use crate::cli::table::scaled;
 use crate::cli::topology::current::current;
@@ -171,6 +171,7 @@ impl CreateArgs {
         let _lock = store.lock()?;
         let mut catalog = load(store, notes)?;
         let names = catalog.names.clone();
+        let hold = hold::name(&catalog.backups);
         add_missed_ids(&mut catalog.backups, Some(&mut description));
         if let Some(id) = &description.cluster_id {
             keep_history(&mut catalog, id);
@@ -240,9 +241,24 @@ impl CreateArgs {
             }
         };
 
-        let losses = self.losses(store, &backups, &manifest);
+        let cluster = Cluster {
+            client,
+            status: &status,
+            topology: topology.as_deref(),
+            patience: self.patience,
+        };
+        let losses = Box::pin(self.losses(store, &cluster, &backups, &manifest)).await;
+        let losses = losses.inspect_err(|_| writer.abandon())?;
         if let Some(why) = self.refusal(&backups, &manifest, &losses) {
             writer.abandon();
+            if let Some(hold) = hold.filter(|_| !losses.is_empty())
+                && let Err(error) = hold::place(store, &hold)
+            {
+                writeln!(
+                    notes,
+                    "note: cannot write {hold}, so `prune` goes on: {error}"
+                )?;
+            }
             return Err(CommandError::Negative(format!("nothing was saved: {why}")));
         }
 
@@ -272,15 +288,21 @@ impl CreateArgs {
     }
 
     /// The keyspaces of a new backup that have lost their data.
-    fn losses(&self, store: &dyn Store, backups: &[Manifest], new: &Manifest) -> Vec<Loss> {
+    async fn losses(
+        &self,
+        store: &dyn Store,
+        cluster: &Cluster<'_>,
+        backups: &[Manifest],
+        new: &Manifest,
+    ) -> Result<Vec<Loss>> {
         // `prune` and `restore` keep the backups of a cluster with another id apart.
         let is_other = |last: &Manifest| new.description.is_other_cluster(&last.description);
         let is_apart = new.description.cluster_id.is_some() && backups.last().is_some_and(is_other);
         if self.full && is_apart {
-            return Vec::new();
+            return Ok(Vec::new());
         }
 
-        lost_keyspaces(store, backups, new, &self.accept_loss)
+        lost_keyspaces((store, cluster), backups, new, &self.accept_loss).await
     }
 
     /// Why a new backup must not become the newest: it lacks data that the others have.

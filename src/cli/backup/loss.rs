@@ -4,10 +4,13 @@
 //! begun again on empty disks lacks changes that the last backup has read.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use indicatif::ProgressBar;
+use sterna_client::{Client, Outcome};
 use sterna_core::VersionVector;
 use sterna_wire::change_record::{Change, TableChange};
+use sterna_wire::json::Status;
 
 use super::catalog::{
     Keyspace, Manifest, ancestors, chain, check_records, recorded_losses, records,
@@ -16,13 +19,24 @@ use super::description::LostKeyspace;
 use super::store::Store;
 use super::summary::Summary;
 use crate::cli::Result;
+use crate::cli::transfer::feed::Feed;
 use crate::http::decode_position;
 use crate::node::Clock;
+use crate::placement::Topology;
 
 /// A loss that a new backup has found.
 pub(super) struct Loss {
     lost: LostKeyspace,
     pub(super) text: String,
+}
+
+/// The cluster of which a new backup was made.
+pub(super) struct Cluster<'a> {
+    pub(super) client: &'a Client,
+    pub(super) status: &'a Status,
+    /// `None` if the caller is no administrator.
+    pub(super) topology: Option<&'a str>,
+    pub(super) patience: Duration,
 }
 
 /// What a new full backup records as lost: its own losses and earlier ones, until they are accepted.
@@ -38,12 +52,12 @@ pub(super) fn unaccepted(
 }
 
 /// Finds each keyspace of which `new` lacks most data, although no client has deleted it. Those in `accepted` are not examined.
-pub(super) fn lost_keyspaces(
-    store: &dyn Store,
+pub(super) async fn lost_keyspaces(
+    (store, cluster): (&dyn Store, &Cluster<'_>),
     backups: &[Manifest],
     new: &Manifest,
     accepted: &[String],
-) -> Vec<Loss> {
+) -> Result<Vec<Loss>> {
     let newest = backups.last().into_iter();
     let names = newest.flat_map(|last| last.keyspaces.keys().chain(&last.missing));
 
@@ -59,6 +73,10 @@ pub(super) fn lost_keyspaces(
         // This upper bound usually saves reading the chain.
         let saved_max: u64 = chain.iter().map(|(_, entry)| entry.lines).sum();
         if 2 * lines >= saved_max {
+            continue;
+        }
+
+        if cluster.has_replaced(store, name, source, new).await? {
             continue;
         }
 
@@ -78,7 +96,52 @@ pub(super) fn lost_keyspaces(
             });
         }
     }
-    lost
+    Ok(lost)
+}
+
+impl Cluster<'_> {
+    /// Whether a keyspace was dropped and created again between two backups. That changes its id, but so does a growth.
+    async fn has_replaced(
+        &self,
+        store: &dyn Store,
+        name: &str,
+        old: &Manifest,
+        new: &Manifest,
+    ) -> Result<bool> {
+        let Some((before, now)) = old.keyspaces.get(name).zip(new.keyspaces.get(name)) else {
+            return Ok(false);
+        };
+        let id = |entry: &Keyspace| decode_position(entry.position.as_bytes()).map(|(id, _)| id);
+        if id(before) == id(now) || !new.description.may_follow(&old.description) {
+            return Ok(false);
+        }
+
+        let keyspace = |text: Option<&str>| {
+            let topology = Topology::parse("topology", text?).ok()?;
+            topology.keyspace_named(name).cloned()
+        };
+        let saved = old.topology(store).ok().flatten();
+        // A segment has the topology of its base, in which the name may have been that of another keyspace.
+        let earlier = keyspace(saved.as_deref()).filter(|it| Some(it.id) == id(before));
+        if let Some((earlier, present)) = earlier.zip(keyspace(self.topology)) {
+            return Ok(earlier.first_id != present.first_id);
+        }
+
+        // The feed tells any reader why it refuses a position. It names only the growth if both have happened.
+        let mut feed = Feed::new(
+            self.client,
+            self.status,
+            name,
+            &before.position,
+            self.patience,
+        )?;
+        match feed.next().await {
+            Ok(_) => Ok(false),
+            Err(error) if error.is_code("position_lost") => Ok(feed.is_replaced()),
+            Err(error) if error.outcome() == Outcome::Refused => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
 /// Whether a keyspace may have begun again since the backup `old`.
@@ -104,15 +167,21 @@ fn lacks_history(before: &str, now: &str) -> bool {
     let Some(((old_id, before), (id, now))) = positions else {
         return false;
     };
-    // The keyspace has grown, or was dropped and created again.
-    if id != old_id {
+
+    // In a growth, each partition passes its history on to its children. Without one, another id means another keyspace.
+    let children = now.partitions.len() / before.partitions.len().max(1);
+    if id != old_id && children < 2 {
         return false;
     }
+    let parents = before
+        .partitions
+        .into_iter()
+        .flat_map(|parent| std::iter::repeat_n(parent, children));
 
     let count = |it: &VersionVector| it.iter().map(|dot| u128::from(dot.number)).sum::<u128>();
     let mut read = 0;
     let mut kept = 0;
-    for (before, now) in before.partitions.into_iter().zip(now.partitions) {
+    for (before, now) in parents.zip(now.partitions) {
         let before = before.since.unwrap_or_default();
         read += count(&before);
         kept += count(&before.meet(&now.since.unwrap_or_default()));

@@ -5,6 +5,7 @@ mod clusters;
 mod create;
 mod description;
 mod follow;
+mod hold;
 mod loss;
 mod marks;
 mod rebuild;
@@ -306,6 +307,15 @@ fn prune(
             "nothing was deleted, because {problem}\nmake a new one with --full"
         )));
     }
+
+    if let Some(hold) = hold::find(store, backups).map_err(store.error("read", ""))? {
+        writeln!(
+            notes,
+            "note: nothing was deleted, because a backup was refused for a loss of data. To go on, make a backup, or delete {hold}"
+        )?;
+        return Ok(Exit::Success);
+    }
+
     let abandoned = oldest.min(ago(UNFINISHED_MAX)).replace(':', "-");
     let unfinished = catalog.unfinished.iter().filter(|name| **name < abandoned);
     let mut folders = Vec::from_iter(old.into_iter().map(Manifest::folder));
@@ -317,6 +327,7 @@ fn prune(
             .map_err(store.error("delete", name))?;
         writeln!(out, "deleted {name}")?;
     }
+    hold::delete(store, &folders).map_err(store.error("delete", ""))?;
     Ok(Exit::Success)
 }
 

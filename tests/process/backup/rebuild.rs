@@ -126,7 +126,10 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
         assert_has(&report, &["keyspace `orders` has 0 lines"]);
     }
 
-    cluster.succeed("us-1", "backup prune backups --keep 1ms");
+    let list = cluster.succeed("us-1", "backup list backups");
+    let report = cluster.succeed("us-1", "backup prune backups --keep 1ms");
+    assert_has(&report, &["nothing was deleted"]);
+    assert_eq!(cluster.succeed("us-1", "backup list backups"), list);
     cluster.succeed("us-1", "restore backups -k orders --as default --replace");
     assert_has(&cluster.succeed("us-1", "get order"), &["coffee"]);
 
@@ -150,6 +153,64 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
     cluster.succeed("us-1", "backup backups --accept-loss orders");
     assert_eq!(count(), 1);
     cluster.succeed("us-1", "backup backups");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_that_has_grown_is_refused_only_if_it_has_lost_its_data() {
+    let names = ["lost", "emptied", "replaced"];
+    let entry = |name| {
+        format!(
+            "[[keyspace]]\nname = \"{name}\"\nmerge = \"lww\"\nregions = [\"eu\"]\npartitions = 2\n"
+        )
+    };
+    let text = topology_with(
+        "shop",
+        &[("us", 1), ("eu", 1)],
+        "",
+        &names.map(entry).concat(),
+    );
+    let mut cluster = ProcessCluster::launch_with(&text, "--secure").await;
+    for name in names {
+        cluster
+            .retry("eu-1", &format!("put order tea -k {name}"))
+            .await;
+    }
+    for key in ["a", "b", "c"] {
+        cluster.succeed("us-1", &format!("put {key} 1"));
+    }
+
+    // Only the backups of an administrator have the topology.
+    let token = cluster.token("--name backup --read");
+    let back_up = |cluster: &ProcessCluster, code| {
+        [
+            cluster.expect(code, "us-1", "backup backups"),
+            with_token(cluster, code, &token, "backup by-token"),
+        ]
+    };
+    back_up(&cluster, 0);
+
+    for line in [
+        "delete order -k emptied",
+        "keyspace grow emptied --partitions 4 --yes",
+        "keyspace drop replaced --yes",
+        "keyspace create replaced --partitions 4",
+    ] {
+        cluster.succeed("eu-1", line);
+    }
+    back_up(&cluster, 0);
+
+    cluster.succeed("eu-1", "keyspace grow lost --partitions 4 --yes");
+    cluster.kill(&["eu-1"]);
+    cluster.wipe("eu-1");
+    cluster.options = "--secure --start-empty";
+    cluster.start("eu-1");
+    cluster
+        .retry("eu-1", "get a --consistency all_regions")
+        .await;
+    cluster.retry("eu-1", "put order tea -k replaced").await;
+    for report in back_up(&cluster, 1) {
+        assert_has(&report, &["keyspace `lost` has 0 lines"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
