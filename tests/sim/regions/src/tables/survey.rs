@@ -76,7 +76,18 @@ pub(super) fn check(cluster: &mut Cluster, region: RegionId, name: &'static str)
                 cluster.first_attempt(),
                 async move |it| asked.ask(it).await,
             );
-            match cluster.finish(region, call)? {
+            let answer = cluster.finish(region, call)?;
+
+            // This node may have known a later restored table than its partitions did. It has then completed that switch.
+            let present = cluster.partition(0)?.stored(region)?.definition(name)?;
+            let fill = FillId::of(name, present.table.version.generation);
+            if answer.is_err()
+                && fill.is_some_and(|it| it.generation > reference.version.generation)
+            {
+                return check(cluster, region, name);
+            }
+
+            match answer {
                 Ok(found) if found == expected => {}
                 Err(error)
                     if error.message.contains("backfilling")
@@ -133,7 +144,7 @@ fn check_restored(table: &TableRef, items: &[Item]) -> SimResult {
     Ok(())
 }
 
-/// The table, if it exists. All partitions of the region then have its definition, so further reads change nothing.
+/// The table, if it exists. All partitions of the region then have its definition.
 fn status(
     cluster: &mut Cluster,
     region: RegionId,
