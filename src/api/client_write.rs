@@ -49,6 +49,7 @@ impl ClientWrite {
             | WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::CausalUpdate(..)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)
             | WriteOp::PutSiblings { .. }
@@ -85,6 +86,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::CausalUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
@@ -108,6 +110,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::CausalUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

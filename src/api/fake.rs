@@ -521,6 +521,7 @@ fn topology(limits: Limits) -> Topology {
         capacity: None,
         ttl: None,
         conflicts_kept: None,
+        whole_sets: None,
         priority: None,
     };
     Topology {

@@ -40,6 +40,7 @@ impl WriteKind {
             | WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::CausalUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

@@ -14,6 +14,8 @@ pub struct CacheOptions {
     pub capacity: Option<Capacity>,
     /// The time to live of a key that is created or overwritten without one.
     pub ttl: Option<Duration>,
+    /// Whether blind additions to sets end with their key, like all other writes.
+    pub whole_sets: bool,
 }
 
 /// The limit of a keyspace, or of one of its partitions.

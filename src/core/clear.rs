@@ -200,6 +200,7 @@ mod tests {
             expires: None,
             value: Some(f64::from(score).to_be_bytes().to_vec().into()),
             birth: Timestamp::ZERO,
+            kind: crate::WriteKind::Plain,
             supersedes: false,
             ratchet: None,
         }

@@ -111,6 +111,9 @@ pub enum Feature {
     /// Links pull the changes for other regions, and a scan fills a region that is behind the change log. Statuses have a lane of their
     /// own, which depends on the version of the connection.
     Streaming,
+    /// The deadlines of a Redis key are siblings, edits of a string leave them alone, and blind additions outlive a concurrent `DEL` in a
+    /// cache. Also `whole_sets` in the topology file.
+    CausalExpiry,
     /// A trim may select elements by their values, such as a range of scores.
     Selections,
     /// The version of a score records whether `GT` or `LT` has written it.
@@ -186,6 +189,7 @@ impl Feature {
             | Self::Growth
             | Self::TokenKeyspaces => 8,
             Self::Streaming
+            | Self::CausalExpiry
             | Self::Selections
             | Self::Ratchets
             | Self::ClearedSums

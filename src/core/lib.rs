@@ -46,7 +46,9 @@ pub use element::{Collection, Element, RecordKey};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use limits::Limits;
 pub use ratchet::{Direction, Ratchet};
-pub use record::{Conflict, Expired, Record, Reset, Siblings, Sum, Version, counter_value, merge};
+pub use record::{
+    Conflict, Expired, Record, Reset, Siblings, Sum, Version, WriteKind, counter_value, merge,
+};
 pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
     Refusal, Request, Unavailable, WhenBehind, Write, WriteOp, Written,

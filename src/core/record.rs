@@ -29,9 +29,13 @@ pub struct Version {
     pub expires: Option<Wall>,
     /// The value. `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// In the expiry of a Redis key: when that key was born. Zero if it is not known. Since cluster version 8.
+    /// In the expiry of cluster version 8: when its key was born. Since cluster version 9, in a string that was edited: its mark; and in
+    /// a floor: the time before which it also hides blind additions. Otherwise zero.
     #[serde(skip)]
     pub birth: Timestamp,
+    /// How a Redis client has written it. Since cluster version 9.
+    #[serde(skip)]
+    pub kind: WriteKind,
     /// Among [`Siblings`]: this version has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since
     /// cluster version 8.
     #[serde(skip)]
@@ -41,7 +45,28 @@ pub struct Version {
     pub ratchet: Option<Ratchet>,
 }
 
+/// How a Redis client has written a [`Version`], as far as that matters to concurrent deadlines and deletions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum WriteKind {
+    /// In no special way.
+    #[default]
+    Plain,
+    /// A string, by a command that keeps the time to live, such as `APPEND`. With the timestamp of the last `SET` before it, or zero.
+    Edit(Timestamp),
+    /// A member in a cache, by a client that had not looked at the key.
+    Blind,
+}
+
 impl Version {
+    /// The timestamp of the `SET` that a string goes back to. That has cancelled all earlier deadlines.
+    pub(crate) fn last_set(&self) -> Option<Timestamp> {
+        match self.kind {
+            WriteKind::Edit(Timestamp::ZERO) => None,
+            WriteKind::Edit(set_at) => Some(set_at),
+            WriteKind::Plain | WriteKind::Blind => Some(self.timestamp),
+        }
+    }
+
     /// Whether it has a value at this time.
     pub fn is_live(&self, now: Wall) -> bool {
         self.value.is_some() && self.expires.is_none_or(|expires| expires > now)
@@ -50,6 +75,10 @@ impl Version {
     /// The [mark](crate::state::KeyView) of a member, field, score or item in a Redis keyspace.
     pub(crate) fn mark(&self) -> Timestamp {
         self.replaced
+    }
+
+    pub(crate) fn is_blind(&self) -> bool {
+        self.kind == WriteKind::Blind
     }
 
     /// The greatest rank wins.
@@ -129,6 +158,14 @@ impl Siblings {
         self.removed.join(seen);
         self.removed.add(by);
         self.versions.retain(|version| !seen.covers(version.dot));
+    }
+
+    /// Removes some versions, by the change `by`.
+    pub(crate) fn remove_if(&mut self, is_removed: impl Fn(&Version) -> bool, by: Dot) {
+        for version in self.versions.extract_if(.., |version| is_removed(version)) {
+            self.removed.add(version.dot);
+            self.removed.add(by);
+        }
     }
 
     /// Adds a version.
@@ -574,7 +611,7 @@ impl Record {
 mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
-    use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version};
+    use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version, WriteKind};
     use crate::{Dot, Extra, Ratchet, Timestamp, Trim, Wall};
 
     /// Whether an encoded record is [`Siblings`] with any version. `None` if it is of another kind.
@@ -582,8 +619,13 @@ mod form {
         const SIBLINGS: u8 = 1;
         const SUPERSEDING: u8 = 9;
         const WITH_RATCHETS: u8 = 12;
+        const WITH_BLIND: u8 = 14;
         match encoded {
-            [SIBLINGS | SUPERSEDING | WITH_RATCHETS, length, ..] => Some(*length != 0),
+            [
+                SIBLINGS | SUPERSEDING | WITH_RATCHETS | WITH_BLIND,
+                length,
+                ..,
+            ] => Some(*length != 0),
             _ => None,
         }
     }
@@ -592,10 +634,12 @@ mod form {
     pub(crate) fn has_value(encoded: &[u8]) -> Option<bool> {
         const LATEST: u8 = 0;
         const EXPIRED: u8 = 5;
+        const EDITED: u8 = 13;
         type VersionStart = (Timestamp, Dot, Timestamp, Option<Wall>, bool);
         match encoded {
             [LATEST, version @ ..] => Some(postcard::from_bytes::<VersionStart>(version).ok()?.4),
             [EXPIRED, ..] => Some(false),
+            [EDITED, ..] => Some(true),
             _ => None,
         }
     }
@@ -615,6 +659,8 @@ mod form {
         WithTrims(Clear, Vec<Trim>),
         WithBases(Vec<(Sum, Timestamp, bool)>),
         WithRatchets(Siblings, Vec<(bool, Option<Ratchet>)>),
+        Edited(Version, Timestamp, Timestamp),
+        WithBlind(Siblings, Vec<(bool, bool, Option<Ratchet>)>),
     }
 
     #[derive(Serialize)]
@@ -632,6 +678,8 @@ mod form {
         WithTrims(&'a Clear, &'a [Trim]),
         WithBases(Vec<(&'a Sum, Timestamp, bool)>),
         WithRatchets(&'a Siblings, Vec<(bool, Option<Ratchet>)>),
+        Edited(&'a Version, Timestamp, Timestamp),
+        WithBlind(&'a Siblings, Vec<(bool, bool, Option<Ratchet>)>),
     }
 
     impl From<Read> for Record {
@@ -639,6 +687,23 @@ mod form {
             match read {
                 Read::Latest(version) => Self::Latest(version),
                 Read::WithBirth(version, birth) => Self::Latest(Version { birth, ..version }),
+                Read::Edited(version, birth, set_at) => Self::Latest(Version {
+                    birth,
+                    kind: WriteKind::Edit(set_at),
+                    ..version
+                }),
+                Read::WithBlind(mut siblings, flags) => {
+                    for (version, (supersedes, is_blind, ratchet)) in
+                        siblings.versions.iter_mut().zip(flags)
+                    {
+                        version.supersedes = supersedes;
+                        version.ratchet = ratchet;
+                        if is_blind {
+                            version.kind = WriteKind::Blind;
+                        }
+                    }
+                    Self::Siblings(siblings)
+                }
                 Read::Siblings(siblings) => Self::Siblings(siblings),
                 Read::Superseding(mut siblings, flags) => {
                     for (version, supersedes) in siblings.versions.iter_mut().zip(flags) {
@@ -682,10 +747,18 @@ mod form {
     impl Serialize for Record {
         fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
             let written = match self {
-                Self::Latest(version) if version.birth == Timestamp::ZERO => {
-                    Written::Latest(version)
+                Self::Latest(version) => match (version.kind, version.birth) {
+                    (WriteKind::Edit(set_at), mark) => Written::Edited(version, mark, set_at),
+                    (_, Timestamp::ZERO) => Written::Latest(version),
+                    (_, birth) => Written::WithBirth(version, birth),
+                },
+                Self::Siblings(siblings) if siblings.versions.iter().any(Version::is_blind) => {
+                    let flags = siblings
+                        .versions
+                        .iter()
+                        .map(|it| (it.supersedes, it.is_blind(), it.ratchet));
+                    Written::WithBlind(siblings, flags.collect())
                 }
-                Self::Latest(version) => Written::WithBirth(version, version.birth),
                 Self::Siblings(siblings)
                     if siblings.versions.iter().any(|it| it.ratchet.is_some()) =>
                 {

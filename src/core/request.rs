@@ -464,7 +464,7 @@ pub enum WriteOp {
     Change(Box<KeyChange>),
     /// The effect of command batches at cluster version 7.
     Update(Box<KeyUpdate>),
-    /// The effect of command batches. Since cluster version 8.
+    /// The effect of command batches at cluster version 8.
     LifecycleUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
     /// Flushes one database of a cache, or all: older keys are deleted when they arrive from other regions. Since cluster version 8.
     Flush(Option<u8>),
@@ -481,6 +481,11 @@ pub enum WriteOp {
         /// The versions that they replace.
         context: VersionVector,
     },
+    /// The effect of command batches. Since cluster version 9.
+    CausalUpdate(
+        #[serde(with = "crate::state::whole_update")] Box<KeyUpdate>,
+        Life,
+    ),
 }
 
 impl WriteOp {
@@ -500,7 +505,9 @@ impl WriteOp {
             Self::SetCounter(counter, _) => counter.name().len(),
             Self::Edit(edit) => edit.size(),
             Self::Tables(effects) => effects.iter().map(Effect::size).sum(),
-            Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.size(),
+            Self::Update(update)
+            | Self::LifecycleUpdate(update, ..)
+            | Self::CausalUpdate(update, _) => update.elements.size(),
             Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
@@ -516,7 +523,9 @@ impl WriteOp {
             Self::ChangeMap { put, add, remove } => put.len() + add.len() + remove.len(),
             Self::Change(change) => change.elements(),
             Self::Tables(effects) => effects.len(),
-            Self::Update(update) | Self::LifecycleUpdate(update, ..) => update.elements.elements(),
+            Self::Update(update)
+            | Self::LifecycleUpdate(update, ..)
+            | Self::CausalUpdate(update, _) => update.elements.elements(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -536,7 +545,9 @@ impl WriteOp {
             Self::ChangeSet { add, .. } => add.is_empty(),
             Self::ChangeMap { put, add, .. } => put.is_empty() && add.is_empty(),
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
-            Self::Update(update) | Self::LifecycleUpdate(update, ..) => {
+            Self::Update(update)
+            | Self::LifecycleUpdate(update, ..)
+            | Self::CausalUpdate(update, _) => {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),

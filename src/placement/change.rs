@@ -298,6 +298,11 @@ impl Topology {
                             ("max_bytes", limit(old), limit(keyspace)),
                             ("eviction", eviction(old), eviction(keyspace)),
                             (
+                                "whole_sets",
+                                old.whole_sets.unwrap_or_default().to_string(),
+                                keyspace.whole_sets.unwrap_or_default().to_string(),
+                            ),
+                            (
                                 "split_transactions",
                                 old.splits_transactions.to_string(),
                                 keyspace.splits_transactions.to_string(),

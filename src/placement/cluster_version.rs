@@ -39,6 +39,11 @@ pub(super) fn without_options_above(
         limits.remove("staged_bytes_max");
         limits.remove("reveal_wait_ms");
     }
+    if !Feature::CausalExpiry.is_in(cluster_version) {
+        for keyspace in tables(&mut file, "keyspace") {
+            keyspace.remove("whole_sets");
+        }
+    }
     if !Feature::TrafficPolicy.is_in(cluster_version) {
         file.remove("cap");
         for keyspace in tables(&mut file, "keyspace") {

@@ -104,6 +104,7 @@ fn keyspace(
         joining: keyspace.joining.iter().copied().collect(),
         cache: CacheOptions {
             capacity: keyspace.capacity,
+            whole_sets: keyspace.whole_sets.unwrap_or_default(),
             // In other keyspaces, each HTTP write carries its own TTL.
             ttl: keyspace
                 .ttl

@@ -92,6 +92,7 @@ pub(super) struct RawKeyspace {
     pub(super) eviction: Option<Spanned<String>>,
     pub(super) ttl_s: Option<Spanned<i64>>,
     pub(super) conflicts_kept_s: Option<Spanned<i64>>,
+    pub(super) whole_sets: Option<Spanned<bool>>,
     pub(super) priority: Option<Spanned<String>>,
 }
 

@@ -196,6 +196,8 @@ pub struct Keyspace {
     pub ttl: Option<Duration>,
     /// How long versions are kept that lost to a concurrent write. `None` means that they are only counted.
     pub conflicts_kept: Option<Duration>,
+    /// See [`sterna_core::CacheOptions::whole_sets`]. `None` if the file does not set it.
+    pub whole_sets: Option<bool>,
     /// Its share of a full link, if the file sets one.
     pub priority: Option<Priority>,
 }
@@ -304,6 +306,9 @@ impl Topology {
     pub fn cluster_version(&self) -> u16 {
         if self.limits.staged_bytes_max.is_some() || self.limits.reveal_wait.is_some() {
             return Feature::Streaming.cluster_version();
+        }
+        if self.keyspaces.iter().any(|it| it.whole_sets.is_some()) {
+            return Feature::CausalExpiry.cluster_version();
         }
         if !self.caps.is_empty() || self.keyspaces.iter().any(|it| it.priority.is_some()) {
             return Feature::TrafficPolicy.cluster_version();

@@ -389,6 +389,9 @@ pub struct KeyspaceSettings {
     pub split_transactions: bool,
     pub max_bytes: Option<u64>,
     pub eviction: Option<String>,
+    /// Earlier releases omit it.
+    #[serde(default)]
+    pub whole_sets: bool,
     pub ttl_s: Option<u64>,
     pub conflicts_kept_s: Option<u64>,
     /// `None` for a strong keyspace. Earlier releases omit it.

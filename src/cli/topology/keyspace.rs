@@ -119,6 +119,9 @@ struct Settings {
     /// What to do at that limit. --evict is allkeys-lru
     #[arg(long, value_name = "POLICY", value_parser = ["noeviction", "allkeys-lru", "volatile-lru"])]
     eviction: Option<String>,
+    /// With eviction: a DEL also ends what other regions add to a set or sorted set meanwhile. Leave it off if sets hold cache tags
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    whole_sets: Option<bool>,
     /// The time to live of keys that get none from their client, such as 15m or 30d, or `none`
     #[arg(long, value_name = "TIME", value_parser = |text: &str| or_none(text, units::seconds))]
     ttl: Option<Value>,
@@ -178,6 +181,7 @@ impl Settings {
             ("priority", priority),
             ("max_bytes", self.max_size.clone()),
             ("eviction", eviction.map(Value::from)),
+            ("whole_sets", self.whole_sets.map(Value::from)),
             ("ttl_s", self.ttl.clone()),
             (
                 "split_transactions",
@@ -196,7 +200,8 @@ impl Settings {
 }
 
 /// The options of the file that the cluster's errors name, and their flags.
-const FLAGS: [(&str, &str); 11] = [
+const FLAGS: [(&str, &str); 12] = [
+    ("`whole_sets`", "--whole-sets"),
     ("`priority`", "--priority"),
     ("`merge = \"redis\"`", "--redis"),
     ("`strong = true`", "--strong"),

@@ -13,6 +13,8 @@ pub struct EvictionWork {
     pub write_budget: WriteBudget,
     /// Which keys may be evicted.
     pub eviction: Eviction,
+    /// Whether blind additions to sets end with their key, like all other writes.
+    pub whole_sets: bool,
     /// Evict these keys first.
     pub victims: Vec<Victim>,
 }

@@ -144,6 +144,7 @@ impl Node {
             | WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::CausalUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

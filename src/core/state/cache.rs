@@ -12,6 +12,7 @@ use crate::{
     Coverage, Feature, Origin, PartitionId, Read, RecordKey, Timestamp, VersionVector, Wall,
 };
 
+use super::floors::Floor;
 use super::index::names_in;
 use super::merge::partition_span;
 use super::sweep::{SWEEP_BUDGET, sweep_cost};
@@ -184,7 +185,8 @@ impl StateMachine {
         // Raise the floors last, because the old floors were among the deleted records.
         for (key, _) in found.iter().filter(|(_, is_known)| !is_known) {
             self.change_internally(&key.key, store, |this, change, store| {
-                this.raise_floor(emptying.floor, change, store)
+                this.raise_floor(Floor::of_all(emptying.floor), change, store)
+                    .map(drop)
             })?;
         }
         Ok(spent > 0)

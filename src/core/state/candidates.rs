@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::databases::{DATABASES, client_key};
 use crate::element::split_stored;
-use crate::record::Record;
+use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Capacity, Element, PartitionId, Read, RecordKey, Timestamp, Wall};
 
@@ -63,6 +63,7 @@ struct KeyScan {
     greatest_mark: Timestamp,
     records: usize,
     may_expire: bool,
+    has_blind: bool,
 }
 
 /// Answers a [`CandidatesQuery`].
@@ -126,6 +127,7 @@ impl KeyScan {
             greatest_mark: Timestamp::ZERO,
             records: 0,
             may_expire: false,
+            has_blind: false,
         }
     }
 
@@ -137,6 +139,9 @@ impl KeyScan {
         if matches!(key.element, Element::Birth(_)) {
             candidate.birth = record.marks().fold(candidate.birth, Ord::max);
         } else if let Some((_, record)) = self.clears.live(&key.element, record) {
+            if let Record::Siblings(siblings) = &record {
+                self.has_blind |= siblings.versions.iter().any(Version::is_blind);
+            }
             candidate.bytes += live_bytes(key, &record);
             self.greatest_mark = record.marks().fold(self.greatest_mark, Ord::max);
         }
@@ -158,7 +163,11 @@ impl KeyScan {
         if self.may_expire {
             let view = KeyView::open(partition.records(), &candidate.key, query.time, store)?;
             // What was written after the deadline does not expire.
-            candidate.has_expired = view.has_expired(self.greatest_mark);
+            candidate.has_expired = if self.has_blind {
+                self.greatest_mark < view.expired_below()
+            } else {
+                view.has_expired(self.greatest_mark)
+            };
             has_deadline = view.deadline().is_some();
         }
         let may_go = candidate.has_expired || query.capacity.eviction.allows(has_deadline);

@@ -1,95 +1,125 @@
-//! The floors of Redis keys: how merges raise them, and how the sweep removes what they hide. Since cluster version 8.
+//! The floors of Redis keys: how writes and merges raise them, and how the sweep removes what they hide. Since cluster version 8.
+
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::databases::client_key;
 use crate::element::KeyType;
-use crate::record::{Expired, Record, Version};
-use crate::store::{Store, StoreError, continue_if};
-use crate::{Element, Feature, KeyspaceKind, Read, RecordKey, Timestamp, Wall};
+use crate::record::{Record, Version};
+use crate::store::{Store, StoreError};
+use crate::{Dot, Element, Feature, KeyspaceKind, Origin, Read, RecordKey, Timestamp};
 
 use super::StateMachine;
 use super::growth::progress;
-use super::key_view::{KeyTime, KeyView, floor, latest};
+use super::key_view::{KeyTime, KeyView};
 use super::write::Change;
 
-impl StateMachine {
-    pub(super) fn raise_floor(
-        &mut self,
-        timestamp: Timestamp,
-        change: &mut Change<'_>,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        if timestamp <= floor(self.partition.records(), change.key, store)? {
-            return Ok(());
-        }
-        // No later write may be below the floor.
-        self.state.closed_timestamp = self.state.closed_timestamp.max(timestamp);
-        let tombstone = change.version(Timestamp::ZERO, None);
-        let record = Record::Latest(Version {
+/// The tombstone of a whole key. Of two floors, the greater timestamps count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Floor {
+    /// It hides all lower marks, except those of blind additions.
+    pub(super) timestamp: Timestamp,
+    /// It hides the blind additions that were made before this. Since cluster version 9.
+    pub(super) flushed: Timestamp,
+}
+
+impl Floor {
+    /// The floor of a writer that removes the blind additions that it has seen.
+    pub(super) fn sparing_blind(timestamp: Timestamp) -> Self {
+        Self {
             timestamp,
-            ..tombstone
-        });
-        self.put(change.element(Element::Floor), &record, change, store)
+            flushed: Timestamp::ZERO,
+        }
     }
 
-    /// Raises the floor before a remote record is merged, if the record predates a flush, or its key was born after the deadline that it
-    /// replaces. Returns whether the floor rose.
+    /// A floor that hides every earlier write.
+    pub(super) fn of_all(timestamp: Timestamp) -> Self {
+        Self {
+            timestamp,
+            flushed: timestamp,
+        }
+    }
+
+    /// The floor in a record. Zero if there is none.
+    pub(super) fn of(record: Option<&Record>) -> Self {
+        match record {
+            Some(Record::Latest(floor)) => Self {
+                timestamp: floor.timestamp,
+                flushed: floor.birth,
+            },
+            Some(_) | None => Self::default(),
+        }
+    }
+}
+
+impl StateMachine {
+    /// Returns whether the floor rose.
+    pub(super) fn raise_floor(
+        &mut self,
+        mut wanted: Floor,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
+        if !Feature::CausalExpiry.is_in(self.state.cluster_version) {
+            wanted.flushed = Timestamp::ZERO;
+        }
+        if wanted == Floor::default() {
+            return Ok(false);
+        }
+
+        let name = change.element(Element::Floor);
+        let stored = self.load(&name, store)?;
+        let before = Floor::of(stored.as_ref());
+        if wanted.timestamp <= before.timestamp && wanted.flushed <= before.flushed {
+            return Ok(false);
+        }
+
+        // No later write may be below the floor.
+        self.state.closed_timestamp = self.state.closed_timestamp.max(wanted.timestamp);
+        let mut floor = match stored {
+            Some(Record::Latest(stored)) if stored.timestamp >= wanted.timestamp => stored,
+            Some(_) | None => Version {
+                timestamp: wanted.timestamp,
+                ..change.version(Timestamp::ZERO, None)
+            },
+        };
+        floor.birth = before.flushed.max(wanted.flushed);
+        self.put(name, &Record::Latest(floor), change, store)?;
+        Ok(true)
+    }
+
+    /// Raises the floor before a remote record is merged, if the record predates a flush. Returns whether the floor rose.
     pub(super) fn raise_floor_before(
         &mut self,
-        RecordKey { key, element }: &RecordKey,
+        name: &RecordKey,
         theirs: &Record,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
         if !Feature::Floors.is_in(self.state.cluster_version) {
             return Ok(false);
         }
-        // An earlier record of this command may have replaced the first deadline.
-        self.garbage.deadlines.refill(store)?;
-        let flushed = self.state.cache.flushed.get(&client_key(key).0).copied();
+
+        let flushed = self
+            .state
+            .cache
+            .flushed
+            .get(&client_key(&name.key).0)
+            .copied();
         let is_flushed = |at: &Timestamp| {
-            KeyType::of(element).is_some() && theirs.marks().any(|mark| mark < *at)
+            KeyType::of(&name.element).is_some() && theirs.marks().any(|mark| mark < *at)
         };
-        let replaced = match (element, theirs) {
-            (Element::Value, Record::Latest(it)) if it.value.is_some() => {
-                self.deadline_before(key, it, it.timestamp, store)?
-            }
-            (Element::Expiry, Record::Latest(it)) => {
-                self.deadline_before(key, it, it.birth, store)?
-            }
-            _ => None,
-        };
+        let replaced = self.replaced_deadline_v8(name, theirs, store)?;
         let Some(wanted) = flushed.filter(is_flushed).max(replaced) else {
             return Ok(false);
         };
-        let is_raised = wanted > floor(self.partition.records(), key, store)?;
-        self.change_internally(key, store, |this, change, store| {
-            this.raise_floor(wanted, change, store)
+
+        let mut is_raised = false;
+        self.change_internally(&name.key, store, |this, change, store| {
+            is_raised = this.raise_floor(Floor::of_all(wanted), change, store)?;
+            Ok(())
         })?;
         Ok(is_raised)
-    }
-
-    /// The floor of the deadline that a value or an expiry replaces, if its key was born after that.
-    fn deadline_before(
-        &self,
-        key: &Bytes,
-        theirs: &Version,
-        birth: Timestamp,
-        store: &impl Read,
-    ) -> Result<Option<Timestamp>, StoreError> {
-        if self
-            .earliest_expiry()
-            .is_none_or(|first| first.0 > birth.micros)
-        {
-            return Ok(None);
-        }
-        let keyspace = self.partition.records();
-        let ours = latest(keyspace, key, Element::Expiry, store)?;
-        let Some(ours) = ours.filter(|ours| ours.rank() < theirs.rank()) else {
-            return Ok(None);
-        };
-        let view = KeyView::with_expiry(keyspace, key, Some(&ours), KeyTime::default(), store)?;
-        Ok(view.floor_of_deadline().filter(|floor| *floor <= birth))
     }
 
     /// Whether a key has anything below its floor. Counts the records that it reads.
@@ -99,41 +129,7 @@ impl StateMachine {
         records: &mut usize,
         store: &impl Read,
     ) -> Result<bool, StoreError> {
-        let (view, mut is_hiding) = (self.above_floor(key, store)?, false);
-        view.records(store, |_, _, visible| {
-            (*records, is_hiding) = (*records + visible.cost(), visible.has_expired);
-            continue_if(!is_hiding)
-        })?;
-        Ok(is_hiding)
-    }
-
-    /// Whether the sweep's removal of an expiry would leave elements that its deadline hides, now or later. That removal may arrive
-    /// before the removals of these elements.
-    pub(super) fn leaves_expiring_elements(
-        &self,
-        key: &Bytes,
-        removal: &Expired,
-        store: &impl Read,
-    ) -> Result<bool, StoreError> {
-        let keyspace = self.partition.records();
-        let expiry = latest(keyspace, key, Element::Expiry, store)?;
-        let Some(removed) = expiry.filter(|expiry| expiry.rank() <= removal.of) else {
-            return Ok(false);
-        };
-
-        let after_deadline = KeyTime::at(Wall(u64::MAX), &self.state);
-        let view = KeyView::with_expiry(keyspace, key, Some(&removed), after_deadline, store)?;
-        if view.lowest_mark() == floor(keyspace, key, store)? {
-            // The deadline is cancelled, or the floor hides as much.
-            return Ok(false);
-        }
-
-        let mut is_found = false;
-        view.records(store, |_, _, visible| {
-            is_found = visible.has_expired;
-            continue_if(!is_found)
-        })?;
-        Ok(is_found)
+        self.above_floor(key, store)?.hides_any(records, store)
     }
 
     /// Removes what the floor of a key hides. Returns whether there was anything: then the floor stays until the next collection.
@@ -144,13 +140,56 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
         if !self.is_floor_hiding(key, records, store)? {
-            return Ok(false);
+            return self.adopt_survivors(key, store);
         }
         let view = self.above_floor(key, store)?;
         self.change_internally(key, store, |this, change, store| {
             this.keep_only(&view, &|_| true, change, store)
         })?;
         Ok(true)
+    }
+
+    /// Makes a new key of blind additions or an edit that have outlived a floor. Without the floor, later writes would inherit a birth that a
+    /// flush has ended. Returns whether there were any.
+    fn adopt_survivors(&mut self, key: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
+        if !Feature::CausalExpiry.is_in(self.state.cluster_version) || !self.state.cache.was_cache {
+            return Ok(false);
+        }
+
+        let view = self.above_floor(key, store)?;
+        let floor = view.lowest_mark();
+        let mut first = None;
+        view.records(store, |key_type, _, visible| {
+            first = Some((key_type, visible.mark));
+            ControlFlow::Break(())
+        })?;
+        let Some((first_type, first_mark)) = first else {
+            return Ok(false);
+        };
+
+        let mut survivors = Vec::new();
+        for key_type in [KeyType::String, KeyType::Set, KeyType::SortedSet] {
+            let birth = view.recorded_birth(key_type, store)?;
+            let may_exist = birth > Timestamp::ZERO || key_type == first_type && first_mark < floor;
+            survivors.extend((may_exist && birth < floor).then_some(key_type));
+        }
+
+        self.change_internally(key, store, |this, change, store| {
+            let birth = Record::Latest(Version {
+                timestamp: floor,
+                ..change.version(Timestamp::ZERO, Some(Bytes::new()))
+            });
+            for &key_type in &survivors {
+                this.put(
+                    change.element(Element::Birth(key_type)),
+                    &birth,
+                    change,
+                    store,
+                )?;
+            }
+            Ok(())
+        })?;
+        Ok(!survivors.is_empty())
     }
 
     /// The view of a key without its expiry.
@@ -175,10 +214,10 @@ impl StateMachine {
         // These lookups are cheaper than the scan below, which may pass over many deleted records.
         let has_birth = self.partition.own_place().is_some()
             && KeyView::plain(keyspace, key).has_births(store)?;
-        if !has_birth && latest(keyspace, key, Element::Expiry, store)?.is_none() {
+        if !has_birth && self.live_dots(key, Element::Expiry, store)?.is_empty() {
             return Ok(true);
         }
-        let elements = self.first_elements(key, KeyType::ALL.len() + 1, store)?;
+        let elements = self.first_elements(key, KeyType::ALL.len() + 2, store)?;
         if !elements
             .iter()
             .all(|element| matches!(element, Element::Expiry | Element::Birth(_)))
@@ -192,26 +231,55 @@ impl StateMachine {
             current == Some(&dot.origin.incarnation) && !coverage.applied.covers(dot)
         });
         for element in elements {
-            let Some(version) = latest(keyspace, key, element.clone(), store)? else {
+            let dots = self.live_dots(key, element.clone(), store)?;
+            if dots.is_empty() {
                 continue;
-            };
-            if !coverage.collected.covers(version.dot) || is_being_filled {
+            }
+            if !dots.iter().all(|dot| coverage.collected.covers(*dot)) || is_being_filled {
                 return Ok(false);
             }
+
             // Only a region whose own change was collected surely has all other records of the key. It may be from before a growth.
+            let has_written = |origin: &Origin| dots.iter().any(|dot| dot.origin == *origin);
             if element != Element::Expiry
-                || self.state.origin == Some(version.dot.origin)
+                || self.state.origin.iter().any(has_written)
                 || progress(self.partition, store)?
                     .ancestors
-                    .contains(&version.dot.origin)
+                    .iter()
+                    .any(has_written)
             {
                 rest.push(element);
             }
         }
         self.change_internally(key, store, |this, change, store| {
-            let mut rest = rest.into_iter();
-            rest.try_for_each(|element| this.remove_expired(element, change, store))
+            for element in rest {
+                match this.load(&change.element(element.clone()), store)? {
+                    Some(Record::Siblings(_)) => {
+                        this.write_element(element, None, change, store)?
+                    }
+                    Some(_) | None => this.remove_expired(element, change, store)?,
+                }
+            }
+            Ok(())
         })?;
         Ok(true)
+    }
+
+    /// The changes that have written an expiry or a birth. Empty if it is deleted.
+    fn live_dots(
+        &self,
+        key: &Bytes,
+        element: Element,
+        store: &impl Read,
+    ) -> Result<Vec<Dot>, StoreError> {
+        Ok(
+            match self.load(&RecordKey::new(key.clone(), element), store)? {
+                Some(Record::Latest(version)) if version.value.is_some() => vec![version.dot],
+                Some(Record::Siblings(siblings)) => {
+                    siblings.versions.iter().map(|it| it.dot).collect()
+                }
+                Some(_) | None => Vec::new(),
+            },
+        )
     }
 }

@@ -236,11 +236,14 @@ impl Filter {
             Collection::Map => self.map.as_ref(),
         });
         let view = self.view.as_ref();
-        let has_expired =
-            |mark| view.is_some_and(|it| it.has_expired(mark) || it.is_early(key_type));
+        if view.is_some_and(|it| it.is_early(key_type)) {
+            return None;
+        }
+        let has_expired = |mark| view.is_some_and(|it| it.has_expired(mark));
+        let is_hidden = |version: &Version| view.is_some_and(|it| it.hides(version));
         let mut left = Visible::default();
         match record {
-            Record::Latest(version) if !has_expired(version.timestamp) => {
+            Record::Latest(version) if !view.is_some_and(|it| it.hides_value(&version)) => {
                 left.versions.push(version);
             }
             Record::Siblings(siblings) => {
@@ -248,7 +251,7 @@ impl Filter {
                     |it: &Version| clear.is_some_and(|clear| clear.covers(element, it));
                 left.versions = siblings.versions;
                 left.versions
-                    .retain(|version| !is_cleared(version) && !has_expired(version.mark()));
+                    .retain(|version| !is_cleared(version) && !is_hidden(version));
             }
             Record::Counter(sums) => {
                 let is_cleared = |sum: &Sum| clear.is_some_and(|clear| clear.hides(sum));

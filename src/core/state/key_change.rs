@@ -1,21 +1,16 @@
-//! Changes elements of a key. Up to cluster version 6, this is also how Redis keys are deleted; since then, see [`super::key_update`].
+//! Changes elements of a key.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::element::stored_key;
-use crate::record::{Record, Version};
+use crate::record::{Record, WriteKind};
 use crate::store::{ColumnFamily, Span, Store, StoreError};
-use crate::{Addition, Collection, Element, RecordKey, Timestamp, Wall};
+use crate::{Addition, Element, RecordKey, Timestamp};
 
 use super::StateMachine;
 use super::index::names_in;
-use super::key_view::{SMALL_KEY_RECORDS, expiry};
 use super::write::Change;
-
-/// The expiry of a deleted key is kept for this long, in microseconds. Until then, other regions may not have deleted the key, and a writer
-/// that recreates it must know.
-const EXPIRY_KEPT: u64 = 20 * 60 * 1_000_000;
 
 /// What command batches change about a key: first its deletion, then the removals, then the rest. Since cluster version 4.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -63,19 +58,19 @@ impl KeyChange {
 }
 
 impl StateMachine {
-    pub(super) fn change_key(
+    /// Removes and writes elements. `kind_of` takes an index into [`KeyChange::put`].
+    pub(super) fn change_elements(
         &mut self,
         wanted: &KeyChange,
+        kind_of: impl Fn(usize) -> WriteKind,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        if let Some(deletion) = wanted.delete {
-            self.delete_key(deletion, change, store)?;
-        }
         for element in &wanted.remove {
-            self.remove_element(element.clone(), Deletion::Wanted, change, store)?;
+            self.remove_element(element.clone(), change, store)?;
         }
-        for (element, value) in &wanted.put {
+        for (index, (element, value)) in wanted.put.iter().enumerate() {
+            change.kind = kind_of(index);
             match element {
                 Element::Value | Element::Expiry => {
                     self.write_latest(element.clone(), Some(value), change, store)?;
@@ -101,27 +96,6 @@ impl StateMachine {
         Ok(())
     }
 
-    fn delete_key(
-        &mut self,
-        deletion: Deletion,
-        change: &mut Change<'_>,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        if deletion == Deletion::Expired && self.is_expiry_outdated(change, store)? {
-            return self.remove_element(Element::Expiry, deletion, change, store);
-        }
-        let mut elements = self.first_elements(change.key, SMALL_KEY_RECORDS + 1, store)?;
-        if elements.len() > SMALL_KEY_RECORDS {
-            self.clear(Collection::Set, change, store)?;
-            self.clear(Collection::Map, change, store)?;
-            elements = vec![Element::Value, Element::Counter, Element::Expiry];
-        }
-        for element in elements {
-            self.remove_element(element, deletion, change, store)?;
-        }
-        Ok(())
-    }
-
     /// The first elements of a key that have records, at most `limit`.
     pub(super) fn first_elements(
         &self,
@@ -135,46 +109,13 @@ impl StateMachine {
         Ok(keys.map(|key| key.element).collect())
     }
 
-    /// Whether the value was written after the expiry, by a region that had not seen it.
-    fn is_expiry_outdated(
-        &self,
-        change: &Change<'_>,
-        store: &impl Store,
-    ) -> Result<bool, StoreError> {
-        let written = |element| {
-            Ok(match self.load(&change.element(element), store)? {
-                Some(Record::Latest(version)) if version.value.is_some() => version.timestamp,
-                Some(_) | None => Timestamp::ZERO,
-            })
-        };
-        Ok(written(Element::Value)? > written(Element::Expiry)?)
-    }
-
-    fn remove_element(
+    pub(super) fn remove_element(
         &mut self,
         element: Element,
-        deletion: Deletion,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         match element {
-            Element::Value | Element::Expiry if deletion == Deletion::Expired => {
-                let is_expiry = element == Element::Expiry;
-                let key = change.element(element);
-                if let Some(Record::Latest(version)) = self.load(&key, store)? {
-                    // The version keeps its rank, so that any later write of another region wins. The expiry goes on hiding the key until
-                    // all regions have deleted what they had.
-                    let deadline = version.value.as_deref().and_then(expiry);
-                    let deadline = deadline.map(|at| Wall(at.0.saturating_add(EXPIRY_KEPT)));
-                    let expired = Record::Latest(Version {
-                        expires: version.expires.or(deadline.filter(|_| is_expiry)),
-                        value: version.value.filter(|_| is_expiry),
-                        ..version
-                    });
-                    self.put(key, &expired, change, store)?;
-                }
-                Ok(())
-            }
             Element::Value | Element::Expiry => self.write_latest(element, None, change, store),
             Element::Field(_) | Element::Member(_) | Element::Score(_) | Element::Item(_) => {
                 self.write_element(element, None, change, store)
@@ -202,6 +143,8 @@ impl StateMachine {
         let (has_value, replaced) = match self.load(&key, store)? {
             Some(Record::Latest(before)) => (before.value.is_some(), change.replaced(&before)),
             Some(Record::Expired(before)) => (false, before.of.0),
+            // An expiry from a region that has cluster version 9 already.
+            Some(Record::Siblings(_)) if key.element == Element::Expiry => (true, Timestamp::ZERO),
             Some(_) | None => (false, Timestamp::ZERO),
         };
         if value.is_none() && !has_value {

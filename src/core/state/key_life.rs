@@ -1,49 +1,133 @@
-//! The lifecycle of a Redis key: how it is created and deleted, and which mark a write gets. Since cluster version 8; `docs/internals/replication.md`
-//! has the rules.
+//! Applies an update of a Redis key: how the key is created and deleted, and which mark a write gets.
 
 use bytes::Bytes;
 
 use crate::element::KeyType;
-use crate::record::{Record, Version};
+use crate::record::{Record, WriteKind};
 use crate::store::{Store, StoreError};
-use crate::{Element, Timestamp};
+use crate::{Element, Feature, Timestamp};
 
 use super::StateMachine;
-use super::key_update::{End, Keep, KeyUpdate, Life, Ttl, encoded};
-use super::key_view::{Gaps, KeyView};
+use super::floors::Floor;
+use super::key_update::{End, Keep, KeyUpdate, Life, Ttl};
+use super::key_view::{Gaps, KeyView, floor, latest};
 use super::write::Change;
 
 /// The births and floors of up to this many regions never have equal timestamps.
 const REGIONS_APART: u32 = 256;
 
 impl StateMachine {
-    pub(super) fn update_life(
+    pub(super) fn update_key(
         &mut self,
         update: &KeyUpdate,
         life: Life,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let (keyspace, key) = (self.partition.records(), change.key);
-        let put = update.elements.put.iter().map(|(element, _)| element);
-        let written = put.chain(update.elements.add.iter().map(|(element, _)| element));
-        let key_type = written.clone().find_map(KeyType::of);
-        let is_set =
-            key_type == Some(KeyType::String) && written.clone().any(|it| *it == Element::Value);
+        for range in &update.trimmed {
+            self.trim_items(range, change, store)?;
+        }
+        if update.ttl == Ttl::Swept {
+            return self.sweep_key(update, life, change, store);
+        }
+
+        let has_value = update.has_value();
+        let is_set = has_value && update.intent.is_set;
+        // In a cache, a value needs no earlier write to be whole. So an edit inherits only to expire with its key.
+        let has_deadline = matches!(update.ttl, Ttl::Same | Ttl::Until(_));
+        let is_birth = is_set || has_value && life.is_cache && !has_deadline;
+        let inherited = if is_birth { None } else { life.birth };
+
+        let view = self.begin_update(update, life, inherited, change, store)?;
+        let mut birth = inherited.map(|seen| seen.max(view.lowest_mark()));
+        if let Some(birth) = &mut birth
+            && life.is_cache
+            && !life.is_single_region
+            && update.has_checked_members()
+        {
+            // The writer may have seen only blind additions that have outlived the floor.
+            *birth = floor(self.partition.records(), change.key, store)?
+                .timestamp
+                .max(*birth);
+        }
+        self.mark_change(update, life, birth, &view, change, store)?;
+        self.update_expiry(update, life, birth, &view, change, store)?;
+
+        let mut kind = WriteKind::Plain;
+        if has_value && !is_set {
+            let before = latest(self.partition.records(), change.key, Element::Value, store)?;
+            kind = WriteKind::Edit(before.and_then(|it| it.last_set()).unwrap_or_default());
+        }
+        let first_blind = update
+            .elements
+            .put
+            .len()
+            .saturating_sub(update.intent.blind);
+        let kind_of = |index| {
+            if index < first_blind {
+                kind
+            } else {
+                WriteKind::Blind
+            }
+        };
+        self.change_elements(&update.elements, kind_of, change, store)
+    }
+
+    /// Ends what the update does not keep of the old key. Returns the view of the rest.
+    fn begin_update(
+        &mut self,
+        update: &KeyUpdate,
+        life: Life,
+        inherited: Option<Timestamp>,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<KeyView, StoreError> {
+        let view = self.open_update(update, life, inherited, change, store)?;
+
+        // When a cache removes a part of an expired key, no late renewal may bring the rest back. An eviction has a floor of its own.
+        let is_only_evicted = matches!(life.end, End::Evicted(_)) && life.birth.is_some();
+        let removes_expired = view.has_passed() || update.keep != Keep::All;
+        let mut floor = Timestamp::ZERO;
+        if life.is_cache && removes_expired && !is_only_evicted {
+            floor = view.expired_below();
+        }
+
+        self.end_key(view, floor, update, life, change, store)
+    }
+
+    /// Settles the timestamp of an update, and reads as much of the floor and the expiry as it needs.
+    pub(super) fn open_update(
+        &mut self,
+        update: &KeyUpdate,
+        life: Life,
+        inherited: Option<Timestamp>,
+        change: &mut Change<'_>,
+        store: &impl Store,
+    ) -> Result<KeyView, StoreError> {
         self.state.cache.was_cache |= life.is_cache && self.has_cache_state();
-        let inherited = life.birth.filter(|_| !is_set);
         if life.is_cache && (inherited.is_none() || life.end == End::Deleted) {
             change.timestamp = self.own_timestamp(change);
         }
-        let mut view = KeyView::plain(keyspace, key);
+
+        let keyspace = self.partition.records();
         if life.has_expiry || update.keep != Keep::All {
-            view = KeyView::open(keyspace, key, update.time, store)?;
+            KeyView::open(keyspace, change.key, update.time, store)
+        } else {
+            Ok(KeyView::plain(keyspace, change.key))
         }
-        if self.end_key(&view, update, life, change, store)? && life.has_expiry {
-            // A value that is gone no longer cancels the expiry.
-            view = KeyView::open(keyspace, key, update.time, store)?;
-        }
-        let birth = inherited.map(|seen| seen.max(view.lowest_mark()));
+    }
+
+    /// Chooses the mark of the written elements. Without a `birth` the key is new, which a cache records.
+    pub(super) fn mark_change(
+        &mut self,
+        update: &KeyUpdate,
+        life: Life,
+        birth: Option<Timestamp>,
+        view: &KeyView,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let key_type = update.key_type();
         change.splits_sums = life.is_cache;
         change.mark = match (birth, key_type, view.time_to_live(), update.ttl) {
             (Some(birth), Some(key_type), ..) if life.is_cache => {
@@ -57,14 +141,7 @@ impl StateMachine {
             (Some(birth), _, Some((_, recorded)), Ttl::Same | Ttl::Until(_)) => birth.max(recorded),
             _ => change.timestamp,
         };
-        match update.ttl {
-            Ttl::None if view.deadline().is_some() => {
-                self.write_expiry(None, birth, &view, change, store)?;
-            }
-            Ttl::Until(at) => self.write_expiry(Some(encoded(at)), birth, &view, change, store)?,
-            Ttl::Swept => self.remove_expired(Element::Expiry, change, store)?,
-            Ttl::None | Ttl::Untouched | Ttl::Same => {}
-        }
+
         if let Some(collection) = key_type.filter(|of| *of != KeyType::String)
             && life.is_cache
             && birth.is_none()
@@ -76,28 +153,19 @@ impl StateMachine {
                 store,
             )?;
         }
-        self.change_key(&update.elements, change, store)
+        Ok(())
     }
 
-    /// Raises the floor, and removes what the update does not keep. Returns whether there may have been something to remove.
-    fn end_key(
+    /// Raises the floor to at least `floor`, and removes what the update does not keep. Returns the view afterwards.
+    pub(super) fn end_key(
         &mut self,
-        view: &KeyView,
+        view: KeyView,
+        mut floor: Timestamp,
         update: &KeyUpdate,
         life: Life,
         change: &mut Change<'_>,
         store: &mut impl Store,
-    ) -> Result<bool, StoreError> {
-        // Outside caches, the sweep needs no floor: all regions have what it removes. An eviction spares what was born later.
-        let is_write = match (update.ttl, life.end) {
-            (Ttl::Swept, _) => life.is_cache,
-            (_, End::Evicted(_)) => life.birth.is_none(),
-            (_, End::None | End::Deleted) => true,
-        };
-        let mut floor = Timestamp::ZERO;
-        if is_write && view.has_passed() {
-            floor = view.lowest_mark();
-        }
+    ) -> Result<KeyView, StoreError> {
         match life.end {
             End::Deleted if life.is_cache => floor = change.timestamp,
             End::Deleted if !life.is_single_region => self.write_tombstone(change, store)?,
@@ -108,24 +176,34 @@ impl StateMachine {
             End::Deleted | End::None => {}
         }
         if floor > Timestamp::ZERO && !life.is_single_region {
-            self.raise_floor(floor, change, store)?;
+            self.raise_floor(Floor::sparing_blind(floor), change, store)?;
         }
         match update.keep {
-            Keep::All => return Ok(life.end != End::None),
+            Keep::All if life.end == End::None => return Ok(view),
+            Keep::All => {}
             // A cache keeps the other types, because removing them might leave part of their creation behind.
             Keep::Only(kept) => {
-                self.keep_only(view, &|of| of == kept || life.is_cache, change, store)?;
+                self.keep_only(&view, &|of| of == kept || life.is_cache, change, store)?;
             }
-            Keep::Nothing if life.end != End::None => {
-                self.keep_only(view, &|_| false, change, store)?;
+            // Without blind additions, the floor hides the rest of an early collection.
+            Keep::Nothing
+                if life.end != End::None
+                    && !Feature::CausalExpiry.is_in(self.state.cluster_version) =>
+            {
+                self.keep_only(&view, &|_| false, change, store)?;
             }
             Keep::Nothing => {
                 let gaps = Gaps::of(self.partition, &self.state);
                 let seen = view.clone().without_early(&gaps, store)?;
-                self.keep_only(view, &|of| seen.is_early(of), change, store)?;
+                self.keep_only(&view, &|of| seen.is_early(of), change, store)?;
             }
         }
-        Ok(true)
+
+        if !life.has_expiry {
+            return Ok(view);
+        }
+        // A value that is gone no longer cancels the expiry.
+        KeyView::open(self.partition.records(), change.key, update.time, store)
     }
 
     /// Deletes all earlier values, including those that have not arrived yet.
@@ -140,30 +218,6 @@ impl StateMachine {
             Some(_) | None => Timestamp::ZERO,
         };
         let record = Record::Latest(change.version(replaced, None));
-        self.put(name, &record, change, store)
-    }
-
-    /// Sets or removes the deadline of a key with this birth, or of a new one. Renewals and `PERSIST` keep the birth that is recorded.
-    fn write_expiry(
-        &mut self,
-        deadline: Option<Bytes>,
-        birth: Option<Timestamp>,
-        view: &KeyView,
-        change: &mut Change<'_>,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let name = change.element(Element::Expiry);
-        let birth = match (birth, view.time_to_live()) {
-            (None, _) => change.timestamp,
-            (Some(_), Some((_, recorded))) => recorded,
-            (Some(birth), None) => match self.load(&name, store)? {
-                Some(Record::Latest(removed)) if removed.value.is_none() => removed.birth,
-                // The evaluator knows only when it created the key. The stored mark may be later.
-                Some(_) | None => birth.max(view.first_mark(store)?),
-            },
-        };
-        let version = change.version(Timestamp::ZERO, deadline);
-        let record = Record::Latest(Version { birth, ..version });
         self.put(name, &record, change, store)
     }
 

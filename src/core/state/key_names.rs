@@ -10,8 +10,10 @@ use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Element, KeyspaceId, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
-use super::key_view::{Clears, Gaps, KeyTime, KeyView, expiry, latest};
+use super::key_view::{Clears, Gaps, KeyTime, KeyView, expiry};
 use super::names;
+use super::read::load_record;
+use super::redis::deadlines::due_at;
 use super::walk::{Next, walk};
 
 /// Keys whose tokens differ only in this many low bits share a page, because a `SCAN` cursor lacks these bits.
@@ -163,23 +165,60 @@ impl Sweepable {
         Ok(deadlines.collect())
     }
 
-    /// Whether all regions have the expiry of a key.
-    pub fn is_stable(
+    /// What the sweep may do to a key whose deadline is due.
+    pub fn plan(
         &self,
         keyspace: KeyspaceId,
         key: &Bytes,
         store: &(impl Read + ?Sized),
-    ) -> Result<bool, StoreError> {
-        let expiry = latest(keyspace, key, Element::Expiry, store)?;
-        Ok(expiry.is_some_and(|expiry| self.stable.covers(expiry.dot)))
+    ) -> Result<SweepPlan, StoreError> {
+        let expiry = load_record(
+            keyspace,
+            &RecordKey::new(key.clone(), Element::Expiry),
+            store,
+        )?;
+        let siblings = match &expiry {
+            Some(Record::Siblings(siblings)) => siblings,
+            Some(Record::Latest(it)) if it.value.is_some() && self.stable.covers(it.dot) => {
+                return Ok(SweepPlan::OldExpiry);
+            }
+            Some(_) | None => return Ok(SweepPlan::Wait),
+        };
+
+        let until = *self.deadlines.end();
+        let view = KeyView::with_record(keyspace, key, expiry.as_ref(), KeyTime::default(), store)?;
+        let due = view.lifetimes(siblings, store)?.due(until);
+        Ok(if !due.needed.iter().all(|dot| self.stable.covers(*dot)) {
+            SweepPlan::Wait
+        } else if view.ends_by(until) {
+            SweepPlan::Key
+        } else {
+            SweepPlan::Siblings
+        })
     }
 }
 
-/// The deadline in a stored [`Element::Expiry`].
-pub(super) fn stored_expiry(name: &[u8], stored: Option<&Bytes>) -> Option<Wall> {
-    match decode_value(ColumnFamily::Records, name, stored?) {
+/// The answer of [`Sweepable::plan`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SweepPlan {
+    /// Some region lacks the deadline.
+    Wait,
+    /// Remove the expired key.
+    Key,
+    /// The key lives on. Remove deadlines that no longer count, and what is left of earlier lifetimes.
+    Siblings,
+    /// Remove an expiry of cluster version 8 or below, and what it hides.
+    OldExpiry,
+}
+
+/// The entries that a stored [`Element::Expiry`] has in the index of deadlines.
+pub(super) fn stored_deadlines(name: &[u8], stored: Option<&Bytes>) -> Vec<Wall> {
+    match stored.map(|stored| decode_value(ColumnFamily::Records, name, stored)) {
+        Some(Ok(Record::Siblings(siblings))) => siblings.versions.iter().map(due_at).collect(),
         // Up to cluster version 6, the expiry of a swept key stays for a while. The key is swept once.
-        Ok(Record::Latest(version)) if version.expires.is_none() => expiry(&version.value?),
-        Ok(_) | Err(_) => None,
+        Some(Ok(Record::Latest(version))) if version.expires.is_none() => {
+            Vec::from_iter(version.value.as_deref().and_then(expiry))
+        }
+        Some(_) | None => Vec::new(),
     }
 }

@@ -1,4 +1,4 @@
-//! Applies what command batches change about a Redis key; see [`crate::evaluation`], and `docs/internals/replication.md` for the rules.
+//! Applies what command batches change about a Redis key; see [`crate::evaluation`], and `docs/internals/key-life.md` for the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -7,16 +7,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::element::KeyType;
-use crate::record::{Expired, Record};
+use crate::record::{Expired, Record, Version};
 use crate::store::{Store, StoreError};
 use crate::{
-    Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, TrimRange, Write,
-    WriteOp,
+    Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, TrimRange, Wall,
+    Write, WriteOp,
 };
 
-use super::key_change::{Deletion, KeyChange};
-use super::key_view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, floor, latest};
+use super::key_change::KeyChange;
+use super::key_view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, latest};
 use super::read::read_record;
+use super::redis::deadlines::ExpireIf;
 use super::write::Change;
 use super::{StateMachine, scan_records};
 
@@ -34,6 +35,44 @@ pub struct KeyUpdate {
     /// The ranges of elements that are removed before all else. Since cluster version 8, whose write carries them beside the update.
     #[serde(skip)]
     pub trimmed: Vec<TrimRange>,
+    /// What the commands meant. Since cluster version 9.
+    #[serde(skip)]
+    pub intent: Intent,
+}
+
+/// What the effects of commands do not tell, but concurrent writes of other regions depend on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Intent {
+    /// Whether a command has replaced the string together with its time to live, like `SET`. If not, a new value is an edit.
+    pub is_set: bool,
+    /// The condition of [`Ttl::Until`].
+    pub expire_if: ExpireIf,
+    /// How many of the last elements in [`KeyChange::put`] are [blind additions](crate::WriteKind::Blind).
+    pub blind: usize,
+    /// The last deadline that [`Ttl::Swept`] removes.
+    pub swept_until: Wall,
+}
+
+/// The form of an update with the fields that earlier cluster versions lack.
+pub(crate) mod whole_update {
+    use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
+
+    use super::KeyUpdate;
+
+    pub(crate) fn serialize<S: Serializer>(update: &KeyUpdate, to: S) -> Result<S::Ok, S::Error> {
+        (update, &update.trimmed, update.intent).serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Box<KeyUpdate>, D::Error> {
+        let (update, trimmed, intent) = Deserialize::deserialize(from)?;
+        Ok(Box::new(KeyUpdate {
+            trimmed,
+            intent,
+            ..update
+        }))
+    }
 }
 
 /// What stays of a key.
@@ -93,73 +132,40 @@ pub enum End {
 }
 
 impl KeyUpdate {
-    /// Converts the update into a write for this cluster version. Up to version 6, it cannot remove only what is hidden, and has no marks.
-    pub fn into_write(mut self, key: Bytes, life: Life, cluster_version: u16) -> Write {
-        if Feature::KeyLife.is_in(cluster_version) {
-            let trimmed = std::mem::take(&mut self.trimmed);
-            let (after, update) = (Timestamp::at(self.time.now), Box::new(self));
-            let op = if Feature::Floors.is_in(cluster_version) {
-                WriteOp::LifecycleUpdate(update, life, trimmed)
-            } else {
-                WriteOp::Update(update)
-            };
-            return Write {
-                after,
-                ..Write::new(key, op)
-            };
+    /// Converts the update into a write for this cluster version.
+    pub fn into_write(self, key: Bytes, life: Life, cluster_version: u16) -> Write {
+        if !Feature::CausalExpiry.is_in(cluster_version) {
+            return self.into_legacy_write(key, life, cluster_version);
         }
-        let mut change = self.elements;
-        change.delete = (self.keep == Keep::Nothing).then_some(Deletion::Wanted);
-        match self.ttl {
-            Ttl::Untouched | Ttl::Same => {}
-            Ttl::None => change.remove.push(Element::Expiry),
-            Ttl::Until(deadline) => change.put.push((Element::Expiry, encoded(deadline))),
-            Ttl::Swept => change.delete = Some(Deletion::Expired),
-        }
-        Write::new(key, WriteOp::Change(Box::new(change)))
-    }
-}
 
-pub(super) fn encoded(deadline: u64) -> Bytes {
-    Bytes::copy_from_slice(&deadline.to_be_bytes())
+        Write {
+            after: Timestamp::at(self.time.now),
+            ..Write::new(key, WriteOp::CausalUpdate(Box::new(self), life))
+        }
+    }
+
+    /// The type of the elements that it writes.
+    pub(super) fn key_type(&self) -> Option<KeyType> {
+        let put = self.elements.put.iter().map(|(element, _)| element);
+        let added = self.elements.add.iter().map(|(element, _)| element);
+        put.chain(added).find_map(KeyType::of)
+    }
+
+    /// Whether it writes to a set or sorted set other than by blind additions.
+    pub(super) fn has_checked_members(&self) -> bool {
+        let written = self.elements.put.len() + self.elements.add.len();
+        matches!(self.key_type(), Some(KeyType::Set | KeyType::SortedSet))
+            && written > self.intent.blind
+    }
+
+    /// Whether it writes the value of a string.
+    pub(super) fn has_value(&self) -> bool {
+        self.key_type() == Some(KeyType::String)
+            && self.elements.put.iter().any(|it| it.0 == Element::Value)
+    }
 }
 
 impl StateMachine {
-    /// Applies an update by the rules of cluster version 7; see [`StateMachine::update_life`] for later ones.
-    pub(super) fn update_key(
-        &mut self,
-        update: &KeyUpdate,
-        change: &mut Change<'_>,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let (keyspace, key) = (self.partition.records(), change.key);
-        if update.keep != Keep::All {
-            let view = KeyView::open(keyspace, key, update.time, store)?;
-            self.keep_only(&view, &|of| update.keep == Keep::Only(of), change, store)?;
-        }
-        change.mark = change.timestamp;
-        match update.ttl {
-            Ttl::Untouched => {}
-            Ttl::None => {
-                let view = KeyView::open(keyspace, key, update.time, store)?;
-                if view.deadline().is_some() {
-                    self.write_latest(Element::Expiry, None, change, store)?;
-                }
-            }
-            Ttl::Same => {
-                let expiry = latest(keyspace, key, Element::Expiry, store)?;
-                let mark = expiry.map_or(change.timestamp, |expiry| expiry.timestamp);
-                // Another region may have the next cluster version already.
-                change.mark = mark.max(floor(keyspace, key, store)?);
-            }
-            Ttl::Until(deadline) => {
-                self.write_latest(Element::Expiry, Some(&encoded(deadline)), change, store)?;
-            }
-            Ttl::Swept => self.remove_expired(Element::Expiry, change, store)?,
-        }
-        self.change_key(&update.elements, change, store)
-    }
-
     /// Removes all elements except the unexpired ones of the types that `is_kept` accepts.
     pub(super) fn keep_only(
         &mut self,
@@ -195,12 +201,12 @@ impl StateMachine {
                 continue;
             };
             if element != Element::Value {
-                let is_removed = |mark| !is_kept(key_type) || view.has_expired(mark);
-                self.remove_marked(element, is_removed, change, store)?;
+                let sparing = is_kept(key_type).then_some(view);
+                self.remove_hidden(element, sparing, change, store)?;
             } else if let Some(value) =
                 latest(self.partition.records(), change.key, element, store)?
             {
-                if view.has_expired(value.timestamp) {
+                if view.hides_value(&value) {
                     self.remove_expired(Element::Value, change, store)?;
                 } else if !is_kept(key_type) {
                     self.write_latest(Element::Value, None, change, store)?;
@@ -228,7 +234,7 @@ impl StateMachine {
                 && of.collection() == Some(collection)
             {
                 for version in siblings.versions {
-                    if !is_kept(of) || view.has_expired(version.mark()) {
+                    if !is_kept(of) || view.hides(&version) {
                         hidden += 1;
                     } else if let Some(last) = upto.get_mut(&version.dot.origin) {
                         *last = version.dot.number.saturating_sub(1).min(*last);
@@ -250,11 +256,11 @@ impl StateMachine {
         self.put_clear(collection, all, None, change, store)
     }
 
-    /// Removes the versions or sums of an element that have certain marks.
-    fn remove_marked(
+    /// Removes the versions or sums of an element that a view hides. Without a view, all of them.
+    fn remove_hidden(
         &mut self,
         element: Element,
-        is_removed: impl Fn(Timestamp) -> bool,
+        view: Option<&KeyView>,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
@@ -262,16 +268,13 @@ impl StateMachine {
         let mut record = read_record(self.partition.records(), &key, store)?;
         let mut is_changed = false;
         if let Some(Record::Siblings(siblings)) = &mut record {
-            let versions = &mut siblings.versions;
-            for version in versions.extract_if(.., |version| is_removed(version.mark())) {
-                siblings.removed.add(version.dot);
-                siblings.removed.add(change.dot);
-                is_changed = true;
-            }
+            let is_removed = |version: &Version| view.is_none_or(|view| view.hides(version));
+            is_changed = siblings.versions.iter().any(is_removed);
+            siblings.remove_if(is_removed, change.dot);
         } else if let Some(Record::Counter(sums)) = &mut record {
             for sum in sums
                 .iter_mut()
-                .filter(|sum| !sum.is_reset() && is_removed(sum.mark))
+                .filter(|sum| !sum.is_reset() && view.is_none_or(|view| view.has_expired(sum.mark)))
             {
                 sum.reset_by(change.dot);
                 is_changed = true;

@@ -8,14 +8,16 @@ use serde::{Deserialize, Serialize};
 use crate::clear::Clear;
 use crate::element::{KeyType, LIFE, stored_key};
 use crate::ratchet::winner;
-use crate::record::{Record, Version};
+use crate::record::{Record, Siblings, Version, WriteKind};
 use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, continue_if, load};
 use crate::{
-    Added, Collection, Dot, Duration, Element, KeyspaceId, PartitionId, Read, RecordKey, Timestamp,
-    Wall,
+    Added, Collection, Dot, Duration, Element, Feature, KeyspaceId, PartitionId, Read, RecordKey,
+    Timestamp, Wall,
 };
 
+use super::floors::Floor;
 use super::read::read_visible;
+use super::redis::deadlines::{DeadlineChange, Lifetimes, limit};
 use super::{Records, State, decoded, scan_records};
 
 /// A key with at most this many records is deleted record by record.
@@ -67,7 +69,11 @@ impl KeyTime {
 
 /// The changes of which a region may have some records, but not all: of each origin, those after a dot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Gaps(Vec<Dot>);
+pub struct Gaps {
+    after: Vec<Dot>,
+    /// Whether blind additions may show a creation that is below the floor.
+    reach_below_floors: bool,
+}
 
 impl Gaps {
     /// The gaps of a partition that may be a cache. In other partitions, gaps do not matter.
@@ -78,7 +84,12 @@ impl Gaps {
             number: applied.get(dot.origin),
             ..dot
         });
-        Self(gaps.filter(|_| partition.own_place().is_some()).collect())
+        let after: Vec<Dot> = gaps.filter(|_| partition.own_place().is_some()).collect();
+        Self {
+            reach_below_floors: !after.is_empty()
+                && Feature::CausalExpiry.is_in(state.cluster_version),
+            after,
+        }
     }
 
     /// Like [`Gaps::of`], with the state from the store.
@@ -91,16 +102,16 @@ impl Gaps {
 
     /// Whether there are no gaps.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.after.is_empty()
     }
 
     fn contains(&self, dot: Dot) -> bool {
-        let mut gaps = self.0.iter();
+        let mut gaps = self.after.iter();
         gaps.any(|gap| gap.origin == dot.origin && gap.number < dot.number)
     }
 }
 
-/// The expiry of a key, unless a later value has cancelled it.
+/// The deadline of a key's last lifetime.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Expiry {
     /// The deadline, in milliseconds since 1970.
@@ -113,7 +124,7 @@ struct Expiry {
 impl Expiry {
     /// The mark below which a passed deadline hides everything. Writers of higher marks did not expect the deadline.
     fn limit(self) -> Timestamp {
-        Timestamp::at(wall(self.millis)).max(self.set_at.next())
+        limit(self.millis, self.set_at)
     }
 }
 
@@ -126,7 +137,11 @@ impl Expiry {
 pub struct KeyView {
     keyspace: KeyspaceId,
     key: Bytes,
-    floor: Timestamp,
+    floor: Floor,
+    /// See [`Lifetimes::ended`].
+    ended: Timestamp,
+    /// If the string was edited: the last birth before that. The edit has replaced the value of that key, so it belongs to it.
+    birth_before_edit: Timestamp,
     expiry: Option<Expiry>,
     has_stored_expiry: bool,
     early: Vec<KeyType>,
@@ -224,7 +239,9 @@ impl KeyView {
         Self {
             keyspace,
             key: key.clone(),
-            floor: Timestamp::ZERO,
+            floor: Floor::default(),
+            ended: Timestamp::ZERO,
+            birth_before_edit: Timestamp::ZERO,
             expiry: None,
             has_stored_expiry: false,
             early: Vec::new(),
@@ -238,11 +255,82 @@ impl KeyView {
         time: KeyTime,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
-        let stored = latest(keyspace, key, Element::Expiry, store)?;
-        Self::with_expiry(keyspace, key, stored.as_ref(), time, store)
+        let name = RecordKey::new(key.clone(), Element::Expiry).stored(keyspace);
+        let stored = load(store, ColumnFamily::Records, &name)?;
+        Self::with_record(keyspace, key, stored.as_ref(), time, store)
     }
 
-    /// The view of a key if it had this expiry.
+    /// The view of a key whose expiry is this record.
+    pub(super) fn with_record(
+        keyspace: KeyspaceId,
+        key: &Bytes,
+        stored: Option<&Record>,
+        time: KeyTime,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        let old = match stored {
+            Some(Record::Latest(version)) if version.value.is_some() => Some(version),
+            Some(_) | None => None,
+        };
+        let mut view = Self::with_expiry(keyspace, key, old, time, store)?;
+
+        if let Some(Record::Siblings(siblings)) = stored
+            && siblings
+                .versions
+                .iter()
+                .any(|it| DeadlineChange::of(it).millis.is_some())
+        {
+            let value = view.value_above_floor(store)?;
+            view.set_deadlines(siblings, value.as_ref(), time);
+        }
+        Ok(view)
+    }
+
+    fn set_deadlines(&mut self, siblings: &Siblings, value: Option<&Version>, time: KeyTime) {
+        let lifetimes = Lifetimes::replay(siblings, value);
+        self.has_stored_expiry = true;
+        self.ended = lifetimes.ended();
+
+        if let Some(last) = lifetimes.0.last() {
+            self.expiry = last.millis.map(|millis| Expiry {
+                millis,
+                set_at: last.set_at,
+                birth: last.last_birth,
+                has_passed: time.has_passed(wall(millis), last.set_at),
+            });
+        }
+
+        if let Some(edit) = value.filter(|it| matches!(it.kind, WriteKind::Edit(_))) {
+            let births = siblings.versions.iter().map(Version::mark);
+            let earlier = births.filter(|birth| *birth <= edit.timestamp);
+            self.birth_before_edit = earlier.max().unwrap_or_default();
+        }
+    }
+
+    /// The lifetimes of the key if its expiry has these siblings.
+    pub(super) fn lifetimes(
+        &self,
+        siblings: &Siblings,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Lifetimes, StoreError> {
+        if siblings.versions.is_empty() {
+            return Ok(Lifetimes::default());
+        }
+
+        let value = self.value_above_floor(store)?;
+        Ok(Lifetimes::replay(siblings, value.as_ref()))
+    }
+
+    /// Only such a value cancels deadlines.
+    fn value_above_floor(
+        &self,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Option<Version>, StoreError> {
+        let value = latest(self.keyspace, &self.key, Element::Value, store)?;
+        Ok(value.filter(|value| value.timestamp >= self.floor.timestamp))
+    }
+
+    /// The view of a key if it had no expiry, or this one of an earlier cluster version.
     pub(super) fn with_expiry(
         keyspace: KeyspaceId,
         key: &Bytes,
@@ -258,9 +346,12 @@ impl KeyView {
         if let Some(stored) = stored
             && let Some(millis) = stored.value.as_deref().and_then(millis)
         {
-            let value = latest(keyspace, key, Element::Value, store)?;
-            let value = value.filter(|value| value.timestamp >= view.floor);
-            let is_cancelled = value.is_some_and(|value| value.rank() > stored.rank());
+            let is_cancelled =
+                view.value_above_floor(store)?
+                    .is_some_and(|value| match value.kind {
+                        WriteKind::Edit(set_at) => set_at > stored.timestamp,
+                        WriteKind::Plain | WriteKind::Blind => value.rank() > stored.rank(),
+                    });
             view.expiry = (!is_cancelled).then(|| Expiry {
                 millis,
                 set_at: stored.timestamp,
@@ -280,7 +371,9 @@ impl KeyView {
         if !gaps.is_empty() {
             let births = self.births(store)?.into_iter();
             let early = births.filter(|(_, birth)| gaps.contains(birth.dot));
-            let early = early.filter(|(_, birth)| birth.timestamp >= self.floor);
+            let early = early.filter(|(_, birth)| {
+                gaps.reach_below_floors || birth.timestamp >= self.floor.timestamp
+            });
             self.early = early.map(|(key_type, _)| key_type).collect();
         }
         Ok(self)
@@ -314,14 +407,45 @@ impl KeyView {
         let mut birth = Timestamp::ZERO;
         for element in [key_type.creation()].into_iter().chain(sums) {
             let record: Option<Record> = load(store, ColumnFamily::Records, &self.name(element))?;
-            birth = record.iter().flat_map(Record::marks).fold(birth, Ord::max);
+            birth = match &record {
+                Some(Record::Latest(it)) if matches!(it.kind, WriteKind::Edit(_)) => {
+                    self.birth_of_edit(it, store)?
+                }
+                other => other.iter().flat_map(Record::marks).fold(birth, Ord::max),
+            };
         }
         Ok(birth)
+    }
+
+    /// An edit keeps the birth of its string. But if it has outlived a floor, the string began anew there.
+    fn birth_of_edit(
+        &self,
+        edit: &Version,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Timestamp, StoreError> {
+        let floor = floor(self.keyspace, &self.key, store)?.timestamp;
+        let adopted = self.recorded_birth(KeyType::String, store)?;
+        Ok(self
+            .mark_of_value(edit)
+            .max(adopted)
+            .max(floor.min(edit.timestamp)))
+    }
+
+    /// The timestamp in [`Element::Birth`], or zero.
+    pub(super) fn recorded_birth(
+        &self,
+        key_type: KeyType,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Timestamp, StoreError> {
+        let birth = latest(self.keyspace, &self.key, Element::Birth(key_type), store)?;
+        Ok(birth.map(|it| it.timestamp).unwrap_or_default())
     }
 
     /// In a cache: when the key was last created, with any type.
     pub fn last_birth(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
         let births = self.births(store)?.into_iter().map(|(_, it)| it.timestamp);
+        let value = latest(self.keyspace, &self.key, Element::Value, store)?;
+        let births = births.chain(value.map(|it| it.timestamp));
         Ok(births.fold(self.birth_of(KeyType::String, store)?, Ord::max))
     }
 
@@ -335,6 +459,28 @@ impl KeyView {
         let all = &ElementRange::ALL;
         self.page(all, Order::Ascending, &mut budget, store, visit)?;
         Ok(mark.unwrap_or_default())
+    }
+
+    /// The least mark among the first few elements. Outside caches, nothing else tells the birth of a key without a deadline.
+    pub(super) fn least_mark(
+        &self,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Option<Timestamp>, StoreError> {
+        let mut marks = Vec::new();
+        let visit = &mut |_, _, content: VisibleElement| {
+            marks.extend(content.value.map(|_| content.mark));
+            ControlFlow::Continue(())
+        };
+
+        let mut budget = SMALL_KEY_RECORDS;
+        self.page(
+            &ElementRange::ALL,
+            Order::Ascending,
+            &mut budget,
+            store,
+            visit,
+        )?;
+        Ok(marks.into_iter().min())
     }
 
     /// Whether a collection of this type is hidden until its creation has arrived.
@@ -360,8 +506,30 @@ impl KeyView {
 
     /// The lowest mark that is visible.
     pub(super) fn lowest_mark(&self) -> Timestamp {
-        let passed = self.floor_of_deadline().filter(|_| self.has_passed());
-        self.floor.max(passed.unwrap_or_default())
+        self.floor.timestamp.max(self.expired_below())
+    }
+
+    /// The lowest mark that no passed deadline hides.
+    pub(super) fn expired_below(&self) -> Timestamp {
+        match self.expiry {
+            Some(expiry) if expiry.has_passed => expiry.limit(),
+            Some(_) | None => self.ended,
+        }
+    }
+
+    /// The view as if no deadline after this limit had passed.
+    pub(super) fn expired_only_below(self, limit: Timestamp) -> Self {
+        Self {
+            ended: limit,
+            expiry: None,
+            ..self
+        }
+    }
+
+    /// Whether the last deadline of the key is at or before this time.
+    pub fn ends_by(&self, time: Wall) -> bool {
+        self.expiry
+            .is_some_and(|expiry| wall(expiry.millis) <= time)
     }
 
     /// When the key expires, in milliseconds since 1970, if that is still ahead.
@@ -393,31 +561,108 @@ impl KeyView {
         mark < self.lowest_mark()
     }
 
+    /// Whether the floor or a deadline hides a member, field, score or item.
+    pub(super) fn hides(&self, version: &Version) -> bool {
+        if version.is_blind() {
+            version.timestamp < self.floor.flushed || version.mark() < self.expired_below()
+        } else {
+            self.has_expired(version.mark())
+        }
+    }
+
+    /// Whether the floor or a deadline hides the value of a string.
+    pub(super) fn hides_value(&self, value: &Version) -> bool {
+        value.timestamp < self.floor.timestamp || self.mark_of_value(value) < self.expired_below()
+    }
+
+    fn mark_of_value(&self, value: &Version) -> Timestamp {
+        match value.kind {
+            WriteKind::Edit(_) => value.birth.max(self.birth_before_edit),
+            WriteKind::Plain | WriteKind::Blind => value.timestamp,
+        }
+    }
+
+    /// Whether the floor or a deadline hides anything. Counts the records that it reads.
+    pub(super) fn hides_any(
+        &self,
+        records: &mut usize,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let mut is_hiding = false;
+        self.records(store, |_, _, visible| {
+            *records += visible.cost();
+            is_hiding = visible.has_expired;
+            continue_if(!is_hiding)
+        })?;
+        Ok(is_hiding)
+    }
+
+    /// Whether an element has returned since an earlier view of the key, or now belongs to a lifetime that has ended. Also true if the
+    /// budget of records is too small to tell.
+    pub(super) fn has_other_elements_than(
+        &self,
+        earlier: &Self,
+        mut budget: usize,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let mut limits = vec![(earlier.ended, self.ended)];
+        if self.expired_below() <= earlier.expired_below() {
+            limits.push((earlier.expired_below(), self.expired_below()));
+        }
+        limits
+            .retain(|(old, new)| old != new || earlier.birth_before_edit != self.birth_before_edit);
+
+        limits.dedup();
+
+        let mut is_found = false;
+        for (old, new) in limits {
+            let mut old = earlier.clone().expired_only_below(old);
+            // A new floor is a change of its own.
+            old.floor = self.floor;
+            let new = self.clone().expired_only_below(new);
+
+            let mut clears = Clears::default();
+            scan_records(store, &self.span(), |name, record| {
+                let live =
+                    RecordKey::of_stored(name).and_then(|it| clears.live(&it.element, record));
+                if let Some((of, record)) = live {
+                    is_found |=
+                        old.visible(of, record.clone()).value != new.visible(of, record).value;
+                }
+                budget = budget.saturating_sub(1);
+                continue_if(!is_found && budget > 0)
+            })?;
+        }
+        Ok(is_found || budget == 0)
+    }
+
     /// What is visible of a record. The caller must have removed the versions that a clear covers.
     pub(super) fn visible(&self, key_type: KeyType, record: Record) -> VisibleElement {
         if self.is_early(key_type) {
             return VisibleElement::default();
         }
         let (mut greatest, mut has_expired) = (Timestamp::ZERO, false);
-        let mut is_visible = |mark| {
-            has_expired |= self.has_expired(mark);
+        let mut is_visible = |mark, is_hidden: bool| {
+            has_expired |= is_hidden;
             greatest = greatest.max(mark);
-            !self.has_expired(mark)
+            !is_hidden
         };
         let value = match record {
             Record::Latest(version) => {
-                let value = version.value.filter(|_| is_visible(version.timestamp));
+                let mark = self.mark_of_value(&version);
+                let is_hidden = self.hides_value(&version);
+                let value = version.value.filter(|_| is_visible(mark, is_hidden));
                 value.map(ElementValue::Bytes)
             }
             Record::Siblings(siblings) => {
                 let mut versions = siblings.versions;
-                versions.retain(|version| is_visible(version.mark()));
+                versions.retain(|version| is_visible(version.mark(), self.hides(version)));
                 winner(versions).and_then(|version| version.value.map(ElementValue::Bytes))
             }
             Record::Counter(sums) => {
-                let visible = sums
-                    .iter()
-                    .filter(|sum| !sum.is_reset() && is_visible(sum.mark));
+                let visible = sums.iter().filter(|sum| {
+                    !sum.is_reset() && is_visible(sum.mark, self.has_expired(sum.mark))
+                });
                 Added::of(visible).map(ElementValue::Added)
             }
             Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => None,
@@ -676,20 +921,18 @@ pub(super) fn floor(
     keyspace: KeyspaceId,
     key: &Bytes,
     store: &(impl Read + ?Sized),
-) -> Result<Timestamp, StoreError> {
+) -> Result<Floor, StoreError> {
     let name = RecordKey::new(key.clone(), Element::Floor).stored(keyspace);
-    Ok(match load(store, ColumnFamily::Records, &name)? {
-        Some(Record::Latest(floor)) => floor.timestamp,
-        Some(_) | None => Timestamp::ZERO,
-    })
+    let stored = load(store, ColumnFamily::Records, &name)?;
+    Ok(Floor::of(stored.as_ref()))
 }
 
-/// The time in the value of [`Element::Expiry`].
+/// The time in the value of [`Element::Expiry`], up to cluster version 8.
 pub fn expiry(value: &[u8]) -> Option<Wall> {
     millis(value).map(wall)
 }
 
-fn millis(value: &[u8]) -> Option<u64> {
+pub(super) fn millis(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
 }
 

@@ -8,15 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::DIGEST_LEAVES;
 use crate::element::{KeyType, stored_leaf};
-use crate::record::{Conflict, Record, Version, merge};
+use crate::record::{Conflict, Record, Siblings, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
 use crate::{
     Coverage, Dot, Element, Feature, KeyspaceKind, Origin, PartitionId, Read, RecordKey, RegionId,
     Wall, Watermark,
 };
 
-use super::key_view::{Gaps, KeyTime, KeyView, expiry, latest};
+use super::key_view::Gaps;
 use super::read::{collection_of, read_record, without_cleared};
+use super::redis::merging::{has_new_sibling, merge_copies};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
@@ -133,18 +134,27 @@ impl StateMachine {
         let mut merging = Merging::new(sender, rules);
         let mut keys = Vec::with_capacity(records.len());
         let passed = self.passed_expiries(records, store)?;
+        let views = self.views_before(records, store)?;
         let is_of_page =
             |dot: Dot| dot.origin == *origin && dot.number > applied && dot.number <= *upto;
+        let has_change_of_page = |record: &Record| match record {
+            Record::Latest(version) => is_of_page(version.dot),
+            Record::Siblings(siblings) => siblings.context().iter().any(is_of_page),
+            Record::Counter(_) | Record::Clear(_) | Record::Conflict(_) | Record::Expired(_) => {
+                false
+            }
+        };
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
             let merged = self.merge_element(record, is_last, &mut merging, store)?;
-            // A floor or a birth is repeated with other records. If it were logged again, the feed would send the whole key again.
-            let is_repeated = matches!(key.element, Element::Floor | Element::Birth(_))
-                && !is_last
-                && !merged.has_changed;
+            // Dependencies are repeated with other records. If they were logged again, the feed would send the whole key again.
+            let is_dependency = matches!(key.element, Element::Floor | Element::Birth(_))
+                || key.element == Element::Expiry
+                    && Feature::CausalExpiry.is_in(self.state.cluster_version);
+            let is_repeated = is_dependency && !is_last && !merged.has_changed;
             if !is_repeated {
                 keys.push(key.clone());
-            } else if matches!(theirs, Some(Record::Latest(it)) if is_of_page(it.dot)) {
+            } else if theirs.as_ref().is_some_and(has_change_of_page) {
                 // The record arrived early, and now the key is complete.
                 keys.push(key.clone());
                 merging.changed.push(key.clone());
@@ -175,7 +185,9 @@ impl StateMachine {
         };
         self.append_change(*origin, &entry, *upto, store);
         self.prune_slices(store);
-        self.log_for_readers(self.revived(&passed, store)?, store);
+        let mut resent = self.revived(&passed, store)?;
+        resent.extend(self.compare_views(views, &mut merging.changed, store)?);
+        self.log_for_readers(resent, store);
         if let Some(until) = complete_until {
             let known = self.state.complete_until.entry(origin.region).or_default();
             *known = (*until).max(*known);
@@ -233,6 +245,7 @@ impl StateMachine {
         merging.is_repair = true;
         let applied = self.state.coverage.applied.clone();
         let passed = self.passed_expiries(records, store)?;
+        let views = self.views_before(records, store)?;
         let has_all = applied.includes(&sender.applied);
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
@@ -257,6 +270,7 @@ impl StateMachine {
         }
         // Readers of the change feed have the changes, but not what they should have led to.
         changed_keys.extend(self.revived(&passed, store)?);
+        changed_keys.extend(self.compare_views(views, &mut merging.changed, store)?);
         self.log_for_readers(changed_keys, store);
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
@@ -299,6 +313,12 @@ impl StateMachine {
             }
             _ => false,
         };
+        let has_new_deadline = match (&key.element, theirs) {
+            (Element::Expiry, Some(Record::Siblings(theirs))) => {
+                has_new_sibling(&Siblings::of(self.load(key, store)?), theirs)
+            }
+            _ => false,
+        };
         let merged = self.merge_under_clear(key, theirs.clone(), merging, store)?;
         // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {
@@ -311,6 +331,7 @@ impl StateMachine {
                 merged.is_live
             }
             (Element::Expiry | Element::Birth(_), Some(Record::Expired(_))) => leaves_elements,
+            (Element::Expiry, Some(Record::Siblings(_))) => has_new_deadline && merged.has_changed,
             (Element::Floor, _) if is_last => {
                 merged.has_changed && self.is_floor_hiding(&key.key, &mut 0, store)?
             }
@@ -340,46 +361,6 @@ impl StateMachine {
             let after = self.state.coverage.applied.get(origin);
             self.append_change(origin, &ChangeLogEntry { after, keys }, after + 1, store);
         }
-    }
-
-    /// The expiries that have passed here, and that these records renew or remove.
-    fn passed_expiries(
-        &self,
-        records: &[(RecordKey, Option<Record>)],
-        store: &impl Read,
-    ) -> Result<Vec<(Bytes, Version)>, StoreError> {
-        let closed = Wall(self.state.closed_timestamp.micros);
-        let mut passed = Vec::new();
-        for (RecordKey { key, element }, theirs) in records {
-            if let (Element::Expiry, Some(Record::Latest(theirs))) = (element, theirs)
-                && Feature::KeyLife.is_in(self.state.cluster_version)
-                && let Some(ours) = latest(self.partition.records(), key, Element::Expiry, store)?
-                && ours.rank() < theirs.rank()
-                && let Some(deadline) = ours.value.as_deref().and_then(expiry)
-                && deadline <= closed
-            {
-                passed.push((key.clone(), ours));
-            }
-        }
-        Ok(passed)
-    }
-
-    /// The keys that still have elements which the `passed` expiries were hiding. The change feed may have left those out.
-    fn revived(
-        &self,
-        passed: &[(Bytes, Version)],
-        store: &impl Read,
-    ) -> Result<Vec<RecordKey>, StoreError> {
-        let time = KeyTime::at(Wall(self.state.closed_timestamp.micros), &self.state);
-        let mut revived = Vec::new();
-        for (key, expiry) in passed {
-            let view =
-                KeyView::with_expiry(self.partition.records(), key, Some(expiry), time, store)?;
-            if view.has_passed() && view.has_hidden(view.first(store)?.key_type, store)? {
-                revived.push(RecordKey::whole(key.clone()));
-            }
-        }
-        Ok(revived)
     }
 
     /// Takes over the version vector of a region whose records are merged.
@@ -467,7 +448,11 @@ impl StateMachine {
         {
             self.note_conflict(key, ours, theirs, merging, store)?;
         }
-        let merged = merge(ours.clone(), theirs, &self.coverage_of(key), merging.sender);
+        let merged = merge_copies(
+            &key.element,
+            (ours.clone(), &self.coverage_of(key)),
+            (theirs, merging.sender),
+        );
         let merged = without_cleared(keyspace, key, merged, store)?;
         let collect = |record: Option<Record>| {
             let record = record?;
@@ -588,6 +573,12 @@ impl State {
         let mut keys = BTreeSet::new();
         let mut outgoing = Outgoing::new(partition, self.cluster_version);
         for (upto, entry_keys) in log_entries {
+            if outgoing.sends_expiries {
+                // These follow anyway.
+                let expiries = entry_keys.iter().filter(|it| it.element == Element::Expiry);
+                outgoing.sent.extend(expiries.cloned());
+            }
+
             for key in entry_keys {
                 if keys.insert(key.clone()) {
                     outgoing.read(key, store)?;
@@ -646,7 +637,7 @@ fn missing_clears(
 /// Collects records for another region.
 ///
 /// In a Redis keyspace, an element is preceded by the records that it depends on: the floor, the birth of a collection, the value
-/// that a sum adds to, and the removal of an old expiry. They may be from changes that have not arrived.
+/// that a sum adds to, and the expiry. They may be from changes that have not arrived.
 #[derive(Debug)]
 pub struct Outgoing {
     /// The records so far.
@@ -655,6 +646,8 @@ pub struct Outgoing {
     pub bytes: usize,
     partition: PartitionId,
     has_dependencies: bool,
+    /// Whether every expiry is a dependency. At cluster version 8, only its removal by the sweep is.
+    sends_expiries: bool,
     /// The dependencies that need not be added again.
     sent: BTreeSet<RecordKey>,
 }
@@ -668,6 +661,7 @@ impl Outgoing {
             partition,
             has_dependencies: partition.kind() == KeyspaceKind::Redis
                 && Feature::Floors.is_in(cluster_version),
+            sends_expiries: Feature::CausalExpiry.is_in(cluster_version),
             sent: BTreeSet::new(),
         }
     }
@@ -716,14 +710,14 @@ impl Outgoing {
             }
         }
 
-        // A key that is made after the sweep has removed an old expiry says nothing about it, and must not inherit it.
+        // The receiver must not judge an element by a deadline that its sender has seen replaced.
         let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
         if KeyType::of(&key.element).is_some()
             && self.sent.insert(expiry.clone())
-            && let Some(removal @ Record::Expired(_)) =
-                read_record(self.partition.records(), &expiry, store)?
+            && let Some(record) = read_record(self.partition.records(), &expiry, store)?
+            && (self.sends_expiries || matches!(record, Record::Expired(_)))
         {
-            self.push(expiry, Some(removal));
+            self.push(expiry, Some(record));
         }
 
         if matches!(

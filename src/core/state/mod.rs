@@ -29,6 +29,7 @@ mod merge;
 mod names;
 pub mod ranges;
 mod read;
+mod redis;
 mod scan;
 mod slices;
 mod staging;
@@ -62,7 +63,7 @@ use crate::{
 use garbage::GarbageIndexes;
 use growth::{Journal, RowKey};
 use heads::{Converted, RecordWriter, Recount};
-use key_names::stored_expiry;
+use key_names::stored_deadlines;
 use live::{live_bytes, stored_live_bytes};
 use merge::Arrival;
 use sweep::{SweptMembers, sweep_cost};
@@ -84,8 +85,9 @@ pub use feed::{
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_change::{Deletion, KeyChange};
-pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, Sweepable, key_names};
-pub use key_update::{End, Keep, KeyUpdate, Life, Ttl};
+pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, SweepPlan, Sweepable, key_names};
+pub(crate) use key_update::whole_update;
+pub use key_update::{End, Intent, Keep, KeyUpdate, Life, Ttl};
 pub use key_view::{
     Contents, ElementRange, ElementValue, Gaps, KeyTime, KeyView, VisibleElement, expiry,
 };
@@ -96,6 +98,7 @@ pub use read::{
     FieldValue, LiveValue, MembersPage, MembersQuery, Value, counter, element, fields, load_record,
     members, read_record, size, value,
 };
+pub use redis::deadlines::ExpireIf;
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub use slices::ScannedSlices;
 pub(crate) use staging::needs_of_repair;
@@ -522,11 +525,13 @@ impl StateMachine {
         }
         self.progress.written += sweep_cost(&key.element, after.as_ref().map_or(0, Bytes::len));
         if key.element == Element::Expiry {
-            if let Some(at) = stored_expiry(&name, before.as_ref()) {
+            let old = stored_deadlines(&name, before.as_ref());
+            let new = stored_deadlines(&name, after.as_ref());
+            for &at in old.iter().filter(|at| !new.contains(at)) {
                 let entry = names::deadline(self.partition, at, &key.key);
                 self.garbage.deadlines.remove(entry, store);
             }
-            if let Some(at) = stored_expiry(&name, after.as_ref()) {
+            for &at in new.iter().filter(|at| !old.contains(at)) {
                 let entry = names::deadline(self.partition, at, &key.key);
                 self.garbage.deadlines.add(entry, store);
             }

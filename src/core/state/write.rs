@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::record::{Record, Siblings, Sum, Version, counter_value};
+use crate::record::{Record, Siblings, Sum, Version, WriteKind, counter_value};
 use crate::request::{Condition, Denied, Etag, Write, WriteOp, Written};
 use crate::store::{
     ColumnFamily, Store, StoreError, decode_value, decode_version, encode_value, encode_version,
@@ -25,6 +25,8 @@ pub(super) struct Change<'a> {
     pub(super) mark: Timestamp,
     /// Whether an addition begins another sum if the last one has another mark.
     pub(super) splits_sums: bool,
+    /// The kind of the next version.
+    pub(super) kind: WriteKind,
     /// Whether an addition goes to the [base](Sum::is_base) of its counter.
     sets_base: bool,
     /// Values that expire by this time are gone.
@@ -44,6 +46,7 @@ impl<'a> Change<'a> {
             timestamp,
             mark: Timestamp::ZERO,
             splits_sums: false,
+            kind: WriteKind::Plain,
             sets_base: false,
             expired_until: Wall(timestamp.micros),
             dot,
@@ -61,7 +64,11 @@ impl<'a> Change<'a> {
             replaced,
             expires: self.expires.filter(|_| value.is_some()),
             value,
-            birth: Timestamp::ZERO,
+            birth: match self.kind {
+                WriteKind::Edit(_) => self.mark,
+                WriteKind::Plain | WriteKind::Blind => Timestamp::ZERO,
+            },
+            kind: self.kind,
             supersedes: false,
             ratchet: None,
         }
@@ -353,14 +360,15 @@ impl StateMachine {
                 }
             }
             WriteOp::Clear(collection) => self.clear(*collection, change, store)?,
-            WriteOp::Change(wanted) => self.change_key(wanted, change, store)?,
-            WriteOp::Update(update) => self.update_key(update, change, store)?,
+            WriteOp::Change(wanted) => self.update_key_v4(wanted, change, store)?,
+            WriteOp::Update(update) => self.update_key_v7(update, change, store)?,
             WriteOp::LifecycleUpdate(update, life, trimmed) => {
                 for range in trimmed {
                     self.trim_items(range, change, store)?;
                 }
-                self.update_life(update, *life, change, store)?;
+                self.update_key_v8(update, *life, change, store)?;
             }
+            WriteOp::CausalUpdate(update, life) => self.update_key(update, *life, change, store)?,
             WriteOp::Edit(edit) => result = self.edit(write, edit, change, store)?,
             WriteOp::Tables(effects) => {
                 for effect in effects {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hashlink::LinkedHashMap;
 use hashlink::linked_hash_map::RawEntryMut;
 use sterna_core::evaluation::Awaited;
-use sterna_core::state::{End, Keep, KeyTime, KeyUpdate, Life, Ttl};
+use sterna_core::state::{End, Intent, Keep, KeyTime, KeyUpdate, Life, Ttl};
 use sterna_core::{KeyChange, RecordKey, Timestamp};
 
 use crate::db::flushes::Flushes;
@@ -347,6 +347,7 @@ impl ObjectCache {
                 ttl: Ttl::Untouched,
                 elements,
                 trimmed: Vec::new(),
+                intent: Intent::default(),
             };
             let birth = Some(Timestamp::ZERO);
             visit(&key, None, Some((update, Life { birth, ..life })));

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
+use sterna_core::state::ExpireIf;
 
 use super::arguments::Arguments;
 use super::{Command, Keys};
@@ -147,7 +148,17 @@ fn expire(
     if is_refused {
         return Ok(Reply::ZERO);
     }
-    db.set_expires(key, Some(time))?;
+
+    let conditions = [
+        (gt, ExpireIf::Longer),
+        (lt && xx, ExpireIf::ExpiringAndShorter),
+        (lt, ExpireIf::Shorter),
+        (nx, ExpireIf::Persistent),
+        (xx, ExpireIf::Expiring),
+    ];
+    let given = conditions.into_iter().find(|(is_given, _)| *is_given);
+    let condition = given.map_or(ExpireIf::Always, |(_, condition)| condition);
+    db.set_expires_if(key, Some(time), condition)?;
     if time > db.now {
         db.emit(Class::Generic, "expire", key);
     }

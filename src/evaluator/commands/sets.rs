@@ -73,6 +73,7 @@ fn sadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let set = db.write_named::<Set>(key, arguments.rest())?;
     let members = arguments.rest().iter();
     let added = members.filter(|member| set.add(member)).count();
+    db.note_added(key, arguments.rest());
     Ok(db.emit_counted(Class::Set, "sadd", key, added))
 }
 

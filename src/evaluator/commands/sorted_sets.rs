@@ -159,7 +159,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
     let direction = options.direction(db.cluster_version());
     let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
-    for (number, member) in given {
+    for &(number, member) in &given {
         let before = set.score(member);
         let score = match before {
             Some(before) if adds => before + number,
@@ -189,6 +189,9 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
                 changed += usize::from(before.partial_cmp(&score) != Some(Ordering::Equal));
             }
         }
+    }
+    if !adds && !only_old {
+        db.note_added(key, given.iter().map(|(_, member)| *member));
     }
     if new + changed > 0 {
         db.emit(Class::SortedSet, if adds { "zincr" } else { "zadd" }, key);

@@ -39,7 +39,9 @@ pub(crate) fn transaction(
             continue;
         };
         db.select(*database);
-        let is_same = db.has_version(&name.slice(1..), *version);
+        let key = name.slice(1..);
+        let is_same = db.has_version(&key, *version);
+        db.note_checked([&key]);
         db.select(current);
         if !is_same {
             return Ok(Reply::NullArray);

@@ -57,11 +57,9 @@ impl Db<'_> {
             census.replace(key, store.presence(key)?, actual.unwrap_or_default());
         }
         let mut records = 0;
-        for key in expired
-            .iter()
-            .map(|it| &it.key)
-            .filter(|key| !unapplied.contains(*key))
-        {
+        // A key may have several deadlines.
+        let expired: BTreeSet<Bytes> = expired.into_iter().map(|it| it.key).collect();
+        for key in expired.difference(&unapplied) {
             let view = self.source.view(key)?;
             let actual = self
                 .visible_type(key, &view, &mut records)?

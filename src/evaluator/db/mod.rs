@@ -1,6 +1,7 @@
 //! What commands read and change: the databases of a partition, while a round is evaluated.
 
 mod all_keys;
+mod blind;
 mod capacity;
 pub(crate) mod flushes;
 pub(crate) mod groups;
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
 };
-use sterna_core::state::{KeyType, KeyUpdate, Life};
+use sterna_core::state::{ExpireIf, KeyType, KeyUpdate, Life};
 use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
 
 use crate::cache::ObjectCache;
@@ -28,6 +29,7 @@ use crate::types::list::InsertId;
 use crate::types::value::{Kind, Text, Value};
 
 pub(crate) use all_keys::Databases;
+use blind::Blindness;
 use capacity::Capacity;
 pub(crate) use notifications::{Class, Classes, Notifier};
 use notifications::{Notifications, WrittenKey};
@@ -78,6 +80,7 @@ pub(crate) struct Db<'a> {
     published_bytes: usize,
     notifications: Notifications,
     capacity: Capacity,
+    blindness: Blindness,
     database: u8,
     /// When the current statement first called [`Db::check_time`]. Most never do, and need not read the clock.
     timed_since: Option<Time>,
@@ -135,6 +138,7 @@ impl<'a> Db<'a> {
             shard_published: Vec::new(),
             notifications: Notifications::default(),
             capacity: Capacity::new(&round.cache, round.time.now.0 / 1000),
+            blindness: Blindness::new(round),
             database: 0,
             timed_since: None,
             slots: partition.slots(),
@@ -164,6 +168,7 @@ impl<'a> Db<'a> {
         self.timed_since = None;
         self.extra_bytes = 0;
         self.check_write_budget();
+        self.blindness.begin_statement();
         self.cache.begin_statement();
     }
 
@@ -425,6 +430,7 @@ impl<'a> Db<'a> {
     pub(crate) fn replace(&mut self, key: &Bytes, value: Value) -> Result<()> {
         self.check_effects(value.written())?;
         self.object_mut(key, LoadScope::TYPE)?.replace(value);
+        self.note_deleted(key);
         self.on_created(key);
         Ok(())
     }
@@ -456,6 +462,9 @@ impl<'a> Db<'a> {
             string.set(text);
         }
         object.set_expires(expires);
+        if !keeps_expiry {
+            object.note_set();
+        }
         if is_created {
             self.on_created(key);
         }
@@ -470,6 +479,7 @@ impl<'a> Db<'a> {
 
     /// Deletes a key, also if only other regions have it yet. Returns whether it existed here.
     pub(crate) fn delete(&mut self, key: &Bytes) -> Result<bool> {
+        self.note_deleted(key);
         Ok(self.object_mut(key, LoadScope::TYPE)?.delete())
     }
 
@@ -480,12 +490,22 @@ impl<'a> Db<'a> {
 
     /// Sets when an existing key expires. If that has passed, the key is deleted.
     pub(crate) fn set_expires(&mut self, key: &Bytes, expires: Option<u64>) -> Result<()> {
+        self.set_expires_if(key, expires, ExpireIf::Always)
+    }
+
+    /// Like [`Db::set_expires`], by a command whose condition holds here.
+    pub(crate) fn set_expires_if(
+        &mut self,
+        key: &Bytes,
+        expires: Option<u64>,
+        condition: ExpireIf,
+    ) -> Result<()> {
         let now = self.now;
         let object = self.object_mut(key, LoadScope::TYPE)?;
         if expires.is_some_and(|expires| expires <= now) {
             object.delete();
         } else {
-            object.set_expires(expires);
+            object.set_expires_if(expires, condition);
         }
         Ok(())
     }

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sterna_core::state::{Keep, KeyType, KeyUpdate, KeyView, Life, Sweepable, Ttl};
-use sterna_core::{Feature, KeyChange, Timestamp};
+use sterna_core::state::{
+    Intent, Keep, KeyType, KeyUpdate, KeyView, Life, SweepPlan, Sweepable, Ttl,
+};
+use sterna_core::{Feature, KeyChange, Timestamp, Wall};
 
 use super::Db;
 use crate::error::{Error, Result};
@@ -29,6 +31,7 @@ impl Db<'_> {
         if !due.is_empty() {
             unapplied.extend(self.cache.unapplied().cloned());
         }
+        let has_siblings = Feature::CausalExpiry.is_in(self.cluster_version);
         let mut records = 0;
         let records_full = self.cache.records_read() + limit * RECORDS_PER_KEY;
         for (number, deadline) in due.into_iter().enumerate() {
@@ -38,9 +41,13 @@ impl Db<'_> {
                 return Ok(());
             }
             let key = &deadline.key;
-            if !unapplied.contains(key) && sweepable.is_stable(keyspace, key, store)? {
-                self.catch_up_on_swept(&deadline)?;
-                self.sweep_key(key, &mut records)?;
+            // A key may have several deadlines. Its sweep is such a write, too.
+            if unapplied.insert(key.clone()) {
+                let plan = sweepable.plan(keyspace, key, store)?;
+                if plan == SweepPlan::OldExpiry || plan != SweepPlan::Wait && has_siblings {
+                    self.catch_up_on_swept(&deadline)?;
+                    self.sweep_key(key, plan, *sweepable.deadlines.end(), &mut records)?;
+                }
             }
             after = Some(deadline);
         }
@@ -54,7 +61,13 @@ impl Db<'_> {
     }
 
     /// Removes what has expired of a key, and its expiry. A key that must be loaded first is left to the next pass.
-    fn sweep_key(&mut self, key: &Bytes, records: &mut usize) -> Result<()> {
+    fn sweep_key(
+        &mut self,
+        key: &Bytes,
+        plan: SweepPlan,
+        until: Wall,
+        records: &mut usize,
+    ) -> Result<()> {
         let view = self.source.view(key)?;
         let key_type = match self.visible_type(key, &view, records) {
             Err(Error::Deferred(_)) => return Ok(()),
@@ -67,10 +80,18 @@ impl Db<'_> {
         }
         let update = KeyUpdate {
             time: self.source.time,
-            keep: key_type.map_or(Keep::Nothing, Keep::Only),
+            keep: if plan == SweepPlan::Siblings {
+                Keep::All
+            } else {
+                key_type.map_or(Keep::Nothing, Keep::Only)
+            },
             ttl: Ttl::Swept,
             elements: KeyChange::default(),
             trimmed: Vec::new(),
+            intent: Intent {
+                swept_until: until,
+                ..Intent::default()
+            },
         };
         self.cache.forget(key);
         let life = Life {

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use sterna_core::state::{End, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record};
+use sterna_core::state::{
+    End, ExpireIf, Intent, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record,
+};
 use sterna_core::{Element, Feature, KeyChange, Timestamp, TrimRange};
 
 use crate::types::long_names;
@@ -60,6 +62,12 @@ pub(crate) struct Object {
     early: EarlyElements,
     /// The deadline set since the last update. It is written even if the key is deleted afterwards.
     new_deadline: Option<u64>,
+    /// The condition of the changes of the deadline since the last update.
+    expire_if: Option<ExpireIf>,
+    /// See [`Intent::is_set`].
+    is_set: bool,
+    /// The stored names of the members that were added blindly since the last update.
+    blind: BTreeSet<Bytes>,
     /// Stored elements that the next update removes and that the value does not track, and their size with that of `trimmed`.
     removed: (Vec<Element>, usize),
     /// The ranges of elements that the next update removes as a whole.
@@ -113,6 +121,7 @@ impl Object {
     pub(crate) fn replace(&mut self, value: Value) {
         self.delete();
         (self.value, self.is_created) = (Some(value), true);
+        self.note_set();
         self.set_expires(None);
     }
 
@@ -201,8 +210,27 @@ impl Object {
         self.expires.filter(|_| self.value().is_some())
     }
 
+    /// Records that a command has replaced the value together with its time to live.
+    pub(crate) fn note_set(&mut self) {
+        self.is_set = true;
+    }
+
+    /// Records that a command has added a member without looking at the key.
+    pub(crate) fn note_blind(&mut self, member: &Bytes) {
+        self.blind.insert(long_names::stored(member));
+    }
+
     pub(crate) fn set_expires(&mut self, expires: Option<u64>) {
+        self.set_expires_if(expires, ExpireIf::Always);
+    }
+
+    /// Like [`Object::set_expires`]. The condition holds here, and is checked again against concurrent deadlines.
+    pub(crate) fn set_expires_if(&mut self, expires: Option<u64>, condition: ExpireIf) {
         if self.expires != expires {
+            self.expire_if = Some(
+                self.expire_if
+                    .map_or(condition, |it| it.followed_by(condition)),
+            );
             (self.expires, self.new_deadline) = (expires, expires);
             self.is_changed = true;
             self.seen_edits = u64::MAX;
@@ -267,6 +295,26 @@ impl Object {
         change
     }
 
+    /// What the commands since the last call have meant. Moves their blind additions to the end of `change`.
+    fn take_intent(&mut self, change: &mut KeyChange) -> Intent {
+        let names = std::mem::take(&mut self.blind);
+        let is_blind = |(element, _): &(Element, Bytes)| matches!(element, Element::Member(name) | Element::Score(name) if names.contains(name));
+
+        let mut blind = 0;
+        if !names.is_empty() {
+            change.put.sort_by_cached_key(is_blind);
+            blind = change.put.len() - change.put.partition_point(|it| !is_blind(it));
+        }
+
+        let is_string = matches!(self.value, Some(Value::String(_)));
+        Intent {
+            is_set: std::mem::take(&mut self.is_set) && is_string,
+            expire_if: self.expire_if.take().unwrap_or_default(),
+            blind,
+            ..Intent::default()
+        }
+    }
+
     /// Undoes the changes since the last update, and the removal of `removed`, by marking them to be read again. Returns how much of the
     /// key was loaded, or `None` if nothing has changed.
     pub(crate) fn undo(&mut self, removed: Vec<Element>) -> Option<LoadScope> {
@@ -275,7 +323,8 @@ impl Object {
             *self = *deleted;
         }
         (self.end, self.is_created) = (End::None, false);
-        let change = self.take_change();
+        let mut change = self.take_change();
+        self.take_intent(&mut change);
         if !is_changed && change.is_empty() && removed.is_empty() && self.trimmed.is_empty() {
             // A command may have made an empty value before it failed.
             if self.value().is_none() {
@@ -309,7 +358,9 @@ impl Object {
         cluster_version: u16,
         life: Life,
     ) -> Option<(KeyUpdate, Life)> {
-        let (elements, trimmed) = (self.take_change(), std::mem::take(&mut self.trimmed));
+        let mut elements = self.take_change();
+        let intent = self.take_intent(&mut elements);
+        let trimmed = std::mem::take(&mut self.trimmed);
         self.deleted_type = None;
         if let Some(deleted) = self.deleted.take() {
             self.deleted_type = deleted.value.as_ref().map(Value::key_type);
@@ -338,7 +389,8 @@ impl Object {
         if is_created {
             self.birth = Timestamp::at(time.now);
         }
-        if life.is_cache && end != End::None {
+        // The new floor hides all early elements, unless there can be blind additions.
+        if life.is_cache && end != End::None && !Feature::CausalExpiry.is_in(cluster_version) {
             self.early = EarlyElements::Nothing;
         } else if is_created && self.early == EarlyElements::Hidden {
             self.early = EarlyElements::Visible;
@@ -349,15 +401,16 @@ impl Object {
             birth: (!is_created).then_some(self.birth),
             ..life
         };
-        // A value that is later than the expiry would cancel it.
-        let has_value = elements
-            .put
-            .iter()
-            .any(|(element, _)| *element == Element::Value);
+        // Up to cluster version 8, every value cancels the deadline.
+        let repeats_deadline = !Feature::CausalExpiry.is_in(cluster_version)
+            && elements
+                .put
+                .iter()
+                .any(|(element, _)| *element == Element::Value);
         let new_deadline = self.new_deadline.take().filter(|_| self.value.is_none());
         let deadline = self.expires.or(new_deadline);
         let ttl = match deadline {
-            Some(deadline) if is_changed || has_value => Ttl::Until(deadline),
+            Some(deadline) if is_changed || repeats_deadline => Ttl::Until(deadline),
             Some(_) => Ttl::Same,
             None if self.value.is_some() && self.has_stored_expiry => Ttl::None,
             None => Ttl::Untouched,
@@ -374,6 +427,7 @@ impl Object {
             ttl,
             elements,
             trimmed,
+            intent,
         };
         Some((update, life))
     }

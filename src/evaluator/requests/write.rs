@@ -88,6 +88,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
             for member in add {
                 set.add(&detach(member));
             }
+            db.note_added(key, add);
             db.emit_counted(Class::Set, "srem", key, remove.len());
             db.emit_counted(Class::Set, "sadd", key, add.len());
         }
@@ -95,6 +96,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         WriteOp::Change(_)
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
+        | WriteOp::CausalUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

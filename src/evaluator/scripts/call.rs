@@ -84,7 +84,9 @@ impl Caller<'_, '_> {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        let reply = match commands::call(self.db, &command) {
+        let result = commands::call(self.db, &command);
+        self.db.note_checked(found.keys.of(&command));
+        let reply = match result {
             Ok(reply) => reply,
             Err(Error::Reply(text)) => return Err(ScriptError::Reply(text).into()),
             Err(Error::Refused(text)) => {

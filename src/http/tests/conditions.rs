@@ -133,6 +133,7 @@ fn lost(number: u64, value: Option<&'static str>) -> (Bytes, Conflict) {
         winner: version("eu", number + 10),
         loser: Version {
             birth: Timestamp::ZERO,
+            kind: sterna_core::WriteKind::Plain,
             supersedes: false,
             ratchet: None,
             timestamp,

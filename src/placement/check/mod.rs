@@ -264,6 +264,7 @@ fn keyspaces(
             capacity: partitions::capacity(source, raw, own_partitions)?,
             ttl: seconds(source, "ttl_s", raw.ttl_s.as_ref())?,
             conflicts_kept: seconds(source, "conflicts_kept_s", raw.conflicts_kept_s.as_ref())?,
+            whole_sets: raw.whole_sets.as_ref().map(|at| *at.get_ref()),
             priority: traffic::priority(source, raw)?,
         };
         partitions::check_ids(source, &mut ids, &keyspace, &raw.name)?;

@@ -24,6 +24,7 @@ pub(super) fn count(
         ),
         ("max_bytes", raw.max_bytes.as_ref().map(Spanned::span)),
         ("eviction", raw.eviction.as_ref().map(Spanned::span)),
+        ("whole_sets", raw.whole_sets.as_ref().map(Spanned::span)),
     ];
     let mut used = options
         .into_iter()
@@ -66,6 +67,13 @@ pub(super) fn capacity(
         // As in Redis, nothing is deleted unless the file says so.
         None => Eviction::Never,
     };
+    if let Some(at) = raw.whole_sets.as_ref().filter(|at| *at.get_ref())
+        && eviction == Eviction::Never
+    {
+        let message = "`whole_sets` has no effect in a keyspace that does not evict: turn it off, or turn `eviction` on";
+        return Err(source.error_at(at, message));
+    }
+
     let Some(at) = &raw.max_bytes else {
         return Ok(None);
     };

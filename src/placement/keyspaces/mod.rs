@@ -223,6 +223,7 @@ impl Revision {
         // A keyspace without a limit evicts nothing.
         if options.get("max_bytes").is_some_and(Json::is_null) {
             options.entry("eviction").or_insert(Json::Null);
+            options.entry("whole_sets").or_insert(Json::Null);
         }
         for (option, value) in &options {
             let converted = to_toml(value);

@@ -131,6 +131,7 @@ pub(super) fn command(write: KeyWrite) -> Option<Command> {
             WriteOp::Change(_)
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
+            | WriteOp::CausalUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

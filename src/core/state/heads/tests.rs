@@ -50,6 +50,7 @@ fn record(name: &[u8], bytes: Option<usize>) -> Bytes {
         expires: None,
         value: Some(vec![0; bytes].into()),
         birth: Timestamp::ZERO,
+        kind: crate::WriteKind::Plain,
         supersedes: bytes % 2 == 1,
         ratchet: None,
     };

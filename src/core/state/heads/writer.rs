@@ -6,12 +6,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::element::{EXPIRY, split_stored};
-use crate::state::key_view::{KeyTime, KeyView, latest};
+use crate::state::key_view::{KeyTime, KeyView};
+use crate::state::load_record;
 use crate::state::merge::partition_span;
 use crate::state::names;
 use crate::store::ColumnFamily::{self, Meta, Records};
 use crate::store::{Order, Read, Span, Store, StoreError, Visit, save};
-use crate::{Element, PartitionId};
+use crate::{Element, PartitionId, Record, RecordKey, Timestamp};
 
 use super::census::{Census, Presence};
 use super::head::{Head, Spilled, bound};
@@ -263,16 +264,21 @@ impl Presence {
         records: &reader::Records<'_>,
     ) -> Result<Self, StoreError> {
         let (keyspace, key) = (partition.records(), &head.client_key());
-        let expiry = latest(keyspace, key, Element::Expiry, records)?;
-        if expiry.as_ref().is_some_and(|it| it.expires.is_some()) {
+        let expiry = load_record(
+            keyspace,
+            &RecordKey::new(key.clone(), Element::Expiry),
+            records,
+        )?;
+        if matches!(&expiry, Some(Record::Latest(it)) if it.value.is_some() && it.expires.is_some())
+        {
             // A sweep of cluster version 6 has left the expiry, and has taken it out of the index.
             return Ok(Self::Unknown);
         }
         let view =
-            KeyView::with_expiry(keyspace, key, expiry.as_ref(), KeyTime::default(), records)?
+            KeyView::with_record(keyspace, key, expiry.as_ref(), KeyTime::default(), records)?
                 .before_deadline();
         let (existing, mut budget) = (Self::existing(view.deadline()), HIDDEN_RECORDS_MAX);
-        if !head.may_hide() {
+        if !head.may_hide() && view.lowest_mark() == Timestamp::ZERO {
             return Ok(existing);
         }
         Ok(match view.type_within(&mut budget, records)? {

@@ -218,7 +218,7 @@ impl Db<'_> {
         if !self.is_gone(key) {
             let (view, mut budget) = (self.source.view(key)?, self.source.sizes.small);
             let found = view.type_within(&mut budget, self.source.store)?;
-            let is_absent = found.flatten().is_none();
+            let is_absent = found.map_or(view.has_passed(), |key_type| key_type.is_none());
             let token = Token::of(key).0;
             self.notifications.is_gone.insert(token, is_absent);
         }

@@ -23,7 +23,7 @@ fn limit(bytes_max: u64, eviction: Eviction) -> CacheOptions {
             bytes_max,
             eviction,
         }),
-        ttl: None,
+        ..CacheOptions::default()
     }
 }
 
@@ -402,6 +402,7 @@ fn subscribers_and_clients_that_cache_keys_hear_of_evictions() {
 #[test]
 fn new_and_overwritten_keys_get_the_default_time_to_live() {
     let cache = CacheOptions {
+        whole_sets: false,
         capacity: None,
         ttl: Some(Duration::from_secs(100)),
     };

@@ -11,6 +11,7 @@ mod large_changes;
 mod manual;
 mod nodes;
 mod nothing_lost;
+mod one_redis;
 mod random;
 mod ratchets;
 mod region;

@@ -10,6 +10,7 @@ use sterna_evaluator::Sizes;
 use crate::region::{Region, Regions, SIZED, batch};
 
 const MANUAL: &str = include_str!("../../../../docs/reference/redis-merging.md");
+const RULES: &str = include_str!("../../../../docs/internals/key-life.md");
 const CACHE_MANUAL: &str = include_str!("../../../../docs/reference/cache-rules.md");
 
 impl Regions {
@@ -96,6 +97,7 @@ fn check_rows(manual: &'static str, regions: fn(Sizes) -> Regions) -> usize {
 #[test]
 fn regions_see_what_the_manual_says() {
     assert!(check_rows(MANUAL, Regions::new) > 40);
+    assert!(check_rows(RULES, Regions::new) > 5);
 }
 
 #[test]

@@ -16,6 +16,7 @@ const SHARE_BYTES: u64 = 2_000;
 /// The options of a keyspace with so many partitions.
 pub(crate) fn options(count: u16) -> CacheOptions {
     CacheOptions {
+        whole_sets: false,
         capacity: Some(Capacity {
             bytes_max: SHARE_BYTES * u64::from(count),
             eviction: Eviction::AllKeys,

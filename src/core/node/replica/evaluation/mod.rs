@@ -107,7 +107,10 @@ impl OpenRound {
             return Changed::All;
         }
         let is_swept = |write: &Write| {
-            let (WriteOp::Update(update) | WriteOp::LifecycleUpdate(update, ..)) = &write.op else {
+            let (WriteOp::Update(update)
+            | WriteOp::LifecycleUpdate(update, ..)
+            | WriteOp::CausalUpdate(update, _)) = &write.op
+            else {
                 return false;
             };
             update.ttl == Ttl::Swept
@@ -379,6 +382,7 @@ impl Evaluations {
         let options = layout.cache(self.partition);
         let cache = EvictionWork {
             ttl: options.ttl,
+            whole_sets: options.whole_sets,
             write_budget,
             eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
             victims: evictions.take_victims(),

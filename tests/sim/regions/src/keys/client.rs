@@ -98,6 +98,7 @@ pub(super) fn seen(commands: &[Words], kind: Kind, reply: &Bytes) -> SimResult<V
             seen.push(Seen {
                 key,
                 command: command.clone(),
+                is_blind: false,
                 before,
                 after: View::parse(&mut replies)?,
             });

@@ -36,7 +36,7 @@ const SCORES: [&str; 5] = [
     "HINCRBY K F N;HINCRBY K F N;HINCRBY K F N, HSET K MANY;HSET K F N;DEL K",
 ];
 /// Commands for keys of any type.
-const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PERSIST K;RENAME K L;COPY K L REPLACE";
+const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PEXPIRE K T GT;PEXPIRE K T LT;PERSIST K;RENAME K L;COPY K L REPLACE";
 /// Two commands that come together, between which `,` stands.
 const REFILLS: &str =
     "DEL K, HSET K f N g N;DEL K, SADD K V V V;DEL K, ZADD K N f N g;DEL K, RPUSH K V V V";

@@ -16,6 +16,8 @@ use super::view::{Item, View, Words};
 pub(super) struct Seen {
     pub(super) key: &'static str,
     pub(super) command: Words,
+    /// Whether it is an addition that outlives a concurrent `DEL` in a cache.
+    pub(super) is_blind: bool,
     pub(super) before: View,
     pub(super) after: View,
 }
@@ -50,8 +52,8 @@ pub(super) struct History {
     pub(super) deleted: Timestamp,
     /// The last creation that a region knew when it chose the key as a victim, if it has evicted that.
     pub(super) evicted: Option<Timestamp>,
-    /// The latest deadline that a region saw passed when a client wrote the key there, in microseconds.
-    pub(super) written_after: u64,
+    /// The deadlines that a region saw passed when a client wrote the key there, in milliseconds.
+    pub(super) written_after: BTreeSet<u64>,
     /// The latest deadline that has passed while no region had a later one, or while a client wrote the key, in microseconds.
     pub(super) passed: u64,
 }
@@ -95,12 +97,12 @@ impl Seen {
 }
 
 impl Change {
-    fn has_seen(&self, other: &Self) -> bool {
+    pub(super) fn has_seen(&self, other: &Self) -> bool {
         let is_own = self.dot.origin == other.dot.origin;
         self.applied.covers(other.dot) || is_own && other.dot.number < self.dot.number
     }
 
-    fn is_concurrent_with(&self, other: &Self) -> bool {
+    pub(super) fn is_concurrent_with(&self, other: &Self) -> bool {
         self.dot != other.dot && !self.has_seen(other) && !other.has_seen(self)
     }
 
@@ -129,6 +131,18 @@ impl Change {
         let is_beyond =
             |it: &Item| it.name == element.name && score(it).cmp(&score(element)) == direction;
         self.after().elements().iter().any(is_beyond)
+    }
+
+    /// The deadline of the key in the end, or before it was deleted.
+    pub(super) fn last_deadline(&self) -> Option<u64> {
+        let mut views = self.commands.iter().map(|seen| &seen.after);
+        views.rfind(|view| view.key_type.is_some())?.deadline
+    }
+
+    /// Whether its deadline may yield to an earlier, concurrent one.
+    pub(super) fn has_conditional_deadline(&self) -> bool {
+        let mut commands = self.commands.iter();
+        commands.any(|seen| seen.name() == "PEXPIRE" && seen.command.len() > 3)
     }
 
     /// Whether it has written the same string, field, score or item as that of an element.
@@ -170,8 +184,24 @@ impl History {
         self.changes.push(change);
     }
 
-    pub(super) fn on_passed(&mut self, deadline: u64) {
-        self.passed = self.passed.max(deadline);
+    /// Notes the deadline of the first of these changes if it has passed. After a change with a condition, the next one may count.
+    pub(super) fn note_passed(&mut self, latest_first: impl Iterator<Item = Dot>, now: u64) {
+        for dot in latest_first {
+            let Some(change) = self.changes.iter().find(|it| it.dot == dot) else {
+                return;
+            };
+
+            if let Some(deadline) = change.last_deadline().filter(|it| it * 1000 <= now) {
+                // A short time to live may be over before it is written.
+                self.passed = self
+                    .passed
+                    .max(deadline * 1000)
+                    .max(change.timestamp.micros + 1);
+            }
+            if !change.has_conditional_deadline() {
+                return;
+            }
+        }
     }
 
     /// Whether a region has all changes.
@@ -180,8 +210,8 @@ impl History {
         dots.all(|dot| applied.covers(dot) || dot.origin.region == region)
     }
 
-    /// Judges what all regions show once they have all changes.
-    pub(super) fn check(&self, view: &View) -> SimResult {
+    /// Judges what all regions show at a time, in microseconds, once they have all changes.
+    pub(super) fn check(&self, view: &View, now: u64) -> SimResult {
         let shown = view.elements();
         let removed: BTreeSet<Item> = (self.commands())
             .flat_map(|(_, seen)| seen.removed())
@@ -189,7 +219,7 @@ impl History {
         for (change, seen) in self.commands() {
             for element in &(&seen.after.elements() - &seen.before.elements()) {
                 let is_there = shown.contains(element) || removed.contains(element);
-                if !is_there && !self.may_be_lost(element, change, seen) {
+                if !is_there && !self.may_be_lost(element, change, seen, now) {
                     let command = seen.command.join(" ");
                     return Err(format!("K3: `{command}` is lost, and `{view}` is left"));
                 }
@@ -213,7 +243,7 @@ impl History {
     }
 
     /// Whether an element may have gone without a removal that saw it.
-    fn may_be_lost(&self, element: &Item, change: &Change, seen: &Seen) -> bool {
+    fn may_be_lost(&self, element: &Item, change: &Change, seen: &Seen, now: u64) -> bool {
         let others = self.changes.iter();
         let mut concurrent = others.filter(|other| other.is_concurrent_with(change));
         let is_register = !seen.name().contains("INCR") && seen.after.type_name() != "set";
@@ -250,8 +280,13 @@ impl History {
         };
         // A writer that found a time to live expected its write to end with any expiry since that one.
         let first = self.first_with(change.after().deadline);
-        let has_expired = self.passed > first.unwrap_or(change).now;
-        has_lost || was_hidden || has_expired || self.may_have_ended(change, seen) || is_cleared()
+        let has_expired =
+            self.passed > first.unwrap_or(change).now && !self.is_renewed(change, now);
+        has_lost
+            || was_hidden
+            || has_expired
+            || self.may_have_ended(change, seen, now)
+            || is_cleared()
     }
 
     /// Whether all commands that set scores have this condition.
@@ -303,7 +338,10 @@ impl History {
                 let sets = after.key_type.is_some() && before.deadline != after.deadline;
                 Some(other.timestamp) > set_at && (sets || removes || after.deadline.is_some())
             });
-            deadline.is_some() && view.deadline.is_none() && !is_changed
+            let may_yield = self
+                .first_with(deadline)
+                .is_some_and(|it| self.may_yield(it));
+            deadline.is_some() && view.deadline.is_none() && !is_changed && !may_yield
         })
     }
 

@@ -6,6 +6,7 @@ use sterna_core::{Timestamp, VersionVector, Wall};
 
 use crate::network::SimResult;
 
+use super::client::Kind;
 use super::history::{Change, History, Seen};
 use super::view::{Item, View};
 
@@ -21,7 +22,26 @@ pub(super) struct Born {
     line: Timestamp,
 }
 
+/// Marks the additions among the commands of a round on one key that do not depend on it.
+pub(super) fn mark_blind(commands: &mut [Seen], kind: Kind) {
+    let mut is_refill = false;
+    for seen in commands {
+        let is_addition = matches!(seen.name(), "SADD" | "ZADD") && !seen.has_word("XX");
+        seen.is_blind = is_addition && !is_refill;
+        is_refill |= kind == Kind::Transaction && seen.name() != "FLUSHALL" && seen.may_delete();
+    }
+}
+
 impl Seen {
+    fn has_word(&self, word: &str) -> bool {
+        self.command.iter().any(|it| it == word)
+    }
+
+    /// Whether it replaces a string, and leaves its deadline alone.
+    fn is_edit(&self) -> bool {
+        self.has_word("KEEPTTL") && self.before.key_type == self.after.key_type
+    }
+
     /// Whether it makes the key anew.
     fn creates(&self) -> bool {
         let is_set = self.name() == "SET" && self.before != self.after;
@@ -53,6 +73,18 @@ impl Change {
         self.commands.iter().any(Seen::creates)
     }
 
+    /// Whether it creates the key only by edits of a string with a deadline. They expire with the key that they have found.
+    fn is_expiring_edit(&self) -> bool {
+        let mut creations = self.commands.iter().filter(|it| it.creates());
+        self.creates() && creations.all(Seen::is_edit) && self.after().deadline.is_some()
+    }
+
+    /// Whether it may have written the expiry.
+    fn is_about_time(&self) -> bool {
+        let mut commands = self.commands.iter();
+        self.sets_deadline() || commands.any(|seen| seen.before.deadline != seen.after.deadline)
+    }
+
     /// Whether the key's time to live may be another one afterwards.
     fn sets_deadline(&self) -> bool {
         self.creates()
@@ -66,7 +98,7 @@ impl History {
     pub(super) fn birth_of(&self, change: &Change) -> Born {
         let (before, after) = (change.before(), change.after());
         let own = change.timestamp;
-        if change.creates() {
+        if change.creates() && !change.is_expiring_edit() {
             return Born {
                 earliest: own,
                 latest: own,
@@ -90,7 +122,7 @@ impl History {
         let known = known.filter(|it| is_same_region(it) || change.arrived.covers(it.dot));
         let latest = known.map(|it| it.born.latest).max().unwrap_or_default();
         // A copy may be equal to what it replaces.
-        let latest = if change.commands.iter().any(Seen::is_copy) {
+        let latest = if change.commands.iter().any(Seen::is_copy) || change.creates() {
             own
         } else {
             latest
@@ -137,7 +169,7 @@ impl History {
     }
 
     /// Whether the key of a write may have ended as a whole, without anybody seeing that write.
-    pub(super) fn may_have_ended(&self, change: &Change, seen: &Seen) -> bool {
+    pub(super) fn may_have_ended(&self, change: &Change, seen: &Seen, now: u64) -> bool {
         let born = change.born.earliest;
         // A deadline also counts if a region that does not know it, or its renewal, makes the key anew afterwards.
         let begun = self
@@ -159,8 +191,17 @@ impl History {
                     && (it.may_delete() || self.is_cache && is_emptied && types.len() > 1)
             })
         };
-        has_expired
-            || if self.is_cache {
+        // A deletion also removes the blind additions that another type hides, or that have arrived early.
+        let is_removed = || {
+            let mut later = self
+                .commands()
+                .filter(|(it, _)| it.has_seen(change) || it.arrived.covers(change.dot));
+            later.any(|(_, it)| it.may_delete() || it.after.key_type.is_none())
+        };
+        has_expired && !self.is_renewed(change, now)
+            || if seen.is_blind {
+                is_removed() || self.flushed > change.timestamp || self.evicted >= Some(born)
+            } else if self.is_cache {
                 is_deleted_after(born) || self.flushed > born || self.evicted >= Some(born)
             } else {
                 is_value(seen) && is_deleted_after(change.timestamp)
@@ -186,7 +227,7 @@ impl History {
         let shown = view.elements();
         let writers = shown.iter().flat_map(|element| self.writers(element));
         if let Some(born) = writers.map(|(it, _)| it.born.earliest).max()
-            && self.is_cache
+            && self.is_whole_type(view)
             && !self
                 .creations(view)
                 .any(|it| it.timestamp >= born && self.are_kept(&it.after().elements(), &shown))
@@ -198,9 +239,20 @@ impl History {
         Ok(())
     }
 
+    /// Whether K12 holds for all writes of the shown type. Blind additions may be all that is left of a set.
+    fn is_whole_type(&self, view: &View) -> bool {
+        let mut blind = self.commands().filter(|(_, seen)| seen.is_blind);
+        self.is_cache && blind.all(|(_, seen)| seen.after.key_type != view.key_type)
+    }
+
     fn check_deleted(&self, view: &View, deleted: Timestamp) -> SimResult {
         let is_deleted = |(change, seen): (&Change, &Seen)| {
-            (self.is_cache || is_value(seen)) && change.born.latest < deleted
+            let born = if self.is_cache && !self.is_whole_type(view) {
+                change.timestamp
+            } else {
+                change.born.latest
+            };
+            (self.is_cache && !seen.is_blind || is_value(seen)) && born < deleted
         };
         let mut shown = view.elements().into_iter();
         match shown.find(|it| self.writers(it).all(is_deleted)) {
@@ -223,7 +275,13 @@ impl History {
                 return Err(format!("K10: `{view}` has {element:?} of an expired key"));
             }
             for (write, _) in self.writers(element).filter(|_| self.is_cache) {
-                if write.born.latest < self.flushed {
+                let is_whole_type = self.is_whole_type(view);
+                let born = if is_whole_type {
+                    write.born.latest
+                } else {
+                    write.timestamp
+                };
+                if born < self.flushed {
                     return Err(format!(
                         "K11: {element:?} outlives a later flush in `{view}`"
                     ));
@@ -238,7 +296,7 @@ impl History {
                     (write.born.earliest..=write.timestamp).contains(&creation.timestamp)
                         && self.are_kept(&needed, &shown)
                 };
-                if !self.creations(view).any(is_whole) {
+                if is_whole_type && !self.creations(view).any(is_whole) {
                     return Err(format!("K12: {element:?} is left of a key in `{view}`"));
                 }
             }
@@ -270,20 +328,72 @@ impl History {
                         && it
                             .commands
                             .iter()
-                            .any(|seen| seen.creates() && !seen.is_copy())
-                };
-                let is_about_time = |it: &Change| {
-                    it.sets_deadline()
-                        || it
-                            .commands
-                            .iter()
-                            .any(|seen| seen.before.deadline != seen.after.deadline)
+                            .any(|seen| seen.creates() && !seen.is_copy() && !seen.is_edit())
                 };
                 born < floor
                     && floor.micros <= now
-                    && later.all(|it| !is_about_time(it) || is_new(it))
+                    && later.all(|it| !it.is_about_time() || is_new(it))
+                    && !self.may_yield(setter)
             });
-        is_replaced || born.micros < self.written_after
+
+        // A cache prefers a miss. Elsewhere, another region may have kept the key alive.
+        let is_final = self.is_cache && !seen.is_blind;
+        let mut passed = self
+            .written_after
+            .iter()
+            .filter(|it| born.micros < **it * 1000);
+        is_replaced || passed.any(|deadline| is_final || !self.is_overruled(*deadline))
+    }
+
+    /// Whether a client has changed the time to live of a key that was born before this deadline, instead of it.
+    fn is_overruled(&self, deadline: u64) -> bool {
+        let Some(setter) = self.first_with(Some(deadline)) else {
+            return false;
+        };
+
+        let end = Timestamp::at(Wall(deadline * 1000)).max(setter.timestamp.next());
+        let mut later = self
+            .changes
+            .iter()
+            .filter(|it| it.timestamp >= setter.timestamp && it.dot != setter.dot);
+        self.may_yield(setter) || later.any(|it| it.is_about_time() && it.born.line < end)
+    }
+
+    /// Whether the condition of a deadline may fail against a concurrent change.
+    pub(super) fn may_yield(&self, setter: &Change) -> bool {
+        let mut concurrent = self
+            .changes
+            .iter()
+            .filter(|it| it.is_concurrent_with(setter));
+        setter.has_conditional_deadline() && concurrent.any(Change::is_about_time)
+    }
+
+    /// Whether the region of a write had already replaced each deadline that has passed since the birth of its key.
+    pub(super) fn is_renewed(&self, write: &Change, now: u64) -> bool {
+        if self.is_cache {
+            return false;
+        }
+
+        let is_replaced = |deadline| {
+            self.commands().any(|(other, Seen { before, after, .. })| {
+                (other.dot == write.dot
+                    || other.dot.origin == write.dot.origin && write.has_seen(other))
+                    && before.deadline == Some(deadline)
+                    && after.deadline != Some(deadline)
+                    && other.after().key_type.is_some()
+                    && after.key_type.is_some()
+            })
+        };
+        self.changes.iter().all(|setter| {
+            let is_threat = |deadline: &u64| {
+                let end = (deadline * 1000).max(setter.timestamp.micros + 1);
+                deadline * 1000 <= now && write.born.earliest.micros < end
+            };
+            setter
+                .last_deadline()
+                .filter(is_threat)
+                .is_none_or(is_replaced)
+        })
     }
 
     fn creations<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Change> {

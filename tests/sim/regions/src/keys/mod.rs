@@ -117,13 +117,12 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
             region.machine.limit_resets(0);
         }
     }
-    let old = if seed % 20 < 10 {
-        Feature::KeyLife
-    } else {
-        Feature::Floors
-    }
-    .cluster_version()
-        - 1;
+    let lacking = match seed % 40 {
+        0..10 => Feature::KeyLife,
+        10..20 => Feature::Floors,
+        _ => Feature::CausalExpiry,
+    };
+    let old = lacking.cluster_version() - 1;
     let mut regions = Regions::new(
         network,
         if plan == Plan::Upgrade {
@@ -137,6 +136,7 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
         regions.evict_by(eviction);
         regions.has_guarantees &= are_unique;
         regions.may_forget = may_forget;
+        regions.whole_sets = seed % 200 < 100;
     }
     if plan != Plan::Serial {
         regions.single = None;
@@ -148,9 +148,16 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
         }
     }
     for number in 0..steps {
-        if plan == Plan::Upgrade && number == steps / 2 {
+        if plan == Plan::Upgrade {
             for id in regions.network.ids() {
-                regions.raise(id, CLUSTER_VERSION)?;
+                let delay = if lacking == Feature::CausalExpiry {
+                    id.0 * steps / 10
+                } else {
+                    0
+                };
+                if number == steps / 2 + delay {
+                    regions.raise(id, CLUSTER_VERSION)?;
+                }
             }
         }
         if plan == Plan::Races {

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, Victim};
 use sterna_core::replicate::Settings;
-use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates, expiry};
+use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates};
 use sterna_core::{
     CLUSTER_VERSION, Capacity, Command, Element, Eviction, FeedExpiry, Memory, Record, RecordKey,
     RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
@@ -19,7 +19,7 @@ use super::backup::Backup;
 use super::client::{self, Kind, PARTITION};
 use super::commands::KEYS;
 use super::history::{Change, History, Seen};
-use super::lives::Born;
+use super::lives::{Born, mark_blind};
 use super::view::{View, Words};
 
 const SECOND: u64 = 1_000_000;
@@ -96,6 +96,8 @@ pub(super) struct Regions {
     /// Whether the regions began with an earlier cluster version.
     is_upgrade: bool,
     eviction: Eviction,
+    /// See [`EvictionWork::whole_sets`].
+    pub(super) whole_sets: bool,
     /// Whether regions that are away are given up, with their writes.
     pub(super) may_forget: bool,
     backups: [Backup; 2],
@@ -114,6 +116,7 @@ impl Regions {
             has_guarantees: true,
             is_upgrade: cluster_version < CLUSTER_VERSION,
             eviction: Eviction::Never,
+            whole_sets: false,
             may_forget: false,
             backups: [FeedExpiry::Key, FeedExpiry::Element].map(Backup::new),
             answered: Vec::new(),
@@ -238,6 +241,7 @@ impl Regions {
             is_single_region,
             cache: EvictionWork {
                 eviction: self.eviction,
+                whole_sets: self.whole_sets,
                 victims,
                 ..EvictionWork::default()
             },
@@ -280,6 +284,7 @@ impl Regions {
             command,
             before,
             after,
+            ..
         } in &proposed.seen
         {
             let command = || command.join(" ");
@@ -389,7 +394,10 @@ impl Regions {
                 }
             }
             let commands = round.seen.iter().filter(|seen| seen.key == *key);
-            let commands: Vec<Seen> = commands.cloned().collect();
+            let mut commands: Vec<Seen> = commands.cloned().collect();
+            if history.is_cache && !self.whole_sets {
+                mark_blind(&mut commands, round.kind);
+            }
             if let Some((dot, timestamp)) = last.filter(|_| !commands.is_empty()) {
                 history.add(Change {
                     dot,
@@ -434,7 +442,7 @@ impl Regions {
             let view = |time| KeyView::open(PARTITION.records(), &name, time, store).map_err(text);
             if keys.contains(key) && is_changed(key) && view(time)?.has_passed() {
                 let deadline = view(KeyTime::default())?.deadline().unwrap_or(0);
-                history.written_after = history.written_after.max(deadline * 1000);
+                history.written_after.insert(deadline);
             }
         }
         Ok(())
@@ -504,23 +512,20 @@ impl Regions {
             let name = RecordKey::new(Bytes::from_static(key.as_bytes()), Element::Expiry);
             let mut versions = Vec::new();
             for source in sources {
-                if let Some(Record::Latest(version)) = load_record(
-                    &records(PARTITION, &self.network.region(*source)?.store)?,
-                    &name,
-                )? {
-                    versions.push(version);
+                let store = records(PARTITION, &self.network.region(*source)?.store)?;
+                match load_record(&store, &name)? {
+                    Some(Record::Latest(version)) => {
+                        versions.push((version.timestamp, version.dot))
+                    }
+                    Some(Record::Siblings(all)) => {
+                        versions.extend(all.versions.iter().map(|it| (it.timestamp, it.dot)));
+                    }
+                    Some(_) | None => {}
                 }
             }
-            if let Some(last) = versions
-                .iter()
-                .max_by_key(|version| (version.timestamp, version.dot))
-                && let Some(Wall(deadline)) = last.value.as_deref().and_then(expiry)
-                && deadline <= now
-                && history.first_with(Some(deadline / 1000)).is_some()
-            {
-                // A short time to live may be over before it is written.
-                history.on_passed(deadline.max(last.timestamp.micros + 1));
-            }
+
+            versions.sort_unstable();
+            history.note_passed(versions.into_iter().rev().map(|(_, dot)| dot), now);
         }
         Ok(())
     }
@@ -707,7 +712,7 @@ impl Regions {
             all.try_for_each(|((key, history), view)| {
                 let mut judged = history.check_lives(view, time.now.0);
                 if !self.may_forget {
-                    judged = judged.and(history.check(view));
+                    judged = judged.and(history.check(view, time.now.0));
                 }
                 judged.map_err(|why| format!("{why} of {key}"))
             })?;
@@ -752,7 +757,7 @@ fn arrived(state: &State) -> VersionVector {
 }
 
 fn is_eviction(write: &Write) -> bool {
-    matches!(&write.op, WriteOp::LifecycleUpdate(_, life, _) if matches!(life.end, End::Evicted(_)))
+    matches!(&write.op, WriteOp::LifecycleUpdate(_, life, _) | WriteOp::CausalUpdate(_, life) if matches!(life.end, End::Evicted(_)))
 }
 
 /// Checks that a new leader would show what a client saw of some keys.

@@ -48,6 +48,7 @@ fn run(cluster_version: u16, events: &str) -> SimResult<String> {
                 regions.network.region(id(name))?.skew = micros.parse().unwrap();
             }
             ["allkeys"] => regions.evict_by(Eviction::AllKeys),
+            ["whole_sets"] => regions.whole_sets = true,
             ["volatile"] => regions.evict_by(Eviction::Volatile),
             ["choose", name] => regions.choose_victims(id(name))?,
             ["raise", name] => regions.raise(id(name), CLUSTER_VERSION)?,
@@ -113,7 +114,10 @@ fn check_since_floors(events: &str, expected: &str) {
 #[test]
 fn an_invalidation_ends_a_value_that_it_has_not_seen() {
     check_since_floors("eu: SET k old; wait 5; us: DEL k", "none");
-    check_since_floors("allkeys; eu: SADD k old; wait 5; us: DEL k", "none");
+    check_since_floors(
+        "allkeys; whole_sets; eu: SADD k old; wait 5; us: DEL k",
+        "none",
+    );
     check("eu: SET k old; wait 5; us: UNLINK k", "none");
     check("allkeys; eu: SET k old; wait 5; us: FLUSHALL", "none");
 }
@@ -130,7 +134,7 @@ fn of_two_refills_one_stays() {
 fn a_cache_leaves_no_part_of_a_key() {
     for events in [
         "us: SET k 5000; sync; us: DEL k; eu: INCR k",
-        "us: SADD k a b; sync; us: DEL k; eu: SADD k c",
+        "whole_sets; us: SADD k a b; sync; us: DEL k; eu: SADD k c",
         "us: HSET k f x g y; sync; choose us; sweep us; wait 5; eu: HSET k h z, EXPIRE k 900",
     ] {
         check_since_floors(&format!("allkeys; {events}"), "none");
@@ -186,7 +190,7 @@ fn a_later_value_cancels_a_time_to_live_unless_it_is_hidden() {
         "string b",
     );
     check(
-        "allkeys; us: SADD k a, EXPIRE k 900; ap: SET k v; eu: DEL k, SADD k b",
+        "allkeys; whole_sets; us: SADD k a, EXPIRE k 900; ap: SET k v; eu: DEL k, SADD k b",
         "set b, expires",
     );
 }
@@ -201,7 +205,7 @@ fn a_cache_keeps_or_ends_a_hidden_type_as_a_whole() {
         "set a b c",
     );
     check(
-        "allkeys; cut us eu; cut us ap; us: HSET k f x; eu: SADD k a b; sync; cut eu ap; link us eu; sync 5; us: HDEL k f; ap: SADD k c",
+        "allkeys; whole_sets; cut us eu; cut us ap; us: HSET k f x; eu: SADD k a b; sync; cut eu ap; link us eu; sync 5; us: HDEL k f; ap: SADD k c",
         "none",
     );
 }
@@ -396,11 +400,119 @@ fn a_sum_keeps_its_greatest_mark() {
     );
 }
 
+/// Cluster version 8 has another result.
+#[track_caller]
+fn check_since_siblings(events: &str, expected: &str) {
+    let old = run(Feature::CausalExpiry.cluster_version() - 1, events);
+    assert_ne!(old.as_deref(), Ok(expected));
+    check(events, expected);
+}
+
+#[test]
+fn no_write_is_lost_to_a_deadline_that_was_renewed_in_time() {
+    let start = format!("us: HSET k old x, EXPIRE k 10; sync; backup eu; {ALL_CUT}");
+    for events in [
+        "us: EXPIRE k 900; us: HSET k book x; wait 11000; eu: HSET k cup x",
+        "us: HSET k book x; us: EXPIRE k 900; wait 11000; eu: HSET k cup x, EXPIRE k 900",
+        "us: EXPIRE k 900; wait 11000; eu: HSET k cup x; us: HSET k book x",
+        "ap: HSET k book x; us: EXPIRE k 900; wait 11000; eu: HSET k cup x, EXPIRE k 900; link eu ap; sync 5; backup eu",
+    ] {
+        check_since_siblings(&format!("{start}; {events}"), "hash book x cup x, expires");
+    }
+}
+
+#[test]
+fn a_deadline_from_before_the_upgrade_can_be_renewed() {
+    let events = format!(
+        "us: SADD k old, EXPIRE k 10; sync; raise us; raise eu; raise ap; {ALL_CUT}; us: EXPIRE k 900, SADD k book; wait 11000; \
+         eu: SADD k cup, EXPIRE k 900"
+    );
+    let left = run(Feature::CausalExpiry.cluster_version() - 1, &events);
+    assert_eq!(left.as_deref(), Ok("set book cup, expires"));
+}
+
+#[test]
+fn a_new_key_inherits_nothing_from_a_region_of_another_version() {
+    for raised in ["us", "eu"] {
+        let events = format!(
+            "raise {raised}; us: SADD k a, EXPIRE k 5; wait 6000; eu: SADD k b, EXPIRE k 900"
+        );
+        let left = run(Feature::CausalExpiry.cluster_version() - 1, &events);
+        assert_eq!(left.as_deref(), Ok("set b, expires"));
+    }
+}
+
+#[test]
+fn a_late_deadline_overrules_an_unknown_one_whatever_the_members_are_called() {
+    check(
+        "us: SADD k m; sync; us: EXPIRE k 5; wait 6000; eu: SADD k a; eu: EXPIRE k 900",
+        "set a m, expires",
+    );
+}
+
+#[test]
+fn a_key_inherits_nothing_after_many_lifetimes() {
+    let lifetimes: String = (0..10)
+        .map(|n| format!("wait 3000; eu: SADD k v{n}, EXPIRE k 2; "))
+        .collect();
+    check(
+        &format!(
+            "us: SADD k a, EXPIRE k 2; sync; {ALL_CUT}; us: SADD k b; {lifetimes}eu: PERSIST k; sync 60"
+        ),
+        "set v9",
+    );
+}
+
+#[test]
+fn a_new_key_does_not_show_the_deadline_of_a_deleted_one() {
+    check(
+        "us: SADD k a, EXPIRE k 30; sync; us: DEL k; sync 2; cut us ap; sync 10; eu: SADD k b; sync 25; ap: SADD k c",
+        "set b c",
+    );
+}
+
+#[test]
+fn an_edit_expires_with_its_key_unless_it_has_replaced_a_new_one() {
+    let start = format!("us: SET k a EX 900; sync; {ALL_CUT}; us: EXPIRE k 1; wait 2000");
+    check_since_siblings(&format!("{start}; eu: SET k b KEEPTTL"), "none");
+    for creation in ["SET k new", "SET k new KEEPTTL"] {
+        check(
+            &format!("{start}; us: {creation}; eu: SET k b KEEPTTL"),
+            "string b",
+        );
+    }
+}
+
+#[test]
+fn an_entry_stays_in_its_tag() {
+    for events in [
+        "us: SADD k a; sync; us: DEL k; eu: SADD k b",
+        "us: SADD k b; sync; eu: SADD k b; us: DEL k; sync 60",
+        "us: SADD k a; sync; choose us; eu: SADD k b; sweep us",
+        "us: SADD k a; sync; eu: SADD k early; us: FLUSHALL; eu: SADD k b",
+        "us: SADD k a, EXPIRE k 2; sync; eu: SADD k b, PERSIST k; wait 2000; us: DEL k",
+    ] {
+        check_since_siblings(&format!("allkeys; {events}"), "set b");
+    }
+}
+
+#[test]
+fn what_has_outlived_a_flush_takes_further_writes() {
+    check(
+        "allkeys; us: ZADD k 1 a; sync; us: FLUSHALL; eu: ZADD k 4 b; sync; eu: ZINCRBY k 16 b; sync 60; eu: ZINCRBY k 64 b",
+        "zset b 84",
+    );
+    check(
+        "allkeys; us: SET k 1 EX 900; sync; us: FLUSHALL; eu: SET k 4 KEEPTTL; sync 60; eu: INCRBY k 16",
+        "string 20, expires",
+    );
+}
+
 #[test]
 fn fixed_seeds_hold() {
     // In the last ones, a region that was being filled removed the expiry of a key; births were left; a birth was recorded too early;
     // a new key arrived before the removal of an old expiry.
-    for seed in (0..500).chain([3_008_350, 4_001_191, 5_034_461, 91_000_306]) {
+    for seed in (0..500).chain([3_008_350, 4_001_191, 5_034_461, 7_100_556, 91_000_306]) {
         if let Err(why) = run_seed(seed, Output::Nothing) {
             panic!("seed {seed}: {why}");
         }
