@@ -257,8 +257,8 @@ pub(super) fn local(partition: PartitionId, key: &LocalKey) -> Vec<u8> {
     out
 }
 
-/// The number of entries that the redo log has ever had.
-pub(super) fn redo_length(partition: PartitionId) -> Vec<u8> {
+/// The start and the end of the redo log.
+pub(super) fn redo_extent(partition: PartitionId) -> Vec<u8> {
     [&tagged(LOCAL, partition)[..], b"r"].concat()
 }
 

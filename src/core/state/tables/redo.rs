@@ -82,7 +82,7 @@ impl StateMachine {
         save(
             store,
             ColumnFamily::Meta,
-            names::redo_length(self.partition),
+            names::redo_extent(self.partition),
             &extent,
         );
         Ok(())
@@ -184,7 +184,7 @@ fn first_unswept(
 }
 
 fn load_extent(partition: PartitionId, store: &dyn Read) -> Result<Extent, StoreError> {
-    let stored = load(store, ColumnFamily::Meta, &names::redo_length(partition))?;
+    let stored = load(store, ColumnFamily::Meta, &names::redo_extent(partition))?;
     Ok(stored.unwrap_or_default())
 }
 
@@ -199,5 +199,5 @@ fn load_entry(
 
 /// The idempotency key of an entry. It depends on the partition, so that a child does not take its parent's entries for its own.
 fn entry_key(partition: PartitionId, number: u64) -> u128 {
-    xxh3_128(&names::redo_length(partition)).wrapping_add(number.into())
+    xxh3_128(&names::redo_extent(partition)).wrapping_add(number.into())
 }
