@@ -7,8 +7,8 @@ use sterna_wire::json::Status;
 
 use super::node_handle::NodeHandle;
 use crate::node::EXPORT_ONLY;
-use crate::placement::KeyspaceOptions;
 use crate::placement::membership::Side;
+use crate::placement::{KeyspaceOptions, Topology};
 
 /// An answer with further fields. They are not in the answer's own type, which programs may construct through `sterna-client`.
 #[derive(Serialize, Deserialize)]
@@ -32,6 +32,9 @@ pub(crate) struct FullStatus {
     pub(crate) epoch: Option<u64>,
     #[serde(default)]
     pub(crate) keyspace_options: BTreeMap<String, KeyspaceOptions>,
+    /// The keyspaces that have grown, with the ids that they began with. Earlier releases do not send it.
+    #[serde(default)]
+    pub(crate) first_ids: BTreeMap<String, u32>,
     /// A node without a cluster id belongs to the cluster with which it shares one of these.
     #[serde(default)]
     pub(crate) founders: BTreeSet<String>,
@@ -42,6 +45,11 @@ pub(crate) struct FullStatus {
 }
 
 impl FullStatus {
+    pub(crate) fn first_ids_of(topology: &Topology) -> BTreeMap<String, u32> {
+        let grown = topology.keyspaces.iter().filter(|it| it.has_grown());
+        grown.map(|it| (it.name.clone(), it.first_id.0)).collect()
+    }
+
     pub(crate) fn is_disk_low(&self) -> bool {
         self.is_disk_low.unwrap_or_else(|| {
             let mut reasons = self.identified.answer.not_ready.iter();

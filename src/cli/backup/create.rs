@@ -21,7 +21,7 @@ use super::catalog::{
 };
 use super::clusters::{add_missed_ids, keep_history};
 use super::description::{Description, tokens};
-use super::loss::{Cluster, Loss, lost_keyspaces, unaccepted};
+use super::loss::{FirstIds, Loss, lost_keyspaces, unaccepted};
 use super::store::{NewFile, Store};
 use super::verify::{damage, missing_link};
 use super::{ago, hold};
@@ -163,6 +163,7 @@ impl CreateArgs {
         if topology.is_some() {
             description.tokens = Some(tokens(client).await?);
         }
+        let first_ids = FirstIds::fetch(client, topology.as_deref()).await?;
 
         let dir = store.root();
         if store.has_renames() && !dir.exists() {
@@ -241,14 +242,7 @@ impl CreateArgs {
             }
         };
 
-        let cluster = Cluster {
-            client,
-            status: &status,
-            topology: topology.as_deref(),
-            patience: self.patience,
-        };
-        let losses = Box::pin(self.losses(store, &cluster, &backups, &manifest)).await;
-        let losses = losses.inspect_err(|_| writer.abandon())?;
+        let losses = self.losses(store, &backups, &manifest, &first_ids);
         if let Some(why) = self.refusal(&backups, &manifest, &losses) {
             writer.abandon();
             if let Some(hold) = hold.filter(|_| !losses.is_empty())
@@ -288,21 +282,21 @@ impl CreateArgs {
     }
 
     /// The keyspaces of a new backup that have lost their data.
-    async fn losses(
+    fn losses(
         &self,
         store: &dyn Store,
-        cluster: &Cluster<'_>,
         backups: &[Manifest],
         new: &Manifest,
-    ) -> Result<Vec<Loss>> {
+        first_ids: &FirstIds,
+    ) -> Vec<Loss> {
         // `prune` and `restore` keep the backups of a cluster with another id apart.
         let is_other = |last: &Manifest| new.description.is_other_cluster(&last.description);
         let is_apart = new.description.cluster_id.is_some() && backups.last().is_some_and(is_other);
         if self.full && is_apart {
-            return Ok(Vec::new());
+            return Vec::new();
         }
 
-        lost_keyspaces((store, cluster), backups, new, &self.accept_loss).await
+        lost_keyspaces(store, backups, (new, first_ids), &self.accept_loss)
     }
 
     /// Why a new backup must not become the newest: it lacks data that the others have.
@@ -408,6 +402,7 @@ impl CreateArgs {
                 self.complete_transactions(copy, status, notes)?;
             }
         }
+        self.note_restored_tables(status, notes)?;
         writer.read(&mut copies).await?;
         let (mut keyspaces, mut failures) = (BTreeMap::new(), BTreeMap::new());
         for mut copy in copies {
@@ -449,6 +444,20 @@ impl CreateArgs {
             keyspaces,
             missing: failures.into_keys().collect(),
         })
+    }
+
+    /// Warns if the last pages may come from replicas that lag behind the switch to a restored table.
+    fn note_restored_tables(&self, status: &Status, notes: &mut dyn Write) -> io::Result<()> {
+        let has_tables = status.keyspaces.iter().any(|it| it.merge == "tables");
+        let has_fills = status.level >= Some(Feature::TableFills.cluster_version());
+        if !has_tables || !has_fills || self.consistency >= Consistency::Regional {
+            return Ok(());
+        }
+
+        writeln!(
+            notes,
+            "note: a table that was just restored may be saved in part. To save it whole, use --consistency regional or all_regions"
+        )
     }
 
     /// Makes a copy end with whole transactions, or says why it may not.

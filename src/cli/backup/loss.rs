@@ -3,14 +3,12 @@
 //! Little data alone means nothing, because clients may have deleted it. But deletes add to the history of a keyspace, whereas one that has
 //! begun again on empty disks lacks changes that the last backup has read.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::ProgressBar;
-use sterna_client::{Client, Outcome};
+use sterna_client::Client;
 use sterna_core::VersionVector;
 use sterna_wire::change_record::{Change, TableChange};
-use sterna_wire::json::Status;
 
 use super::catalog::{
     Keyspace, Manifest, ancestors, chain, check_records, recorded_losses, records,
@@ -18,8 +16,8 @@ use super::catalog::{
 use super::description::LostKeyspace;
 use super::store::Store;
 use super::summary::Summary;
+use crate::api::FullStatus;
 use crate::cli::Result;
-use crate::cli::transfer::feed::Feed;
 use crate::http::decode_position;
 use crate::node::Clock;
 use crate::placement::Topology;
@@ -30,13 +28,45 @@ pub(super) struct Loss {
     pub(super) text: String,
 }
 
-/// The cluster of which a new backup was made.
-pub(super) struct Cluster<'a> {
-    pub(super) client: &'a Client,
-    pub(super) status: &'a Status,
-    /// `None` if the caller is no administrator.
-    pub(super) topology: Option<&'a str>,
-    pub(super) patience: Duration,
+/// The keyspaces that have grown, by name, with the ids that they began with.
+#[derive(Default)]
+pub(super) struct FirstIds(BTreeMap<String, u32>);
+
+impl FirstIds {
+    /// Prefers the topology, which only an administrator has, because the status of earlier releases lacks the ids.
+    pub(super) async fn fetch(client: &Client, topology: Option<&str>) -> Result<Self> {
+        if let Some(text) = topology {
+            return Ok(Self::of_topology(text));
+        }
+
+        let status: FullStatus = client.get_json("/v1/status").await?.body;
+        Ok(Self(status.first_ids))
+    }
+
+    fn of_topology(text: &str) -> Self {
+        let topology = Topology::parse("topology", text);
+        topology
+            .map(|it| Self(FullStatus::first_ids_of(&it)))
+            .unwrap_or_default()
+    }
+
+    /// Whether the backups prove that a keyspace has grown from the one that they have under its name.
+    fn has_grown_from(&self, store: &dyn Store, backups: &[Manifest], name: &str) -> bool {
+        let Some(first) = self.0.get(name) else {
+            return false;
+        };
+        if backups
+            .iter()
+            .any(|one| saved_id(one, name) == Some(*first))
+        {
+            return true;
+        }
+
+        // It may have grown before the oldest backup, too.
+        let last = backups.iter().rfind(|one| one.keyspaces.contains_key(name));
+        let topology = last.and_then(|one| one.topology(store).ok().flatten());
+        topology.is_some_and(|text| Self::of_topology(&text).0.get(name) == Some(first))
+    }
 }
 
 /// What a new full backup records as lost: its own losses and earlier ones, until they are accepted.
@@ -52,12 +82,12 @@ pub(super) fn unaccepted(
 }
 
 /// Finds each keyspace of which `new` lacks most data, although no client has deleted it. Those in `accepted` are not examined.
-pub(super) async fn lost_keyspaces(
-    (store, cluster): (&dyn Store, &Cluster<'_>),
+pub(super) fn lost_keyspaces(
+    store: &dyn Store,
     backups: &[Manifest],
-    new: &Manifest,
+    (new, first_ids): (&Manifest, &FirstIds),
     accepted: &[String],
-) -> Result<Vec<Loss>> {
+) -> Vec<Loss> {
     let newest = backups.last().into_iter();
     let names = newest.flat_map(|last| last.keyspaces.keys().chain(&last.missing));
 
@@ -76,7 +106,11 @@ pub(super) async fn lost_keyspaces(
             continue;
         }
 
-        if cluster.has_replaced(store, name, source, new).await? {
+        // Without a growth, another id in the same cluster means that the keyspace was dropped and created again.
+        if saved_id(source, name) != saved_id(new, name)
+            && new.description.may_follow(&source.description)
+            && !first_ids.has_grown_from(store, backups, name)
+        {
             continue;
         }
 
@@ -96,52 +130,13 @@ pub(super) async fn lost_keyspaces(
             });
         }
     }
-    Ok(lost)
+    lost
 }
 
-impl Cluster<'_> {
-    /// Whether a keyspace was dropped and created again between two backups. That changes its id, but so does a growth.
-    async fn has_replaced(
-        &self,
-        store: &dyn Store,
-        name: &str,
-        old: &Manifest,
-        new: &Manifest,
-    ) -> Result<bool> {
-        let Some((before, now)) = old.keyspaces.get(name).zip(new.keyspaces.get(name)) else {
-            return Ok(false);
-        };
-        let id = |entry: &Keyspace| decode_position(entry.position.as_bytes()).map(|(id, _)| id);
-        if id(before) == id(now) || !new.description.may_follow(&old.description) {
-            return Ok(false);
-        }
-
-        let keyspace = |text: Option<&str>| {
-            let topology = Topology::parse("topology", text?).ok()?;
-            topology.keyspace_named(name).cloned()
-        };
-        let saved = old.topology(store).ok().flatten();
-        // A segment has the topology of its base, in which the name may have been that of another keyspace.
-        let earlier = keyspace(saved.as_deref()).filter(|it| Some(it.id) == id(before));
-        if let Some((earlier, present)) = earlier.zip(keyspace(self.topology)) {
-            return Ok(earlier.first_id != present.first_id);
-        }
-
-        // The feed tells any reader why it refuses a position. It names only the growth if both have happened.
-        let mut feed = Feed::new(
-            self.client,
-            self.status,
-            name,
-            &before.position,
-            self.patience,
-        )?;
-        match feed.next().await {
-            Ok(_) => Ok(false),
-            Err(error) if error.is_code("position_lost") => Ok(feed.is_replaced()),
-            Err(error) if error.outcome() == Outcome::Refused => Ok(true),
-            Err(error) => Err(error.into()),
-        }
-    }
+/// The id that a keyspace has in a backup.
+fn saved_id(backup: &Manifest, name: &str) -> Option<u32> {
+    let entry = backup.keyspaces.get(name)?;
+    decode_position(entry.position.as_bytes()).map(|(id, _)| id.0)
 }
 
 /// Whether a keyspace may have begun again since the backup `old`.

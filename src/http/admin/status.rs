@@ -128,6 +128,7 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         unavailable_strong: Some(view.strong_unavailable as u64),
         epoch: Some(revision.epoch),
         keyspace_options: keyspace_options(&revision.text),
+        first_ids: FullStatus::first_ids_of(topology),
         founders: founders.iter().map(|it| format!("{it:016x}")).collect(),
         is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
         is_export_only: Some(api.node.warnings().contains_key("export_only")),

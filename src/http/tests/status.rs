@@ -90,7 +90,7 @@ async fn status_lists_regions_nodes_and_counters() {
         "limits": {"key_bytes_max": 8192, "value_bytes_max": 1_048_576},
         "counters": {"store_commits_total": 6},
         "sent_bytes": {"eu-1": 100}, "received_bytes": {"eu-1": 200},
-        "epoch": 0, "keyspace_options": null,
+        "epoch": 0, "keyspace_options": null, "first_ids": {},
         "stages": {}, "unavailable_strong": 0, "cluster_id": null, "split": [],
         "founders": [], "is_disk_low": false, "is_export_only": false,
     });

@@ -157,7 +157,7 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_that_has_grown_is_refused_only_if_it_has_lost_its_data() {
-    let names = ["lost", "emptied", "replaced"];
+    let names = ["lost", "emptied", "replaced", "regrown"];
     let entry = |name| {
         format!(
             "[[keyspace]]\nname = \"{name}\"\nmerge = \"lww\"\nregions = [\"eu\"]\npartitions = 2\n"
@@ -194,12 +194,16 @@ async fn a_keyspace_that_has_grown_is_refused_only_if_it_has_lost_its_data() {
         "keyspace grow emptied --partitions 4 --yes",
         "keyspace drop replaced --yes",
         "keyspace create replaced --partitions 4",
+        "keyspace drop regrown --yes",
+        "keyspace create regrown --partitions 2",
+        "keyspace grow regrown --partitions 4 --yes",
+        "keyspace grow lost --partitions 4 --yes",
     ] {
         cluster.succeed("eu-1", line);
     }
     back_up(&cluster, 0);
 
-    cluster.succeed("eu-1", "keyspace grow lost --partitions 4 --yes");
+    cluster.succeed("eu-1", "keyspace grow lost --partitions 8 --yes");
     cluster.kill(&["eu-1"]);
     cluster.wipe("eu-1");
     cluster.options = "--secure --start-empty";
@@ -208,6 +212,7 @@ async fn a_keyspace_that_has_grown_is_refused_only_if_it_has_lost_its_data() {
         .retry("eu-1", "get a --consistency all_regions")
         .await;
     cluster.retry("eu-1", "put order tea -k replaced").await;
+    cluster.retry("eu-1", "put order tea -k regrown").await;
     for report in back_up(&cluster, 1) {
         assert_has(&report, &["keyspace `lost` has 0 lines"]);
     }

@@ -223,6 +223,15 @@ async fn a_fill_whose_region_has_lost_its_disks_replaces_no_table() {
     assert_eq!(count(&cluster, "eu-1", "names"), Some(1));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_eventual_backup_warns_of_restored_tables() {
+    let cluster = launch(&["us"], "").await;
+    for (level, warns) in [("regional", false), ("eventual", true)] {
+        let report = cluster.succeed("us-1", &format!("backup backups --consistency {level}"));
+        assert_eq!(report.contains("just restored"), warns, "{report}");
+    }
+}
+
 /// `STERNA_TABLES` sets their number.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_tables_share_their_round_trips_to_the_deciding_region() {
