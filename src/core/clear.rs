@@ -69,9 +69,13 @@ impl Clear {
 
     /// Whether it removes a sum of a field or score that is not reset yet.
     pub(crate) fn hides(&self, sum: &Sum) -> bool {
-        let covers =
-            |trim: &Trim| trim.range == TrimRange::Sums && trim.observed.covers(sum.last_dot());
-        !sum.is_reset() && self.trims.iter().any(covers)
+        !sum.is_reset() && self.covers_sum(sum)
+    }
+
+    /// Whether it removes all additions of a sum, with or without a reset.
+    pub(crate) fn covers_sum(&self, sum: &Sum) -> bool {
+        let mut trims = self.trims.iter();
+        trims.any(|trim| trim.range == TrimRange::Sums && trim.observed.covers(sum.last_dot()))
     }
 
     /// Resets the sums that it hides. Returns whether there were any.

@@ -14,6 +14,8 @@ pub enum Direction {
     Up,
     /// `LT`.
     Down,
+    /// `NX`: the write only creates the member.
+    Neither,
 }
 
 /// The condition with which a version of a score was written.
@@ -31,13 +33,14 @@ impl Direction {
         match self {
             Self::Up => b'>',
             Self::Down => b'<',
+            Self::Neither => b'=',
         }
     }
 
     /// Removes the [suffix](Self::suffix) from the value of a score, if it has one.
     pub(crate) fn take_from(value: &mut Bytes) -> Option<Self> {
         let (suffix, stored) = value.split_last()?;
-        let direction = [Self::Up, Self::Down]
+        let direction = [Self::Up, Self::Down, Self::Neither]
             .into_iter()
             .find(|it| it.suffix() == *suffix)?;
 
@@ -60,7 +63,9 @@ impl Ratchet {
     /// The ratchet of a write that replaces these versions.
     pub(crate) fn after(replaced: &[Version], direction: Direction) -> Self {
         let starts = replaced.iter().map(|version| match version.ratchet {
-            Some(ratchet) if ratchet.direction == direction => ratchet.since,
+            Some(ratchet) if [direction, Direction::Neither].contains(&ratchet.direction) => {
+                ratchet.since
+            }
             Some(_) | None => version.timestamp,
         });
         let since = starts.max().unwrap_or_default();
@@ -71,22 +76,31 @@ impl Ratchet {
 /// Of concurrent versions of an element, the one that clients see. Without ratchets, that is the latest.
 ///
 /// It replays the writes as one server might have got them. The last write that has set the score regardless of its value overrides all
-/// before it. The conditional writes after it take effect in order, each if its condition holds.
+/// before it. The conditional writes after it take effect in order, each if its condition holds. The latest `NX` goes first
+/// among them, because its region may have removed the member. It never replaces a version without a condition.
 pub(crate) fn winner(mut versions: Vec<Version>) -> Option<Version> {
     let set_at = |version: &Version| version.ratchet.map_or(version.timestamp, |it| it.since);
 
     versions.sort_unstable_by_key(Version::rank);
-    let (index, _) = versions
+    let (index, last_set) = versions
         .iter()
         .enumerate()
         .max_by_key(|(_, it)| set_at(it))?;
-    let mut winner = versions.remove(index);
-    let overridden_before = set_at(&winner);
+    let overridden_before = set_at(last_set);
+
+    let creation = versions.iter().rposition(|version| {
+        let creates = version
+            .ratchet
+            .is_some_and(|it| it.direction == Direction::Neither);
+        creates && last_set.ratchet.is_some() && version.timestamp >= overridden_before
+    });
+    let mut winner = versions.remove(creation.unwrap_or(index));
 
     for version in versions {
         let is_met = version.ratchet.is_some_and(|it| match it.direction {
             Direction::Up => score(&version) > score(&winner),
             Direction::Down => score(&version) < score(&winner),
+            Direction::Neither => false,
         });
         if is_met && version.timestamp >= overridden_before {
             winner = version;
@@ -124,6 +138,7 @@ mod tests {
         assert_eq!(version.ratchet, Some(ratchet));
         assert_eq!(score(&version), Some(2.0));
         assert!(version.supersedes);
+        assert_eq!(postcard::from_bytes(&[2]), Ok(Direction::Neither));
     }
 
     #[test]
@@ -133,6 +148,7 @@ mod tests {
                 ("", None),
                 (">", Some(Direction::Up)),
                 ("<", Some(Direction::Down)),
+                ("=", Some(Direction::Neither)),
             ] {
                 let mut value = Bytes::from([stored, suffix.as_bytes()].concat());
                 assert_eq!(Direction::take_from(&mut value), direction);

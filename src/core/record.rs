@@ -618,14 +618,9 @@ mod form {
     pub(crate) fn has_versions(encoded: &[u8]) -> Option<bool> {
         const SIBLINGS: u8 = 1;
         const SUPERSEDING: u8 = 9;
-        const WITH_RATCHETS: u8 = 12;
-        const WITH_BLIND: u8 = 14;
+        const ANNOTATED: u8 = 12;
         match encoded {
-            [
-                SIBLINGS | SUPERSEDING | WITH_RATCHETS | WITH_BLIND,
-                length,
-                ..,
-            ] => Some(*length != 0),
+            [SIBLINGS | SUPERSEDING | ANNOTATED, length, ..] => Some(*length != 0),
             _ => None,
         }
     }
@@ -658,9 +653,8 @@ mod form {
         Superseding(Siblings, Vec<bool>),
         WithTrims(Clear, Vec<Trim>),
         WithBases(Vec<(Sum, Timestamp, bool)>),
-        WithRatchets(Siblings, Vec<(bool, Option<Ratchet>)>),
+        Annotated(Siblings, Vec<(bool, bool, Option<Ratchet>)>),
         Edited(Version, Timestamp, Timestamp),
-        WithBlind(Siblings, Vec<(bool, bool, Option<Ratchet>)>),
     }
 
     #[derive(Serialize)]
@@ -677,9 +671,8 @@ mod form {
         Superseding(&'a Siblings, Vec<bool>),
         WithTrims(&'a Clear, &'a [Trim]),
         WithBases(Vec<(&'a Sum, Timestamp, bool)>),
-        WithRatchets(&'a Siblings, Vec<(bool, Option<Ratchet>)>),
+        Annotated(&'a Siblings, Vec<(bool, bool, Option<Ratchet>)>),
         Edited(&'a Version, Timestamp, Timestamp),
-        WithBlind(&'a Siblings, Vec<(bool, bool, Option<Ratchet>)>),
     }
 
     impl From<Read> for Record {
@@ -692,7 +685,7 @@ mod form {
                     kind: WriteKind::Edit(set_at),
                     ..version
                 }),
-                Read::WithBlind(mut siblings, flags) => {
+                Read::Annotated(mut siblings, flags) => {
                     for (version, (supersedes, is_blind, ratchet)) in
                         siblings.versions.iter_mut().zip(flags)
                     {
@@ -708,14 +701,6 @@ mod form {
                 Read::Superseding(mut siblings, flags) => {
                     for (version, supersedes) in siblings.versions.iter_mut().zip(flags) {
                         version.supersedes = supersedes;
-                    }
-                    Self::Siblings(siblings)
-                }
-                Read::WithRatchets(mut siblings, extras) => {
-                    for (version, (supersedes, ratchet)) in siblings.versions.iter_mut().zip(extras)
-                    {
-                        version.supersedes = supersedes;
-                        version.ratchet = ratchet;
                     }
                     Self::Siblings(siblings)
                 }
@@ -746,27 +731,19 @@ mod form {
 
     impl Serialize for Record {
         fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            let is_annotated = |it: &Version| it.is_blind() || it.ratchet.is_some();
             let written = match self {
                 Self::Latest(version) => match (version.kind, version.birth) {
                     (WriteKind::Edit(set_at), mark) => Written::Edited(version, mark, set_at),
                     (_, Timestamp::ZERO) => Written::Latest(version),
                     (_, birth) => Written::WithBirth(version, birth),
                 },
-                Self::Siblings(siblings) if siblings.versions.iter().any(Version::is_blind) => {
+                Self::Siblings(siblings) if siblings.versions.iter().any(is_annotated) => {
                     let flags = siblings
                         .versions
                         .iter()
                         .map(|it| (it.supersedes, it.is_blind(), it.ratchet));
-                    Written::WithBlind(siblings, flags.collect())
-                }
-                Self::Siblings(siblings)
-                    if siblings.versions.iter().any(|it| it.ratchet.is_some()) =>
-                {
-                    let extras = siblings
-                        .versions
-                        .iter()
-                        .map(|it| (it.supersedes, it.ratchet));
-                    Written::WithRatchets(siblings, extras.collect())
+                    Written::Annotated(siblings, flags.collect())
                 }
                 Self::Siblings(siblings) if siblings.versions.iter().any(|it| it.supersedes) => {
                     let flags = siblings.versions.iter().map(|it| it.supersedes);

@@ -6,28 +6,22 @@
 use bytes::Bytes;
 
 use crate::store::{Store, StoreError};
-use crate::{Clear, Collection, Element, KeyspaceKind, Read, Record, RecordKey, Sum};
+use crate::{Clear, Collection, Element, KeyspaceId, KeyspaceKind, Read, Record, RecordKey, Sum};
 
 use super::StateMachine;
-use super::read::clear_of;
+use super::read::{clear_of, load_record};
 
 impl StateMachine {
-    /// The clear that may hide sums of this record.
+    /// The clear that may hide sums of this record. Even at cluster version 8, a region that is ahead may have sent one.
     pub(super) fn clear_of_sums(
         &self,
         key: &RecordKey,
         store: &impl Read,
     ) -> Result<Option<Clear>, StoreError> {
-        let has_sums = matches!(
-            key.element,
-            Element::FieldCounter(_) | Element::AddedScore(_)
-        );
-        if !has_sums || self.partition.kind() != KeyspaceKind::Redis {
+        if self.partition.kind() != KeyspaceKind::Redis {
             return Ok(None);
         }
-
-        let clear = clear_of(self.partition.records(), &key.key, Collection::Map, store)?;
-        Ok(clear.filter(Clear::has_sums))
+        clear_over(self.partition.records(), key, store)
     }
 
     /// Resets the hidden sums of these counters, in one change.
@@ -65,4 +59,35 @@ impl StateMachine {
         }
         Ok(self.sums(key, store)?.iter().any(is_visible))
     }
+}
+
+/// Whether this record of a Redis key is a counter whose sums a clear has all removed.
+pub(super) fn is_cleared_counter(
+    keyspace: KeyspaceId,
+    key: &RecordKey,
+    store: &impl Read,
+) -> Result<bool, StoreError> {
+    let Some(clear) = clear_over(keyspace, key, store)? else {
+        return Ok(false);
+    };
+    let Some(Record::Counter(sums)) = load_record(keyspace, key, store)? else {
+        return Ok(false);
+    };
+    Ok(sums.iter().all(|sum| clear.covers_sum(sum)))
+}
+
+fn clear_over(
+    keyspace: KeyspaceId,
+    key: &RecordKey,
+    store: &impl Read,
+) -> Result<Option<Clear>, StoreError> {
+    if !matches!(
+        key.element,
+        Element::FieldCounter(_) | Element::AddedScore(_)
+    ) {
+        return Ok(None);
+    }
+
+    let clear = clear_of(keyspace, &key.key, Collection::Map, store)?;
+    Ok(clear.filter(Clear::has_sums))
 }

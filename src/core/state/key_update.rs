@@ -10,8 +10,8 @@ use crate::element::KeyType;
 use crate::record::{Expired, Record, Version};
 use crate::store::{Store, StoreError};
 use crate::{
-    Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, TrimRange, Wall,
-    Write, WriteOp,
+    Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, Trim, TrimRange,
+    Wall, Write, WriteOp,
 };
 
 use super::key_change::KeyChange;
@@ -227,12 +227,22 @@ impl StateMachine {
     ) -> Result<(), StoreError> {
         let applied = self.state.coverage.applied.iter();
         let mut upto: BTreeMap<Origin, u64> = applied.map(|dot| (dot.origin, dot.number)).collect();
-        let (mut clears, mut hidden) = (Clears::default(), 0);
+        let mut sums_upto = upto.clone();
+        let (mut clears, mut hidden, mut hidden_sums) = (Clears::default(), 0, 0);
         scan_records(store, &view.span(), |name, record| {
             let live = RecordKey::of_stored(name).and_then(|key| clears.live(&key.element, record));
-            if let Some((of, Record::Siblings(siblings))) = live
-                && of.collection() == Some(collection)
-            {
+            let live = live.filter(|(of, _)| of.collection() == Some(collection));
+            if let Some((of, Record::Counter(sums))) = &live {
+                for sum in sums.iter().filter(|sum| !sum.is_reset()) {
+                    if !is_kept(*of) || view.has_expired(sum.mark) {
+                        hidden_sums += 1;
+                    } else if let Some(last) = sums_upto.get_mut(&sum.began.origin) {
+                        // Another region may have an earlier copy of this sum, and must not reset that.
+                        let before = sum.began.number.saturating_sub(1);
+                        *last = sum.reset.map_or(before, |reset| reset.last).min(*last);
+                    }
+                }
+            } else if let Some((of, Record::Siblings(siblings))) = live {
                 for version in siblings.versions {
                     if !is_kept(of) || view.hides(&version) {
                         hidden += 1;
@@ -243,17 +253,25 @@ impl StateMachine {
             }
             ControlFlow::Continue(())
         })?;
-        if hidden <= SMALL_KEY_RECORDS {
+
+        let hides_sums =
+            hidden_sums > self.resets_max && Feature::ClearedSums.is_in(self.state.cluster_version);
+        if hidden <= SMALL_KEY_RECORDS && !hides_sums {
             return Ok(());
         }
-        let upto = upto
-            .into_iter()
-            .map(|(origin, number)| Dot { origin, number });
-        let all = Observed {
-            upto: upto.collect(),
+
+        let observed = |upto: BTreeMap<Origin, u64>| Observed {
+            upto: upto
+                .into_iter()
+                .map(|(origin, number)| Dot { origin, number })
+                .collect(),
             ahead: BTreeSet::new(),
         };
-        self.put_clear(collection, all, None, change, store)
+        let sums = hides_sums.then(|| Trim {
+            range: TrimRange::Sums,
+            observed: observed(sums_upto),
+        });
+        self.put_clear(collection, observed(upto), sums, change, store)
     }
 
     /// Removes the versions or sums of an element that a view hides. Without a view, all of them.

@@ -133,10 +133,19 @@ fn place_in_group(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) ->
     }
     db.check_length(arguments.rest().iter().map(Bytes::len).sum())?;
     let mut record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
-    if let Record::Start(.., start) = &mut record {
-        // Nodes of an earlier release could not read the start.
-        start.is_set &= Feature::GroupRewinds.is_in(db.cluster_version());
+    let has_rewinds = Feature::GroupRewinds.is_in(db.cluster_version());
+    let groups = &mut db.write::<Stream>(key)?.groups;
+
+    if let Record::Start(_, generation, start) = &mut record
+        && start.is_set
+        && !has_rewinds
+    {
+        // Nodes of an earlier release could not read the start, and would prefer the creation.
+        start.is_set = false;
+        if let Some(creation) = groups.get(group).and_then(|it| it.creation(*generation)) {
+            groups.remove(group, &creation);
+        }
     }
-    db.write::<Stream>(key)?.groups.put(group, record);
+    groups.put(group, record);
     Ok(Reply::OK)
 }

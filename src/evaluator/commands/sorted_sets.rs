@@ -104,7 +104,9 @@ impl Options {
 
     /// The condition that other regions must know, if this cluster version can store it.
     fn direction(self, cluster_version: u16) -> Option<Direction> {
-        let direction = if self.only_greater {
+        let direction = if self.only_new {
+            Some(Direction::Neither)
+        } else if self.only_greater {
             Some(Direction::Up)
         } else {
             self.only_less.then_some(Direction::Down)

@@ -69,7 +69,8 @@ impl Score {
 
     fn set(&mut self, score: f64, direction: Option<Direction>) {
         // Writes with different conditions lead to this score from any other, like one write without a condition.
-        self.direction = direction.filter(|_| !self.is_set || self.direction == direction);
+        let is_first_move = !self.is_set || self.direction == Some(Direction::Neither);
+        self.direction = direction.filter(|_| is_first_move || self.direction == direction);
 
         // There is no negative zero.
         self.written = Some(score + 0.0);

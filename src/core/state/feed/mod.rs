@@ -23,6 +23,7 @@ use crate::{
     Collection, Dot, Element, KeyspaceKind, PartitionId, Read, RecordKey, VersionVector, Wall,
 };
 
+use super::cleared_sums::is_cleared_counter;
 use super::merge::partition_span;
 use super::read::LiveValue;
 use super::{ChangeLogEntry, Gaps, KeyTime, State, entries, names};
@@ -248,6 +249,7 @@ fn read_page(
         clear: None,
         objects: BTreeMap::new(),
         plain: BTreeSet::new(),
+        has_collected: since.includes(&state.coverage.collected),
         resumed: None,
         tables: BTreeMap::new(),
     };
@@ -344,6 +346,8 @@ struct Page<'a, S> {
     objects: BTreeMap<Bytes, Object>,
     /// The keys of a Redis keyspace that are known to have no hidden elements.
     plain: BTreeSet<Bytes>,
+    /// Whether the reader has all collected changes. If not, it may hold a sum of which its counter has no trace.
+    has_collected: bool,
     /// The key at which the scan has resumed.
     resumed: Option<Bytes>,
     /// The versions of the tables whose items were visited.
@@ -441,6 +445,12 @@ impl<S: Read> Page<'_, S> {
             return Ok(());
         }
         if self.has_objects() {
+            // The change that wrote the clear tells the reader.
+            if self.has_collected
+                && is_cleared_counter(self.partition.records(), &changed, self.store)?
+            {
+                return Ok(());
+            }
             return self.add_object_change(changed);
         }
         self.add_value_change(changed)

@@ -46,7 +46,7 @@ fn a_blind_addition_keeps_its_form() {
     let mut siblings = Siblings::default();
     siblings.add(version(WriteKind::Blind, Timestamp::ZERO));
 
-    let bytes = [14, 1, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 7, 0, 1, 0, 1, 0];
+    let bytes = [12, 1, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 7, 0, 1, 0, 1, 0];
     check(&Record::Siblings(siblings), &bytes);
     assert_eq!(has_versions(&bytes), Some(true));
 }

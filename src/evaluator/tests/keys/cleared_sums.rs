@@ -52,8 +52,13 @@ fn no_step_of_a_deletion_grows_with_the_key() {
             a.run(NOW, "EXPIRE k 10");
             b.merge(&a);
 
-            for (reads, rows) in [cost_of(&mut a, end), cost_of(&mut b, |b| b.merge(&a))] {
-                assert!(reads < 700 && rows < 20, "{add}, {number}: {reads}, {rows}");
+            // The merge of a swept deadline compares up to 1,000 records.
+            let costs = [cost_of(&mut a, end), cost_of(&mut b, |b| b.merge(&a))];
+            for ((reads, rows), reads_max) in costs.into_iter().zip([700, 1_100]) {
+                assert!(
+                    reads < reads_max && rows < 20,
+                    "{add}, {number}: {reads}, {rows}"
+                );
             }
 
             // The receiver frees the space without waiting for the sender.
@@ -153,4 +158,36 @@ fn cluster_version_8_resets_all_sums_at_once() {
     fill(&mut region, KINDS[0].0, MANY);
     region.run(NOW, "DEL k");
     assert_eq!(region.audited_size().records, 0);
+}
+
+#[test]
+fn expired_sums_beside_a_survivor_are_reset_in_steps() {
+    for (add, read) in KINDS {
+        let [mut a, mut b, mut c] = Region::three();
+        fill(&mut a, add, MANY);
+        a.run(NOW, "EXPIRE k 10");
+        c.merge(&a);
+
+        // One region has only the first addition to the survivor when the clear arrives.
+        b.run(LATER, &add.replace('#', "kept"));
+        c.merge(&b);
+        b.run(LATER, &add.replace('#', "kept"));
+        a.merge(&b);
+
+        let (_, rows) = cost_of(&mut a, |a| {
+            a.run(LATER, &add.replace('#', "new"));
+            a.evaluate(LATER, Vec::new(), true)
+        });
+        assert!(rows < 40, "{rows}");
+        assert_eq!(a.machine.garbage_at(), Some(Wall(0)));
+
+        c.merge(&a);
+        c.sweep_cleared();
+        c.merge(&b);
+        a.merge(&c);
+        for mut region in [a.restored(LATER), a, c] {
+            let values = ["kept", "new", "7"].map(|it| region.run(LATER, &read.replace('#', it)));
+            assert_eq!(values, ["20", "10", "(nil)"]);
+        }
+    }
 }

@@ -101,3 +101,24 @@ fn a_scan_of_the_feed_reads_the_tombstones_of_an_expired_key_only_a_few_times() 
     assert_eq!(lines.len(), 2);
     assert!(reads < 30_000, "{reads}");
 }
+
+#[test]
+fn sums_find_the_clear_of_their_key_in_its_head() {
+    // The lookups of an addition, a merge and a read: for small keys, and for the fields of a large one.
+    let cases = [("k# f", [1, 1, 1]), ("k #", [3, 3, 1])];
+    let found = cases.map(|(field, _)| {
+        let [mut a, mut b, _] = Region::three();
+        let add = format!("HINCRBY {field} 1");
+        cost_of(&mut a, NOW, &add);
+        b.merge(&a);
+
+        let [added, ..] = cost_of(&mut a, 2 * NOW, &add);
+        b.cost.take();
+        b.merge(&a);
+        let merged = b.cost.take().lookups / KEYS;
+
+        let [read, ..] = cost_of(&mut a.copy(), 3 * NOW, &format!("HGET {field}"));
+        (field, [added, merged, read])
+    });
+    assert_eq!(found, cases);
+}

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sterna_core::{
-    CursorQuery, Element, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition, FeedQuery, RecordKey,
-    VisibleValue,
+    Command, CursorQuery, Element, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition, FeedQuery,
+    RecordKey, VisibleValue,
 };
 use sterna_evaluator::Sizes;
 
@@ -175,4 +175,24 @@ fn a_reader_that_resends_never_let_catch_up_must_start_again() {
         reader.read(&region, NOW).err()
     });
     assert_eq!(end, Some(FeedAnswer::Lost));
+}
+
+#[test]
+fn the_resets_of_a_deleted_key_do_not_read_its_other_sums() {
+    for change in ["UNLINK k", "SET k v", "DEL k; ZINCRBY k 1 1"] {
+        let mut region = Region::new("us-east", Sizes::DEFAULT);
+        run(&mut region, 2_000, "ZINCRBY k 1 #");
+        let mut reader = Reader::of(&region, NOW, FeedExpiry::Key);
+        run(&mut region, 1, change);
+        reader.catch_up(&[&region], NOW);
+
+        region.apply(&Command::Sweep);
+        region.reads.set(0);
+        reader.catch_up(&[&region], NOW);
+        assert!(region.reads.get() < 1_400, "{change}: {:?}", region.reads);
+
+        region.run(NOW, "ZREM k 1");
+        reader.catch_up(&[&region], NOW);
+        assert_eq!(reader.copy, Reader::of(&region, NOW, FeedExpiry::Key).copy);
+    }
 }

@@ -148,3 +148,46 @@ fn a_region_of_cluster_version_8_reads_conditions_but_writes_none() {
         assert_eq!([a, b].map(|mut it| it.run(NOW, "ZSCORE k m")), [score; 2]);
     }
 }
+
+#[test]
+fn nx_does_not_undo_a_concurrent_score() {
+    for (before, first, second, score) in [
+        ("PING", "ZADD k GT 900 x", "ZADD k NX 0 x", "900"),
+        ("PING", "ZADD k LT 5 x", "ZADD k NX 900 x", "5"),
+        ("PING", "ZADD k NX 900 x", "ZADD k GT 5 x", "900"),
+        ("PING", "ZADD k NX 900 x", "ZADD k NX 5 x", "5"),
+        (
+            "PING",
+            "ZADD k NX 0 x;ZADD k GT 900 x",
+            "ZADD k NX 0 x;ZADD k GT 5 x",
+            "900",
+        ),
+        (
+            "ZADD k 1 x 1 y",
+            "ZADD k XX GT 5 x",
+            "ZREM k x;ZADD k NX 900 x",
+            "900",
+        ),
+    ] {
+        for round_size in [1, 2] {
+            let mut regions = Regions::new(Sizes::DEFAULT);
+            regions.a.run(NOW, "ZADD k 1 other");
+            regions.a.run(NOW, before);
+            regions.b.merge(&regions.a);
+
+            let mut now = NOW;
+            for (region, commands) in [(&mut regions.a, first), (&mut regions.b, second)] {
+                let commands: Vec<_> = commands.split(';').map(words).collect();
+                for round in commands.chunks(round_size) {
+                    now += 1_000;
+                    region.finish(now, &pipeline(round.to_vec()));
+                }
+            }
+
+            regions.exchange();
+            for mut region in [regions.b.restored(now), regions.a, regions.b] {
+                assert_eq!(region.run(now, "ZSCORE k x"), score, "{first}, {second}");
+            }
+        }
+    }
+}

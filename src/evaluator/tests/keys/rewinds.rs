@@ -1,11 +1,14 @@
 //! `XGROUP SETID` beside other starts of the same group.
 
-use sterna_evaluator::Sizes;
+use sterna_core::Wall;
+use sterna_evaluator::{Sizes, commands_of};
 
 use crate::large::NOW;
-use crate::region::{Region, Regions, SIZED};
+use crate::region::{Region, Regions, SIZED, pipeline};
 
 const CREATE: &str = "XGROUP CREATE k g $";
+const CREATE_AT_0: &str = "XGROUP CREATE k g 0";
+const DESTROY: &str = "XGROUP DESTROY k g";
 const SKIP: &str = "XGROUP SETID k g $";
 const REWIND: &str = "XGROUP SETID k g 0";
 const READ: &str = "XREADGROUP GROUP g c STREAMS k >";
@@ -55,7 +58,7 @@ fn a_rewind_delivers_the_entries_once_more() {
 
 #[test]
 fn a_later_creation_is_no_rewind() {
-    let Regions { mut b, now, .. } = race(9, [&[], &[CREATE], &["XGROUP CREATE k g 0"]]);
+    let Regions { mut b, now, .. } = race(9, [&[], &[CREATE], &[CREATE_AT_0]]);
     assert_eq!(b.run(now, READ), "(nil)");
 }
 
@@ -79,4 +82,47 @@ fn a_start_keeps_its_stored_form() {
             .count(),
         1
     );
+}
+
+#[test]
+fn the_group_that_counts_keeps_its_pending_entries() {
+    let histories: [([&[&str]; 3], u8); 5] = [
+        (
+            [
+                &[CREATE],
+                &[DESTROY, CREATE, "XADD k 2 f y", READ],
+                &[REWIND],
+            ],
+            2,
+        ),
+        ([&[CREATE], &[SKIP], &[DESTROY, CREATE_AT_0, READ]], 1),
+        (
+            [&[CREATE], &[DESTROY, CREATE_AT_0, READ, SKIP], &[REWIND]],
+            1,
+        ),
+        ([&[], &[CREATE_AT_0, READ, SKIP], &[CREATE]], 1),
+        ([&[], &[CREATE_AT_0, READ, SKIP], &[CREATE, SKIP]], 1),
+    ];
+    for (history, id) in histories {
+        let Regions { a, b, now } = race(9, history);
+        for mut region in [b.copy(), b.restored(now), a, b] {
+            let pending = region.run(now, "XPENDING k g");
+            assert_eq!(pending, format!("1 {id}-0 {id}-0 c 1"), "{history:?}");
+            assert_eq!(region.run(now, READ), "(nil)");
+
+            region.run(now, REWIND);
+            assert!(region.run(now, READ).starts_with("k 1-0"));
+        }
+    }
+}
+
+#[test]
+fn a_restore_at_cluster_version_8_keeps_the_id_that_was_set() {
+    let Regions { b, now, .. } = race(9, [&[CREATE_AT_0, SKIP], &[], &[]]);
+    let lines = b.scan(now, 3).0.into_iter();
+    let commands = lines.flat_map(|line| commands_of(&line, Wall(now)).unwrap());
+
+    let mut restored = Region::with_version(SIZED, "us-east", Sizes::DEFAULT, 8);
+    restored.finish(now, &pipeline(commands));
+    assert_eq!(restored.run(now, READ), "(nil)");
 }

@@ -17,7 +17,7 @@ const RECORD_BYTES: usize = 256;
 /// A consumer group. It exists if it has a start: other records may arrive before that, or outlive it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
-    /// Concurrent starts; see [`Group::winning_start`].
+    /// The creation, the last `SETID`, and concurrent ones; see [`Group::winning_start`].
     starts: BTreeMap<(Stamp, Generation), Start>,
     /// The generation of the winning start, and of the entries in `pending`.
     generation: Generation,
@@ -214,13 +214,25 @@ impl Group {
         }
     }
 
-    /// A creation counts only if it is the first start, as on one server. Of the starts that count, the one that skips least wins, so
-    /// that no rewind is lost. Of equal ones, the latest wins.
-    fn winning_start(&self) -> Option<(&(Stamp, Generation), &Start)> {
+    /// The start with which a generation was created. `SETID` leaves it, so a generation without one was destroyed.
+    pub(crate) fn creation(&self, generation: Generation) -> Option<Name> {
         let mut starts = self.starts.iter();
-        let first = starts.next();
-        let latest_first = starts.rev().filter(|(_, start)| start.is_set).chain(first);
-        latest_first.min_by_key(|(_, start)| (start.progress.last, start.progress.floor))
+        let ((stamp, _), _) = starts.find(|((_, of), it)| *of == generation && !it.is_set)?;
+        Some(Name::Start(*stamp, generation))
+    }
+
+    /// Only the first creation counts, as on one server, and only until its id is set. A `SETID` counts unless its group was destroyed
+    /// and created again. Of the starts that count, the one that skips least wins; then that of the first generation; then the latest.
+    fn winning_start(&self) -> Option<(&(Stamp, Generation), &Start)> {
+        let first = self.starts.iter().find(|(_, start)| !start.is_set);
+        let sets = self.starts.iter().rev().filter(|((_, of), start)| {
+            start.is_set && (first.is_none() || self.creation(*of).is_some())
+        });
+        let unmoved =
+            first.filter(|((_, created), _)| sets.clone().all(|((_, of), _)| of != created));
+
+        sets.chain(unmoved)
+            .min_by_key(|((_, of), start)| (start.progress.last, start.progress.floor, *of))
     }
 
     fn join(&mut self) {

@@ -76,9 +76,15 @@ impl Groups {
         // A cursor that is still being replicated must not match the new start.
         let replaced = found.and_then(Group::stamp);
         let time = replaced.map_or(now, |(time, _)| now.max(time.saturating_add(1)));
+
+        let kept = found
+            .filter(|_| start.is_set)
+            .and_then(|it| it.creation(generation));
         let old: Vec<Record> = found.into_iter().flat_map(Group::positions).collect();
-        for record in old {
-            self.remove(group, &record.name());
+        for name in old.iter().map(Record::name) {
+            if Some(&name) != kept.as_ref() {
+                self.remove(group, &name);
+            }
         }
         self.put(group, Record::Start((time, region), generation, start));
     }
