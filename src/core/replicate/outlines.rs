@@ -31,6 +31,7 @@ impl SentEarly {
         }
 
         let mut outlines = Vec::new();
+        let mut early = Vec::new();
         page.records.retain(|(key, record)| {
             let Some(outline) = outline_of(key, record.as_ref(), bytes_min) else {
                 return true;
@@ -45,10 +46,15 @@ impl SentEarly {
             }
 
             if last_change > page.upto {
-                self.remember(entry);
+                early.push(entry);
             }
             true
         });
+
+        // A batch may have a record twice, as a dependency and by itself. With an outline of its own record, it would always be refused.
+        for entry in early {
+            self.remember(entry);
+        }
 
         if page.upto >= log_end {
             self.0.clear();
