@@ -137,6 +137,8 @@ pub enum Feature {
     Parcels,
     /// Partitions keep the items of their latest transactions, so that backups have these whole.
     RedoLog,
+    /// Fields of Redis hashes can expire. With that, the Redis endpoint has the commands of version 7.4.
+    FieldDeadlines,
     /// A reader of the change feed can continue within a large change.
     FeedCursors,
     /// A counter of an HTTP keyspace can be set, and of concurrent settings only the last counts.
@@ -197,6 +199,7 @@ impl Feature {
             | Self::TrafficPolicy
             | Self::Greetings
             | Self::Witnesses
+            | Self::FieldDeadlines
             | Self::KeptDefaults
             | Self::Watermarks
             | Self::TableFills

@@ -8,6 +8,8 @@ const MARK: &[u8] = b"\0db";
 pub const DATABASES: u8 = 16;
 /// The stored key of `notify-keyspace-events`. It is in database 255, which no client can select.
 pub const NOTIFY_SETTING: Bytes = Bytes::from_static(b"\0db\xffnotify");
+/// Marks the entry of a hash field in the index of deadlines. No stored key begins with this.
+pub(crate) const FIELD_ENTRY: &[u8] = b"\0db\xfe";
 
 /// The stored form of a key in a database.
 pub fn stored_key(database: u8, key: &Bytes) -> Bytes {

@@ -50,6 +50,8 @@ pub enum Element {
     Birth(KeyType),
     /// An item of a table. Its sort key is the name. Since cluster version 8.
     TableItem(Bytes),
+    /// The deadlines of a field of a Redis hash. Since cluster version 9.
+    FieldDeadline(Bytes),
 }
 
 /// Elements sort in storage order.
@@ -74,6 +76,7 @@ impl Element {
         match self {
             Self::FieldCounter(name)
             | Self::Field(name)
+            | Self::FieldDeadline(name)
             | Self::Member(name)
             | Self::AddedScore(name)
             | Self::Score(name)
@@ -87,6 +90,15 @@ impl Element {
             | Self::Floor
             | Self::Birth(_) => &[],
         }
+    }
+
+    /// The name of its field, if it belongs to one.
+    pub fn field(&self) -> Option<&Bytes> {
+        let (Self::FieldCounter(name) | Self::Field(name) | Self::FieldDeadline(name)) = self
+        else {
+            return None;
+        };
+        Some(name)
     }
 
     /// Whether it says when a Redis key begins or ends, and has no data of a client.
@@ -111,6 +123,7 @@ impl Element {
             Self::Score(_) => SCORE,
             Self::Item(_) => ITEM,
             Self::TableItem(_) => TABLE_ITEM,
+            Self::FieldDeadline(_) => FIELD_DEADLINE,
         })
     }
 
@@ -153,6 +166,7 @@ impl Element {
             (SCORE, _) => Self::Score(name_bytes()),
             (ITEM, _) => Self::Item(name_bytes()),
             (TABLE_ITEM, _) => Self::TableItem(name_bytes()),
+            (FIELD_DEADLINE, _) => Self::FieldDeadline(name_bytes()),
             _ => return None,
         })
     }
@@ -220,7 +234,9 @@ impl KeyType {
     pub fn of(element: &Element) -> Option<Self> {
         match element {
             Element::Value | Element::Counter => Some(Self::String),
-            Element::FieldCounter(_) | Element::Field(_) => Some(Self::Hash),
+            Element::FieldCounter(_) | Element::Field(_) | Element::FieldDeadline(_) => {
+                Some(Self::Hash)
+            }
             Element::Member(_) => Some(Self::Set),
             Element::AddedScore(_) | Element::Score(_) => Some(Self::SortedSet),
             Element::Item(position) if position.len() == STREAM_POSITION_BYTES => {
@@ -261,6 +277,7 @@ pub(crate) const ADDED_SCORE: u8 = 9;
 pub(crate) const SCORE: u8 = 10;
 pub(crate) const ITEM: u8 = 11;
 const TABLE_ITEM: u8 = 12;
+pub(crate) const FIELD_DEADLINE: u8 = 13;
 
 /// The length of the keyspace, with which stored keys begin.
 pub(crate) const KEYSPACE_BYTES: usize = 4;
@@ -384,7 +401,14 @@ pub(crate) fn collection_tags(collection: Collection) -> &'static [u8] {
 pub(crate) fn cleared_tags(collection: Collection) -> &'static [u8] {
     match collection {
         Collection::Set => &[MEMBER],
-        Collection::Map => &[FIELD_COUNTER, FIELD, ADDED_SCORE, SCORE, ITEM],
+        Collection::Map => &[
+            FIELD_COUNTER,
+            FIELD,
+            ADDED_SCORE,
+            SCORE,
+            ITEM,
+            FIELD_DEADLINE,
+        ],
     }
 }
 

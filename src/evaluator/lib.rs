@@ -20,6 +20,7 @@ mod tasks;
 #[cfg(test)]
 mod testing;
 mod types;
+mod version;
 
 use std::collections::BTreeMap;
 
@@ -48,6 +49,7 @@ pub use requests::{PagePosition, etag};
 pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 pub use sizes::Sizes;
 pub use sterna_core::evaluation::Reply;
+pub use version::RedisVersion;
 
 /// The limit of the scripts of all keyspaces. Beyond it, the keyspace with the most forgets them.
 const ALL_SCRIPTS_BYTES_MAX: usize = 16 << 20;

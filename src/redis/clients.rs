@@ -79,6 +79,9 @@ pub(super) struct ClientFilter {
     pub(super) listen_address: Option<String>,
     pub(super) user: Option<String>,
     pub(super) kind: Option<ClientKind>,
+    /// Since cluster version 9. An earlier release would ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) age_min_s: Option<u64>,
 }
 
 /// The `TYPE` option of `CLIENT LIST` and `CLIENT KILL`.
@@ -110,6 +113,7 @@ impl ClientFilter {
         self.ids.iter().all(|ids| ids.contains(&client.id))
             && self.except != Some(client.id)
             && self.kind.is_none_or(|wanted| wanted == kind)
+            && Some(client.connected_at.elapsed().as_secs()) >= self.age_min_s
             && allows(&self.owner, &info.user)
             && allows(&self.user, &info.user)
             && allows(&self.listen_address, listen)

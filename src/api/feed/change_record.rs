@@ -24,7 +24,9 @@ pub(super) fn of(
             version: None,
         },
         VisibleValue::Values(values) => put(topology, &key.element, &values)?,
-        VisibleValue::Object { .. } | VisibleValue::Extended { .. } => return None,
+        VisibleValue::Object { .. }
+        | VisibleValue::Extended { .. }
+        | VisibleValue::ExpiringField { .. } => return None,
     };
     Some(ChangeRecord {
         key: key.key.clone(),
@@ -68,6 +70,7 @@ fn deletion(element: &Element) -> Option<Deletion> {
         Element::Conflict(_)
         | Element::Expiry
         | Element::TableItem(_)
+        | Element::FieldDeadline(_)
         | Element::Floor
         | Element::Birth(_)
         | Element::AddedScore(_)

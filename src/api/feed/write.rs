@@ -273,7 +273,11 @@ fn put(content: &Content, cluster_version: u16) -> Result<Vec<WriteOp>, Error> {
             add: vec![member],
             remove: Vec::new(),
         },
-        Content::Score(..) | Content::Item(..) | Content::Entry(..) | Content::Group(..) => {
+        Content::ExpiringField(..)
+        | Content::Score(..)
+        | Content::Item(..)
+        | Content::Entry(..)
+        | Content::Group(..) => {
             return Err(ChangeRecordError::OnlyRedis.into());
         }
     }])

@@ -252,7 +252,9 @@ impl ElementPreview {
             Content::Value(text) => value = Some(text),
             Content::Siblings(all) => value = all.into_iter().next(),
             Content::Counter(sum) => self.counter = Some(sum),
-            Content::Field(name, text) => (self.field, value) = (Some(shorten(&name)), Some(text)),
+            Content::Field(name, text) | Content::ExpiringField(name, text, _) => {
+                (self.field, value) = (Some(shorten(&name)), Some(text));
+            }
             Content::FieldCounter(name, sum) => {
                 (self.field, self.counter) = (Some(shorten(&name)), Some(sum));
             }
@@ -315,6 +317,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
         | Element::Conflict(_)
         | Element::Expiry
         | Element::TableItem(_)
+        | Element::FieldDeadline(_)
         | Element::Floor
         | Element::Birth(_)
         | Element::AddedScore(_)

@@ -203,7 +203,7 @@ fn live_lines(store: &dyn Store, chain: &[(&str, &Keyspace)]) -> Result<u64> {
         let record = record.map_err(store.error("read", ""))?;
         live += u64::from(
             match summary.surviving(number, record)?.map(|it| it.change) {
-                Some(Change::Put { expires, .. }) => expires.is_none_or(|at| at > now),
+                Some(put @ Change::Put { .. }) => !put.has_expired(now),
                 Some(Change::Table(_, change)) => matches!(change, TableChange::Item(_, Some(_))),
                 Some(Change::Delete(_) | Change::Expire(_)) | None => false,
             },

@@ -964,9 +964,7 @@ impl Job<'_> {
                 }
 
                 written.count += 1;
-                written.expired += u64::from(
-                    matches!(record.change, Change::Put { expires: Some(at), .. } if at <= Clock::wall()),
-                );
+                written.expired += u64::from(record.change.has_expired(Clock::wall()));
                 let item = serde_json::to_string(&record).map_err(io::Error::from)?;
                 bytes += item.len();
                 rows.push(Row {
@@ -1026,8 +1024,10 @@ fn deletion(content: &Content, merge: &str) -> Deletion {
         Content::Counter(_) => Deletion::Counter,
         Content::Member(_) => Deletion::Set,
         Content::Field(..) | Content::FieldCounter(..) => Deletion::Map,
-        Content::Score(..) | Content::Item(..) | Content::Entry(..) | Content::Group(..) => {
-            Deletion::Key
-        }
+        Content::ExpiringField(..)
+        | Content::Score(..)
+        | Content::Item(..)
+        | Content::Entry(..)
+        | Content::Group(..) => Deletion::Key,
     }
 }

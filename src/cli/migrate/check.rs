@@ -18,6 +18,9 @@ const ENTRY_FIELDS_MAX: usize = 262_144 - 3;
 const GROUP_NAME_BYTES_MAX: usize = 4_000;
 /// An upper bound on the size of a write beyond its key and element.
 const WRITE_OVERHEAD_BYTES: usize = 256;
+/// What becomes of a hash with deadlines below cluster version 9.
+pub(super) const FIELD_DEADLINES_LOST: &str =
+    "changes: its fields have times of expiry, which need `sterna upgrade finish`";
 
 #[derive(Default)]
 pub(super) struct CheckResult {
@@ -77,7 +80,7 @@ struct KeyCheck {
     memory: usize,
     /// Why the key cannot be imported.
     refusal: Option<String>,
-    has_field_expiry: bool,
+    loses_deadlines: bool,
 }
 
 impl KeyCheck {
@@ -115,6 +118,10 @@ impl KeyCheck {
             Element::Member(_) => (bytes, 48),
             Element::Scored(..) => (bytes, 192),
             Element::Field(name, value) => (name.len().max(value.len()), 96),
+            Element::ExpiringField(name, value, _) => {
+                self.loses_deadlines = !target.has_field_deadlines;
+                (name.len().max(value.len()), name.len() + 224)
+            }
             Element::Entry(_, fields) if fields.len() > ENTRY_FIELDS_MAX => {
                 return Some(format!("an entry has {} fields", fields.len() / 2));
             }
@@ -125,10 +132,6 @@ impl KeyCheck {
                 ));
             }
             Element::History(_) | Element::Group(_) => return None,
-            Element::Omitted(Omitted::FieldExpiry) => {
-                self.has_field_expiry = true;
-                return None;
-            }
             Element::Omitted(what) => return Some(what.to_string()),
         };
         self.memory += bytes + overhead;
@@ -156,7 +159,7 @@ impl KeyCheck {
     fn finding(&self) -> Option<String> {
         let finding = match &self.refusal {
             Some(reason) => format!("does not fit: {reason}"),
-            None if self.has_field_expiry => format!("changes: {}", Omitted::FieldExpiry),
+            None if self.loses_deadlines => FIELD_DEADLINES_LOST.to_owned(),
             None => return None,
         };
         let (name, database) = (quoted(&self.key.name), self.key.database);

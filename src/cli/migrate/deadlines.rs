@@ -1,4 +1,4 @@
-//! Keeps keys from expiring in Sterna while the source may still extend their time to live.
+//! Keeps keys and fields from expiring in Sterna while the source may still extend their time to live.
 //!
 //! The source replicates each expiry as a delete. Its writes arrive late, so Sterna must not expire keys by itself. A deadline that
 //! comes near is therefore postponed repeatedly, and restored when the migration ends. If the migration is killed, keys expire at
@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use sterna_wire::rdb::FIELD_DEADLINE_MAX_MS;
 
 use super::text;
 use crate::cli::{CommandError, Result};
@@ -22,11 +23,12 @@ const LATE_MS: u64 = 90_000;
 pub(super) type DbKey = (u64, Bytes);
 
 /// A command that changes a deadline, and its database.
-pub(super) type Change = (u64, [Bytes; 4]);
+pub(super) type Change = (u64, Vec<Bytes>);
 
-/// The last deadline of each key. The key may have lost it since, so the commands only change an existing deadline (`XX`).
+/// The last deadline of each key and field. It may have lost it since, so the commands only change an existing deadline (`XX`).
 pub(super) struct Deadlines {
     keys: BTreeMap<DbKey, Deadline>,
+    fields: BTreeMap<DbKey, BTreeMap<Bytes, Deadline>>,
     reviewed_ms: u64,
 }
 
@@ -36,38 +38,86 @@ struct Deadline {
     in_sterna: u64,
 }
 
+impl Deadline {
+    fn new(in_source: u64, now_ms: u64) -> Self {
+        Self {
+            in_source,
+            in_sterna: postponed(in_source, now_ms).unwrap_or(in_source),
+        }
+    }
+}
+
 impl Deadlines {
     pub(super) fn new(now_ms: u64) -> Self {
         Self {
             keys: BTreeMap::new(),
+            fields: BTreeMap::new(),
             reviewed_ms: now_ms,
         }
     }
 
     /// Notes the deadline of a key in the source. Returns the one that it gets in Sterna.
     pub(super) fn set(&mut self, database: u64, key: &Bytes, in_source: u64, now_ms: u64) -> u64 {
-        let in_sterna = postponed(in_source, now_ms).unwrap_or(in_source);
-        let deadline = Deadline {
-            in_source,
-            in_sterna,
-        };
+        let deadline = Deadline::new(in_source, now_ms);
         // Copy the key, so that it does not keep a large buffer alive.
         let key = Bytes::copy_from_slice(key);
         self.keys.insert((database, key), deadline);
-        in_sterna
+        deadline.in_sterna
+    }
+
+    /// Like [`Self::set`], for fields of a hash.
+    pub(super) fn set_fields<'a>(
+        &mut self,
+        (database, key): &DbKey,
+        names: impl IntoIterator<Item = &'a Bytes>,
+        in_source: u64,
+        now_ms: u64,
+    ) -> u64 {
+        let deadline = Deadline::new(in_source.min(FIELD_DEADLINE_MAX_MS), now_ms);
+        let fields = self
+            .fields
+            .entry((*database, Bytes::copy_from_slice(key)))
+            .or_default();
+        for name in names {
+            fields.insert(Bytes::copy_from_slice(name), deadline);
+        }
+        deadline.in_sterna
+    }
+
+    pub(super) fn forget_fields(&mut self, db_key: &DbKey, names: &[Bytes]) {
+        let Some(fields) = self.fields.get_mut(db_key) else {
+            return;
+        };
+        for name in names {
+            fields.remove(name);
+        }
+        if fields.is_empty() {
+            self.fields.remove(db_key);
+        }
+    }
+
+    /// Forgets the deadline of a key, but not those of its fields.
+    pub(super) fn persist(&mut self, db_key: &DbKey) {
+        self.keys.remove(db_key);
     }
 
     pub(super) fn forget(&mut self, db_key: &DbKey) {
+        self.fields.remove(db_key);
         self.keys.remove(db_key);
     }
 
     /// Forgets the keys of a database, or of all.
     pub(super) fn clear(&mut self, database: Option<u64>) {
-        self.keys
-            .retain(|(key_database, _), _| database.is_some_and(|it| it != *key_database));
+        let stays = |(of, _): &DbKey| database.is_some_and(|it| it != *of);
+        self.keys.retain(|key, _| stays(key));
+        self.fields.retain(|key, _| stays(key));
     }
 
     pub(super) fn copy(&mut self, from: &DbKey, database: u64, key: &Bytes) {
+        if let Some(fields) = self.fields.get(from).cloned() {
+            self.fields
+                .insert((database, Bytes::copy_from_slice(key)), fields);
+        }
         if let Some(deadline) = self.keys.get(from).copied() {
             let key = Bytes::copy_from_slice(key);
             self.keys.insert((database, key), deadline);
@@ -81,25 +131,35 @@ impl Deadlines {
             return Ok(None);
         }
         let is_near = |it: &Deadline| it.in_sterna < now_ms + MARGIN_MS - LATE_MS;
-        if since > LATE_MS && self.keys.values().any(is_near) {
+        if since > LATE_MS && self.all().any(|(_, _, it)| is_near(it)) {
             return Err(CommandError::Stopped(format!(
                 "the import has stood still for {} s, so keys may have expired too early",
                 since / 1000
             )));
         }
         self.reviewed_ms = now_ms;
-        let commands = self.keys.iter_mut().filter_map(|(db_key, deadline)| {
+        let commands = self.all().filter_map(|(db_key, field, deadline)| {
             deadline.in_sterna = postponed(deadline.in_sterna, now_ms)?;
-            Some(command(db_key, deadline.in_sterna))
+            Some(command(db_key, field, deadline.in_sterna))
         });
         Ok(Some(commands.collect()))
     }
 
     /// The commands that give the keys their true deadlines.
-    pub(super) fn release(&self) -> impl Iterator<Item = Change> {
-        let changed = self.keys.iter();
-        let changed = changed.filter(|(_, it)| it.in_sterna != it.in_source);
-        changed.map(|(db_key, deadline)| command(db_key, deadline.in_source))
+    pub(super) fn release(&mut self) -> impl Iterator<Item = Change> {
+        let changed = self.all().filter(|(_, _, it)| it.in_sterna != it.in_source);
+        changed.map(|(db_key, field, deadline)| command(db_key, field, deadline.in_source))
+    }
+
+    /// Each deadline with its key, and with its field if it has one.
+    fn all(&mut self) -> impl Iterator<Item = (&DbKey, Option<&Bytes>, &mut Deadline)> {
+        let keys = self.keys.iter_mut().map(|(key, it)| (key, None, it));
+        let fields = self.fields.iter_mut().flat_map(|(key, fields)| {
+            fields
+                .iter_mut()
+                .map(move |(name, it)| (key, Some(name), it))
+        });
+        keys.chain(fields)
     }
 }
 
@@ -107,8 +167,12 @@ fn postponed(deadline: u64, now_ms: u64) -> Option<u64> {
     (deadline < now_ms + MARGIN_MS).then_some(now_ms + MARGIN_MS + POSTPONED_MS)
 }
 
-fn command((database, key): &DbKey, deadline: u64) -> Change {
-    let words = ["PEXPIREAT".into(), key.clone(), text(deadline), "XX".into()];
+fn command((database, key): &DbKey, field: Option<&Bytes>, deadline: u64) -> Change {
+    let name = field.map_or("PEXPIREAT", |_| "HPEXPIREAT");
+    let mut words = vec![name.into(), key.clone(), text(deadline), "XX".into()];
+    if let Some(field) = field {
+        words.extend(["FIELDS".into(), text(1), field.clone()]);
+    }
     (*database, words)
 }
 
@@ -124,14 +188,14 @@ mod tests {
         assert_eq!(in_sterna, 1_000_000);
         deadlines.set(3, &"far".into(), 9_000_000, 0);
         for now in (0..5_000_000).step_by(7_000) {
-            for (_, [_, key, at, _]) in deadlines.review(now).unwrap().unwrap_or_default() {
-                assert_eq!(key, "near");
-                in_sterna = parse(&at).unwrap();
+            for (_, words) in deadlines.review(now).unwrap().unwrap_or_default() {
+                assert_eq!(words[1], "near");
+                in_sterna = parse(&words[2]).unwrap();
             }
             assert!(in_sterna > now + MARGIN_MS - LATE_MS);
         }
         let released: Vec<_> = deadlines.release().collect();
-        assert_eq!(released, [command(&(3, "near".into()), 1_000_000)]);
+        assert_eq!(released, [command(&(3, "near".into()), None, 1_000_000)]);
         assert!(deadlines.review(in_sterna).is_err());
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish};
 use sterna_core::evaluation::Reply;
-use sterna_wire::rdb::{self, Hazard, Kind, StreamWriter, quoted};
+use sterna_wire::rdb::{self, ExpiringHash, Hazard, Kind, StreamWriter, quoted};
 
 use super::connection::error_of;
 use super::target::{Batch, TargetClient, page_of, unexpected};
@@ -23,6 +23,11 @@ const PAGE_KEYS: usize = 499;
 const PAGE_ELEMENTS: usize = 4_096;
 /// Pending entries that are read at once. They fit into a reply even if their consumers have the longest names.
 const PAGE_PENDING: usize = 3_000;
+/// The earliest deadline of a large hash is not known before its last page.
+const LARGE_HASH: ExpiringHash = ExpiringHash { earliest: 1 };
+
+/// The name, the value and the deadline of a field.
+type Field = (Bytes, Bytes, Option<u64>);
 
 /// Writes all keys to a file, which appears only when it is complete. Returns their number.
 pub(crate) async fn export(target: &Target, path: &Path, notes: &mut dyn Write) -> Result<u64> {
@@ -42,6 +47,8 @@ pub(crate) async fn export(target: &Target, path: &Path, notes: &mut dyn Write) 
         database: 0,
         keys: 0,
         has_streams: false,
+        may_fields_expire: target.has_field_deadlines,
+        has_expiring_fields: false,
     };
     let written = tokio::select! {
         written = exporter.run() => written,
@@ -65,6 +72,9 @@ struct Exporter<'a> {
     database: u64,
     keys: u64,
     has_streams: bool,
+    /// See [`Target::has_field_deadlines`].
+    may_fields_expire: bool,
+    has_expiring_fields: bool,
 }
 
 impl Exporter<'_> {
@@ -181,6 +191,7 @@ impl Exporter<'_> {
             rdb::put_key(kind, key, expires, &mut self.out);
             self.out.extend_from_slice(value);
             self.has_streams |= kind == Kind::Stream as u8;
+            self.has_expiring_fields |= kind == ExpiringHash::KIND;
             self.keys += 1;
         }
         self.flush()?;
@@ -191,12 +202,20 @@ impl Exporter<'_> {
         let Some(kind) = Kind::of(&self.ask("TYPE", key, &[]).await?) else {
             return Ok(());
         };
-        rdb::put_key(kind as u8, key, expires, &mut self.out);
+        let has_deadlines = kind == Kind::Hash && self.has_field_deadlines(key).await?;
+        if has_deadlines {
+            rdb::put_key(ExpiringHash::KIND, key, expires, &mut self.out);
+            self.out.extend(LARGE_HASH.earliest.to_le_bytes());
+        } else {
+            rdb::put_key(kind as u8, key, expires, &mut self.out);
+        }
+
         let count_at = self.flush()?;
         self.out.extend(rdb::long_length(0));
         let count = match kind {
             Kind::List => self.put_list(key).await,
             Kind::Set => self.put_scanned(key, kind, "SSCAN").await,
+            Kind::Hash if has_deadlines => self.put_expiring_hash(key).await,
             Kind::Hash => self.put_scanned(key, kind, "HSCAN").await,
             Kind::SortedSet => self.put_scanned(key, kind, "ZSCAN").await,
             Kind::Stream => self.put_stream(key).await,
@@ -235,6 +254,64 @@ impl Exporter<'_> {
             }
             cursor = next.clone();
         }
+    }
+
+    async fn has_field_deadlines(&mut self, key: &Bytes) -> Result<bool> {
+        let mut cursor = self.may_fields_expire.then(|| text(0));
+        let mut size = PAGE_ELEMENTS;
+        while let Some(fields) = self.next_fields(key, &mut cursor, &mut size).await? {
+            if fields.iter().any(|(_, _, deadline)| deadline.is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn put_expiring_hash(&mut self, key: &Bytes) -> Result<u64> {
+        self.has_expiring_fields = true;
+        let (mut count, mut size, mut cursor) = (0, PAGE_ELEMENTS, Some(text(0)));
+        while let Some(fields) = self.next_fields(key, &mut cursor, &mut size).await? {
+            for (name, value, deadline) in fields {
+                LARGE_HASH.put_field(&name, &value, deadline, &mut self.out);
+                count += 1;
+            }
+            self.flush()?;
+        }
+        Ok(count)
+    }
+
+    /// Reads a page of a hash, and advances the cursor. `None` after the last page.
+    async fn next_fields(
+        &mut self,
+        key: &Bytes,
+        cursor: &mut Option<Bytes>,
+        size: &mut usize,
+    ) -> Result<Option<Vec<Field>>> {
+        let Some(from) = cursor.take() else {
+            return Ok(None);
+        };
+        let options = |size| vec![from.clone(), "COUNT".into(), text(size)];
+        let page = self.page("HSCAN", key, size, options).await?;
+        let (next, elements) = page_of(&page).ok_or_else(|| unreadable(key, &page))?;
+        *cursor = Some(next.clone()).filter(|next| next != "0");
+
+        let texts: Vec<Bytes> = elements.iter().filter_map(bulk).cloned().collect();
+        let pairs = texts.as_chunks().0;
+        if pairs.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+        let mut names = vec!["FIELDS".into(), text(pairs.len())];
+        names.extend(pairs.iter().map(|[name, _]| name.clone()));
+        let deadlines = self.ask("HPEXPIRETIME", key, &names).await?;
+
+        let mut fields = Vec::new();
+        for ([name, value], deadline) in pairs.iter().zip(array(key, &deadlines)?) {
+            // -2 says that the field has gone since the scan.
+            if let Reply::Integer(at @ -1..) = *deadline {
+                fields.push((name.clone(), value.clone(), u64::try_from(at).ok()));
+            }
+        }
+        Ok(Some(fields))
     }
 
     async fn put_stream(&mut self, key: &Bytes) -> Result<u64> {
@@ -336,6 +413,9 @@ impl Exporter<'_> {
 
     /// Appends the checksum. It is computed last, because the lengths of large keys are written after their elements.
     fn seal(&mut self) -> io::Result<()> {
+        if self.has_expiring_fields {
+            self.file.write_all_at(ExpiringHash::FILE_START, 0)?;
+        }
         self.file.rewind()?;
         let checksum = rdb::file_checksum(&mut BufReader::with_capacity(1 << 20, &self.file))?;
         self.file.write_all(&checksum)?;

@@ -245,6 +245,7 @@ pub(super) struct WriteStream {
     has_slots: bool,
     /// Whether other shards write to the same keyspace.
     pub(super) has_siblings: bool,
+    pub(super) has_field_deadlines: bool,
     writes: u64,
     heartbeats: Heartbeats,
     pub(super) losses: u64,
@@ -260,6 +261,7 @@ impl WriteStream {
             deadlines,
             has_slots,
             has_siblings: false,
+            has_field_deadlines: false,
             writes: 0,
             heartbeats: Heartbeats::default(),
             losses: 0,
@@ -315,6 +317,7 @@ impl WriteStream {
                     deadlines: &mut self.deadlines,
                     database: self.database,
                     now_ms: now_ms(),
+                    has_field_deadlines: self.has_field_deadlines,
                 };
                 let translation = translator.translate(name, arguments);
                 losses.extend(translation.loss);

@@ -218,6 +218,7 @@ impl Import<'_> {
             let has_slots = self.target.has_slots();
             let mut stream = WriteStream::new(link.applied.get(), database, deadlines, has_slots);
             stream.has_siblings = has_siblings;
+            stream.has_field_deadlines = self.target.has_field_deadlines;
             let mut follower = Follower {
                 link,
                 client: self.target.client(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use sterna_wire::json::Evicts;
-use sterna_wire::rdb::{self, Element, Event, Key, Omitted, Rebuild};
+use sterna_wire::rdb::{self, Element, Event, Key, Rebuild};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -74,6 +74,7 @@ pub(super) async fn load(
     let mut distributor = Distributor {
         queues: Queues(queues),
         evicts: target.keyspace.evicts == Some(Evicts::All),
+        has_field_deadlines: target.has_field_deadlines,
         rejected,
         number: 0,
         current: None,
@@ -85,10 +86,7 @@ pub(super) async fn load(
     };
     let reader = spawn_blocking(move || {
         let mut failure = None;
-        // A running source may have given hash fields more time, and sends a delete for each one that expires.
-        let is_live = distributor.loaded.deadlines.is_some();
-        let time = if is_live { 0 } else { now_ms() };
-        let read = rdb::read_file_at(&mut snapshot, time, &mut |event| {
+        let read = rdb::read_file(&mut snapshot, &mut |event| {
             failure = distributor.take(event).err();
             if failure.is_some() || distributor.queues.is_closed() {
                 return ControlFlow::Break(());
@@ -110,6 +108,7 @@ struct Distributor {
     queues: Queues,
     /// Whether the target may evict a key before it has its deadline.
     evicts: bool,
+    has_field_deadlines: bool,
     rejected: BTreeSet<u64>,
     /// The index of the next key in the snapshot.
     number: u64,
@@ -126,12 +125,16 @@ struct CurrentKey {
     elements: (&'static str, u64),
     /// Whether writing the key takes more than one command.
     is_chunked: bool,
+    has_expired_fields: bool,
 }
 
 impl Distributor {
     fn take(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Key(key) => self.begin(key),
+            Event::Element(Element::ExpiringField(name, value, at)) => {
+                self.add_expiring(name, value, at);
+            }
             Event::Element(element) => self.add(element),
             Event::KeyEnd => self.end(),
             Event::Omitted(_) | Event::Selected(_) => {}
@@ -140,8 +143,9 @@ impl Distributor {
             && let Some(commands) = deadlines.review(now_ms())?
         {
             for (database, command) in commands {
-                let [_, key, ..] = &command;
-                self.queues.push(database, key, &command);
+                if let Some(key) = command.get(1) {
+                    self.queues.push(database, key, &command);
+                }
             }
             self.queues.send_all();
         }
@@ -161,7 +165,28 @@ impl Distributor {
             rebuild: None,
             elements: ("XLEN", 0),
             is_chunked: false,
+            has_expired_fields: false,
         });
+    }
+
+    fn add_expiring(&mut self, name: Bytes, value: Bytes, mut at: u64) {
+        let Some(current) = &mut self.current else {
+            return;
+        };
+        // A running source may have given the field more time, and sends a delete when it expires.
+        if self.loaded.deadlines.is_none() && at <= now_ms() {
+            current.has_expired_fields = true;
+            return;
+        }
+        if !self.has_field_deadlines {
+            return self.add(Element::Field(name, value));
+        }
+
+        if let Some(deadlines) = &mut self.loaded.deadlines {
+            let db_key = (current.key.database, current.key.name.clone());
+            at = deadlines.set_fields(&db_key, [&name], at, now_ms());
+        }
+        self.add(Element::ExpiringField(name, value, at));
     }
 
     fn add(&mut self, element: Element) {
@@ -170,6 +195,7 @@ impl Distributor {
             rebuild,
             elements,
             is_chunked,
+            ..
         }) = &mut self.current
         else {
             return;
@@ -181,12 +207,6 @@ impl Distributor {
                 command.extend(["PXAT".into(), deadline]);
             }
             return push(&command);
-        }
-        // A hash has expired if all its fields have.
-        if rebuild.is_none() && element == Element::Omitted(Omitted::FieldExpiry) {
-            self.loaded.keys -= 1;
-            self.loaded.expired += 1;
-            return;
         }
         let rebuild = rebuild.get_or_insert_with(|| {
             push(&["DEL".into(), key.name.clone()]);
@@ -202,18 +222,28 @@ impl Distributor {
     }
 
     fn end(&mut self) {
+        // A hash has expired if all its fields have.
+        if let Some(current) = &self.current
+            && current.has_expired_fields
+            && current.rebuild.is_none()
+        {
+            self.loaded.keys -= 1;
+            self.loaded.expired += 1;
+        }
+
         let Some(CurrentKey {
             key,
             rebuild: Some(mut rebuild),
             elements: (counter, count),
             is_chunked,
+            ..
         }) = self.current.take()
         else {
             return;
         };
         let mut push = |command: &[Bytes]| self.queues.push(key.database, &key.name, command);
         rebuild.flush(&mut |command| push(&command));
-        if self.evicts && is_chunked {
+        if self.evicts && is_chunked && count > 0 {
             let script = ["EVAL", DELETE_INCOMPLETE, "1"].map(Bytes::from);
             let arguments = [key.name.clone(), counter.into(), text(count)];
             push(&[script, arguments].concat());
@@ -232,7 +262,12 @@ fn counter_of(element: &Element) -> Option<&'static str> {
         Element::Field(..) => Some("HLEN"),
         Element::Scored(..) => Some("ZCARD"),
         Element::Entry(..) => Some("XLEN"),
-        Element::Text(_) | Element::History(_) | Element::Group(_) | Element::Omitted(_) => None,
+        // An expiring field may be gone before it is counted.
+        Element::ExpiringField(..)
+        | Element::Text(_)
+        | Element::History(_)
+        | Element::Group(_)
+        | Element::Omitted(_) => None,
     }
 }
 
@@ -266,7 +301,10 @@ impl Queues {
         };
         match command.first().map(Bytes::as_ref) {
             Some(b"DEL") => queue.has_key_start = true,
-            Some(b"SET" | b"SADD" | b"HSET" | b"ZADD" | b"PEXPIREAT" | b"EVAL") => {}
+            Some(
+                b"SET" | b"SADD" | b"HSET" | b"HSETEX" | b"ZADD" | b"PEXPIREAT" | b"HPEXPIREAT"
+                | b"EVAL",
+            ) => {}
             _ => queue.batch.is_once_only |= !queue.has_key_start,
         }
         queue.batch.push(database, command);

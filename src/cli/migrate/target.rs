@@ -55,6 +55,8 @@ pub(crate) struct Target {
     pub(super) limits: Limits,
     /// The key prefix to which the token is restricted.
     pub(super) prefix: String,
+    /// Whether the cluster version lets the fields of hashes expire.
+    pub(super) has_field_deadlines: bool,
     addresses: Vec<String>,
     /// Whether the user has chosen the address.
     is_named: bool,
@@ -163,6 +165,9 @@ impl Target {
         Ok(Self {
             keyspace: keyspace.clone(),
             limits: status.limits,
+            has_field_deadlines: status
+                .level
+                .is_some_and(|it| Feature::FieldDeadlines.is_in(it)),
             prefix: rights.prefix.clone().unwrap_or_default(),
             addresses: match &endpoint.redis_endpoint {
                 Some(address) => vec![address.clone()],

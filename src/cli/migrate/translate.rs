@@ -2,9 +2,12 @@
 //!
 //! Most stay as they are. The source sends only what has had an effect, so conditions are dropped.
 
-use bytes::Bytes;
-use sterna_wire::rdb::{Omitted, quoted};
+use std::ops::ControlFlow;
 
+use bytes::Bytes;
+use sterna_wire::rdb::{Element, quoted, read_payload, set_expiring_field};
+
+use super::check::FIELD_DEADLINES_LOST;
 use super::deadlines::Deadlines;
 use super::{DATABASES, parse, text};
 
@@ -20,6 +23,7 @@ pub(super) struct Translator<'a> {
     pub(super) deadlines: &'a mut Deadlines,
     pub(super) database: u64,
     pub(super) now_ms: u64,
+    pub(super) has_field_deadlines: bool,
 }
 
 impl Translator<'_> {
@@ -32,9 +36,10 @@ impl Translator<'_> {
         };
         let of_key =
             |key: &Bytes, what: &str| format!("key {} in database {database} {what}", quoted(key));
-        let field_expiry = |key| of_key(key, &format!("changes: {}", Omitted::FieldExpiry));
+        let field_expiry = |key| of_key(key, FIELD_DEADLINES_LOST);
         let commands = match (name, arguments) {
-            (b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"HPERSIST", _) => Vec::new(),
+            (b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT", _) => Vec::new(),
+            (b"HPERSIST", _) if !self.has_field_deadlines => Vec::new(),
             (b"FUNCTION", _) => {
                 return lost(
                     "the source has changed its functions, and Sterna has none".to_owned(),
@@ -47,16 +52,18 @@ impl Translator<'_> {
                 ));
             }
             (b"FLUSHDB", _) if database >= DATABASES => Vec::new(),
-            (b"HPEXPIREAT", [key, ..]) => return lost(field_expiry(key)),
-            (b"HSETEX", [key, rest @ ..]) => {
-                let options = rest.iter().take_while(|it| !is(it, "FIELDS"));
-                let fields = rest.iter().skip(options.clone().count() + 2);
-                let hset = ["HSET".into(), key.clone()].into_iter();
-                let expires = self.expiry(rest.get(..options.count()).unwrap_or_default());
+            (b"HPEXPIREAT", [key, ..]) if !self.has_field_deadlines => {
+                return lost(field_expiry(key));
+            }
+            (b"HSETEX", [key, rest @ ..]) if !self.has_field_deadlines => {
+                let (options, fields) = split_fields(rest, 2).unwrap_or_default();
                 return Translation {
-                    commands: vec![hset.chain(fields.cloned()).collect()],
-                    loss: expires.map(|_| field_expiry(key)),
+                    commands: vec![[&["HSET".into(), key.clone()], fields].concat()],
+                    loss: self.expiry(&options).map(|_| field_expiry(key)),
                 };
+            }
+            (b"RESTORE" | b"RESTORE-ASKING", [key, time, payload, options @ ..]) => {
+                self.restore(key, time, payload, options)
             }
             (b"MSETEX", [count, rest @ ..]) => {
                 let words = parse(count).map_or(0, |count: usize| count.saturating_mul(2));
@@ -91,17 +98,64 @@ impl Translator<'_> {
             (b"PEXPIRE", [key, time, ..]) => self.expire(key, "PX", time)?,
             (b"EXPIREAT", [key, time, ..]) => self.expire(key, "EXAT", time)?,
             (b"PEXPIREAT", [key, time, ..]) => self.expire(key, "PXAT", time)?,
-            (b"RESTORE" | b"RESTORE-ASKING", [key, time, payload, options @ ..]) => {
-                let is_absolute = options.iter().any(|it| is(it, "ABSTTL"));
-                let unit = if is_absolute { "PXAT" } else { "PX" };
-                let at = self.expiry(&[unit.into(), time.clone()]);
-                let at = at.filter(|_| time != "0");
-                let at = at.map_or_else(|| text(0), |at| self.deadline(key, at));
-                let start = ["RESTORE".into(), key.clone(), at, payload.clone()];
-                [&start[..], &["REPLACE".into(), "ABSTTL".into()]].concat()
+            (b"HPEXPIREAT", [key, time, rest @ ..]) => {
+                let (_, names) = split_fields(rest, 1)?;
+                let at = self.field_deadline(key, names, parse(time)?);
+                let start = ["HPEXPIREAT".into(), key.clone(), text(at)];
+                [&start[..], &["FIELDS".into(), text(names.len())], names].concat()
             }
+            (b"HSETEX", [key, rest @ ..]) => self.hsetex(key, rest)?,
             _ => return None,
         })
+    }
+
+    fn hsetex(&mut self, key: &Bytes, arguments: &[Bytes]) -> Option<Vec<Bytes>> {
+        let (options, fields) = split_fields(arguments, 2)?;
+        let mut command = vec!["HSETEX".into(), key.clone()];
+        if let Some(at) = self.expiry(&options) {
+            let at = self.field_deadline(key, fields.iter().step_by(2), at);
+            command.extend(["PXAT".into(), text(at)]);
+        } else if options.iter().any(|it| is(it, "KEEPTTL")) {
+            command.push("KEEPTTL".into());
+        }
+
+        command.extend(["FIELDS".into(), text(fields.len() / 2)]);
+        command.extend_from_slice(fields);
+        Some(command)
+    }
+
+    fn restore(
+        &mut self,
+        key: &Bytes,
+        time: &Bytes,
+        payload: &Bytes,
+        options: &[Bytes],
+    ) -> Vec<Vec<Bytes>> {
+        let is_absolute = options.iter().any(|it| is(it, "ABSTTL"));
+        let unit = if is_absolute { "PXAT" } else { "PX" };
+        let at = self.expiry(&[unit.into(), time.clone()]);
+        let at = at.filter(|_| time != "0");
+        let at = at.map_or_else(|| text(0), |at| self.deadline(key, at));
+        let start = ["RESTORE".into(), key.clone(), at.clone(), payload.clone()];
+        let mut commands = vec![[&start[..], &["REPLACE".into(), "ABSTTL".into()]].concat()];
+
+        // The payload has the true deadlines of fields, so those that are postponed are written again. `RESTORE` reports any damage.
+        drop(read_payload(payload, &mut |element| {
+            if let Element::ExpiringField(name, value, in_source) = element
+                && self.has_field_deadlines
+            {
+                let in_sterna = self.field_deadline(key, [&name], in_source);
+                if in_sterna != in_source {
+                    commands.push(set_expiring_field(key, name, value, in_sterna));
+                }
+            }
+            ControlFlow::Continue(())
+        }));
+        if commands.len() > 1 && at != "0" {
+            // If all fields had expired, they have made a new key.
+            commands.push(vec!["PEXPIREAT".into(), key.clone(), at]);
+        }
+        commands
     }
 
     /// Follows a deadline that a command removes, or gives to another key.
@@ -109,7 +163,9 @@ impl Translator<'_> {
         let (database, deadlines) = (self.database, &mut *self.deadlines);
         let db_key = |key: &Bytes| (database, key.clone());
         match (name, arguments) {
-            (b"DEL" | b"UNLINK" | b"PERSIST", keys) => {
+            (b"PERSIST", [key]) => deadlines.persist(&db_key(key)),
+            (b"HDEL", [key, names @ ..]) => deadlines.forget_fields(&db_key(key), names),
+            (b"DEL" | b"UNLINK", keys) => {
                 for key in keys {
                     deadlines.forget(&db_key(key));
                 }
@@ -171,6 +227,25 @@ impl Translator<'_> {
     fn deadline(&mut self, key: &Bytes, at: u64) -> Bytes {
         text(self.deadlines.set(self.database, key, at, self.now_ms))
     }
+
+    fn field_deadline<'n>(
+        &mut self,
+        key: &Bytes,
+        names: impl IntoIterator<Item = &'n Bytes>,
+        at: u64,
+    ) -> u64 {
+        let db_key = (self.database, key.clone());
+        self.deadlines.set_fields(&db_key, names, at, self.now_ms)
+    }
+}
+
+/// Splits arguments into the options, and what follows `FIELDS count`: `width` words for each field.
+fn split_fields(arguments: &[Bytes], width: usize) -> Option<(Vec<Bytes>, &[Bytes])> {
+    let start = arguments.iter().position(|it| is(it, "FIELDS"))?;
+    let (before, rest) = arguments.split_at(start);
+    let count: usize = parse(rest.get(1)?)?;
+    let (fields, after) = rest.get(2..)?.split_at_checked(count.checked_mul(width)?)?;
+    Some(([before, after].concat(), fields))
 }
 
 /// Appends the rest of an `XADD` or `XTRIM`. The source has made its bound exact, but leaves in options that then have no meaning.

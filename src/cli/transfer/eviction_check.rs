@@ -170,7 +170,12 @@ fn written_element(content: &Content) -> Option<u64> {
         | Content::Score(name, _) => element_hash(name),
         Content::Item(position, _) => element_hash(position.as_bytes()),
         Content::Entry(entry, ..) => element_hash(entry.id.as_bytes()),
-        Content::Value(_) | Content::Siblings(_) | Content::Counter(_) | Content::Group(..) => None,
+        // An expiring field may be missing without an eviction.
+        Content::ExpiringField(..)
+        | Content::Value(_)
+        | Content::Siblings(_)
+        | Content::Counter(_)
+        | Content::Group(..) => None,
     }
 }
 

@@ -109,6 +109,7 @@ pub(super) fn read_page(
     let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
     let (mut first, mut counted) = (Vec::new(), BTreeSet::new());
     let span = Span::prefix(&stored_key(partition.records(), key));
+    let mut outcome = Ok(());
     let visit = |name: &[u8], record: Record| {
         is_whole &= cost < RECORDS_MAX;
         // A skipped element may have two records.
@@ -126,7 +127,9 @@ pub(super) fn read_page(
             });
         }
         if let Some(RecordKey { element, .. }) = RecordKey::of_stored(name)
-            && let Some(visible) = filter.visible(&element, record)
+            && let Ok(Some(visible)) = filter
+                .visible_in(&element, record, store)
+                .map_err(|error| outcome = Err(error))
         {
             // Encoding cannot fail.
             hash.update(&codec::encode(0, &(&element, &visible)).unwrap_or_default());
@@ -148,6 +151,7 @@ pub(super) fn read_page(
         ControlFlow::Continue(())
     };
     scan_records(store, &span, visit)?;
+    outcome?;
     for element in first {
         found.elements.extend(filter.read(&element, store)?);
     }
@@ -228,6 +232,20 @@ impl Filter {
         })
     }
 
+    /// Like [`Filter::visible`], but in a Redis keyspace it also applies the deadlines of fields.
+    pub(super) fn visible_in(
+        &mut self,
+        element: &Element,
+        record: Record,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Option<Visible>, StoreError> {
+        let record = match &self.view {
+            Some(view) => view.with_field_deadline(element, record, store)?,
+            None => Some(record),
+        };
+        Ok(record.and_then(|record| self.visible(element, record)))
+    }
+
     /// The visible versions and sums of a record. `None` if there are none.
     pub(super) fn visible(&mut self, element: &Element, record: Record) -> Option<Visible> {
         let key_type = KeyType::of(element)?;
@@ -288,7 +306,9 @@ impl Filter {
         for element in [element.clone()].into_iter().chain(pair.map(|pair| pair.1)) {
             let name = RecordKey::new(self.key.clone(), element);
             let record = read_record(self.partition.records(), &name, store)?;
-            if let Some(visible) = record.and_then(|record| self.visible(&name.element, record)) {
+            if let Some(record) = record
+                && let Some(visible) = self.visible_in(&name.element, record, store)?
+            {
                 both.versions.extend(visible.versions);
                 both.sums.extend(visible.sums);
             }

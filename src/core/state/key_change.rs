@@ -85,6 +85,7 @@ impl StateMachine {
                 Element::Clear(_)
                 | Element::Conflict(_)
                 | Element::TableItem(_)
+                | Element::FieldDeadline(_)
                 | Element::Floor
                 | Element::Birth(_) => {}
             }
@@ -126,6 +127,7 @@ impl StateMachine {
             Element::Clear(_)
             | Element::Conflict(_)
             | Element::TableItem(_)
+            | Element::FieldDeadline(_)
             | Element::Floor
             | Element::Birth(_) => Ok(()),
         }

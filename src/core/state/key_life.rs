@@ -70,6 +70,7 @@ impl StateMachine {
                 WriteKind::Blind
             }
         };
+        self.update_field_deadlines(update, change, store)?;
         self.change_elements(&update.elements, kind_of, change, store)
     }
 

@@ -97,7 +97,9 @@ pub fn key_names(
                 let view = KeyView::open(partition.records(), &key, time, store)?;
                 let view = view.without_early(&gaps, store)?;
                 expires = view.deadline().is_some();
-                if view.visible(first, record).value.is_some() {
+                let mut content = view.visible(first, record);
+                view.apply_field_deadlines(&element, &mut content, store)?;
+                if content.value.is_some() {
                     Some(Some(first))
                 } else {
                     let mut left = query.key_records_max;
@@ -135,13 +137,15 @@ pub struct Sweepable {
     pub stable: VersionVector,
 }
 
-/// A key that expires.
+/// A key that expires, or a field of a hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deadline {
     /// The deadline.
     pub at: Wall,
     /// The key.
     pub key: Bytes,
+    /// The stored name of the field.
+    pub field: Option<Bytes>,
 }
 
 impl Sweepable {
@@ -154,14 +158,11 @@ impl Sweepable {
         store: &(impl Read + ?Sized),
     ) -> Result<Vec<Deadline>, StoreError> {
         let mut span = names::deadlines(partition, *self.deadlines.start(), *self.deadlines.end());
-        if let Some(Deadline { at, key }) = after {
-            span = span.after(&names::deadline(partition, *at, key));
+        if let Some(after) = after {
+            span = span.after(&after.entry(partition));
         }
         let found = names_in(ColumnFamily::Meta, &span, limit, store)?.into_iter();
-        let deadlines = found.map(|name| Deadline {
-            at: names::time_of(&name),
-            key: Bytes::copy_from_slice(names::key_of_deadline(&name)),
-        });
+        let deadlines = found.map(|name| Deadline::of_entry(partition, &name));
         Ok(deadlines.collect())
     }
 

@@ -18,6 +18,7 @@ use crate::{
 use super::floors::Floor;
 use super::read::read_visible;
 use super::redis::deadlines::{DeadlineChange, Lifetimes, limit};
+use super::redis::fields::view::{FieldScan, FieldTtl};
 use super::{Records, State, decoded, scan_records};
 
 /// A key with at most this many records is deleted record by record.
@@ -135,8 +136,10 @@ impl Expiry {
 /// is also hidden while it is *early*: until all of its creation has arrived. Of the rest, the first type is visible.
 #[derive(Clone, Debug)]
 pub struct KeyView {
-    keyspace: KeyspaceId,
-    key: Bytes,
+    pub(super) keyspace: KeyspaceId,
+    pub(super) key: Bytes,
+    /// The time by which the deadlines of fields are judged.
+    pub(super) now: Wall,
     floor: Floor,
     /// See [`Lifetimes::ended`].
     ended: Timestamp,
@@ -156,6 +159,8 @@ pub struct VisibleElement {
     pub mark: Timestamp,
     /// Whether the record has anything that has expired, or is below the floor.
     pub has_expired: bool,
+    /// `None` unless the record belongs to a field with deadlines.
+    pub field_ttl: Option<FieldTtl>,
 }
 
 impl VisibleElement {
@@ -239,6 +244,7 @@ impl KeyView {
         Self {
             keyspace,
             key: key.clone(),
+            now: Wall(0),
             floor: Floor::default(),
             ended: Timestamp::ZERO,
             birth_before_edit: Timestamp::ZERO,
@@ -341,6 +347,7 @@ impl KeyView {
         let mut view = Self {
             floor: floor(keyspace, key, store)?,
             has_stored_expiry: stored.is_some(),
+            now: time.now,
             ..Self::plain(keyspace, key)
         };
         if let Some(stored) = stored
@@ -670,6 +677,7 @@ impl KeyView {
         VisibleElement {
             value,
             mark: greatest,
+            field_ttl: None,
             has_expired,
         }
     }
@@ -684,7 +692,9 @@ impl KeyView {
         let key = RecordKey::new(self.key.clone(), element);
         let record = read_visible(self.keyspace, &key, store)?;
         let content = key_type.zip(record).map(|(of, it)| self.visible(of, it));
-        Ok(content.unwrap_or_default())
+        let mut content = content.unwrap_or_default();
+        self.apply_field_deadlines(&key.element, &mut content, store)?;
+        Ok(content)
     }
 
     /// Visits the visible elements, until the visitor breaks.
@@ -718,7 +728,7 @@ impl KeyView {
         store: &(impl Read + ?Sized),
         visit: &mut dyn FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<Option<Element>, StoreError> {
-        let (mut span, mut clears) = (self.span(), Clears::default());
+        let (mut span, mut clears) = (self.data_span(), Clears::default());
         let element_start = span.from.len();
         match range.start.clone() {
             Bound::Included(first) => span = span.starting_at(&self.name(first)),
@@ -731,14 +741,17 @@ impl KeyView {
         if range.start != Bound::Unbounded || order == Order::Descending {
             clears = self.clears(store)?;
         }
-        let mut last = None;
+        let (mut last, mut fields) = (None, FieldScan::default());
         let records = |name: &[u8], record: Record| {
             let Some(element) = name.get(element_start..).and_then(Element::of_stored) else {
                 return ControlFlow::Continue(());
             };
             *budget = budget.saturating_sub(1 + (name.len() + record.size()) / 1024);
             let live = clears.live(&element, record);
-            let flow = live.map(|(of, record)| visit(of, element, self.visible(of, record)));
+            let flow = live.map(|(of, record)| {
+                let content = fields.apply(self, &element, self.visible(of, record), store);
+                visit(of, element, content)
+            });
             if *budget > 0 && flow.is_none_or(|flow| flow.is_continue()) {
                 return ControlFlow::Continue(());
             }
@@ -747,7 +760,7 @@ impl KeyView {
         };
         let scan = |visit: Visit<'_>| store.scan_live(&span, order, visit);
         decoded(ColumnFamily::Records, scan, records)?;
-        Ok(last)
+        fields.finish().map(|()| last)
     }
 
     /// The visible type, or `Some(None)` if the key does not exist. `None` if the budget of records is too small to tell.
@@ -781,7 +794,7 @@ impl KeyView {
         key_type: KeyType,
         store: &Records<'_>,
     ) -> Result<Option<u64>, StoreError> {
-        if self.lowest_mark() > Timestamp::ZERO {
+        if self.lowest_mark() > Timestamp::ZERO || self.has_field_deadlines(store)? {
             return Ok(None);
         }
         store.count(&self.key, key_type)
@@ -836,7 +849,7 @@ impl KeyView {
         is_wanted: impl Fn(KeyType, VisibleElement) -> bool,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
-        let (mut span, mut clears) = (self.span(), Clears::default());
+        let (mut span, mut clears) = (self.data_span(), Clears::default());
         if let Some(visible) = visible.filter(|_| !self.has_passed()) {
             let Some(next) = KeyType::ALL.into_iter().find(|next| *next > visible) else {
                 return Ok(false);
@@ -858,7 +871,7 @@ impl KeyView {
         store: &(impl Read + ?Sized),
         visit: impl FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        self.records_in(&self.span(), Clears::default(), store, visit)
+        self.records_in(&self.data_span(), Clears::default(), store, visit)
     }
 
     fn records_in(
@@ -869,14 +882,17 @@ impl KeyView {
         mut visit: impl FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let scan = |visit: Visit<'_>| store.scan_live(span, Order::Ascending, visit);
+        let mut fields = FieldScan::default();
         decoded(ColumnFamily::Records, scan, |name, record| {
             if let Some(RecordKey { element, .. }) = RecordKey::of_stored(name)
                 && let Some((key_type, record)) = clears.live(&element, record)
             {
-                return visit(key_type, element, self.visible(key_type, record));
+                let content = fields.apply(self, &element, self.visible(key_type, record), store);
+                return visit(key_type, element, content);
             }
             ControlFlow::Continue(())
-        })
+        })?;
+        fields.finish()
     }
 
     /// The names of all records of the key.

@@ -315,8 +315,11 @@ impl ItemReader {
                     self.filter = Some(filter);
                 }
                 let filter = self.filter.as_mut();
-                let visible = filter.and_then(|filter| filter.visible(&element, record));
-                visible.map(|_| ListItem::Key(element))
+                let visible = filter.map(|filter| filter.visible_in(&element, record, store));
+                visible
+                    .transpose()?
+                    .flatten()
+                    .map(|_| ListItem::Key(element))
             }
             (Listed::Conflicts | Listed::Counters, _) => None,
         };

@@ -17,6 +17,7 @@ use crate::{
 
 use super::key_view::Gaps;
 use super::read::{collection_of, read_record, without_cleared};
+use super::redis::fields::send::field_companions;
 use super::redis::merging::{has_new_sibling, merge_copies};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
@@ -668,9 +669,12 @@ impl Outgoing {
 
     /// Reads a record, and adds it.
     pub fn read(&mut self, key: RecordKey, store: &(impl Read + ?Sized)) -> Result<(), StoreError> {
+        let came_with_field = key.element.field().is_some() && self.sent.contains(&key);
         self.add_dependencies(&key, store)?;
         let record = read_record(self.partition.records(), &key, store)?;
-        self.push(key, record);
+        if record.is_none() || !came_with_field {
+            self.push(key, record);
+        }
         Ok(())
     }
 
@@ -718,6 +722,18 @@ impl Outgoing {
             && (self.sends_expiries || matches!(record, Record::Expired(_)))
         {
             self.push(expiry, Some(record));
+        }
+
+        if let Some(name) = key.element.field()
+            && let deadlines = RecordKey::new(key.key.clone(), Element::FieldDeadline(name.clone()))
+            && self.sent.insert(deadlines.clone())
+        {
+            for (other, record) in
+                field_companions(self.partition.records(), key, deadlines, store)?
+            {
+                self.sent.insert(other.clone());
+                self.push(other, Some(record));
+            }
         }
 
         if matches!(

@@ -99,6 +99,8 @@ pub use read::{
     members, read_record, size, value,
 };
 pub use redis::deadlines::ExpireIf;
+pub use redis::fields::view::FieldTtl;
+pub use redis::fields::write::FieldTtlChange;
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub use slices::ScannedSlices;
 pub(crate) use staging::needs_of_repair;
@@ -535,6 +537,11 @@ impl StateMachine {
                 let entry = names::deadline(self.partition, at, &key.key);
                 self.garbage.deadlines.add(entry, store);
             }
+        }
+        if let Element::FieldDeadline(field) = &key.element {
+            // Damage is left for the next reader to find.
+            let before = before.and_then(|it| decode_value(ColumnFamily::Records, &name, &it).ok());
+            self.index_field_deadlines(&key.key, field, [before.as_ref(), record], store);
         }
         if let Some(at) = record.and_then(|record| record.garbage_at(written)) {
             let entry = names::garbage(self.partition, at, &name);

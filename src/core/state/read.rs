@@ -338,7 +338,7 @@ pub(super) fn collection_of(element: &Element) -> Option<Collection> {
     }
     matches!(
         element,
-        Element::Field(_) | Element::Score(_) | Element::Item(_)
+        Element::Field(_) | Element::FieldDeadline(_) | Element::Score(_) | Element::Item(_)
     )
     .then_some(Collection::Map)
 }

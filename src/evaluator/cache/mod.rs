@@ -267,6 +267,7 @@ impl ObjectCache {
             }
         };
         (entry.used, entry.statement) = (self.number, self.statement);
+        entry.object.expire_fields(source.time.now);
         if entry.written <= self.applied && !entry.is_in_round {
             entry.object.on_stored();
         }

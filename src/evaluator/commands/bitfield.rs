@@ -193,10 +193,14 @@ fn bitfield(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     db.check_length(length)?;
     let mut after = BytesMut::from(before.as_ref());
     after.resize(length, 0);
-    let replies = ops.iter().map(|op| op.run(&mut after)).collect();
+    let replies: Vec<Reply> = ops.iter().map(|op| op.run(&mut after)).collect();
     if *after != *before {
         db.set_text(key, after.freeze(), true)?;
-        db.emit(Class::String, "setbit", key);
+        // A write that overflows with `FAIL` still extends the string, but has no event.
+        let mut outcomes = ops.iter().zip(&replies);
+        if outcomes.any(|(op, reply)| op.change != Change::None && *reply != Reply::Null) {
+            db.emit(Class::String, "setbit", key);
+        }
     }
     Ok(Reply::Array(replies))
 }

@@ -19,26 +19,22 @@ pub(super) const COMMANDS: &[Command] = &[
         pop(db, arguments, |db, key| item(db, key, End::Left))
     })
     .reading()
-    .blocking(Blocks::ForLastArgument)
-    .not_in_scripts(),
+    .blocking(Blocks::ForLastArgument),
     Command::remove("brpop", -3, Keys::ALL_BUT_LAST, |db, arguments| {
         pop(db, arguments, |db, key| item(db, key, End::Right))
     })
     .reading()
-    .blocking(Blocks::ForLastArgument)
-    .not_in_scripts(),
+    .blocking(Blocks::ForLastArgument),
     Command::remove("bzpopmin", -3, Keys::ALL_BUT_LAST, |db, arguments| {
         pop(db, arguments, |db, key| member(db, key, End::Left))
     })
     .reading()
-    .blocking(Blocks::ForLastArgument)
-    .not_in_scripts(),
+    .blocking(Blocks::ForLastArgument),
     Command::remove("bzpopmax", -3, Keys::ALL_BUT_LAST, |db, arguments| {
         pop(db, arguments, |db, key| member(db, key, End::Right))
     })
     .reading()
-    .blocking(Blocks::ForLastArgument)
-    .not_in_scripts(),
+    .blocking(Blocks::ForLastArgument),
     Command::remove("lmpop", -4, Keys::Counted(1), |db, arguments| {
         pop_many(db, arguments, LISTS)
     })
@@ -59,12 +55,10 @@ pub(super) const COMMANDS: &[Command] = &[
     .blocking(Blocks::ForFirstArgument),
     Command::write("brpoplpush", 4, Keys::FIRST_TWO, brpoplpush)
         .reading()
-        .blocking(Blocks::ForLastArgument)
-        .not_in_scripts(),
+        .blocking(Blocks::ForLastArgument),
     Command::write("blmove", 6, Keys::FIRST_TWO, blmove)
         .reading()
-        .blocking(Blocks::ForLastArgument)
-        .not_in_scripts(),
+        .blocking(Blocks::ForLastArgument),
 ];
 
 /// The elements popped from a key. `None` if it does not exist.

@@ -4,14 +4,16 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
+use sterna_core::state::KeyType;
 use sterna_wire::rdb::{
-    self, Element as RdbElement, Kind, Omitted, Problem, Rebuild, StreamWriter,
+    self, Element as RdbElement, ExpiringHash, Kind, Omitted, Problem, Rebuild, StreamWriter,
 };
 
 use super::arguments::Arguments;
 use super::{Command, Keys, find};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
+use crate::types::hash::Hash;
 use crate::types::value::element_bytes;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
@@ -24,6 +26,13 @@ const BAD_DATA: Error = Error::new("ERR Bad data format");
 
 fn dump(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
+    if db.key_type(key)? == Some(KeyType::Hash)
+        && let Some(hash) = db.read::<Hash>(key)?
+        && let Some(earliest) = hash.next_deadline()
+    {
+        return dump_expiring(hash, earliest);
+    }
+
     let mut read = |before: &[&'static str], after: &[&'static str]| {
         let mut command: Vec<Bytes> = before.iter().copied().map(Bytes::from).collect();
         command.push(key.clone());
@@ -52,6 +61,18 @@ fn dump(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     let count = count.ok_or(Error::new("ERR the key cannot be serialized"))?;
     Ok(Reply::Bulk(rdb::payload(kind, count, &elements)))
+}
+
+fn dump_expiring(hash: &Hash, earliest: u64) -> Result<Reply> {
+    let encoding = ExpiringHash { earliest };
+    let mut fields = Vec::new();
+    for (name, value) in hash.iter() {
+        encoding.put_field(name, &value, hash.deadline(name), &mut fields);
+        if fields.len() > REPLY_BYTES_MAX {
+            return Err(REPLY_TOO_LARGE);
+        }
+    }
+    Ok(Reply::Bulk(encoding.payload(hash.len() as u64, &fields)))
 }
 
 fn put_stream(info: &Reply, out: &mut Vec<u8>) -> Option<u64> {
@@ -140,6 +161,7 @@ fn commands_of(key: &Bytes, payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<
             | RdbElement::Member(_)
             | RdbElement::Scored(..)
             | RdbElement::Field(..)
+            | RdbElement::ExpiringField(..)
             | RdbElement::Entry(..)
             | RdbElement::History(_)
             | RdbElement::Group(_)) => {

@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TimeFormat {
     /// The length of a unit, in milliseconds.
-    unit_ms: i64,
+    pub(super) unit_ms: i64,
     /// Whether the time counts from now, instead of from 1970.
     is_relative: bool,
 }
@@ -54,8 +54,8 @@ pub(super) struct TimeFormat {
 impl TimeFormat {
     pub(super) const EX: Self = Self::new(1000, true);
     pub(super) const PX: Self = Self::new(1, true);
-    const EXAT: Self = Self::new(1000, false);
-    const PXAT: Self = Self::new(1, false);
+    pub(super) const EXAT: Self = Self::new(1000, false);
+    pub(super) const PXAT: Self = Self::new(1, false);
 
     const fn new(unit_ms: i64, is_relative: bool) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl TimeFormat {
     }
 
     /// The origin, in milliseconds since 1970.
-    fn start(self, db: &Db<'_>) -> i64 {
+    pub(super) fn start(self, db: &Db<'_>) -> i64 {
         if self.is_relative {
             i64::try_from(db.now).unwrap_or(i64::MAX)
         } else {
@@ -85,7 +85,7 @@ impl TimeFormat {
     }
 
     /// Reads a time. The result is in milliseconds since 1970, and `None` if it is out of range.
-    fn read(self, db: &Db<'_>, text: &Bytes) -> Result<Option<i64>> {
+    pub(super) fn read(self, db: &Db<'_>, text: &Bytes) -> Result<Option<i64>> {
         let time = parse_integer(text).ok_or(Error::NOT_INTEGER)?;
         let time = time.checked_mul(self.unit_ms);
         Ok(time.and_then(|time| time.checked_add(self.start(db))))
@@ -99,7 +99,7 @@ impl TimeFormat {
     }
 }
 
-fn invalid_time(command: &str) -> Error {
+pub(super) fn invalid_time(command: &str) -> Error {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 

@@ -6,7 +6,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::random::{choose, random_options};
-use super::scan::{ScanOptions, scan_cursor, scan_reply};
+use super::scan::{ScanOptions, Scanned, scan_cursor, scan_reply};
 use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
@@ -193,9 +193,11 @@ fn hscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let Some(hash) = db.read::<Hash>(key)? else {
         return Ok(scan_reply(0, Vec::new()));
     };
-    let options = ScanOptions::read_for_collection(arguments)?;
+    let options = ScanOptions::read(arguments, Scanned::Fields)?;
     let (page, next) = hash.scan(cursor, options.count_of(hash.len()));
     let page = page.into_iter().filter(|(name, _)| options.fits(name));
-    let replies = page.flat_map(|(name, value)| [Reply::Bulk(name.clone()), Reply::Bulk(value)]);
+    let texts =
+        page.flat_map(|(name, value)| [Some(name.clone()), options.has_values.then_some(value)]);
+    let replies = texts.flatten().map(Reply::Bulk);
     Ok(scan_reply(next, replies.collect()))
 }

@@ -48,7 +48,7 @@ fn encoding(value: &Value) -> &'static str {
         Value::Hash(hash) => {
             let is_short = |(name, value): (&Bytes, Bytes)| name.len().max(value.len()) <= 64;
             if hash.len() <= PACKED_MAX && hash.iter().all(is_short) {
-                "listpack"
+                hash.next_deadline().map_or("listpack", |_| "listpackex")
             } else {
                 "hashtable"
             }

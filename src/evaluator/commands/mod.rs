@@ -12,6 +12,7 @@ mod connection;
 mod dump;
 mod events;
 mod expiry;
+mod field_expiry;
 mod geo;
 mod groups;
 mod hashes;
@@ -247,6 +248,7 @@ static COMMANDS: LazyLock<ByName<&'static Command>> = LazyLock::new(|| {
         dump::COMMANDS,
         events::COMMANDS,
         expiry::COMMANDS,
+        field_expiry::COMMANDS,
         geo::COMMANDS,
         groups::COMMANDS,
         hashes::COMMANDS,

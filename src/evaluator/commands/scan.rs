@@ -45,39 +45,50 @@ pub(super) struct ScanOptions<'a> {
     pattern: Option<&'a Bytes>,
     key_type: Option<&'a Bytes>,
     count: usize,
+    /// False with `NOVALUES`.
+    pub(super) has_values: bool,
+}
+
+/// What a scan goes through.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scanned {
+    Keys,
+    Fields,
+    Members,
 }
 
 impl<'a> ScanOptions<'a> {
-    fn read(mut arguments: Arguments<'a>) -> Result<Self> {
+    pub(super) fn read(mut arguments: Arguments<'a>, scanned: Scanned) -> Result<Self> {
         let mut options = Self {
             pattern: None,
             key_type: None,
             count: 10,
+            has_values: true,
         };
-        while arguments.len() > 1 {
-            if arguments.accept("count") {
+        while !arguments.is_empty() {
+            if arguments.accept("novalues") {
+                if scanned != Scanned::Fields {
+                    return Err(Error::new("ERR NOVALUES option can only be used in HSCAN"));
+                }
+                options.has_values = false;
+            } else if arguments.accept("count") {
                 let count = arguments.integer()?;
                 let count = usize::try_from(count).ok().filter(|count| *count > 0);
                 options.count = count.ok_or(Error::SYNTAX)?;
             } else if arguments.accept("match") {
                 options.pattern = Some(arguments.next()?);
-            } else if arguments.accept("type") {
+            } else if scanned == Scanned::Keys && arguments.accept("type") {
                 options.key_type = Some(arguments.next()?);
             } else {
                 return Err(Error::SYNTAX);
             }
         }
-        arguments.end()?;
         Ok(options)
     }
 
-    /// The options of a scan of a hash or set, which has no types.
+    /// The options of a scan of a set or sorted set.
     pub(super) fn read_for_collection(arguments: Arguments<'a>) -> Result<Self> {
-        let options = Self::read(arguments)?;
-        if options.key_type.is_some() {
-            return Err(Error::SYNTAX);
-        }
-        Ok(options)
+        Self::read(arguments, Scanned::Members)
     }
 
     /// How many elements to scan in a hash or set of `len`.
@@ -116,7 +127,7 @@ pub(super) fn scan_reply(next: u64, found: Vec<Reply>) -> Reply {
 
 fn scan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let cursor = scan_cursor(&mut arguments)?;
-    let options = ScanOptions::read(arguments)?;
+    let options = ScanOptions::read(arguments, Scanned::Keys)?;
     let Some(from) = cursor.checked_mul(1 << CURSOR_SHIFT) else {
         return Ok(scan_reply(0, Vec::new()));
     };

@@ -31,10 +31,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("zcard", 2, Keys::FIRST, zcard),
     Command::read("zscore", 3, Keys::FIRST, zscore),
     Command::read("zmscore", -3, Keys::FIRST, zmscore),
-    Command::read("zrank", 3, Keys::FIRST, |db, arguments| {
+    Command::read("zrank", -3, Keys::FIRST, |db, arguments| {
         rank(db, arguments, End::Left)
     }),
-    Command::read("zrevrank", 3, Keys::FIRST, |db, arguments| {
+    Command::read("zrevrank", -3, Keys::FIRST, |db, arguments| {
         rank(db, arguments, End::Right)
     }),
     Command::remove("zpopmin", -2, Keys::FIRST, |db, arguments| {
@@ -242,13 +242,27 @@ fn zmscore(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 /// The rank of a member, counted from an end.
 fn rank(db: &mut Db<'_>, mut arguments: Arguments<'_>, from: End) -> Result<Reply> {
     let (key, member) = (arguments.next()?, arguments.next()?);
-    let Some(set) = db.read::<SortedSet>(key)? else {
-        return Ok(Reply::Null);
-    };
-    Ok(match (set.rank(member), from) {
-        (None, _) => Reply::Null,
-        (Some(rank), End::Left) => Reply::count(rank),
-        (Some(rank), End::Right) => Reply::count(set.len() - 1 - rank),
+    if arguments.len() > 1 {
+        return Err(Error::wrong_count(match from {
+            End::Left => "zrank",
+            End::Right => "zrevrank",
+        }));
+    }
+    let has_score = arguments.accept("withscore");
+    arguments.end()?;
+
+    let found = db.read::<SortedSet>(key)?.and_then(|set| {
+        let rank = match from {
+            End::Left => set.rank(member)?,
+            End::Right => set.len() - 1 - set.rank(member)?,
+        };
+        Some((Reply::count(rank), set.score(member)?))
+    });
+    Ok(match (found, has_score) {
+        (None, false) => Reply::Null,
+        (None, true) => Reply::NullArray,
+        (Some((rank, _)), false) => rank,
+        (Some((rank, score)), true) => Reply::Array(vec![rank, Reply::Double(score)]),
     })
 }
 

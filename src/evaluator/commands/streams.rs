@@ -409,6 +409,10 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let stream = db.read_ends::<Stream>(key, 0)?;
         after.push(match id.as_ref() {
             b"$" => stream.map_or(EntryId::ZERO, |stream| stream.history().last),
+            b"+" => {
+                let last = stream.and_then(|stream| stream.ids().next_back());
+                last.and_then(EntryId::previous).unwrap_or(EntryId::ZERO)
+            }
             b">" => {
                 return Err(Error::new(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",

@@ -49,6 +49,9 @@ const SAMPLES: &str = "append k:a V|bitcount k:a|bitfield k:a set u8 0 1|bitfiel
     geoadd k:g 3 3 o 4 4 V|geodist k:g m n|geohash k:g m|geopos k:g m|georadius k:g 1 1 9 km store k:n|georadius_ro k:g 1 1 9 km|\
     georadiusbymember k:g m 9 km storedist k:n|georadiusbymember_ro k:g m 9 km|geosearch k:g frommember m byradius 9 km|\
     geosearchstore k:n k:g frommember m bybox 9 9 km|pfadd k:p a|pfcount k:p k:q|pfmerge k:p k:q|xack k:x g 1-1|\
+    hexpire k:h 9 fields 1 f|hpexpire k:h 9 fields 1 f|hexpireat k:h 9 fields 1 f|hpexpireat k:h 9 fields 1 f|httl k:h fields 1 f|\
+    hpttl k:h fields 1 f|hexpiretime k:h fields 1 f|hpexpiretime k:h fields 1 f|hpersist k:h fields 1 f|hgetdel k:h fields 1 f|\
+    hgetex k:h ex 9 fields 1 f|hsetex k:h ex 9 fields 2 g V V 1|\
     xautoclaim k:x g c 0 0|xclaim k:x g c 0 1-1|xgroup create k:x h 0|xpending k:x g|xreadgroup group g c streams k:x k:w > >";
 
 /// Calls whose options or arguments change what they need.
@@ -62,7 +65,8 @@ const WRITES: &str = "append decr decrby del eval expire expireat flushall flush
     lpushx lrem lset ltrim move mset msetnx persist pexpire pexpireat place psetex publish rename renamenx rpush rpushx sadd set setex spublish \
     setnx smove srem unlink xadd xdel xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore \
     geoadd pfadd restore xack xgroup bitfield bitop copy geosearchstore hincrby hincrbyfloat incrbyfloat pfmerge sdiffstore setbit \
-    setrange sinterstore sort sunionstore zdiffstore zincrby zinterstore zrangestore zunionstore";
+    setrange sinterstore sort sunionstore zdiffstore zincrby zinterstore zrangestore zunionstore \
+    hexpire hpexpire hexpireat hpexpireat hpersist hsetex";
 /// Those whose samples any token may use.
 const PLAIN: &str = "echo evalsha evalsha_ro ping script select sterna.notify time unwatch";
 
@@ -406,8 +410,9 @@ fn a_transaction_with_an_unknown_script_does_not_begin() {
 fn every_write_emits_an_event() {
     let is_write = |sample: &Command| find(&sample[0]).unwrap().is_write();
     let is_silent = |sample: &Command| {
-        let mut statements =
-            pipeline("expire k:a 99|xreadgroup group g d streams k:x >|sterna.notify EA");
+        let mut statements = pipeline(
+            "expire k:a 99|hexpire k:h 99 fields 1 f|xreadgroup group g d streams k:x >|sterna.notify EA",
+        );
         statements.push(alone(sample.clone()));
         let (_, effects) = evaluate(round(&Access::default(), statements));
         effects.published.is_empty()

@@ -3,6 +3,7 @@
 mod all_keys;
 mod blind;
 mod capacity;
+mod fields;
 pub(crate) mod flushes;
 pub(crate) mod groups;
 mod limits;
@@ -71,6 +72,7 @@ pub(crate) struct Db<'a> {
     touched: Vec<Bytes>,
     /// The deletions of expired keys.
     swept: Vec<Write>,
+    swept_fields: Vec<Write>,
     /// The databases of a cache that were flushed. `None` stands for all.
     flushed: Vec<Option<u8>>,
     /// How often a command may have changed or published something.
@@ -131,6 +133,7 @@ impl<'a> Db<'a> {
             extra_bytes: 0,
             touched: Vec::new(),
             swept: Vec::new(),
+            swept_fields: Vec::new(),
             flushed: Vec::new(),
             changes: 0,
             published_bytes: 0,
@@ -513,6 +516,10 @@ impl<'a> Db<'a> {
     /// Watches a key, and returns its version.
     pub(crate) fn watch(&mut self, key: &Bytes) -> Result<u64> {
         let (deadline, stored) = (self.expires(key)?, self.stored(key));
+        let deadline = deadline
+            .into_iter()
+            .chain(self.next_field_deadline(key)?)
+            .min();
         let exists = self.exists(key)?;
         Ok(self
             .cache
@@ -571,6 +578,7 @@ impl<'a> Db<'a> {
         let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
+        writes.append(&mut self.swept_fields);
         // Flushes must precede the keys that were created after them.
         let flushes = self.flushed.drain(..).map(|database| Write {
             after: Timestamp::at(self.source.time.now),

@@ -41,8 +41,11 @@ impl Db<'_> {
                 return Ok(());
             }
             let key = &deadline.key;
-            // A key may have several deadlines. Its sweep is such a write, too.
-            if unapplied.insert(key.clone()) {
+            if let Some(field) = &deadline.field {
+                self.catch_up_on_swept(&deadline)?;
+                self.sweep_field(key, field, sweepable)?;
+            } else if unapplied.insert(key.clone()) {
+                // A key may have several deadlines. Its sweep is such a write, too.
                 let plan = sweepable.plan(keyspace, key, store)?;
                 if plan == SweepPlan::OldExpiry || plan != SweepPlan::Wait && has_siblings {
                     self.catch_up_on_swept(&deadline)?;

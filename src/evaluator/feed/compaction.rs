@@ -68,8 +68,11 @@ pub fn surviving<E>(
     let later =
         |part: Deletion| Ok(last(subject(&record, &part))?.filter(|mark| mark.number > number));
     let set = matches!(content, Content::Member(_)).then_some(Deletion::Set);
-    let map =
-        matches!(content, Content::Field(..) | Content::FieldCounter(..)).then_some(Deletion::Map);
+    let map = matches!(
+        content,
+        Content::Field(..) | Content::ExpiringField(..) | Content::FieldCounter(..)
+    )
+    .then_some(Deletion::Map);
     for part in [content.deletion(), Deletion::Key]
         .into_iter()
         .chain(set)

@@ -62,6 +62,7 @@ impl ElementView {
             | Element::Counter
             | Element::Conflict(_)
             | Element::FieldCounter(_)
+            | Element::FieldDeadline(_)
             | Element::Expiry
             | Element::TableItem(_)
             | Element::Floor

@@ -8,6 +8,7 @@ use sterna_core::{Added, Element, RecordKey, VisibleValue, Wall};
 use sterna_wire::change_record::{
     Change, ChangeRecord, ChangeRecordError, Content, Deletion, EntryId, GroupPart,
 };
+use sterna_wire::rdb::set_expiring_field;
 
 use crate::databases::{DATABASES, client_key};
 use crate::types::groups::split_position;
@@ -26,6 +27,10 @@ pub fn change_record_of(key: &RecordKey, mut visible: VisibleValue) -> Option<Ch
     }
     if let Some(name) = long_names::name_of(&mut stored).filter(|it| long_names::is_alias(it))
         && let VisibleValue::Object {
+            written: Some(value),
+            ..
+        }
+        | VisibleValue::ExpiringField {
             written: Some(value),
             ..
         } = &mut visible
@@ -54,6 +59,21 @@ pub fn change_record_of(key: &RecordKey, mut visible: VisibleValue) -> Option<Ch
             added,
             expires,
         } => put(written, Some(added), expires)?,
+        VisibleValue::ExpiringField {
+            written,
+            added,
+            expires,
+            field_expires,
+        } => {
+            let ElementView::Text(text) = ElementView::new(&stored, written, added)? else {
+                return None;
+            };
+            Change::Put {
+                content: Content::ExpiringField(stored.field()?.clone(), text, field_expires),
+                expires,
+                version: None,
+            }
+        }
         VisibleValue::Nothing | VisibleValue::Values(_) | VisibleValue::Counter(_) => {
             Change::Delete(element)
         }
@@ -84,6 +104,7 @@ fn deletion_of(element: &Element) -> Option<Deletion> {
         },
         Element::Counter
         | Element::FieldCounter(_)
+        | Element::FieldDeadline(_)
         | Element::AddedScore(_)
         | Element::Conflict(_)
         | Element::TableItem(_)
@@ -152,6 +173,9 @@ fn put(key: &Bytes, content: &Content) -> Result<Vec<Bytes>, ChangeRecordError> 
         ),
         Content::Counter(sum) => command("SET", key, &[&text(sum)]),
         Content::Field(name, value) => command("HSET", key, &[name, value]),
+        Content::ExpiringField(name, value, at) => {
+            set_expiring_field(key, name.clone(), value.clone(), at.0 / 1000)
+        }
         Content::FieldCounter(name, sum) => command("HSET", key, &[name, &text(sum)]),
         Content::Member(member) => command("SADD", key, &[member]),
         Content::Score(member, score) => command("ZADD", key, &[&text(score), member]),

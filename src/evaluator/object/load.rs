@@ -8,7 +8,8 @@ use std::ops::{Bound, ControlFlow, RangeBounds as _};
 
 use bytes::Bytes;
 use sterna_core::state::{
-    ElementRange, ElementValue, Gaps, Keep, KeyTime, KeyType, KeyView, Records, VisibleElement,
+    ElementRange, ElementValue, FieldTtl, Gaps, Keep, KeyTime, KeyType, KeyView, Records,
+    VisibleElement,
 };
 use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
@@ -89,7 +90,7 @@ struct NextRead {
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnreadRange {
     /// Decides which elements are visible. Kept from the first read, because the store's expiry may lag behind the object's.
-    view: Option<KeyView>,
+    pub(super) view: Option<KeyView>,
     /// The unread range. Commands change no item or entry in it, so it does not matter if the store lags.
     range: ElementRange,
     /// How many elements the value lacks, if the store has counted them.
@@ -113,6 +114,13 @@ impl Object {
 
     pub(crate) fn is_partial(&self) -> bool {
         self.unread.is_some()
+    }
+
+    /// Whether the value says all about the member or field with this stored name.
+    pub(crate) fn has_read(&self, name: &Bytes) -> bool {
+        self.unread
+            .as_ref()
+            .is_none_or(|it| it.known.contains(name))
     }
 
     /// How many elements its value lacks, after it was prepared with [`LoadScope::length`].
@@ -239,6 +247,7 @@ impl Object {
             has_hidden |= current.has_expired;
             let is_known =
                 long_names::name_of(&mut element).is_some_and(|it| unread.known.contains(it));
+            self.note_field_ttl(current.field_ttl.filter(|_| !is_known));
             if current.value.is_some() {
                 let visible = self.value.get_or_insert_with(|| {
                     self.birth = current.mark;
@@ -249,7 +258,7 @@ impl Object {
                     // Elements are sorted by type, except that stream entries and list items may be mixed.
                     (has_hidden, is_whole) = (true, visible.key_type() < KeyType::Stream);
                 } else if !is_known {
-                    self.load(element, current.value);
+                    self.load(element, current);
                     next.elements = if scope.rejects(key_type) {
                         0
                     } else {
@@ -266,6 +275,9 @@ impl Object {
         };
         let last = view.page(&unread.range, next.order, budget, source.store, &mut visit)?;
         let key_type = self.value.as_ref().map(Value::key_type);
+        // Another type has taken the place of a hash whose fields have expired.
+        has_hidden |=
+            self.last_field_expiry.is_some() && key_type.is_some_and(|it| it != KeyType::Hash);
         if let Some(last) = last.filter(|_| !is_whole) {
             // A write must remove what is hidden, also if it is not read.
             if !had_type && key_type.is_some() {
@@ -318,13 +330,13 @@ impl Object {
             if current.has_expired {
                 self.keep = Keep::Only(value.key_type());
             }
-            found.extend(current.value.map(|value| (element, value)));
+            found.extend(current.value.is_some().then_some((element, current)));
         }
         if is_written || !found.is_empty() {
             unread.known.insert(name);
         }
-        for (element, value) in found {
-            self.load(element, Some(value));
+        for (element, current) in found {
+            self.load(element, current);
         }
         self.count_read(before);
         Ok(())
@@ -337,7 +349,7 @@ impl Object {
 
     /// Called when the store has all changes of the object. Drops state that was needed only while the store lagged.
     pub(crate) fn on_stored(&mut self) {
-        if self.early == EarlyElements::Visible {
+        if self.early == EarlyElements::Visible || self.has_uncovered_type() {
             self.reset();
         } else if let Some(unread) = &mut self.unread
             && unread.known.len() > NAMES_MAX
@@ -352,6 +364,10 @@ impl Object {
         let fits = match (&self.value, &self.unread) {
             (Some(Value::String(_)), _) | (None, None) => false,
             (Some(value), _) => key_type == Some(value.key_type()) || *element == Element::Expiry,
+            // A field that was skipped may be back.
+            (None, Some(_)) if self.last_field_expiry.is_some() && element.field().is_some() => {
+                false
+            }
             // Only tombstones were read so far. If each merge restarted the load, it might never end.
             (None, Some(unread)) => {
                 let is_element = key_type.is_some_and(|it| it != KeyType::String);
@@ -399,8 +415,12 @@ impl Object {
                     unread.range.start = Bound::Included(element);
                 }
                 self.stale.clear();
+            } else if let Some(name) = element.field()
+                && (current.field_ttl.is_some() || matches!(element, Element::FieldDeadline(_)))
+            {
+                self.reload_field(name, &view, source.store)?;
             } else {
-                self.load(element, current.value);
+                self.load(element, current);
             }
         }
         if self.stale.is_empty() && self.value.as_ref().is_some_and(Value::is_empty) {
@@ -418,7 +438,8 @@ impl Object {
     }
 
     /// Loads a stored element into the value, and resolves its alias.
-    fn load(&mut self, mut element: Element, mut stored: Option<ElementValue>) {
+    pub(super) fn load(&mut self, mut element: Element, current: VisibleElement) {
+        let mut stored = current.value;
         if let Some(name) = long_names::name_of(&mut element)
             && long_names::is_alias(name)
         {
@@ -436,6 +457,10 @@ impl Object {
         }
         if let Some(value) = &mut self.value {
             value.load(&element, stored);
+        }
+        if let (Some(Value::Hash(hash)), Some(name)) = (&mut self.value, element.field()) {
+            let deadline = current.field_ttl.and_then(FieldTtl::deadline);
+            hash.load_deadline(name, deadline.map(|at| at.0 / 1000));
         }
     }
 }

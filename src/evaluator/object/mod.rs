@@ -1,5 +1,6 @@
 //! A key in memory: its value, its expiry, and what has changed since the last round.
 
+mod fields;
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,8 @@ pub(crate) struct Object {
     unread: Option<Box<UnreadRange>>,
     /// Elements that differ in the store, and must be read again.
     stale: BTreeSet<Element>,
+    /// The last deadline of a field that has passed. The store may still have such fields.
+    last_field_expiry: Option<sterna_core::Wall>,
     /// The long names of its members or fields, by their aliases.
     long_names: BTreeMap<Bytes, Bytes>,
     /// Which stored elements the next update keeps.
@@ -107,7 +110,9 @@ impl Object {
         let is_other = |value: &Value| value.key_type() != key_type;
         if self.value().is_some_and(is_other) {
             self.delete();
-        } else if self.value.as_ref().is_some_and(is_other) {
+        } else if self.value.as_ref().is_some_and(is_other)
+            || self.has_only_expired_fields() && key_type != KeyType::Hash
+        {
             self.remove_all();
         }
         if self.value().is_none() {
@@ -135,7 +140,7 @@ impl Object {
 
     /// Removes all locally known elements, as if one by one.
     pub(crate) fn remove_all(&mut self) {
-        if self.value.is_some() {
+        if self.value.is_some() || self.has_only_expired_fields() {
             self.replace_by_nothing();
         }
     }
@@ -146,7 +151,7 @@ impl Object {
         let is_missing =
             self.value.is_none() && self.keep == Keep::All && self.early == EarlyElements::Nothing;
         let is_evicted = matches!(end, End::Evicted(_));
-        if !is_current || !is_missing || is_evicted {
+        if !is_current || !is_missing || is_evicted || self.has_only_expired_fields() {
             self.replace_by_nothing();
             self.has_stored_expiry |= !is_current;
             if self.end != End::Deleted {

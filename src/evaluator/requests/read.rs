@@ -51,11 +51,11 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             )
         }
         ReadWhat::Field(name) => {
-            let text = db
-                .read_named::<Hash>(key, [name])?
-                .and_then(|hash| hash.get(name));
+            let hash = db.read_named::<Hash>(key, [name])?;
+            let text = hash.and_then(|hash| hash.get(name));
             let number = text.as_deref().and_then(parse_integer);
-            Data::Field(text.map(live), number.map(i128::from))
+            let value = text.map(|text| with_deadline(live(text), hash, name));
+            Data::Field(value, number.map(i128::from))
         }
         ReadWhat::Size(_) => Data::Size(db.value(key)?.map_or(0, |value| value.len() as u64)),
         ReadWhat::Members { after, limit } => {
@@ -83,7 +83,10 @@ pub(super) fn read(db: &mut Db<'_>, key: &Bytes, what: &ReadWhat) -> Result<Data
             let found = found.into_iter().map(|(name, text)| (name.clone(), text));
             let mut items = found.collect();
             let next = position.page(&mut items, next, *limit, *bytes_max);
-            let field = |(name, text)| (name, FieldValue::Value(live(text)));
+            let field = |(name, text)| {
+                let value = with_deadline(live(text), hash, &name);
+                (name, FieldValue::Value(value))
+            };
             Data::Fields(MembersPage {
                 items: items.into_iter().map(field).collect(),
                 next: next.map(Element::Field),
@@ -166,6 +169,14 @@ fn live(db: &mut Db<'_>, key: &Bytes) -> Result<impl Fn(Bytes) -> LiveValue + us
         region,
         expires,
     })
+}
+
+/// A field expires at its own deadline or with its key, whichever comes first.
+fn with_deadline(mut value: LiveValue, hash: Option<&Hash>, name: &Bytes) -> LiveValue {
+    let own = hash.and_then(|hash| hash.deadline(name));
+    let own = own.map(|at| Wall(at.saturating_mul(1000)));
+    value.expires = value.expires.into_iter().chain(own).min();
+    value
 }
 
 fn value(live: LiveValue) -> Value {

@@ -154,8 +154,6 @@ pub(super) fn library(lua: &Lua, guard: &Arc<Guard>) -> mlua::Result<Table> {
     for (name, value) in parts {
         redis.set(format!("REPL_{name}"), value)?;
     }
-    redis.set("REDIS_VERSION", info::REDIS_VERSION)?;
-    redis.set("REDIS_VERSION_NUM", 0x0007_000F)?;
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
     redis.set("log", lua.create_function(log)?)?;
     redis.set("error_reply", lua.create_function(error_reply)?)?;

@@ -12,6 +12,7 @@ use super::call::Caller;
 use super::conversion::to_reply;
 use super::meter::Meter;
 use super::sandbox::Sandbox;
+use crate::RedisVersion;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
 
@@ -63,6 +64,10 @@ fn run_in(
     call: &Call<'_>,
 ) -> mlua::Result<Reply> {
     let (lua, guard) = (&sandbox.lua, &sandbox.guard);
+    let version = RedisVersion::of(caller.db.cluster_version());
+    sandbox.redis.raw_set("REDIS_VERSION", version.text)?;
+    sandbox.redis.raw_set("REDIS_VERSION_NUM", version.number)?;
+
     // Interning strings with colliding hashes is slow.
     let mut meter = Meter::new(lua);
     let mut strings = |values: &[Bytes]| {

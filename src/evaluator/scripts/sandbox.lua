@@ -285,7 +285,7 @@ end
 
 local libraries = {
   bit = rust.bit, cjson = rust.cjson, cmsgpack = rust.cmsgpack, coroutine = coroutine, math = math, redis = rust.redis, string = string,
-  struct = rust.struct, table = table,
+  os = { clock = rust.clock }, struct = rust.struct, table = table,
 }
 coroutine.resume = function(...) return plain_results(resume(...)) end
 math.random, math.randomseed = rust.random, rust.randomseed

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mlua::debug::DebugEvent;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
+use sterna_core::Time;
 
 use super::error::Guard;
 use super::memory::MEMORY_BYTES_MAX;
@@ -58,6 +59,10 @@ impl Sandbox {
             let guard = Arc::clone(&guard);
             lua.create_function(move |_, instructions| guard.count(instructions))?
         })?;
+        let seconds = move |_: &Lua, ()| {
+            Ok(clock.map_or(0.0, |now| now().since(Time::default()).as_secs_f64()))
+        };
+        rust.set("clock", lua.create_function(seconds)?)?;
         let take = |lua: &Lua, bytes| Meter::new(lua).take(bytes);
         rust.set("take", lua.create_function(take)?)?;
         let sort = |lua: &Lua, table: Table| sort::sort(lua, &table);

@@ -323,6 +323,12 @@ fn the_memory_of_a_stopped_script_is_freed() {
     assert_eq!(replies[2], ":5000000\r\n");
 }
 
+#[test]
+fn the_library_os_has_only_a_clock() {
+    let script = "return os.clock() >= 0 and os.execute == nil and os.getenv == nil";
+    assert_eq!(eval(script), ":1\r\n");
+}
+
 /// Tests have checks for overflows, so one would be a panic.
 #[test]
 fn no_arguments_make_a_library_panic() {
@@ -457,7 +463,7 @@ fn a_script_reads_info() {
         ));
         reply.lines().nth(1).map(str::to_owned).unwrap_or_default()
     };
-    assert_eq!(field("", "redis_version"), "7.0.15");
+    assert_eq!(field("", "redis_version"), "7.4.0");
     assert_eq!(field(", 'all'", "maxmemory_policy"), "noeviction");
     assert_eq!(field(", 'server', 'Replication'", "role"), "master");
     assert_eq!(field(", 'server'", "role"), "");

@@ -7,6 +7,7 @@ use sterna_core::state::{ElementValue, KeyType};
 use sterna_core::{Element, KeyChange};
 
 use super::counter_text::CounterText;
+use super::field_deadlines::FieldDeadlines;
 use super::hash_ordered::HashOrdered;
 use super::list::InsertId;
 use super::long_names::is_long;
@@ -20,6 +21,8 @@ pub(crate) struct Hash {
     changed: BTreeSet<Bytes>,
     /// Fields that were removed, and perhaps set again.
     removed: BTreeSet<Bytes>,
+    /// `None` until a field has a deadline.
+    deadlines: Option<Box<FieldDeadlines>>,
     bytes: usize,
     written: usize,
     edits: u64,
@@ -60,11 +63,58 @@ impl Hash {
         Some((name, value.text()))
     }
 
-    /// Sets a field. Returns whether it is new.
+    /// Sets a field, which then has no deadline. Returns whether it is new.
     pub(crate) fn set(&mut self, name: &Bytes, text: Bytes) -> bool {
         let is_new = !self.fields.contains(name);
-        self.change(name, |field| field.set(text));
+        self.load_deadline(name, None);
+        self.set_keeping_deadline(name, text);
         is_new
+    }
+
+    pub(crate) fn set_keeping_deadline(&mut self, name: &Bytes, text: Bytes) {
+        self.change(name, |field| field.set(text));
+    }
+
+    /// When a field expires, in milliseconds since 1970.
+    pub(crate) fn deadline(&self, name: &Bytes) -> Option<u64> {
+        self.deadlines.as_ref()?.get(name)
+    }
+
+    /// When the next field expires.
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        self.deadlines.as_ref()?.first().map(|(at, _)| *at)
+    }
+
+    /// Sets or removes the deadline of a field that exists.
+    pub(crate) fn set_deadline(&mut self, name: &Bytes, at: Option<u64>) {
+        self.deadlines.get_or_insert_default().set(name, at);
+        self.edits += 1;
+    }
+
+    /// See [`FieldDeadlines::load`].
+    pub(crate) fn load_deadline(&mut self, name: &Bytes, at: Option<u64>) {
+        let at = at.filter(|_| self.fields.contains(name));
+        if at.is_some() || self.deadlines.is_some() {
+            self.deadlines.get_or_insert_default().load(name, at);
+        }
+    }
+
+    /// Drops the first field that has expired, and returns its deadline and its name. That is no change to write.
+    pub(crate) fn pop_expired(&mut self, now: u64) -> Option<(u64, Bytes)> {
+        let first = self.deadlines.as_ref()?.first();
+        let (at, name) = first.filter(|(at, _)| *at <= now)?.clone();
+        self.forget(&name);
+        Some((at, name))
+    }
+
+    /// Drops a field from memory. Returns whether it was there.
+    fn forget(&mut self, name: &Bytes) -> bool {
+        self.load_deadline(name, None);
+        let Some(field) = self.fields.remove(name) else {
+            return false;
+        };
+        self.bytes = self.bytes.saturating_sub(cost(name, &field));
+        true
     }
 
     /// Whether a field is an integer, or not there.
@@ -79,7 +129,7 @@ impl Hash {
         let value = field.map_or(Some(0), CounterText::integer)?;
         let sum = value.checked_add(delta)?;
         if is_long(name) {
-            self.set(name, sum.to_string().into());
+            self.set_keeping_deadline(name, sum.to_string().into());
             return Some(sum);
         }
         self.change(name, |field| field.add(delta))
@@ -88,7 +138,7 @@ impl Hash {
     /// See [`CounterText::add_up_to`].
     pub(crate) fn add_up_to(&mut self, name: &Bytes, sum: Bytes) {
         if is_long(name) {
-            self.set(name, sum);
+            self.set_keeping_deadline(name, sum);
         } else {
             self.change(name, |field| field.add_up_to(sum));
         }
@@ -104,16 +154,18 @@ impl Hash {
         } else {
             field.written_bytes().saturating_sub(written)
         };
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.keep(name);
+        }
         self.edits += 1;
         result
     }
 
     /// Removes a field. Returns whether it was there.
     pub(crate) fn remove(&mut self, name: &Bytes) -> bool {
-        let Some(field) = self.fields.remove(name) else {
+        if !self.forget(name) {
             return false;
-        };
-        self.bytes = self.bytes.saturating_sub(cost(name, &field));
+        }
         self.changed.remove(name);
         if self.removed.insert(name.clone()) {
             self.written += named_removal_bytes(name);
@@ -158,7 +210,7 @@ impl Kind for Hash {
         }
         self.bytes = (self.bytes + cost(name, field)).saturating_sub(before);
         if field.is_absent() {
-            self.fields.remove(name);
+            self.forget(name);
         }
     }
 
@@ -171,15 +223,18 @@ impl Kind for Hash {
     }
 
     fn size(&self) -> usize {
-        self.bytes + 64
+        self.bytes + self.deadlines.as_deref().map_or(0, FieldDeadlines::size) + 64
     }
 
     fn written(&self) -> usize {
-        self.written
+        self.written + self.deadlines.as_deref().map_or(0, FieldDeadlines::written)
     }
 
     fn take_change(&mut self, change: &mut KeyChange) {
         self.written = 0;
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.take_change(change);
+        }
         for name in std::mem::take(&mut self.removed) {
             change.remove.push(Element::Field(name.clone()));
             change.remove.push(Element::FieldCounter(name));
@@ -196,6 +251,9 @@ impl Kind for Hash {
         let mut copy = Self::default();
         for (name, text) in self.iter() {
             copy.set(name, text);
+            if let at @ Some(_) = self.deadline(name) {
+                copy.set_deadline(name, at);
+            }
         }
         copy
     }

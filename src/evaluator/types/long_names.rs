@@ -41,7 +41,7 @@ pub(crate) fn stored(name: &Bytes) -> Bytes {
     }
 }
 
-/// The name of a member or field.
+/// The name of a member or field. The deadline of a field always has the stored name.
 pub(crate) fn name_of(element: &mut Element) -> Option<&mut Bytes> {
     match element {
         Element::Field(name)
@@ -54,6 +54,7 @@ pub(crate) fn name_of(element: &mut Element) -> Option<&mut Bytes> {
         | Element::Counter
         | Element::Conflict(_)
         | Element::Expiry
+        | Element::FieldDeadline(_)
         | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_)

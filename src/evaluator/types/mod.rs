@@ -2,6 +2,7 @@
 
 mod counter_text;
 pub(crate) mod entry_id;
+mod field_deadlines;
 mod fraction;
 pub(crate) mod groups;
 pub(crate) mod hash;

@@ -10,8 +10,8 @@ use crate::placement::Keyspace;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::{api_error, error, failure, is_retryable};
 
-use super::REDIS_VERSION;
 use super::client::{BAD_NAME, is_valid_name};
+use super::redis_version;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Every token is longer than this.
@@ -176,7 +176,7 @@ impl ClientState {
         let id = i64::try_from(self.record.id).unwrap_or(i64::MAX);
         Reply::Map(vec![
             (text("server"), text("redis")),
-            (text("version"), text(REDIS_VERSION)),
+            (text("version"), text(redis_version(api))),
             (text("proto"), Reply::Integer(i64::from(protocol))),
             (text("id"), Reply::Integer(id)),
             (text("mode"), text(self.slots.port.mode())),

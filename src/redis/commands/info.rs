@@ -13,7 +13,7 @@ use crate::redis::connection::client_state::ClientState;
 use crate::redis::routing::cluster::redis_id;
 use crate::redis::{Port, RedisServer, address};
 
-use super::REDIS_VERSION;
+use super::redis_version;
 
 const SECTIONS: [&str; 13] = [
     "server",
@@ -92,7 +92,7 @@ impl<N: NodeHandle> RedisServer<N> {
                     .filter(|_| port == Port::Cluster)
                     .unwrap_or(address(api));
                 let tcp_port = address.rsplit(':').next().unwrap_or_default();
-                add("redis_version", &REDIS_VERSION);
+                add("redis_version", &redis_version(api));
                 add("redis_git_sha1", &"00000000");
                 add("redis_git_dirty", &0);
                 add("redis_mode", &port.mode());

@@ -23,7 +23,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_evaluator::{ByName, Reply, parse_integer};
+use sterna_evaluator::{ByName, RedisVersion, Reply, parse_integer};
 
 use crate::api::{Api, NodeHandle};
 use crate::placement::{Keyspace, Topology};
@@ -33,8 +33,10 @@ use super::connection::client_state::ClientState;
 use super::reply::{bulk, encoded, error, unknown_subcommand, verbatim, wrong_arity};
 use super::routing::cluster;
 
-/// The Redis version that the endpoint reports. Clients use it to detect features.
-pub(super) const REDIS_VERSION: &str = "7.0.15";
+/// The Redis version that the endpoint reports.
+fn redis_version<N: NodeHandle>(api: &Api<N>) -> &'static str {
+    RedisVersion::of(api.node.revision().cluster_version).text
+}
 
 /// Where in a pipeline a command may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -141,6 +143,7 @@ pub(super) const LOCAL_COMMANDS: &[LocalCommand] = &[
     before_data("unsubscribe", -1),
     any("unwatch", 1),
     any("wait", 3),
+    any("waitaof", 4),
     before_data("watch", -2),
 ];
 
@@ -275,6 +278,7 @@ impl ClientState {
                 Reply::OK
             }
             b"wait" => self.wait(arguments, api),
+            b"waitaof" => self.wait_aof(arguments, api),
             _ => error("ERR unknown command"),
         };
         let reply = encoded(&limits::limited(reply, 0, &api.budget), self.protocol);
@@ -316,6 +320,23 @@ impl ClientState {
                 Ok(keyspace) => Reply::count(replicas(keyspace, &api.topology) / 2),
                 Err(_) => Reply::ZERO,
             },
+        }
+    }
+
+    /// `WAITAOF`. One disk of the majority counts as the local one, and the others as replicas.
+    fn wait_aof<N: NodeHandle>(&self, arguments: &[Bytes], api: &Api<N>) -> Reply {
+        let number = |index: usize| parse_integer(arguments.get(index)?);
+        match (number(0), number(1)) {
+            (None, _) => error("ERR value is not an integer or out of range"),
+            (Some(..0 | 2..), _) => error("ERR value is out of range, value must between 0 and 1"),
+            (_, None | Some(..0)) => error("ERR value is out of range, must be positive"),
+            _ => {
+                let replicas = self.wait(arguments.get(1..).unwrap_or_default(), api);
+                if matches!(replicas, Reply::Error(_)) {
+                    return replicas;
+                }
+                Reply::Array(vec![Reply::ONE, replicas])
+            }
         }
     }
 }

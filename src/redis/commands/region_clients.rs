@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use sterna_core::NodeId;
+use sterna_core::{Feature, NodeId};
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, NodeHandle, Privilege};
@@ -49,7 +49,16 @@ impl ClientState {
         server: &RedisServer<N>,
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
-        let request = PeerRequest::Kill(self.kill_filter(options)?);
+        let filter = self.kill_filter(options)?;
+        if filter.age_min_s.is_some()
+            && !Feature::FieldDeadlines.is_in(api.node.revision().cluster_version)
+        {
+            return Err(error(
+                "ERR MAXAGE needs cluster version 9: type `sterna upgrade finish`",
+            ));
+        }
+
+        let request = PeerRequest::Kill(filter);
         let mut count = 0;
         // This node comes last, because the client may kill itself.
         for node in region_nodes(api) {
@@ -146,6 +155,11 @@ impl ClientState {
                 b"id" => match parse_integer(value).and_then(|id| u64::try_from(id).ok()) {
                     Some(id) if id > 0 => filter.ids = Some([id].into()),
                     _ => return Err(error("ERR client-id should be greater than 0")),
+                },
+                b"maxage" => match parse_integer(value) {
+                    Some(age @ 1..) => filter.age_min_s = Some(age.unsigned_abs()),
+                    Some(_) => return Err(error("ERR maxage should be greater than 0")),
+                    None => return Err(error("ERR maxage is not an integer or out of range")),
                 },
                 b"addr" => filter.address = text(value),
                 b"laddr" => filter.listen_address = text(value),

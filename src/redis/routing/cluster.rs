@@ -147,15 +147,15 @@ pub(crate) fn command<N: NodeHandle>(
         ("shards" | "slots", []) if is_down => error(CLUSTER_DOWN),
         ("info", []) => info(&masters),
         ("keyslot", [key]) => Reply::Integer(Slot::of(key).0.into()),
-        ("myid", []) => bulk(redis_id(me)),
+        ("myid" | "myshardid", []) => bulk(redis_id(me)),
         ("nodes", []) => nodes(&masters, me, slots.count),
         ("shards", []) => shards(&masters, slots.count),
         ("slots", []) => slot_ranges(&masters, slots.count),
-        ("info" | "keyslot" | "myid" | "nodes" | "shards" | "slots", _) => {
+        ("info" | "keyslot" | "myid" | "myshardid" | "nodes" | "shards" | "slots", _) => {
             error(wrong_arity(&format!("cluster|{subcommand}")))
         }
         _ => error(
-            "ERR CLUSTER has only INFO, KEYSLOT, MYID, NODES, SHARDS and SLOTS here: list keys with SCAN, and change nodes with `sterna topology`",
+            "ERR CLUSTER has only INFO, KEYSLOT, MYID, MYSHARDID, NODES, SHARDS and SLOTS here: list keys with SCAN, and change nodes with `sterna topology`",
         ),
     }
 }

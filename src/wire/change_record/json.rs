@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sterna_core::Wall;
 use sterna_core::tables::TableVersion;
 
 use super::{
@@ -62,6 +63,8 @@ pub struct ChangeRecordJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    field_expires: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     timestamp: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     region: Option<String>,
@@ -89,11 +92,12 @@ impl TryFrom<ChangeRecordJson> for ChangeRecord {
     type Error = ChangeRecordError;
 
     fn try_from(mut json: ChangeRecordJson) -> Result<Self, ChangeRecordError> {
-        let expires = json.expires.take().map(|text| match text.parse() {
+        let time = |text: String| match text.parse() {
             Ok(Utc(at)) => Ok(at),
             Err(_) => Err(ChangeRecordError::Time(text)),
-        });
-        let expires = expires.transpose()?;
+        };
+        let expires = json.expires.take().map(time).transpose()?;
+        let field_expires = json.field_expires.take().map(time).transpose()?;
         let (key, database) = (json.key.0.clone(), json.database.unwrap_or(0));
         let version = json.timestamp.take().zip(json.region.take());
         let change = match json.deleted {
@@ -101,7 +105,7 @@ impl TryFrom<ChangeRecordJson> for ChangeRecord {
                 Some(json.table_change().ok_or(ChangeRecordError::UnclearTable)?)
             }
             Some(deleted) => json.deletion(deleted).map(Change::Delete),
-            None if json.has_content() => json.content().map(|content| Change::Put {
+            None if json.has_content() => json.content(field_expires).map(|content| Change::Put {
                 content,
                 expires,
                 version: version.map(|(timestamp, region)| Version { timestamp, region }),
@@ -211,13 +215,14 @@ impl ChangeRecordJson {
             || self.entry.is_some()
     }
 
-    fn content(self) -> Option<Content> {
+    fn content(self, field_expires: Option<Wall>) -> Option<Content> {
         let texts = |blobs: Vec<Blob>| blobs.into_iter().map(|blob| blob.0).collect();
         let (value, origin) = (self.value.map(|value| value.0), self.origin);
         Some(if let Some(Blob(name)) = self.field {
-            match self.counter {
-                Some(sum) => Content::FieldCounter(name, sum),
-                None => Content::Field(name, value?),
+            match (self.counter, field_expires) {
+                (Some(sum), _) => Content::FieldCounter(name, sum),
+                (None, Some(at)) => Content::ExpiringField(name, value?, at),
+                (None, None) => Content::Field(name, value?),
             }
         } else if let Some(Blob(member)) = self.member {
             match self.score {
@@ -271,6 +276,10 @@ impl ChangeRecordJson {
         match content {
             Content::Value(value) | Content::Field(_, value) | Content::Item(_, value) => {
                 self.value = Some(Blob(value));
+            }
+            Content::ExpiringField(_, value, at) => {
+                self.value = Some(Blob(value));
+                self.field_expires = Some(Utc(at).to_string());
             }
             Content::Siblings(values) => self.siblings = blobs(values),
             Content::Counter(sum) | Content::FieldCounter(_, sum) => self.counter = Some(sum),

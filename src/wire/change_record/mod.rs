@@ -53,6 +53,8 @@ pub enum Content {
     Counter(i128),
     /// The name and the value of a field.
     Field(Bytes, Bytes),
+    /// The name, the value and the deadline of a field of a Redis hash.
+    ExpiringField(Bytes, Bytes, Wall),
     /// The name and the sum of a counter in a map.
     FieldCounter(Bytes, i128),
     /// A member of a set.
@@ -133,11 +135,26 @@ impl ChangeRecord {
     }
 }
 
+impl Change {
+    /// Whether it sets an element that has expired by this time, with its key or by itself.
+    pub fn has_expired(&self, now: Wall) -> bool {
+        let Self::Put {
+            content, expires, ..
+        } = self
+        else {
+            return false;
+        };
+        expires.is_some_and(|at| at <= now)
+            || matches!(content, Content::ExpiringField(_, _, at) if *at <= now)
+    }
+}
+
 impl Content {
     /// The length of the field name or member.
     pub fn name_bytes(&self) -> usize {
         match self {
             Self::Field(name, _)
+            | Self::ExpiringField(name, ..)
             | Self::FieldCounter(name, _)
             | Self::Member(name)
             | Self::Score(name, _) => name.len(),
@@ -153,7 +170,10 @@ impl Content {
     /// The length of the longest value.
     pub fn value_bytes(&self) -> usize {
         match self {
-            Self::Value(value) | Self::Field(_, value) | Self::Item(_, value) => value.len(),
+            Self::Value(value)
+            | Self::Field(_, value)
+            | Self::ExpiringField(_, value, _)
+            | Self::Item(_, value) => value.len(),
             Self::Siblings(values) | Self::Entry(_, values, _) | Self::Group(_, values) => {
                 values.iter().map(Bytes::len).max().unwrap_or(0)
             }
@@ -166,7 +186,7 @@ impl Content {
         match self {
             Self::Value(_) | Self::Siblings(_) => Deletion::Value,
             Self::Counter(_) => Deletion::Counter,
-            Self::Field(name, _) => Deletion::Field(name.clone()),
+            Self::Field(name, _) | Self::ExpiringField(name, ..) => Deletion::Field(name.clone()),
             Self::FieldCounter(name, _) => Deletion::FieldCounter(name.clone()),
             Self::Member(member) | Self::Score(member, _) => Deletion::Member(member.clone()),
             Self::Item(at, _) => Deletion::Item(at.clone()),
@@ -184,7 +204,7 @@ pub enum ChangeRecordError {
         "the change record does not say what its key has: it needs a value, siblings, a counter, a member, or what is deleted"
     )]
     Unclear,
-    /// `expires` has this invalid text.
+    /// `expires` or `field_expires` has this invalid text.
     #[error("`{0}` is no time: write it like 2026-12-24T10:00:00.000Z")]
     Time(String),
     /// There is no such database.

@@ -56,20 +56,7 @@ pub fn read_file(
     source: &mut dyn Read,
     receiver: &mut dyn FnMut(Event) -> ControlFlow<()>,
 ) -> std::result::Result<(), ReadError> {
-    read_file_at(source, 0, receiver)
-}
-
-/// Like [`read_file`], but leaves out the hash fields that have expired at `now_ms`.
-///
-/// # Errors
-/// As for [`read_file`].
-pub fn read_file_at(
-    source: &mut dyn Read,
-    now_ms: u64,
-    receiver: &mut dyn FnMut(Event) -> ControlFlow<()>,
-) -> std::result::Result<(), ReadError> {
     let mut reader = FileReader {
-        now_ms,
         input: Input::new(source, u64::MAX),
         receiver,
         next: Key::default(),
@@ -104,7 +91,7 @@ pub fn read_payload(
         Dialect::Valkey
     };
     let mut input = Input::new(&mut value, PAYLOAD_BYTES_MAX);
-    ValueReader::new(&mut input, 0, receiver).read(dialect, kind)
+    ValueReader::new(&mut input, receiver).read(dialect, kind)
 }
 
 fn header(bytes: &[u8; 9]) -> Option<(Dialect, u16)> {
@@ -115,7 +102,6 @@ fn header(bytes: &[u8; 9]) -> Option<(Dialect, u16)> {
 }
 
 struct FileReader<'a, 'b> {
-    now_ms: u64,
     input: Input<'a>,
     receiver: &'b mut dyn FnMut(Event) -> ControlFlow<()>,
     /// The database and expiry time of the next key.
@@ -164,7 +150,8 @@ impl FileReader<'_, '_> {
             251 => input.skip_lengths(2)?,
             244 => input.skip_lengths(3)?,
             249 => drop(input.bytes(1)?),
-            248 => input.skip_lengths(1)?,
+            // Redis Enterprise writes 107 for the time since the last use.
+            107 | 248 => input.skip_lengths(1)?,
             250 => event = aux_field(&input.string()?, &input.string()?),
             247 => {
                 let name = module_name(input.length()?);
@@ -200,7 +187,7 @@ impl FileReader<'_, '_> {
         self.last = Some(key.name.clone());
         proceed((self.receiver)(Event::Key(key)))?;
         let mut receiver = |element| (self.receiver)(Event::Element(element));
-        ValueReader::new(&mut self.input, self.now_ms, &mut receiver).read(dialect, kind)?;
+        ValueReader::new(&mut self.input, &mut receiver).read(dialect, kind)?;
         proceed((self.receiver)(Event::KeyEnd))
     }
 }

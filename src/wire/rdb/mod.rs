@@ -1,8 +1,10 @@
 //! RDB, the format of Redis's snapshots and of `DUMP` (`docs/from-redis.md`).
 //!
 //! It reads every encoding of Redis 6 to 8 and of Valkey, one element at a time. It writes only plain encodings, in the version of
-//! Redis 7.0. A length in the input is never trusted: memory grows only with the bytes that are really there.
+//! Redis 7.0, or 7.4 if fields expire. A length in the input is never trusted: memory
+//! grows only with the bytes that are really there.
 
+mod expiring_hash;
 mod file;
 mod hazards;
 mod input;
@@ -24,7 +26,8 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 use crate::parse;
 
-pub use file::{Event, Key, is_snapshot, read_file, read_file_at, read_payload};
+pub use expiring_hash::{ExpiringHash, FIELD_DEADLINE_MAX_MS, set_expiring_field};
+pub use file::{Event, Key, is_snapshot, read_file, read_payload};
 pub use hazards::{Hazard, hazards};
 pub use rebuild::Rebuild;
 pub use stream_writer::StreamWriter;
@@ -48,6 +51,8 @@ pub enum Element {
     Scored(Bytes, f64),
     /// A field of a hash, and its value.
     Field(Bytes, Bytes),
+    /// The same, with the field's deadline in milliseconds since 1970. That may have passed.
+    ExpiringField(Bytes, Bytes, u64),
     /// The next entry of a stream, with its names and values.
     Entry(StreamId, Vec<Bytes>),
     /// The metadata of a stream, after its entries.
@@ -73,7 +78,9 @@ impl Element {
             Self::Text(one) | Self::Item(one) | Self::Member(one) | Self::Scored(one, _) => {
                 one.len()
             }
-            Self::Field(name, value) => name.len() + value.len(),
+            Self::Field(name, value) | Self::ExpiringField(name, value, _) => {
+                name.len() + value.len()
+            }
             Self::Entry(_, fields) => fields.iter().map(|field| field.len() + 1).sum(),
             Self::Group(group) => {
                 let consumers = group.consumers.iter();
@@ -141,9 +148,6 @@ pub enum Omitted {
     /// The value has a string of this length, which was skipped.
     #[error("it has a string of {0} bytes, which is too long")]
     TooLong(u64),
-    /// Fields of the hash expire.
-    #[error("its fields have times of expiry, and in Sterna only keys expire")]
-    FieldExpiry,
     /// The stream has the state of idempotent producers.
     #[error("the ids by which XADD IDMP finds duplicates are left out")]
     Producers,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Element, Group, History, StreamId, text};
+use super::{Element, Group, History, StreamId, set_expiring_field, text};
 
 /// A command ends at this many arguments, or at `BYTES_FULL` unless a single element is larger.
 const ARGUMENTS_FULL: usize = 2_000;
@@ -39,6 +39,9 @@ impl Rebuild {
             Element::Item(item) => self.extend("RPUSH", [item], out),
             Element::Member(member) => self.extend("SADD", [member], out),
             Element::Field(name, value) => self.extend("HSET", [name, value], out),
+            Element::ExpiringField(name, value, at) => {
+                out(set_expiring_field(&self.key, name, value, at));
+            }
             Element::Scored(member, score) => {
                 self.extend("ZADD", [format!("{score:e}").into(), member], out);
             }

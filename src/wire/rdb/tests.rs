@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 
 use super::packed::Listpack;
 use super::write::{put_length, put_string};
-use super::{CHECKSUM, Element, Event, FILE_END, Omitted, Problem, Result, read_file_at};
+use super::{
+    CHECKSUM, Element, Event, ExpiringHash, FILE_END, Problem, Result, read_file, split_payload,
+};
 
 const REDIS: &str = "REDIS0012";
 
@@ -15,9 +17,9 @@ fn snapshot(header: &str, kind: u8, value: &[u8]) -> Vec<u8> {
     file
 }
 
-fn read(mut file: &[u8], now_ms: u64) -> Result<Vec<Element>> {
+fn read(mut file: &[u8]) -> Result<Vec<Element>> {
     let mut elements = Vec::new();
-    let read = read_file_at(&mut file, now_ms, &mut |event| {
+    let read = read_file(&mut file, &mut |event| {
         if let Event::Element(element) = event {
             elements.push(element);
         }
@@ -37,7 +39,7 @@ fn field(name: &str, value: &str) -> Element {
 }
 
 #[test]
-fn expired_fields_are_left_out_in_each_encoding() {
+fn the_deadlines_of_fields_are_read_in_each_encoding() {
     let (mut absolute, mut relative, mut valkey) = (vec![3], vec![3], vec![3]);
     let mut packed = Listpack::default();
     for (name, expires) in [(b'a', 500_u16), (b'b', 501), (b'c', 0)] {
@@ -58,8 +60,8 @@ fn expired_fields_are_left_out_in_each_encoding() {
     }
     let packed = string(&packed.join(&Listpack::default()));
     let with_earliest = |value: &[u8]| [&500_u64.to_le_bytes(), value].concat();
-    let mut all = Vec::from(["a", "b", "c"].map(|name| field(name, "v")));
-    all.push(Element::Omitted(Omitted::FieldExpiry));
+    let expiring = |name: &'static str, at| Element::ExpiringField(name.into(), "v".into(), at);
+    let all = [expiring("a", 500), expiring("b", 501), field("c", "v")];
     for file in [
         snapshot("VALKEY080", 22, &valkey),
         snapshot(REDIS, 22, &absolute),
@@ -67,10 +69,25 @@ fn expired_fields_are_left_out_in_each_encoding() {
         snapshot(REDIS, 24, &with_earliest(&relative)),
         snapshot(REDIS, 25, &with_earliest(&packed)),
     ] {
-        for (now_ms, expired) in [(0, 0), (499, 0), (500, 1), (501, 2)] {
-            assert_eq!(read(&file, now_ms).unwrap(), all[expired..], "{file:?}");
-        }
+        assert_eq!(read(&file).unwrap(), all, "{file:?}");
     }
+
+    let encoding = ExpiringHash { earliest: 500 };
+    let mut fields = Vec::new();
+    for (name, deadline) in [(b"a", Some(500)), (b"b", Some(501)), (b"c", None)] {
+        encoding.put_field(name, b"v", deadline, &mut fields);
+    }
+    let payload = encoding.payload(3, &fields);
+    assert_eq!(
+        split_payload(&payload),
+        Some((24, &with_earliest(&relative)[..], 12))
+    );
+}
+
+#[test]
+fn the_time_of_use_that_redis_enterprise_writes_is_skipped() {
+    let file = b"REDIS0012\x6b\x7f\xff\0\x01k\x01v\xff\0\0\0\0\0\0\0\0";
+    assert_eq!(read(file).unwrap(), [Element::Text("v".into())]);
 }
 
 #[test]
@@ -81,7 +98,7 @@ fn a_zipmap_is_read() {
         long.as_bytes(),
         b"\xff",
     ];
-    let found = read(&snapshot(REDIS, 9, &string(&zipmap.concat())), 0);
+    let found = read(&snapshot(REDIS, 9, &string(&zipmap.concat())));
     assert_eq!(found.unwrap(), [field("a", "v"), field("b", &long)]);
 }
 
@@ -89,9 +106,9 @@ fn a_zipmap_is_read() {
 fn a_file_with_the_right_checksum_is_not_called_damaged() {
     for kind in [6, 16, 99, 246] {
         let mut file = snapshot(REDIS, kind, b"\x03new");
-        assert!(matches!(read(&file, 0), Err(Problem::Unsupported)));
+        assert!(matches!(read(&file), Err(Problem::Unsupported)));
         file[14] ^= 1;
-        assert!(read(&file, 0).unwrap_err().to_string().contains("damaged"));
+        assert!(read(&file).unwrap_err().to_string().contains("damaged"));
     }
 }
 
@@ -99,6 +116,6 @@ fn a_file_with_the_right_checksum_is_not_called_damaged() {
 fn only_the_mark_of_a_transfer_may_follow_a_snapshot() {
     for (byte, count, is_valid) in [(b'a', 40, true), (b'a', 41, false), (b'*', 40, false)] {
         let file = [snapshot(REDIS, 0, b"\x01v"), vec![byte; count]].concat();
-        assert_eq!(read(&file, 0).is_ok(), is_valid);
+        assert_eq!(read(&file).is_ok(), is_valid);
     }
 }

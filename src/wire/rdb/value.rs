@@ -2,6 +2,8 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
+
 use super::input::Input;
 use super::packed::{Packed, Packing};
 use super::{Element, Omitted, Problem, Result, parse, proceed};
@@ -17,31 +19,19 @@ pub(super) enum Dialect {
 pub(super) struct ValueReader<'a, 'b> {
     pub(super) input: &'a mut Input<'b>,
     receiver: &'a mut dyn FnMut(Element) -> ControlFlow<()>,
-    /// Hash fields that have expired at this time are left out.
-    now_ms: u64,
-    has_field_expiry: bool,
 }
 
 impl<'a, 'b> ValueReader<'a, 'b> {
     pub(super) fn new(
         input: &'a mut Input<'b>,
-        now_ms: u64,
         receiver: &'a mut dyn FnMut(Element) -> ControlFlow<()>,
     ) -> Self {
-        Self {
-            input,
-            receiver,
-            now_ms,
-            has_field_expiry: false,
-        }
+        Self { input, receiver }
     }
 
     /// Reads a value of the type with this number.
     pub(super) fn read(mut self, dialect: Dialect, kind: u8) -> Result<()> {
         self.elements(dialect, kind)?;
-        if self.has_field_expiry {
-            self.emit(Element::Omitted(Omitted::FieldExpiry))?;
-        }
         match self.input.too_long.take() {
             Some(bytes) => self.emit(Element::Omitted(Omitted::TooLong(bytes))),
             None => Ok(()),
@@ -87,7 +77,7 @@ impl<'a, 'b> ValueReader<'a, 'b> {
             20 => self.packed(Packing::Listpack, member),
             21 => self.stream(3),
             22 if dialect == Dialect::Valkey => (0..self.input.length()?).try_for_each(|_| {
-                let field = Element::Field(self.input.string()?, self.input.string()?);
+                let field = (self.input.string()?, self.input.string()?);
                 let expires = self.input.time()?;
                 self.emit_field(field, expires)
             }),
@@ -114,25 +104,24 @@ impl<'a, 'b> ValueReader<'a, 'b> {
     fn expiring_fields(&mut self, earliest: u64) -> Result<()> {
         (0..self.input.length()?).try_for_each(|_| {
             let later = self.input.length()?.checked_sub(1);
-            let field = Element::Field(self.input.string()?, self.input.string()?);
+            let field = (self.input.string()?, self.input.string()?);
             self.emit_field(field, later.map_or(0, |ms| earliest.saturating_add(ms)))
         })
     }
 
     fn packed_expiring_fields(&mut self) -> Result<()> {
         self.unpack(Packing::Listpack, |reader, packed| {
-            let field = Element::Field(packed.string()?, packed.string()?);
+            let field = (packed.string()?, packed.string()?);
             reader.emit_field(field, packed.number()?)
         })
     }
 
-    /// Emits a hash field, unless it has expired. The time 0 means never.
-    fn emit_field(&mut self, field: Element, expires: u64) -> Result<()> {
-        self.has_field_expiry |= expires != 0;
-        if (1..=self.now_ms).contains(&expires) {
-            return Ok(());
-        }
-        self.emit(field)
+    /// Emits the name and the value of a hash field. The time 0 means never.
+    fn emit_field(&mut self, (name, value): (Bytes, Bytes), expires: u64) -> Result<()> {
+        self.emit(match expires {
+            0 => Element::Field(name, value),
+            at => Element::ExpiringField(name, value, at),
+        })
     }
 
     /// Passes an element to the receiver, unless a string of this value was skipped.

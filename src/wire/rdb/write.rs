@@ -70,7 +70,12 @@ pub fn payload(kind: Kind, count: u64, elements: &[u8]) -> Bytes {
         put_length(count, &mut out);
     }
     out.put_slice(elements);
-    out.put_u16_le(VERSION);
+    seal(out, VERSION)
+}
+
+/// Ends a payload with its version and its checksum.
+pub(super) fn seal(mut out: Vec<u8>, version: u16) -> Bytes {
+    out.put_u16_le(version);
     out.put_u64_le(CHECKSUM.checksum(&out));
     out.into()
 }

@@ -1,7 +1,7 @@
 //! Differences that are allowed.
 
 use crate::generator::Command;
-use crate::replies::Reply;
+use crate::replies::{Reply, Rule};
 use crate::slots::Slots;
 use crate::syntax::Syntax;
 
@@ -11,15 +11,42 @@ pub(crate) fn is_allowed(command: &Command, ours: &Reply, theirs: &Reply) -> boo
     both_begin("ERR unknown subcommand")
         || (both_begin("NOGROUP") && command.words.iter().any(|word| word.contains(&0)))
         || both_begin("ERR string exceeds maximum allowed size")
-        // If the stream of a waiting consumer is deleted, Sterna answers as Redis 8 does.
-        || (ours.starts_with("NOGROUP the consumer group") && theirs.starts_with("UNBLOCKED the stream key"))
+        // Sterna keeps the texts of Redis 7.0.
+        || both_begin("ERR Unbalanced")
+        || (ours.starts_with("ERR timeout is negative") && theirs.starts_with("ERR timeout is out of range"))
+        // Like Redis 7.0, Sterna looks at the key before it reads the range.
+        || (command.has_word("BITCOUNT") || command.has_word("BITPOS")) && is_key_checked_first(ours, theirs)
+        // A waiting consumer whose group is gone gets the texts of Redis 7.0.
+        || (ours.starts_with("NOGROUP the consumer group") && theirs.starts_with("NOGROUP"))
+        || (ours.starts_with("UNBLOCKED the stream key") && theirs.starts_with("WRONGTYPE"))
         // A transaction has several slots, and also a command that was refused. Each server names another of the two reasons.
         || (ours.starts_with("EXECABORT") && theirs.starts_with("CROSSSLOT"))
         || without_count(ours) == without_count(theirs)
         || (has_coordinates(command) && with_17_decimals(ours) == with_17_decimals(theirs))
-        || command
+        || has_scores(command) && command
             .rule
-            .accepts(&without_negative_zero(ours), &without_negative_zero(theirs))
+            .accepts(&with_plain_scores(ours), &with_plain_scores(theirs))
+}
+
+/// Whether only one server has refused a write, for a known reason. Their data differ from then on, so the seed ends.
+pub(crate) fn ends_seed(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
+    // Redis 7.0 and earlier releases of Sterna accept this.
+    let is_new_refusal =
+        theirs.starts_with("ERR The ID specified in XSETID is smaller than current");
+    // Redis takes the lower 32 bits of the index.
+    let is_truncated = command.has_word("LSET")
+        && ours.starts_with("ERR index out of range")
+        && !theirs.is_error()
+        && command.words.iter().any(|word| word.len() > 15);
+    is_new_refusal || is_truncated
+}
+
+fn is_key_checked_first(ours: &Reply, theirs: &Reply) -> bool {
+    let is_about_key = ["0", "-1", "WRONGTYPE"]
+        .iter()
+        .any(|it| ours.starts_with(it));
+    is_about_key
+        && (theirs.starts_with("ERR syntax") || theirs.starts_with("ERR value is not an integer"))
 }
 
 /// Whether a command is not sent at all, because the servers are meant to differ. See also [`Slots::lets_stray`].
@@ -43,26 +70,80 @@ pub(crate) fn stays_exact(syntax: &Syntax, slots: Slots) -> bool {
     syntax.is_exact || slots == Slots::Cluster && syntax.is_any_of(&["XREAD", "XREADGROUP"])
 }
 
-/// Sorted sets do not keep the sign of a zero: a score may be the sum of what several regions have added.
-pub(crate) fn without_negative_zero(reply: &Reply) -> Reply {
+/// Sorted sets do not keep the sign of a zero: a score may be the sum of what several regions have added. And Sterna writes 17 digits, like
+/// Redis 7.0, where later versions write the shortest text for the same double.
+pub(crate) fn with_plain_scores(reply: &Reply) -> Reply {
     match reply {
         Reply::One { kind, text } if text == b"-0" => Reply::One {
             kind: *kind,
             text: b"0".to_vec(),
         },
+        Reply::One {
+            kind: kind @ (b'$' | b','),
+            text,
+        } => {
+            let number = String::from_utf8_lossy(text).parse::<f64>();
+            Reply::One {
+                kind: *kind,
+                text: number.map_or_else(|_| text.clone(), |number| number.to_string().into()),
+            }
+        }
         Reply::Many { kind, items } => Reply::Many {
             kind: *kind,
-            items: items.iter().map(without_negative_zero).collect(),
+            items: items.iter().map(with_plain_scores).collect(),
         },
         Reply::One { .. } | Reply::Null { .. } => reply.clone(),
     }
 }
 
-fn has_coordinates(command: &Command) -> bool {
-    let asks = |word: &Vec<u8>| {
-        word.eq_ignore_ascii_case(b"GEOPOS") || word.eq_ignore_ascii_case(b"WITHCOORD")
+/// Whether it is a command on sorted sets, perhaps in a script.
+fn has_scores(command: &Command) -> bool {
+    let mut words = command.words.iter().map(|word| word.to_ascii_uppercase());
+    words.any(|word| word.len() > 3 && (word.starts_with(b"Z") || word.starts_with(b"BZ")))
+}
+
+/// Sterna has one time for each consumer, and shows it as both. Only the name of the second one is compared.
+pub(crate) fn without_activity(reply: &Reply) -> Reply {
+    let Reply::Many { kind, items } = reply else {
+        return reply.clone();
     };
-    command.words.iter().any(asks)
+
+    let mut items: Vec<Reply> = items.iter().map(without_activity).collect();
+    let is_name = |item: &Reply| item.starts_with("inactive") || item.starts_with("active-time");
+    if let Some(index) = items.iter().position(is_name) {
+        let name = items.drain(index..items.len().min(index + 2)).next();
+        items.extend(name);
+    }
+    Reply::Many { kind: *kind, items }
+}
+
+/// Since version 7.2, Redis also creates a consumer that gets nothing. So these commands create it first, in both servers.
+pub(crate) fn create_consumers(command: &Command) -> Option<Vec<Command>> {
+    let after = |name: &str| {
+        let is_name = |word: &Vec<u8>| word.eq_ignore_ascii_case(name.as_bytes());
+        command
+            .words
+            .get(command.words.iter().position(is_name)? + 1..)
+    };
+    let (keys, names) = if let Some(arguments) = after("XCLAIM").or(after("XAUTOCLAIM")) {
+        (arguments.get(..1)?, arguments.get(1..3)?)
+    } else {
+        let streams = after("STREAMS")?;
+        (streams.get(..streams.len() / 2)?, after("GROUP")?.get(..2)?)
+    };
+
+    let create = |key: &Vec<u8>| {
+        let start = [b"XGROUP".to_vec(), b"CREATECONSUMER".to_vec(), key.clone()];
+        Command {
+            words: [&start, names].concat(),
+            rule: Rule::Equal,
+        }
+    };
+    Some(keys.iter().map(create).collect())
+}
+
+fn has_coordinates(command: &Command) -> bool {
+    command.has_word("GEOPOS") || command.has_word("WITHCOORD")
 }
 
 /// In RESP3, Redis writes a coordinate with 17 decimal places, and we write it like any other double.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use crate::allowed::{without_count, without_negative_zero};
+use crate::allowed::{with_plain_scores, without_count};
 use crate::connection::Connection;
-use crate::replies::{Reply, Rule};
+use crate::replies::{Reply, Rule, TOLERANCE_MILLIS};
 
 const DATABASES: u8 = 16;
 
@@ -19,6 +19,7 @@ struct Key {
     value: Reply,
     /// How the value is compared.
     rule: Rule,
+    /// The deadline of the key, and those of its fields.
     expiry: Reply,
 }
 
@@ -71,13 +72,17 @@ impl Key {
         let (_, command, rule) = read.unwrap_or(("none", "EXISTS", Rule::Equal));
         let mut value = without_count(&ask(connection, command, name)?);
         if kind.starts_with("zset") {
-            value = without_negative_zero(&value);
+            value = with_plain_scores(&value);
+        }
+        let mut items = vec![ask(connection, "PEXPIRETIME", name)?];
+        if kind.starts_with("hash") {
+            items.extend(field_deadlines(connection, name, &value)?);
         }
         Ok(Self {
             kind,
             value,
             rule,
-            expiry: ask(connection, "PEXPIRETIME", name)?,
+            expiry: Reply::Many { kind: b'*', items },
         })
     }
 
@@ -86,6 +91,34 @@ impl Key {
             && self.rule.accepts(&self.value, &other.value)
             && Rule::Near(tolerance).accepts(&self.expiry, &other.expiry)
     }
+}
+
+/// The deadlines of the fields in a reply to `HGETALL`, in the order of their names. `None` if no field has one.
+fn field_deadlines(
+    connection: &mut Connection,
+    key: &[u8],
+    hash: &Reply,
+) -> io::Result<Option<Reply>> {
+    let Reply::Many { items, .. } = hash else {
+        return Ok(None);
+    };
+    let mut names = BTreeSet::new();
+    for item in items.iter().step_by(2) {
+        if let Reply::One { text, .. } = item {
+            names.insert(text.clone());
+        }
+    }
+
+    let count = names.len().to_string();
+    let start = [b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()].map(Vec::from);
+    let words: Vec<Vec<u8>> = start.into_iter().chain(names).collect();
+    connection.send([words.as_slice()].into_iter())?;
+
+    // A server without deadlines of fields replies with an error.
+    let reply = connection.receive()?;
+    let has_deadline =
+        matches!(&reply, Reply::Many { items, .. } if items.iter().any(|it| !it.starts_with("-")));
+    Ok(has_deadline.then_some(reply))
 }
 
 /// Restores two replies to `DUMP` in a server, and returns their values if these differ.
@@ -106,7 +139,7 @@ pub(crate) fn compare_dumps(
         ))
     });
     let (ours, theirs) = (ours?, theirs?);
-    Ok((!ours.1.is_like(&theirs.1, 0)).then_some((ours.0, theirs.0)))
+    Ok((!ours.1.is_like(&theirs.1, TOLERANCE_MILLIS)).then_some((ours.0, theirs.0)))
 }
 
 /// Sends a command, with `first` after its name.

@@ -18,6 +18,12 @@ pub(crate) struct Command {
 }
 
 impl Command {
+    pub(crate) fn has_word(&self, word: &str) -> bool {
+        self.words
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+    }
+
     /// Whether it is `SCAN`.
     pub(crate) fn is_scan(&self) -> bool {
         self.words
@@ -257,7 +263,8 @@ impl<'a> Generator<'a> {
         let command = self.command(syntax);
         let key = command.words.get(1).cloned();
         let is_pop = command.rule == Rule::Pop;
-        let mut commands = vec![command];
+        let mut commands = allowed::create_consumers(&command).unwrap_or_default();
+        commands.push(command);
         if let (true, Some(key)) = (is_pop, key) {
             commands.extend(plain(vec![b"DEL".to_vec(), key]));
         }

@@ -72,7 +72,7 @@ impl fmt::Display for Mismatch {
 }
 
 impl Comparison {
-    /// Asks which commands the server to test has. The others are not sent, nor those whose lines
+    /// Asks which commands both servers have. The others are not sent, nor those whose lines
     /// in `commands.txt` begin with words of `without`.
     pub fn new(servers: Servers, without: &[String]) -> io::Result<Self> {
         let mut syntaxes = syntax::all().map_err(io::Error::other)?;
@@ -84,11 +84,11 @@ impl Comparison {
         names.sort();
         names.dedup();
         let mut unknown = Vec::new();
+        let mut too_new = Vec::new();
         for name in names {
-            // Some commands change the connection, and some servers close it.
-            let reply = Connection::open(&servers.ours)?.call(&name);
-            let start = "ERR unknown ";
-            if reply.is_ok_and(|reply| reply.is_error() && reply.starts_with(start)) {
+            if !has_command(&servers.theirs, &name)? {
+                too_new.push(name);
+            } else if !has_command(&servers.ours, &name)? {
                 unknown.push(name);
             }
         }
@@ -97,7 +97,7 @@ impl Comparison {
             let line = format!("{} ", syntax.line.to_ascii_lowercase());
             let is_left_out =
                 |start: &String| line.starts_with(&format!("{} ", start.to_ascii_lowercase()));
-            !unknown.contains(&name) && !without.iter().any(is_left_out)
+            !unknown.contains(&name) && !too_new.contains(&name) && !without.iter().any(is_left_out)
         });
         Ok(Self {
             servers,
@@ -201,4 +201,10 @@ impl Comparison {
             theirs: difference.theirs,
         }))
     }
+}
+
+fn has_command(address: &str, name: &str) -> io::Result<bool> {
+    // Some commands change the connection, and some servers close it.
+    let reply = Connection::open(address)?.call(name);
+    Ok(!reply.is_ok_and(|reply| reply.is_error() && reply.starts_with("ERR unknown ")))
 }

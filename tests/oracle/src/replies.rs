@@ -2,8 +2,10 @@
 
 use std::fmt;
 
+use crate::allowed::without_activity;
+
 /// Each server takes the time from its own clock, when it gets the command.
-const TOLERANCE_MILLIS: i64 = 5_000;
+pub(crate) const TOLERANCE_MILLIS: i64 = 5_000;
 
 /// A reply. `kind` is the character with which it begins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -69,11 +71,8 @@ impl Rule {
             Self::Pairs => ours.sorted(2) == theirs.sorted(2),
             Self::Scan => ours.is_same_page(theirs, Self::AnyOrder),
             Self::ScanPairs => ours.is_same_page(theirs, Self::Pairs),
-            Self::Near(distance) => match (ours.positive(), theirs.positive()) {
-                (Some(ours), Some(theirs)) => (ours - theirs).abs() <= distance,
-                _ => false,
-            },
-            Self::Times => ours.is_same_but_for_times(theirs),
+            Self::Near(distance) => ours.is_near(theirs, distance),
+            Self::Times => without_activity(ours).is_same_but_for_times(&without_activity(theirs)),
             Self::Dump | Self::Form | Self::Pop => ours.form() == theirs.form(),
             Self::Success => true,
         }
@@ -111,6 +110,17 @@ impl Reply {
                 cursor == other_cursor && rule.accepts(page, other_page)
             }
             _ => false,
+        }
+    }
+
+    fn is_near(&self, other: &Self, distance: i64) -> bool {
+        if let (Self::Many { items, .. }, Self::Many { items: others, .. }) = (self, other) {
+            let mut pairs = items.iter().zip(others);
+            return self.form() == other.form() && pairs.all(|(a, b)| a.is_near(b, distance));
+        }
+        match (self.positive(), other.positive()) {
+            (Some(one), Some(other)) => (one - other).abs() <= distance,
+            _ => self == other,
         }
     }
 

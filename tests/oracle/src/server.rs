@@ -19,7 +19,10 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts one, and waits until it is ready. Without the program `redis-server` there is `None`.
+    /// What must be installed. Other versions differ in many details.
+    pub const PROGRAM: &str = "version 7.4 of the program redis-server";
+
+    /// Starts one, and waits until it is ready. Without [`Self::PROGRAM`] there is `None`.
     pub fn start() -> io::Result<Option<Self>> {
         Self::start_with(&[])
     }
@@ -80,7 +83,11 @@ impl RedisServer {
             address: free.to_string(),
         };
         for line in log.into_iter().flat_map(|log| BufReader::new(log).lines()) {
-            if line?.contains("Ready to accept connections") {
+            let line = line?;
+            if line.contains(" version=") && !line.contains("Redis version=7.4.") {
+                return Ok(None);
+            }
+            if line.contains("Ready to accept connections") {
                 return Ok(Some(server));
             }
         }

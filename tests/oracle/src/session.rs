@@ -49,6 +49,8 @@ pub(crate) struct Pair {
     queued: Vec<Command>,
     /// Both replies to each `DUMP` outside of a transaction.
     dumps: Vec<[Vec<u8>; 2]>,
+    /// See [`allowed::ends_seed`].
+    pub(crate) has_ended: bool,
 }
 
 impl Pair {
@@ -58,6 +60,7 @@ impl Pair {
             theirs: Connection::open(&servers.theirs)?,
             queued: Vec::new(),
             dumps: Vec::new(),
+            has_ended: false,
         })
     }
 
@@ -87,6 +90,12 @@ impl Pair {
             return Err(io::ErrorKind::TimedOut.into());
         }
         let name = command.words.first().map(|name| name.to_ascii_uppercase());
+        let mut is_equal = |command: &Command, ours: &Reply, theirs: &Reply| {
+            self.has_ended |= allowed::ends_seed(command, ours, theirs);
+            self.has_ended
+                || command.rule.accepts(ours, theirs)
+                || allowed::is_allowed(command, ours, theirs)
+        };
         let is_equal = match (name.as_deref(), &ours, &theirs) {
             (
                 Some(b"EXEC"),
@@ -117,7 +126,7 @@ impl Pair {
         {
             self.dumps.push([text.clone(), other.clone()]);
         }
-        if is_equal {
+        if is_equal || self.has_ended {
             return Ok(None);
         }
         self.ours.drain();
@@ -147,10 +156,6 @@ impl Pair {
         }
         Ok(reply)
     }
-}
-
-fn is_equal(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
-    command.rule.accepts(ours, theirs) || allowed::is_allowed(command, ours, theirs)
 }
 
 /// Deletes all data and scripts of both servers, and turns their notifications off.
@@ -265,6 +270,9 @@ fn attempt(
                 }
             }
             done += 1;
+        }
+        if pair.has_ended {
+            return Ok(None);
         }
     }
     if let Some(difference) = compare_second_region(servers, done)? {

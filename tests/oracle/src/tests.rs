@@ -3,15 +3,19 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use sterna_test_support::programs::lacks;
+use sterna_test_support::programs::skip;
 
 use super::connection::Connection;
 use super::{COMMANDS_PER_SEED, Comparison, Contents, RedisServer, Servers};
 
-/// Two servers. Without the program `redis-server` it says so, and returns `None`.
+/// Two servers. Without the program it says so, and returns `None`.
 fn start() -> Option<(RedisServer, RedisServer)> {
-    let server = || RedisServer::start().unwrap().unwrap();
-    (!lacks("redis-server")).then(|| (server(), server()))
+    let server = || RedisServer::start().unwrap();
+    let both = server().zip(server());
+    if both.is_none() {
+        skip(RedisServer::PROGRAM);
+    }
+    both
 }
 
 /// Forwards connections to a server. Each reply with `from` gets `to` instead.
@@ -116,6 +120,7 @@ fn contents_differ_by_keys_types_values_and_expiry() {
         "EXPIREAT k 5000000000",
         "HSET h f 1",
         "HSET h f 2",
+        "HEXPIREAT h 5000000000 FIELDS 1 f",
         "SADD s a",
         "SADD s b",
         "SUNIONSTORE k s",

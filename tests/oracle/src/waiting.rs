@@ -56,6 +56,9 @@ pub(crate) fn run(
                 return Ok(difference(replies));
             }
         }
+        if writer.has_ended {
+            break;
+        }
     }
     Ok(None)
 }

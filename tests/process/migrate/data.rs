@@ -34,6 +34,15 @@ const DETAILS: &str = "PFADD hll-sparse a b c|GEOADD places 13.4 52.5 berlin|SET
     PEXPIREAT stringa 9000000000001|PEXPIREAT list-many 9000000000002|PEXPIREAT stream-small 9000000000003|\
     SELECT 15|SET stringa other PXAT 9000000000004|HSET hash f v|SELECT 0";
 
+/// Returns the fields that expire, with their deadlines. An older server has none.
+const FIELD_DEADLINES: &str = "
+local found = {}
+for _, name in ipairs(redis.call('hkeys', KEYS[1])) do
+    local at = redis.pcall('hpexpiretime', KEYS[1], 'fields', 1, name)[1]
+    if at and at > 0 then found[#found + 1] = {name, at} end
+end
+return found";
+
 pub(crate) fn fill(client: &mut RedisClient) {
     fill_with(client, 2_500);
 }
@@ -91,6 +100,15 @@ fn read(client: &mut RedisClient, key: &Bytes, is_exact: bool) -> Vec<Bytes> {
         all.extend(leaves(&ask("PEXPIRETIME $")));
     } else {
         all.push(format!("{}", ask("TTL $") == Reply::Integer(-1)).into());
+    }
+    if all[0] == "hash" {
+        let script = [
+            "EVAL".into(),
+            FIELD_DEADLINES.into(),
+            "1".into(),
+            key.clone(),
+        ];
+        all.extend(sorted(client.call_args(&script), 2));
     }
     all
 }

@@ -85,10 +85,46 @@ async fn expired_fields_do_not_return() {
         b"\xff\0\0\0\0\0\0\0\0",
     ];
     sterna.cluster.write("dump.rdb", file.concat());
-    let printed = sterna.run(1, "import dump.rdb --partial");
+    let printed = sterna.run(0, "import dump.rdb");
     assert_has(&printed, &["1 keys written", "1 had expired"]);
     assert_eq!(sterna.client().strings("KEYS *"), ["some"]);
     assert_eq!(sterna.client().strings("HKEYS some"), ["kept"]);
+}
+
+#[tokio::test]
+async fn deadlines_of_fields_are_exported_and_imported() {
+    let sterna = Sterna::start().await;
+    let mut ours = sterna.client();
+    let export = || {
+        sterna.run(0, "export back.rdb");
+        std::fs::read(sterna.cluster.path("back.rdb")).unwrap()
+    };
+    // This hash is too large for `DUMP`.
+    for name in 0..5 {
+        ours.script(&format!(
+            "redis.call('hset', 'large', {name}, ('x'):rep(3e6))"
+        ));
+    }
+    assert!(export().starts_with(b"REDIS0010"));
+
+    ours.ok("HPEXPIREAT large 9000000000001 FIELDS 1 3|HSET small a 1 b 2|HPEXPIREAT small 9000000000002 FIELDS 1 b");
+    assert!(export().starts_with(b"REDIS0012"));
+    sterna.run(0, "import back.rdb --flush");
+    let deadlines = [-1, 9_000_000_000_001].map(Reply::Integer);
+    assert_eq!(
+        ours.ok("HPEXPIRETIME large FIELDS 2 2 3"),
+        Reply::Array(deadlines.into())
+    );
+
+    for program in programs() {
+        if Server::start(&program, &[], None).has_field_deadlines() {
+            let again = Server::start(&program, &[], Some(&sterna.cluster.path("back.rdb")));
+            for client in [&mut again.client(), &mut ours] {
+                client.ok("HDEL large 0 1");
+            }
+            assert_same(&mut again.client(), &mut ours);
+        }
+    }
 }
 
 #[tokio::test]

@@ -87,9 +87,35 @@ fn write_round(client: &mut RedisClient, n: usize) {
     for line in [
         "MSETEX 2 a 1 b 2 EX 150",
         "HSETEX sums FIELDS 1 g 1",
+        "HSETEX sums EX 160 FIELDS 1 h 1",
+        "HEXPIRE sums 170 NX FIELDS 2 f none",
         "XADD once IDMPAUTO p * n 1",
     ] {
         client.call(line);
+    }
+}
+
+#[tokio::test]
+async fn near_deadlines_of_fields_are_postponed_until_the_move_ends() {
+    let sterna = Sterna::start().await;
+    for program in programs() {
+        let source = Server::start(&program, &[], None);
+        if !source.has_field_deadlines() {
+            continue;
+        }
+        let (mut theirs, mut ours) = (source.client(), sterna.client());
+        theirs.ok("HSET h early 1 late 2 kept 3|HEXPIRE h 170 FIELDS 2 early kept");
+        let mut import = Import::start(&sterna, &source.url());
+        theirs.ok("HEXPIRE h 160 FIELDS 1 late|HPERSIST h FIELDS 1 kept|RENAME h renamed");
+        theirs.script("redis.call('restore', 'restored', 9e6, redis.call('dump', 'renamed'))");
+        theirs.ok("WAIT 1 0");
+
+        for key in ["renamed", "restored"] {
+            let extended = ours.ok(&format!("HEXPIRE {key} 300 GT FIELDS 2 early late"));
+            assert_eq!(extended, Reply::Array(vec![Reply::ZERO; 2]), "{key}");
+        }
+        assert_has(&import.stop(0), &["0 problems"]);
+        assert_same(&mut theirs, &mut ours);
     }
 }
 

@@ -35,6 +35,15 @@ impl Server {
         Self::start_at(free_port(), program, options, snapshot)
     }
 
+    /// Whether it is Redis 7.4 or later. Valkey has another encoding for such fields.
+    pub(crate) fn has_field_deadlines(&self) -> bool {
+        self.major >= 8
+            || self
+                .client()
+                .call("INFO server")
+                .contains("redis_version:7.4")
+    }
+
     /// Kills the server, and starts an empty one at its port.
     pub(crate) fn restart(self, program: &str) -> Self {
         let port = self.port;

@@ -1,5 +1,6 @@
 //! The Redis endpoint of real processes: compared with the real server, with subscribers, and behind a load balancer.
 
+mod field_deadlines;
 mod load_balancer;
 mod many_elements;
 mod notifications;
@@ -112,7 +113,7 @@ async fn scripts_do_not_crash_the_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_endpoint_replies_as_redis_does() {
     let Some(redis) = RedisServer::start().unwrap() else {
-        return skip("the program redis-server");
+        return skip(RedisServer::PROGRAM);
     };
     let nodes = ["us-1", "eu-1"];
     let (mut cluster, [ours, second]) = start(&[("us", 1), ("eu", 1)], nodes).await;

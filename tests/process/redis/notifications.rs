@@ -27,7 +27,8 @@ const RARE: &str = "GET a|MGET a b|EXISTS a|TTL a|TYPE a|OBJECT ENCODING a|WATCH
     XREADGROUP GROUP g d STREAMS x >|XCLAIM x g e 0 1|XAUTOCLAIM x g f 0 0|XACK x g 1|XGROUP DELCONSUMER x g c|\
     XGROUP DELCONSUMER x g c|XGROUP SETID x g 0|XGROUP DESTROY x g|XGROUP DESTROY x g|MSET k 1 l 2 k 3|RENAME k l|COPY l k|\
     COPY l k REPLACE|MOVE k 2|RPUSH list a|LMOVE list other LEFT RIGHT|SADD set m|SMOVE set members m|SUNIONSTORE l members|\
-    ZADD z XX 1 m|ZINCRBY z 1 m|HSETNX hash f v|SETEX t 99 v|SETBIT bits 0 0|SETRANGE range 0 a|INCR number";
+    ZADD z XX 1 m|ZINCRBY z 1 m|HSETNX hash f v|SETEX t 99 v|SETBIT bits 0 0|SETRANGE range 0 a|INCR number|\
+    BITFIELD bits OVERFLOW FAIL SET u8 99 -3|HEXPIRE hash 99 FIELDS 1 f|HPERSIST hash FIELDS 1 f|HEXPIRE hash 0 FIELDS 1 f|HTTL hash FIELDS 1 f";
 
 impl RedisClient {
     fn subscriber(address: &str, pattern: &str) -> Self {
@@ -85,7 +86,7 @@ fn check_equal([ours, theirs]: &mut [Observed; 2], what: &str) {
 #[tokio::test]
 async fn commands_have_the_events_that_they_have_in_redis() {
     let Some(redis) = RedisServer::start().unwrap() else {
-        return skip("the program redis-server");
+        return skip(RedisServer::PROGRAM);
     };
     let (_cluster, [ours]) = start(&[("us", 1)], ["us-1"]).await;
     let mut both = [&ours, &redis.address].map(|address| Observed::new(address));

@@ -26,7 +26,7 @@ fn compare(servers: Servers, slots: Slots) {
 #[tokio::test]
 async fn the_ordinary_port_replies_as_redis_does() {
     let Some(redis) = RedisServer::start().unwrap() else {
-        return skip("the program redis-server");
+        return skip(RedisServer::PROGRAM);
     };
     let cluster = start(&[("us", 1), ("eu", 1)]).await;
     let servers = Servers {
@@ -40,7 +40,7 @@ async fn the_ordinary_port_replies_as_redis_does() {
 #[tokio::test]
 async fn the_cluster_port_replies_as_redis_cluster_does() {
     let Some(redis) = RedisServer::start_cluster().unwrap() else {
-        return skip("the program redis-server");
+        return skip(RedisServer::PROGRAM);
     };
     let cluster = start(&[("us", 1)]).await;
     let servers = Servers {

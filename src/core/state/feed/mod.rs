@@ -137,6 +137,17 @@ pub enum VisibleValue {
         /// When the key expires.
         expires: Option<Wall>,
     },
+    /// A field of a Redis hash that has a deadline of its own. Since cluster version 9.
+    ExpiringField {
+        /// The last written value.
+        written: Option<Bytes>,
+        /// The additions since then.
+        added: Option<crate::Added>,
+        /// When the key expires.
+        expires: Option<Wall>,
+        /// When the field expires.
+        field_expires: Wall,
+    },
 }
 
 impl VisibleValue {
@@ -165,7 +176,9 @@ impl VisibleValue {
         match self {
             Self::Nothing | Self::Counter(_) => 0,
             Self::Values(values) => values.iter().map(|value| value.value.len() + 32).sum(),
-            Self::Object { written, .. } => written.as_ref().map_or(0, Bytes::len),
+            Self::Object { written, .. } | Self::ExpiringField { written, .. } => {
+                written.as_ref().map_or(0, Bytes::len)
+            }
             Self::Extended { written, added, .. } => {
                 written.as_ref().map_or(0, Bytes::len) + added.size()
             }

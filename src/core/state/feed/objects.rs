@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::element::KeyType;
+use crate::state::FieldTtl;
 use crate::state::key_view::{ElementValue, KeyView, wall};
 use crate::store::{StoreError, continue_if};
 use crate::{Element, Read, RecordKey, Wall};
@@ -209,7 +210,8 @@ impl<S: Read> Page<'_, S> {
         if object.key_type != KeyType::of(&key.element) || self.seen.contains(&key) {
             return Ok(());
         }
-        let written = match object.view.element(key.element.clone(), self.store)?.value {
+        let register = object.view.element(key.element.clone(), self.store)?;
+        let written = match register.value {
             Some(ElementValue::Bytes(written)) => Some(written),
             Some(ElementValue::Added(_)) | None => None,
         };
@@ -222,6 +224,13 @@ impl<S: Read> Page<'_, S> {
         };
         let visible = if written.is_none() && added.is_none() {
             VisibleValue::Nothing
+        } else if let Some(FieldTtl::Until(field_expires)) = register.field_ttl {
+            VisibleValue::ExpiringField {
+                written,
+                added,
+                expires: object.expires(),
+                field_expires,
+            }
         } else {
             VisibleValue::object(written, added, object.expires())
         };
@@ -231,7 +240,9 @@ impl<S: Read> Page<'_, S> {
 
     /// Adds a scanned record, if it is visible.
     pub(super) fn add_object_record(&mut self, key: RecordKey) -> Result<(), StoreError> {
-        let Some(key_type) = KeyType::of(&key.element) else {
+        // The deadline of a field has come with its value.
+        let is_deadline = matches!(key.element, Element::FieldDeadline(_));
+        let Some(key_type) = KeyType::of(&key.element).filter(|_| !is_deadline) else {
             return Ok(());
         };
         let Some(object) = &self.scanned_object(&key, key_type)? else {
@@ -267,10 +278,12 @@ impl<S: Read> Page<'_, S> {
 pub(in crate::state) fn register_and_counter(element: &Element) -> Option<(Element, Element)> {
     match element {
         Element::Value | Element::Counter => Some((Element::Value, Element::Counter)),
-        Element::Field(name) | Element::FieldCounter(name) => Some((
-            Element::Field(name.clone()),
-            Element::FieldCounter(name.clone()),
-        )),
+        Element::Field(name) | Element::FieldCounter(name) | Element::FieldDeadline(name) => {
+            Some((
+                Element::Field(name.clone()),
+                Element::FieldCounter(name.clone()),
+            ))
+        }
         Element::Score(name) | Element::AddedScore(name) => Some((
             Element::Score(name.clone()),
             Element::AddedScore(name.clone()),

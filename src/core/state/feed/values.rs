@@ -116,6 +116,7 @@ impl<S: Read> Page<'_, S> {
             | Element::Conflict(_)
             | Element::Expiry
             | Element::Floor
+            | Element::FieldDeadline(_)
             | Element::Birth(_)
             | Element::AddedScore(_)
             | Element::Score(_)

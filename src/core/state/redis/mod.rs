@@ -2,6 +2,7 @@
 
 pub(super) mod deadlines;
 mod expiry;
+pub(super) mod fields;
 pub(super) mod legacy;
 pub(super) mod merging;
 #[cfg(test)]

@@ -258,3 +258,30 @@ fn writes_over_http_have_the_events_of_commands() {
     assert_eq!(change(&[], &["other"]), NONE);
     assert_eq!(change(&[], &["m"]), ["srem k", "del k"]);
 }
+
+#[test]
+fn fields_expire_with_one_event_in_each_region() {
+    let (mut here, mut there) = (Region::new(1, "EA"), Region::new(2, "EA"));
+    let events = here.run("hsetex k px 10 fields 3 a 1 b 2 c 3|hgetex k px 20 fields 1 c");
+    assert_eq!(events, ["hset k", "hexpire k", "hexpire k"]);
+    there.merge(&here);
+
+    for region in [&mut here, &mut there] {
+        assert_eq!(region.after(10).run("ping"), ["hexpired k"]);
+        assert_eq!(region.after(10).run("ping"), ["hexpired k", "del k"]);
+    }
+    here.sweeps = true;
+    assert!(here.run("ping").is_empty());
+    assert!(there.merge(&here).is_empty());
+}
+
+#[test]
+fn events_follow_the_deadlines_of_fields_that_are_not_applied_yet() {
+    let mut region = Region::new(1, "Eh");
+    region.run("hsetex k px 10 fields 2 a 1 b 2");
+    region.evaluate(pipeline("hpexpire k 20 fields 1 a|hpersist k fields 1 b"));
+
+    assert!(region.after(10).evaluate(pipeline("ping")).is_empty());
+    assert_eq!(region.after(10).evaluate(pipeline("ping")), ["hexpired k"]);
+    assert!(region.run("ping").is_empty());
+}

@@ -33,6 +33,10 @@ pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Rep
                 ("name", Reply::Bulk(name.clone())),
                 ("pending", Reply::count(group.owned_count(name))),
                 ("idle", Reply::Integer(integer(now.saturating_sub(seen)))),
+                (
+                    "inactive",
+                    Reply::Integer(integer(now.saturating_sub(seen))),
+                ),
             ]
         })));
     }
@@ -93,6 +97,8 @@ fn full_group(lags: &Lags<'_>, name: &Bytes, group: &Group, limit: usize) -> Pai
             ("seen-time", Reply::Integer(integer(seen))),
             ("pel-count", Reply::count(group.owned_count(name))),
             ("pending", pending(group, Some(name), limit)),
+            // It comes last, because programs may read the others by position.
+            ("active-time", Reply::Integer(integer(seen))),
         ]
     });
     let mut info = vec![("name", Reply::Bulk(name.clone()))];

@@ -36,6 +36,9 @@ impl<'a> Lags<'a> {
         }
         let read = match progress.read {
             _ if counts.added == 0 => Some(0),
+            _ if counts.len == 0 || progress.last.max(counts.deleted) < counts.first => {
+                Some(counts.added - counts.len)
+            }
             Some(read) if !counts.has_gap_from(progress.last) => Some(read),
             Some(_) | None => counts.up_to(progress.last),
         };
@@ -81,12 +84,14 @@ impl Counts {
         }
     }
 
-    /// The `entries-read` of a group after it reads `id`, given the value `before`.
-    pub(super) fn with(&self, id: EntryId, before: Option<i64>) -> Option<i64> {
-        match before {
-            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
+    /// The `entries-read` of a group after it reads `id`.
+    pub(super) fn with(&self, id: EntryId, before: &Progress) -> Option<i64> {
+        match before.read {
+            Some(read) if before.last >= self.first && !self.has_gap_from(before.last) => {
+                Some(read.saturating_add(1))
+            }
             Some(_) | None if self.added > 0 => self.up_to(id),
-            Some(_) | None => before,
+            Some(_) | None => before.read,
         }
     }
 
@@ -96,12 +101,15 @@ impl Counts {
     }
 
     fn has_gap_from(&self, id: EntryId) -> bool {
-        self.has_gap() && id <= self.deleted
+        self.len > 0 && self.deleted != EntryId::ZERO && id <= self.deleted
     }
 
     fn up_to(&self, id: EntryId) -> Option<i64> {
         if id == self.last || self.len == 0 && id < self.last {
             return Some(self.added);
+        }
+        if id != EntryId::ZERO && id < self.deleted {
+            return None;
         }
         let is_known = id < self.last && id <= self.first && !self.has_gap();
         is_known.then(|| self.added - self.len + i64::from(id == self.first))

@@ -86,9 +86,10 @@ pub(super) fn xreadgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
 fn parse_id(text: &[u8]) -> Result<EntryId> {
     match text {
         b">" => Ok(EntryId::MAX),
-        b"$" => Err(Error::new(
-            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
-        )),
+        [sign @ (b'$' | b'+')] => Err(format!(
+            "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set.",
+            char::from(*sign)
+        ).into()),
         id => EntryId::parse(id, 0),
     }
 }
@@ -120,7 +121,7 @@ impl Reader<'_> {
                 next.extend(first(origin, id));
                 delivered.origins.insert(origin, id);
                 if id > delivered.last {
-                    (delivered.last, delivered.read) = (id, counts.with(id, delivered.read));
+                    (delivered.last, delivered.read) = (id, counts.with(id, &delivered));
                 }
                 self.delivered.add(Some(stored), self.group, &self.consumer);
                 if self.acknowledges {

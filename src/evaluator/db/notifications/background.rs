@@ -130,6 +130,7 @@ impl Db<'_> {
         let passed = expiries.unapplied.iter().filter(|(_, (_, at))| *at <= now);
         let passed: Vec<Bytes> = passed.map(|(key, _)| key.clone()).collect();
         let cursor = expiries.cursor.clone();
+        self.notify_unapplied_fields(cursor.from)?;
         self.notify_stored_deadlines(cursor)?;
         for key in passed {
             self.notifications.is_gone.insert(Token::of(&key).0, true);
@@ -154,7 +155,9 @@ impl Db<'_> {
         let unapplied: BTreeSet<Bytes> = self.cache.unapplied().cloned().collect();
         let mut records = 0;
         for (count, deadline) in (1..).zip(due) {
-            if !unapplied.contains(&deadline.key) && !self.is_gone(&deadline.key) {
+            if let Some(field) = &deadline.field {
+                self.notify_stored_field(&deadline, field)?;
+            } else if !unapplied.contains(&deadline.key) && !self.is_gone(&deadline.key) {
                 self.notify_if_expired(&deadline.key, &mut records)?;
                 self.mark_if_absent(&deadline.key)?;
             }
@@ -185,6 +188,9 @@ impl Db<'_> {
     pub(in crate::db) fn catch_up_on_swept(&mut self, deadline: &Deadline) -> Result<()> {
         let behind_at = self.notifications.behind_at.as_ref();
         if behind_at.is_some_and(|cursor| cursor.from <= deadline.at) {
+            if let Some(field) = &deadline.field {
+                return self.notify_stored_field(deadline, field);
+            }
             self.notify_if_expired(&deadline.key, &mut 0)?;
         }
         Ok(())
@@ -225,14 +231,14 @@ impl Db<'_> {
         Ok(())
     }
 
-    fn is_gone(&self, key: &Bytes) -> bool {
+    pub(super) fn is_gone(&self, key: &Bytes) -> bool {
         let token = Token::of(key).0;
         let earlier = &self.cache.watches.notifier.expiries.gone;
         let known = self.notifications.is_gone.get(&token).copied();
         known.unwrap_or_else(|| earlier.contains(&token))
     }
 
-    fn notify_stored(&mut self, class: Class, event: &'static str, stored: &Bytes) {
+    pub(super) fn notify_stored(&mut self, class: Class, event: &'static str, stored: &Bytes) {
         let (database, key) = client_key(stored);
         self.notify(class, event, database, &key);
     }

@@ -6,8 +6,9 @@
 mod background;
 mod classes;
 mod emit;
+mod fields;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sterna_core::RecordKey;
@@ -72,6 +73,8 @@ pub(super) struct Notifications {
     behind_at: Option<Cursor>,
     /// Whether keys are gone by expiry, by their tokens.
     is_gone: BTreeMap<u64, bool>,
+    /// The keys that have had `hexpired`.
+    expired_hashes: BTreeSet<Bytes>,
     /// Keys that other regions have changed, and that are being loaded.
     unloaded: Vec<Bytes>,
 }
@@ -91,8 +94,8 @@ impl Db<'_> {
             self.notify_merged()?;
         }
         // For `del`, too: the sweep of another region is not a deletion.
-        if self.notifies() && (self.notifies_of(Class::Expired) || self.notifies_of(Class::Generic))
-        {
+        let classes = [Class::Expired, Class::Generic, Class::Hash];
+        if self.notifies() && classes.into_iter().any(|class| self.notifies_of(class)) {
             self.notify_expired(applied)?;
         }
         Ok(())

@@ -5,6 +5,7 @@ mod cleared_sums;
 mod costs;
 mod counting;
 mod eviction;
+mod field_deadlines;
 mod garbage;
 mod large;
 mod large_changes;

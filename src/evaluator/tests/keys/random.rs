@@ -12,7 +12,23 @@ use sterna_evaluator::Sizes;
 use crate::region::{Region, Regions, SIZED, batch_of, pipeline, transaction, words};
 
 /// `K` stands for a key, which mostly has the type of the command, `M` for a member, `I` for an id, and `N` for a small number.
-const COMMANDS: [(&str, &[&str]); 5] = [
+const COMMANDS: [(&str, &[&str]); 6] = [
+    (
+        "e",
+        &[
+            "HSET K M N M N M N",
+            "HSETEX K PX 1N FIELDS 3 M N M N M N",
+            "HSETEX K KEEPTTL FIELDS 1 M N",
+            "HPEXPIRE K 1N FIELDS 3 M M M",
+            "HPEXPIRE K 10N FIELDS 2 M M",
+            "HPERSIST K FIELDS 2 M M",
+            "HPTTL K FIELDS 3 M M M",
+            "HGETDEL K FIELDS 2 M M",
+            "HINCRBY K M N",
+            "HMGET K M M M",
+            "HLEN K",
+        ],
+    ),
     (
         "h",
         &[
@@ -171,6 +187,7 @@ fn contents(region: &Region, now: u64) -> String {
     let reads = [
         "GET K",
         "HGETALL K",
+        "HPTTL K FIELDS 6 m0 m1 m2 m3 m4 m5",
         "SMEMBERS K",
         "ZRANGE K 0 -1 WITHSCORES",
         "LRANGE K 0 -1",

@@ -1,13 +1,13 @@
 # /// script
 # dependencies = ["huey==3.5.*", "redis==8.2.*"]
 # ///
-"""Huey: a consumer process, results, a retry, a delayed task, a failure, a pipeline, a lock."""
+"""Huey: a consumer process, results, a retry, a delayed task, a failure, a pipeline, a lock, and one that expires."""
 
-from harness import ENDPOINT, QUEUE, worker
+from harness import ENDPOINT, OTHER_ENDPOINT, QUEUE, wait_until, worker
 from huey import RedisHuey
-from huey.exceptions import TaskException
+from huey.exceptions import TaskException, TaskLockedException
 
-huey = RedisHuey(QUEUE, url=ENDPOINT)
+huey = RedisHuey(QUEUE, url=ENDPOINT, store_intermediate_errors=False)
 
 
 @huey.task()
@@ -33,9 +33,24 @@ def locked():
     return huey.is_locked("lock")
 
 
+def abandon_lock() -> None:
+    """A lock with a time to live is free again although its holder never releases it."""
+    other = RedisHuey(QUEUE, url=OTHER_ENDPOINT).lock_task("abandoned", ttl=3)
+    huey.lock_task("abandoned", ttl=3).acquire()
+    wait_until(other.is_locked)
+    try:
+        other.acquire()
+        raise AssertionError("the lock is held twice")
+    except TaskLockedException:
+        wait_until(lambda: not other.is_locked(), seconds=6)
+    with other:
+        assert other.is_locked()
+
+
 def main():
     import huey_test as tasks  # the consumer knows the tasks by this name
 
+    abandon_lock()
     with worker("huey_consumer", "huey_test.huey", "--workers=2"):
         assert tasks.add(4, 4).get(blocking=True, timeout=60) == 8
         assert tasks.succeed_at_third_try().get(blocking=True, timeout=30) == "done"

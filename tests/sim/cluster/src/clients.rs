@@ -437,6 +437,7 @@ impl Simulation {
                     VisibleValue::Nothing
                     | VisibleValue::Values(_)
                     | VisibleValue::Object { .. }
+                    | VisibleValue::ExpiringField { .. }
                     | VisibleValue::Extended { .. } => None,
                 });
                 history.on_add(span, &query.prefix, 0, Some(sums.sum()))?;

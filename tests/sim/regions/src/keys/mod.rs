@@ -4,6 +4,7 @@
 mod backup;
 mod client;
 mod commands;
+mod field_deadlines;
 mod history;
 mod lives;
 mod nothing_lost;
@@ -57,6 +58,9 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     }
     if seed % 3 == 1 {
         run_life(seed, Workload::Scores, output)?;
+    }
+    if seed.is_multiple_of(4) {
+        field_deadlines::run(seed, output)?;
     }
     if seed.is_multiple_of(5) {
         nothing_lost::run(seed, output)?;
