@@ -71,8 +71,8 @@ pub(crate) struct JobQueue {
     loaded: Option<Load>,
     /// Removals join the queue only when their round ends, because the round may be undone.
     new_removals: Vec<Removal>,
-    /// How many keys clients have written since the sweep last ran.
-    written_keys: usize,
+    /// How many keys and deadlines of fields clients have written since the sweep last ran.
+    sweep_credit: usize,
 }
 
 impl JobQueue {
@@ -186,7 +186,12 @@ impl JobQueue {
 
     /// Records a write to a key. If it rewrites an element that awaits removal, the removal moves into `change`, so that it comes first.
     pub(super) fn on_written(&mut self, key: &Bytes, change: &mut KeyChange) {
-        self.written_keys += 1;
+        let deadlines = change
+            .put
+            .iter()
+            .filter(|(it, _)| matches!(it, Element::FieldDeadline(_)));
+        self.sweep_credit += 1 + deadlines.count();
+
         for removal in self.new_removals.iter_mut().filter(|it| it.key == key) {
             let put = change.put.iter().map(|(element, _)| element);
             let added = change.add.iter().map(|(element, _)| element);
@@ -243,7 +248,7 @@ impl JobQueue {
             0
         };
         let after = self.sweep_cursor().and_then(|after| after.clone());
-        (after, slice + std::mem::take(&mut self.written_keys))
+        (after, slice + std::mem::take(&mut self.sweep_credit))
     }
 
     /// Saves the cursor at which the sweep resumes.
@@ -284,7 +289,7 @@ impl ObjectCache {
             jobs.end_sweep();
         } else if jobs.sweep_cursor().is_none() {
             jobs.queue.push_back(Work::Sweep(None));
-            jobs.written_keys = 0;
+            jobs.sweep_credit = 0;
         }
         self.jobs.turn = self.next_job(source.sizes.cache_bytes / SMALL_LOAD_DIVISOR);
         match self.jobs.turn.and_then(|job| self.jobs.take(job)) {

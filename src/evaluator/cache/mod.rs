@@ -267,8 +267,14 @@ impl ObjectCache {
             }
         };
         (entry.used, entry.statement) = (self.number, self.statement);
+        let is_stored = entry.written <= self.applied && !entry.is_in_round;
+        if is_stored {
+            entry
+                .object
+                .reset_if_many_expired(source.time.now, source.sizes.large);
+        }
         entry.object.expire_fields(source.time.now);
-        if entry.written <= self.applied && !entry.is_in_round {
+        if is_stored {
             entry.object.on_stored();
         }
         if let Some(had) = entry.undone.take() {

@@ -24,6 +24,16 @@ impl Object {
         }
     }
 
+    /// Forgets a hash of which more than `limit` fields have expired. To drop them one by one would hold up other commands, while a load
+    /// runs in slices. The store must have all changes of the object.
+    pub(crate) fn reset_if_many_expired(&mut self, now: Wall, limit: usize) {
+        if let Some(Value::Hash(hash)) = &self.value
+            && hash.has_more_expired_than(limit, now.0 / 1000)
+        {
+            self.reset();
+        }
+    }
+
     pub(crate) fn last_field_expiry(&self) -> Option<Wall> {
         self.last_field_expiry
     }

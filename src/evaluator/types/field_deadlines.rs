@@ -34,6 +34,11 @@ impl FieldDeadlines {
         self.by_time.first()
     }
 
+    /// All deadlines, the earliest first.
+    pub(super) fn times(&self) -> impl Iterator<Item = u64> {
+        self.by_time.iter().map(|(at, _)| *at)
+    }
+
     /// Notes a deadline that the store has already, or that ends with the value of its field.
     pub(super) fn load(&mut self, name: &Bytes, at: Option<u64>) {
         self.changes.remove(name);

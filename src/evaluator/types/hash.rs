@@ -99,6 +99,11 @@ impl Hash {
         }
     }
 
+    pub(crate) fn has_more_expired_than(&self, limit: usize, now: u64) -> bool {
+        let times = self.deadlines.iter().flat_map(|it| it.times());
+        times.take_while(|at| *at <= now).nth(limit).is_some()
+    }
+
     /// Drops the first field that has expired, and returns its deadline and its name. That is no change to write.
     pub(crate) fn pop_expired(&mut self, now: u64) -> Option<(u64, Bytes)> {
         let first = self.deadlines.as_ref()?.first();

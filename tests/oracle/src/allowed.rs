@@ -102,7 +102,8 @@ fn has_scores(command: &Command) -> bool {
     words.any(|word| word.len() > 3 && (word.starts_with(b"Z") || word.starts_with(b"BZ")))
 }
 
-/// Sterna has one time for each consumer, and shows it as both. Only the name of the second one is compared.
+/// Sterna has one time for each consumer, and shows it as both. Only the name of the second one is compared, and only in the maps of
+/// RESP3: in RESP2, Sterna leaves it out.
 pub(crate) fn without_activity(reply: &Reply) -> Reply {
     let Reply::Many { kind, items } = reply else {
         return reply.clone();
@@ -112,7 +113,7 @@ pub(crate) fn without_activity(reply: &Reply) -> Reply {
     let is_name = |item: &Reply| item.starts_with("inactive") || item.starts_with("active-time");
     if let Some(index) = items.iter().position(is_name) {
         let name = items.drain(index..items.len().min(index + 2)).next();
-        items.extend(name);
+        items.extend(name.filter(|_| *kind == b'%'));
     }
     Reply::Many { kind: *kind, items }
 }

@@ -1,6 +1,7 @@
 //! `XINFO`.
 
 use bytes::Bytes;
+use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::lag::{Lags, integer};
@@ -20,6 +21,9 @@ type Pairs = Vec<(&'static str, Reply)>;
 
 pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (subcommand, key, now) = (arguments.next()?, arguments.next()?, db.now);
+    // Some clients of RESP2, such as go-redis 8, refuse a reply with more items than they know.
+    let has_activity = db.protocol >= 3 && Feature::FieldDeadlines.is_in(db.cluster_version);
+
     let stream = db.read::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
     if subcommand.eq_ignore_ascii_case(b"groups") {
         let (groups, lags) = (stream.groups.iter(), Lags::of(stream));
@@ -29,15 +33,14 @@ pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         let name = arguments.next()?;
         let group = stream.groups.get(name).ok_or_else(|| no_group(key, name))?;
         return Ok(maps(group.consumers().into_iter().map(|(name, seen)| {
-            vec![
+            let idle = Reply::Integer(integer(now.saturating_sub(seen)));
+            let mut info = vec![
                 ("name", Reply::Bulk(name.clone())),
                 ("pending", Reply::count(group.owned_count(name))),
-                ("idle", Reply::Integer(integer(now.saturating_sub(seen)))),
-                (
-                    "inactive",
-                    Reply::Integer(integer(now.saturating_sub(seen))),
-                ),
-            ]
+                ("idle", idle.clone()),
+            ];
+            info.extend(has_activity.then_some(("inactive", idle)));
+            info
         })));
     }
     let mut info = head(stream);
@@ -59,7 +62,7 @@ pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         count => count.unwrap_or(COUNT_DEFAULT),
     };
     let (groups, lags) = (stream.groups.iter(), Lags::of(stream));
-    let groups = groups.map(|(name, group)| full_group(&lags, name, group, limit));
+    let groups = groups.map(|(name, group)| full_group(&lags, name, group, limit, has_activity));
     info.push(("entries", Reply::Array(entries.take(limit).collect())));
     info.push(("groups", maps(groups)));
     Ok(map(info))
@@ -90,16 +93,23 @@ fn group(lags: &Lags<'_>, name: &Bytes, group: &Group) -> Pairs {
     info
 }
 
-fn full_group(lags: &Lags<'_>, name: &Bytes, group: &Group, limit: usize) -> Pairs {
+fn full_group(
+    lags: &Lags<'_>,
+    name: &Bytes,
+    group: &Group,
+    limit: usize,
+    has_activity: bool,
+) -> Pairs {
     let consumers = group.consumers().into_iter().map(|(name, seen)| {
-        vec![
+        let mut info = vec![
             ("name", Reply::Bulk(name.clone())),
             ("seen-time", Reply::Integer(integer(seen))),
             ("pel-count", Reply::count(group.owned_count(name))),
             ("pending", pending(group, Some(name), limit)),
-            // It comes last, because programs may read the others by position.
-            ("active-time", Reply::Integer(integer(seen))),
-        ]
+        ];
+        // It comes last, because programs may read the others by position.
+        info.extend(has_activity.then_some(("active-time", Reply::Integer(integer(seen)))));
+        info
     });
     let mut info = vec![("name", Reply::Bulk(name.clone()))];
     info.extend(progress(lags, group));

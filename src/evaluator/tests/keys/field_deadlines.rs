@@ -78,6 +78,40 @@ fn deadlines_hold_after_a_restart_in_another_region_and_from_a_backup() {
     }
 }
 
+/// Both regions have set a field, the first one with a deadline. Only the first one has both values.
+fn regions_with_one_way_lag() -> (Region, Region) {
+    let mut us = region_with("HSETEX k EX 10 FIELDS 1 f 1");
+    let mut eu = Region::new("eu-west", Sizes::DEFAULT);
+    eu.run(NOW + 1_000, "HSET k f 5");
+    us.merge(&eu);
+    (us, eu)
+}
+
+#[test]
+fn an_increment_beside_a_lost_deadline_does_not_cancel_a_concurrent_one() {
+    let (mut us, mut eu) = regions_with_one_way_lag();
+    check(&mut us, NOW + SECOND, "HINCRBY k f 1 → 6");
+    check(&mut eu, NOW + SECOND, "HEXPIRE k 100 FIELDS 1 f → 1");
+
+    us.merge(&eu);
+    check(
+        &mut us,
+        NOW + SECOND,
+        "HGET k f → 6|HTTL k FIELDS 1 f → 100",
+    );
+}
+
+#[test]
+fn a_new_deadline_does_not_renew_an_expired_sibling() {
+    let (mut us, mut eu) = regions_with_one_way_lag();
+    let later = NOW + 11 * SECOND;
+    check(&mut us, later, "HEXPIRE k 1000 FIELDS 1 f → 1");
+    check(&mut eu, later, "HDEL k f → 1");
+
+    us.merge(&eu);
+    check(&mut us, later, "HGET k f → (nil)");
+}
+
 #[test]
 fn only_a_hash_with_deadlines_needs_a_later_rdb_version() {
     let mut region = region_with("HSETEX k EX 10 FIELDS 1 f x");
@@ -115,6 +149,52 @@ fn a_large_hash_is_read_by_field_and_leaves_the_disk_when_its_fields_expire() {
     assert_eq!(region.audited_size(), LiveSize::default());
     assert_eq!(region.machine.earliest_expiry(), None);
     assert!(!region.has_garbage());
+}
+
+/// A command that sets 6,000 fields of a hash.
+fn set_many(key: &str, seconds: u64) -> String {
+    let pairs: String = (0..6_000).map(|n| format!(" f{n} x")).collect();
+    format!("HSETEX {key} EX {seconds} FIELDS 6000{pairs}")
+}
+
+#[test]
+fn the_sweep_keeps_up_with_commands_of_many_fields() {
+    let mut region = region_with(&set_many("old", 1));
+    region.evaluate(NOW + SECOND, vec![batch(0, &set_many("new", 99))], true);
+    region.evaluate(NOW + SECOND, Vec::new(), true);
+
+    assert_eq!(
+        region.machine.earliest_expiry(),
+        Some(Wall(NOW + 100 * SECOND))
+    );
+}
+
+#[test]
+fn a_hash_is_loaded_anew_when_many_fields_expire_at_once() {
+    let mut region = region_with(&format!("{}|HSET k kept y", set_many("k", 1)));
+    region.reads.take();
+
+    check(&mut region, NOW + SECOND, "HGETALL k → kept y");
+    assert!(region.reads.get() >= 6_000, "{:?}", region.reads);
+}
+
+#[test]
+fn xinfo_has_the_items_of_redis_7_4_only_in_resp3_after_the_upgrade() {
+    let mut region = region_with("XGROUP CREATE s g 0 MKSTREAM|XGROUP CREATECONSUMER s g c");
+    for (cluster_version, protocol, is_expected) in [(8, 3, false), (9, 2, false), (9, 3, true)] {
+        region.cluster_version = cluster_version;
+        for command in ["XINFO CONSUMERS s g", "XINFO STREAM s FULL"] {
+            let mut request = batch(0, command);
+            request.protocol = protocol;
+
+            let reply = region.finish(NOW, &request);
+            assert_eq!(
+                String::from_utf8_lossy(&reply).contains("active"),
+                is_expected,
+                "{reply:?}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::region::{Region, Regions, SIZED, batch};
 
 const MANUAL: &str = include_str!("../../../../docs/reference/redis-merging.md");
 const RULES: &str = include_str!("../../../../docs/internals/key-life.md");
+const FIELD_RULES: &str = include_str!("../../../../docs/internals/field-expiry.md");
 const CACHE_MANUAL: &str = include_str!("../../../../docs/reference/cache-rules.md");
 
 impl Regions {
@@ -98,6 +99,7 @@ fn check_rows(manual: &'static str, regions: fn(Sizes) -> Regions) -> usize {
 fn regions_see_what_the_manual_says() {
     assert!(check_rows(MANUAL, Regions::new) > 40);
     assert!(check_rows(RULES, Regions::new) > 5);
+    assert!(check_rows(FIELD_RULES, Regions::new) > 5);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The deadlines of hash fields. Since cluster version 9; `docs/internals/replication.md` has the rules.
+//! The deadlines of hash fields. Since cluster version 9; `docs/internals/field-expiry.md` has the rules.
 //!
 //! A field has up to three records: its values, its sums, and its deadlines. The deadlines are siblings, and each names the writes that
 //! it ends. This file decides what these records mean together.
@@ -20,10 +20,13 @@ const NEVER: Wall = Wall(u64::MAX);
 /// The value of a version of [`Element::FieldDeadline`](crate::Element::FieldDeadline).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct FieldDeadline {
-    at: Wall,
+    /// `None` in a *fresh start*, which ends nothing, and only keeps earlier deadlines away from the writes that it names.
+    at: Option<Wall>,
+    /// When the field was last set or made anew, or got its first deadline. What had ended by then stays hidden.
+    birth: Wall,
     /// The change in which a client chose this time. A write that keeps the time to live repeats it.
     chosen: (Timestamp, Dot),
-    /// The writes of the field that the writer knew, including its own.
+    /// The changes that the writer knew, including its own.
     seen: VersionVector,
     /// The value that the writer saw, if there were several.
     shown: Option<Dot>,
@@ -48,13 +51,10 @@ impl FieldDeadline {
         codec::encode(Self::FORMAT, self).unwrap_or_default().into()
     }
 
-    /// When the sweep looks at the field. `HPERSIST` is needed only until all regions have it.
+    /// When the sweep looks at the field. `HPERSIST` and a fresh start are needed only until all regions have them.
     fn due_at(&self) -> Wall {
-        if self.at == NEVER {
-            Wall(self.chosen.0.micros)
-        } else {
-            self.at
-        }
+        let at = self.at.filter(|at| *at != NEVER);
+        at.unwrap_or(Wall(self.chosen.0.micros))
     }
 
     /// Whether a client has chosen this deadline instead of one that another region has only repeated.
@@ -62,9 +62,9 @@ impl FieldDeadline {
         self.chosen > repeated.chosen && self.seen.covers(repeated.chosen.1)
     }
 
-    /// An increment keeps a time to live, so a deadline also ends the increments before it that it has not seen.
-    fn ends_sum(&self, sum: &Sum) -> bool {
-        self.seen.covers(last_addition(sum)) || sum.mark.micros < self.at.0
+    /// Whether another deadline had passed or was removed before the writes that this one names.
+    fn outdates(&self, other: &Self) -> bool {
+        self.replaces(other) || other.at.is_some_and(|at| at <= self.birth)
     }
 }
 
@@ -84,47 +84,80 @@ impl StoredField {
         values.chain(sums).max()
     }
 
+    fn has_expired(&self, now: Wall) -> bool {
+        self.ends_at().is_some_and(|at| at <= now.max(self.birth()))
+    }
+
+    fn birth(&self) -> Wall {
+        let births = self.deadlines.iter().map(|it| it.birth);
+        births.max().unwrap_or(Wall(0))
+    }
+
     /// Clients see the value that lives longest, so that no other one appears at a deadline.
     fn shown(&self) -> Option<&Version> {
-        self.values.iter().max_by_key(|value| {
+        let longest = self.values.iter().max_by_key(|value| {
             let was_shown = self.deadlines.iter().any(|it| it.shown == Some(value.dot));
             (self.end_of_value(value), was_shown, value.rank())
-        })
+        });
+        longest.filter(|value| self.end_of_value(value) > self.birth())
+    }
+
+    /// Whether a sum had ended before the field was made anew.
+    fn hides(&self, sum: &Sum) -> bool {
+        self.end_of_sum(sum) <= self.birth()
     }
 
     fn end_of_value(&self, value: &Version) -> Wall {
-        self.longest(value.timestamp, |deadline| deadline.seen.covers(value.dot))
+        self.longest(self.naming(value.dot), value.timestamp)
+            .unwrap_or(NEVER)
     }
 
+    /// An increment keeps a time to live, so a deadline also ends the increments before it that it has not seen, unless the two belong
+    /// to different lives of the field.
     fn end_of_sum(&self, sum: &Sum) -> Wall {
-        self.longest(sum.mark, |deadline| deadline.ends_sum(sum))
+        let dot = sum.last_dot();
+        let named_end = self.longest(self.naming(dot), sum.mark);
+
+        let concurrent = self.deadlines.iter().filter(|deadline| {
+            deadline.at.is_some_and(|at| sum.mark.micros < at.0)
+                && named_end.is_none_or(|end| deadline.birth < end)
+                && !self.naming(dot).any(|it| it.outdates(deadline))
+        });
+        named_end
+            .max(self.longest(concurrent, sum.mark))
+            .unwrap_or(NEVER)
     }
 
-    /// The longest of the deadlines that end a write. A repeated one yields to its replacement, unless that had passed before the write.
-    fn longest(&self, written: Timestamp, ends: impl Fn(&FieldDeadline) -> bool) -> Wall {
+    fn naming(&self, write: Dot) -> impl Iterator<Item = &FieldDeadline> {
+        self.deadlines
+            .iter()
+            .filter(move |it| it.seen.covers(write))
+    }
+
+    /// The longest of the deadlines that end a write. A repeated one yields to its replacement, unless that came too late, or had passed
+    /// before the write.
+    fn longest<'a>(
+        &self,
+        ending: impl Iterator<Item = &'a FieldDeadline>,
+        written: Timestamp,
+    ) -> Option<Wall> {
         let current = |deadline: &FieldDeadline| {
+            let repeated = deadline.at?;
             let replacements = self.deadlines.iter().filter(|it| it.replaces(deadline));
-            let times = replacements.map(|it| it.at);
+            let in_time = replacements.filter(|it| it.birth < repeated);
+            let times = in_time.filter_map(|it| it.at);
             let longest = times.filter(|at| at.0 > written.micros).max();
-            longest.unwrap_or(deadline.at)
+            Some(longest.unwrap_or(repeated))
         };
 
-        let ending = self.deadlines.iter().filter(|deadline| ends(deadline));
-        ending.map(current).max().unwrap_or(NEVER)
+        ending.filter_map(current).max()
     }
 
-    /// All writes of the field that this region knows.
+    /// The changes that the records name. Some may have arrived ahead of their turn.
     fn seen(&self) -> VersionVector {
         let values = self.values.iter().map(|value| value.dot);
-        let sums = self.sums.iter().map(last_addition);
+        let sums = self.sums.iter().map(Sum::last_dot);
         let earlier = self.deadlines.iter().flat_map(|it| it.seen.iter());
         values.chain(sums).chain(earlier).collect()
-    }
-}
-
-fn last_addition(sum: &Sum) -> Dot {
-    Dot {
-        number: sum.last,
-        ..sum.began
     }
 }

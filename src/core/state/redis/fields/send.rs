@@ -5,6 +5,8 @@ use crate::state::read_record;
 use crate::store::StoreError;
 use crate::{Element, KeyspaceId, Read, RecordKey};
 
+use super::FieldDeadline;
+
 /// The records that must travel with `sent`, which belongs to the field with these `deadlines`.
 ///
 /// A value without its deadline would not expire. Neither would an old value whose deadline is removed before it.
@@ -20,7 +22,9 @@ pub(in crate::state) fn field_companions(
     ) else {
         return Ok(Vec::new());
     };
-    let is_removal = record.marks().next().is_none();
+    let is_removal = FieldDeadline::all_of(Some(&record))
+        .iter()
+        .all(|it| it.at.is_none());
 
     let mut companions = vec![(deadlines, record)];
     if is_removal {

@@ -139,6 +139,10 @@ impl KeyView {
         } else if matches!(element, Element::Field(_)) {
             let shown = field.shown().and_then(|it| it.value.clone());
             content.value = shown.map(ElementValue::Bytes);
+        } else if content.value.is_some() {
+            let shown = field.sums.iter().filter(|sum| !field.hides(sum));
+            let shown = Record::Counter(shown.cloned().collect());
+            content.value = self.visible(KeyType::Hash, shown).value;
         }
         Ok(())
     }
@@ -165,6 +169,8 @@ impl KeyView {
             for version in &mut siblings.versions {
                 version.expires = ttl.deadline();
             }
+        } else if let Record::Counter(sums) = &mut record {
+            sums.retain(|sum| !field.hides(sum));
         }
         Ok(Some(record))
     }
@@ -172,7 +178,7 @@ impl KeyView {
     fn ttl_of(&self, field: &StoredField) -> FieldTtl {
         match field.ends_at() {
             None | Some(NEVER) => FieldTtl::Persistent,
-            Some(at) if at <= self.now => FieldTtl::Expired(at),
+            Some(at) if field.has_expired(self.now) => FieldTtl::Expired(at),
             Some(at) => FieldTtl::Until(at),
         }
     }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Record, Siblings};
+use crate::record::{Record, Siblings, Sum, Version};
 use crate::state::write::Change;
 use crate::state::{KeyTime, KeyUpdate, KeyView, StateMachine, read_record};
 use crate::store::{Store, StoreError};
-use crate::{Element, KeyChange, Wall, codec};
+use crate::{Dot, Element, KeyChange, Wall, codec};
 
 use super::{FieldDeadline, NEVER, StoredField};
 
@@ -43,26 +43,33 @@ impl FieldTtlChange {
 struct FieldWrite {
     /// Whether its value is set or removed.
     is_replaced: bool,
+    /// Whether it gets a value or an increment.
+    is_written: bool,
     is_swept: bool,
     ttl: Option<FieldTtlChange>,
 }
 
 impl FieldWrite {
     fn all_of(elements: &KeyChange) -> BTreeMap<&Bytes, Self> {
-        let removed = elements.remove.iter().map(|element| (element, None));
-        let added = elements.add.iter().map(|(element, _)| (element, None));
-        let put = elements.put.iter().map(|(it, value)| (it, Some(value)));
+        let removed = elements.remove.iter().map(|it| (it, None, true));
+        let added = elements.add.iter().map(|(it, _)| (it, None, false));
+        let put = elements
+            .put
+            .iter()
+            .map(|(it, value)| (it, Some(value), false));
 
         let mut writes: BTreeMap<&Bytes, Self> = BTreeMap::new();
-        for (element, value) in removed.chain(added).chain(put) {
+        for (element, value, is_removed) in removed.chain(added).chain(put) {
             let Some(name) = element.field() else {
                 continue;
             };
             let write = writes.entry(name).or_default();
             write.is_replaced |= matches!(element, Element::Field(_));
             if matches!(element, Element::FieldDeadline(_)) {
-                write.is_swept = value.is_none();
+                write.is_swept = is_removed;
                 write.ttl = value.and_then(|it| codec::decode(FieldTtlChange::FORMAT, it).ok());
+            } else {
+                write.is_written |= !is_removed;
             }
         }
         writes
@@ -82,8 +89,9 @@ impl StateMachine {
         let now = update.time.now;
 
         for (name, write) in FieldWrite::all_of(&update.elements) {
-            let deadlines = KeyView::plain(keyspace, key).field_deadlines(name, store)?;
-            if deadlines.is_empty() && write.ttl.is_none() {
+            // A tombstone counts, too: another region may still repeat the deadline that it has removed.
+            let record = change.element(Element::FieldDeadline(name.clone()));
+            if write.ttl.is_none() && read_record(keyspace, &record, store)?.is_none() {
                 continue;
             }
 
@@ -94,71 +102,134 @@ impl StateMachine {
                 update.time
             };
             let view = KeyView::open(keyspace, key, time, store)?;
+            let deadlines = view.field_deadlines(name, store)?;
             let mut field = view.stored_field(name, deadlines, store)?;
 
-            if field.ends_at().is_some_and(|at| at <= now) {
+            if field.has_expired(now) {
                 self.write_element(Element::Field(name.clone()), None, change, store)?;
                 self.reset(Element::FieldCounter(name.clone()), change, store)?;
                 field.values.clear();
                 field.sums.clear();
             }
 
-            let mut deadline = field.next_deadline(write, change);
-            if write.is_swept && deadline.take_if(|it| it.due_at() <= now).is_some() {
-                self.remove_unshown_values(name, &field, change, store)?;
+            let mut deadline = field.next_deadline(write, now, change);
+            deadline.take_if(|it| write.is_swept && it.due_at() <= now);
+            if let Some(deadline) = &mut deadline {
+                // The records no longer name the deadlines that were removed.
+                deadline.seen.join(&self.state.coverage.applied);
             }
+
+            // The new deadline would give hidden writes a new life.
+            if !field.deadlines.is_empty() {
+                let has_time = deadline.as_ref().is_some_and(|it| it.at.is_some());
+                self.remove_values(name, &field.lost_values(has_time, now), change, store)?;
+                self.reset_hidden_sums(name, &field, change, store)?;
+            }
+
             let value = deadline.map(|it| it.encode());
-            self.write_element(Element::FieldDeadline(name.clone()), value, change, store)?;
+            self.write_element(record.element, value, change, store)?;
         }
         Ok(())
     }
 
-    /// Removes the values of a persistent field that only its deadlines have kept from being shown.
-    fn remove_unshown_values(
+    fn remove_values(
+        &mut self,
+        name: &Bytes,
+        values: &[Dot],
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        if values.is_empty() {
+            return Ok(());
+        }
+
+        let key = change.element(Element::Field(name.clone()));
+        let mut siblings = Siblings::of(read_record(self.partition.records(), &key, store)?);
+        siblings.remove_if(|it| values.contains(&it.dot), change.dot);
+        self.put(key, &Record::Siblings(siblings), change, store)
+    }
+
+    fn reset_hidden_sums(
         &mut self,
         name: &Bytes,
         field: &StoredField,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let Some(shown) = field.shown().filter(|_| field.values.len() > 1) else {
+        let is_hidden = |sum: &Sum| !sum.is_reset() && field.hides(sum);
+        if !field.sums.iter().any(is_hidden) {
             return Ok(());
-        };
+        }
 
-        let key = change.element(Element::Field(name.clone()));
-        let mut siblings = Siblings::of(read_record(self.partition.records(), &key, store)?);
-        let later = siblings.versions.iter();
-        let later = later.filter(|it| it.rank() > shown.rank());
-        let later = later.map(|it| it.dot).collect();
-
-        siblings.remove(&later, change.dot);
-        self.put(key, &Record::Siblings(siblings), change, store)
+        let key = change.element(Element::FieldCounter(name.clone()));
+        let mut sums = self.sums(&key, store)?;
+        for sum in sums.iter_mut().filter(|sum| is_hidden(sum)) {
+            sum.reset_by(change.dot);
+        }
+        self.put(key, &Record::Counter(sums), change, store)
     }
 }
 
 impl StoredField {
     /// The deadline that replaces all those of the field.
-    fn next_deadline(&self, write: FieldWrite, change: &Change<'_>) -> Option<FieldDeadline> {
+    fn next_deadline(
+        &self,
+        write: FieldWrite,
+        now: Wall,
+        change: &Change<'_>,
+    ) -> Option<FieldDeadline> {
+        let is_missing = self.ends_at().is_none();
+        let is_set = write.is_replaced && write.ttl != Some(FieldTtlChange::Keep);
+        let had_time = self.deadlines.iter().any(|it| it.at.is_some());
+
         let own = (change.timestamp, change.dot);
         let (at, chosen) = match write.ttl {
-            Some(FieldTtlChange::Until(at)) => (at, own),
-            Some(FieldTtlChange::Persist) => (NEVER, own),
-            None if write.is_replaced => return None,
+            Some(FieldTtlChange::Until(at)) => (Some(at), own),
+            Some(FieldTtlChange::Persist) => (Some(NEVER), own),
+            _ if (is_missing || is_set) && !write.is_written => return None,
+            _ if is_missing || is_set && had_time => (None, own),
             Some(FieldTtlChange::Keep) | None => {
-                let at = self.ends_at()?;
+                // Only a client's `HPERSIST` may overrule concurrent deadlines.
+                let is_persisted = self.deadlines.iter().any(|it| it.at == Some(NEVER));
+                let at = self.ends_at().filter(|at| *at != NEVER || is_persisted);
                 let all = self.deadlines.iter();
                 (at, all.max_by_key(|it| (it.at == at, it.chosen))?.chosen)
             }
         };
+
+        let birth = if is_missing || is_set || self.deadlines.is_empty() {
+            now
+        } else {
+            self.birth()
+        };
+        // The birth may come from a clock that is ahead, and must not hide this write.
+        let birth = birth.min(Wall(at.unwrap_or(NEVER).0.saturating_sub(1)));
 
         let mut seen = self.seen();
         seen.add(change.dot);
         let shown = self.shown().filter(|_| self.values.len() > 1);
         Some(FieldDeadline {
             at,
+            birth,
             chosen,
             seen,
             shown: shown.map(|value| value.dot),
         })
+    }
+
+    /// The unshown values that have expired. Unless the next deadline has a time, also those that would cease to expire, or be shown.
+    fn lost_values(&self, has_time: bool, now: Wall) -> Vec<Dot> {
+        let shown = self.shown().map(Version::rank);
+        let unshown = self.values.iter().filter(|it| Some(it.rank()) != shown);
+
+        let lost = unshown.filter(|value| {
+            let end = self.end_of_value(value);
+            if has_time {
+                end <= now.max(self.birth())
+            } else {
+                end != NEVER || Some(value.rank()) > shown
+            }
+        });
+        lost.map(|value| value.dot).collect()
     }
 }
