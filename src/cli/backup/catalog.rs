@@ -32,8 +32,10 @@ pub(super) const TOPOLOGY: &str = "topology.toml";
 pub(super) const RECORDS_SUFFIX: &str = ".ndjson.zst";
 /// The checksums of all other files, for `sha256sum -c`.
 pub(super) const SUMS: &str = "SHA256SUMS";
-/// The format version of a backup. Since version 2, a record may extend the expiry that earlier records gave a key.
+/// The usual format version of a backup. Since version 2, a record may extend the expiry that earlier records gave a key.
 pub(super) const FORMAT: u16 = 2;
+/// The version of a backup with expiring fields. Earlier releases must refuse it, because they would restore these as permanent.
+pub(super) const FORMAT_MAX: u16 = 3;
 /// The fastest level, because a backup often shares its machine with a node.
 pub(super) const ZSTD_LEVEL: i32 = 1;
 /// By how much the clocks of two machines may differ.
@@ -118,6 +120,16 @@ impl Keyspace {
     }
 }
 
+/// The least format version for these lines of the feed.
+pub(super) fn format_for(lines: &str) -> u16 {
+    // Quotes within keys and values are escaped, so these cannot match.
+    if lines.contains(r#","field_expires":""#) {
+        FORMAT_MAX
+    } else {
+        1
+    }
+}
+
 impl Manifest {
     pub(super) fn kind(&self) -> &'static str {
         if self.previous.is_none() {
@@ -186,7 +198,7 @@ impl Manifest {
 
     pub(super) fn read(store: &dyn Store, name: &str) -> io::Result<Self> {
         let manifest: Self = serde_json::from_slice(&store.read(&format!("{name}/{MANIFEST}"))?)?;
-        if manifest.format > FORMAT {
+        if manifest.format > FORMAT_MAX {
             return Err(io::Error::other("a later release has written it"));
         }
         Ok(Self {

@@ -17,7 +17,7 @@ use zstd::Encoder;
 
 use super::catalog::{
     FORMAT, Keyspace, MANIFEST, Manifest, RECORDS_SUFFIX, SUMS, TOPOLOGY, ZSTD_LEVEL, ancestors,
-    hex, load, sum, sums_text,
+    format_for, hex, load, sum, sums_text,
 };
 use super::clusters::{add_missed_ids, keep_history};
 use super::description::{Description, tokens};
@@ -102,6 +102,8 @@ struct KeyspaceCopy {
     name: String,
     feed: Feed,
     entry: Keyspace,
+    /// The format version that its records need.
+    format: u16,
     /// The last file.
     file: Option<Encoder<'static, SummedFile>>,
     /// Why the keyspace is left out.
@@ -390,6 +392,7 @@ impl CreateArgs {
                     after,
                     ..Keyspace::new(keyspace, description)
                 },
+                format: 1,
                 file: None,
                 failure: None,
             });
@@ -404,6 +407,15 @@ impl CreateArgs {
         }
         self.note_restored_tables(status, notes)?;
         writer.read(&mut copies).await?;
+
+        // Below that cluster version, the operator may still go back to a release that reads only format 1.
+        let has_key_expiry = status.level >= Some(Feature::FeedKeyExpiry.cluster_version());
+        let usual_format = if has_key_expiry { FORMAT } else { 1 };
+        let format = copies
+            .iter()
+            .map(|it| it.format)
+            .fold(usual_format, u16::max);
+
         let (mut keyspaces, mut failures) = (BTreeMap::new(), BTreeMap::new());
         for mut copy in copies {
             if let Some(error) = copy.failure {
@@ -428,12 +440,7 @@ impl CreateArgs {
         Ok(Manifest {
             name: String::new(),
             series: None,
-            // Below that cluster version, the operator may still go back to a release that reads only format 1.
-            format: if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
-                FORMAT
-            } else {
-                1
-            },
+            format,
             cluster: status.cluster.clone(),
             description: description.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -512,6 +519,7 @@ impl BackupWriter<'_> {
                     Err(error) => return Err(error.into()),
                 };
                 let text = page.text();
+                copy.format = copy.format.max(format_for(&text));
                 let written = self.write(copy, &text);
                 written.map_err(self.store.error("write", &self.folder))?;
                 copy.entry.lines += u64::try_from(page.items.len()).unwrap_or_default();

@@ -17,7 +17,7 @@ use sterna_wire::json::Status;
 use sterna_wire::{header, millis};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::catalog::{FORMAT, Keyspace, Manifest, time_of};
+use super::catalog::{FORMAT, Keyspace, Manifest, format_for, time_of};
 use super::description::{Description, tokens};
 use super::segment::{Header, PRECISION_MICROS, Track, compress};
 use crate::cli::transfer::feed::{
@@ -360,7 +360,10 @@ impl Recorder {
                 track.entry.options = Some(options.clone());
             }
             if !page.items.is_empty() {
-                let frame = compress(&page.text())?;
+                let text = page.text();
+                header.format = header.format.max(format_for(&text));
+
+                let frame = compress(&text)?;
                 track.length += frame.len();
                 track.entry.bytes += frame.len() as u64;
                 track.entry.lines += page.items.len() as u64;

@@ -676,17 +676,25 @@ impl RestoreArgs {
         bar: &ProgressBar,
     ) -> Result<Summary> {
         let mut summary = Summary::default();
+        let mut has_expiring_fields = false;
         for (folder, entry) in &job.chain {
             let is_full = entry.after.is_none() && entry.track.is_none();
             let checked = check_records(store, folder, entry, bar, |record| {
                 if job.keys.contains(&record) {
                     summary.add(&record, is_full);
+                    if let Change::Put { content, .. } = &record.change {
+                        has_expiring_fields |= matches!(content, Content::ExpiringField(..));
+                    }
                 }
             });
             // The errors of segments name their files.
             let folder = if entry.track.is_some() { "" } else { folder };
             checked.map_err(store.error("read", folder))?;
         }
+        if has_expiring_fields {
+            job.target.check_field_deadlines()?;
+        }
+
         // Redis clients may have fields and members as long as values.
         let is_like_value =
             job.target.keyspace.merge == "redis" && summary.name_bytes > limits.key_bytes_max;

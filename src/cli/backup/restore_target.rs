@@ -59,6 +59,18 @@ impl<'a> Target<'a> {
         self.keyspace.merge == "tables" && self.status.level.is_some_and(has_feature)
     }
 
+    /// Fails if the fields of hashes cannot expire in the cluster.
+    pub(super) fn check_field_deadlines(&self) -> Result<()> {
+        if self.status.level >= Some(Feature::FieldDeadlines.cluster_version()) {
+            return Ok(());
+        }
+        Err(CommandError::usage(format!(
+            "the backup has expiring fields for `{}`, which this cluster cannot store yet: upgrade its nodes, and run \
+             `sterna upgrade finish`",
+            self.keyspace.name
+        )))
+    }
+
     /// A feed with all that the region has acknowledged.
     pub(super) fn feed(&self, position: &str) -> Result<Feed> {
         let name = &self.keyspace.name;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 use sterna_wire::Utc;
 
-use super::catalog::{FORMAT, Keyspace, Manifest, RECORDS_SUFFIX, ZSTD_LEVEL};
+use super::catalog::{FORMAT_MAX, Keyspace, Manifest, RECORDS_SUFFIX, ZSTD_LEVEL};
 use super::description::Description;
 use super::store::Store;
 
@@ -152,7 +152,7 @@ impl Series {
                 zstd::zstd_safe::find_frame_compressed_size(&rest).map_err(|_code| changed())?;
             let header: Header =
                 serde_json::from_slice(&zstd::decode_all(&*rest.split_to(length))?)?;
-            if header.format > FORMAT {
+            if header.format > FORMAT_MAX {
                 return Err(io::Error::other("a later release has written it"));
             }
             let length: usize = header.tracks.values().map(|track| track.length).sum();
@@ -349,7 +349,7 @@ mod tests {
             [9, 10, 24, 25, 28].map(|at| track.point_at(second(at)).map(|point| point.lines));
         assert_eq!(lines, [None, Some(1), Some(1), Some(2), Some(3)]);
         let header = Header {
-            format: FORMAT,
+            format: FORMAT_MAX,
             cluster: String::new(),
             description: Description::default(),
             release: String::new(),

@@ -63,6 +63,32 @@ async fn a_backup_and_its_changes_are_restored_into_another_cluster() {
 }
 
 #[tokio::test]
+async fn expiring_fields_need_a_later_format_and_cluster_version() {
+    let (setup, mut other) = (Setup::new().await, Setup::new().await);
+    setup.fake.state().cluster_versions = Some((8, 9));
+    for (line, format) in [
+        (r#"{"key":"k","field":"field_expires","value":"x"}"#, 2),
+        (
+            r#"{"key":"k","field":"f","value":"x","field_expires":"2096-10-02T07:06:40.000Z"}"#,
+            3,
+        ),
+    ] {
+        setup.fake.change("default", line);
+        setup.run("backup @backups").await;
+
+        let manifest = fs::read(folders(&setup).pop().unwrap().join(MANIFEST)).unwrap();
+        let manifest: Manifest = serde_json::from_slice(&manifest).unwrap();
+        assert_eq!(manifest.format, format);
+    }
+
+    other.dir = setup.dir;
+    other.fake.state().cluster_versions = Some((8, 9));
+    let output = other.run("restore @backups").await;
+    assert_contains(&output, "has expiring fields");
+    assert!(other.fake.lines("default").is_empty());
+}
+
+#[tokio::test]
 async fn data_is_only_replaced_on_request() {
     let setup = backed_up().await;
     let wanted = setup.fake.lines("carts");
