@@ -426,7 +426,8 @@ impl Region {
     pub(crate) fn finish(&mut self, now: u64, batch: &CommandBatch) -> Bytes {
         let (mut done, mut all) = (0, Vec::new());
         for _ in 0..1_000 {
-            let rest = batch_of(batch.statements[done..].iter().cloned());
+            let mut rest = batch_of(batch.statements[done..].iter().cloned());
+            rest.protocol = batch.protocol;
             let Some((statements, replies)) = self.attempt(now, &rest) else {
                 while self.evaluate(now, Vec::new(), false).jobs.has_load() {}
                 continue;
