@@ -604,14 +604,14 @@ impl KeyView {
         Ok(is_hiding)
     }
 
-    /// Whether an element has returned since an earlier view of the key, or now belongs to a lifetime that has ended. Also true if the
+    /// Whether an element has returned since an earlier view of the key, or now belongs to a lifetime that has ended. `None` if the
     /// budget of records is too small to tell.
     pub(super) fn has_other_elements_than(
         &self,
         earlier: &Self,
         mut budget: usize,
         store: &(impl Read + ?Sized),
-    ) -> Result<bool, StoreError> {
+    ) -> Result<Option<bool>, StoreError> {
         let mut limits = vec![(earlier.ended, self.ended)];
         if self.expired_below() <= earlier.expired_below() {
             limits.push((earlier.expired_below(), self.expired_below()));
@@ -640,7 +640,7 @@ impl KeyView {
                 continue_if(!is_found && budget > 0)
             })?;
         }
-        Ok(is_found || budget == 0)
+        Ok((is_found || budget > 0).then_some(is_found))
     }
 
     /// What is visible of a record. The caller must have removed the versions that a clear covers.

@@ -9,7 +9,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::store::{ColumnFamily, Store, StoreError, load, save};
-use crate::{Dot, Origin, PartitionId, Read, Record, Token, VersionVector};
+use crate::{Dot, Origin, PartitionId, Read, Record, Timestamp, Token, VersionVector};
 
 use super::{StateMachine, names};
 
@@ -39,8 +39,9 @@ impl ScannedSlices {
 
     /// Whether a region with these slices and this version vector has a record, whose key has this token.
     pub(crate) fn has(&self, applied: &VersionVector, token: Token, record: &Record) -> bool {
-        // Merged clears keep only one of their dots, so nobody can tell whether the region has all of them.
-        if matches!(record, Record::Clear(_)) {
+        // Merged clears keep only one of their dots, so nobody can tell whether the region has all of them. So do the floors of flushes.
+        let may_be_flush = matches!(record, Record::Latest(it) if it.value.is_none() && it.birth > Timestamp::ZERO);
+        if matches!(record, Record::Clear(_)) || may_be_flush {
             return false;
         }
 

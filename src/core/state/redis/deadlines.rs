@@ -258,7 +258,8 @@ impl Lifetimes {
     pub(in crate::state) fn due(&self, until: Wall) -> DueSiblings {
         let mut due = DueSiblings::default();
         for lifetime in self.0.iter().filter(|it| it.due_at <= until) {
-            due.needed.extend(&lifetime.losers);
+            // A region that has a later lifetime has the earlier ones, even if their own changes were lost.
+            due.needed.clone_from(&lifetime.losers);
             due.needed.extend(lifetime.winner);
             due.removed.extend(&lifetime.losers);
 

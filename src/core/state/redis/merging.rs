@@ -12,7 +12,7 @@ use crate::{Coverage, Element, Read, RecordKey, Wall};
 use super::deadlines::{due_at, siblings_of};
 use super::legacy;
 
-/// A key with more records than this counts as changed.
+/// The most records of a key that a merge reads to compare two views.
 const RECORDS_MAX: usize = 1_000;
 
 /// Like [`merge`], with the further rules for an expiry or a floor.
@@ -48,13 +48,21 @@ pub(in crate::state) fn has_new_sibling(ours: &Siblings, theirs: &Siblings) -> b
     !theirs.versions.iter().all(is_known)
 }
 
+/// A key before the merge of its expiry.
+pub(in crate::state) struct EarlierView {
+    key: Bytes,
+    before: KeyView,
+    /// Whether the merge only removes siblings.
+    is_sweep: bool,
+}
+
 impl StateMachine {
     /// Before a merge: the views of the keys whose expiries may change more than a deadline that is still ahead.
     pub(in crate::state) fn views_before(
         &self,
         records: &[(RecordKey, Option<Record>)],
         store: &impl Read,
-    ) -> Result<Vec<(Bytes, KeyView)>, StoreError> {
+    ) -> Result<Vec<EarlierView>, StoreError> {
         let mut views = Vec::new();
         for (name, theirs) in records.iter().filter(|it| it.0.element == Element::Expiry) {
             let ours = self.load(name, store)?;
@@ -70,8 +78,13 @@ impl StateMachine {
             let written = both.clone().map(|version| version.timestamp);
             let now = Wall(written.fold(self.state.closed_timestamp, Ord::max).micros);
 
-            if both.any(|it| due_at(it) <= now) || !has_new_sibling(&ours, &theirs) {
-                views.push((name.key.clone(), self.closed_view(&name.key, store)?));
+            let is_sweep = !has_new_sibling(&ours, &theirs);
+            if is_sweep || both.any(|it| due_at(it) <= now) {
+                views.push(EarlierView {
+                    key: name.key.clone(),
+                    before: self.closed_view(&name.key, store)?,
+                    is_sweep,
+                });
             }
         }
         Ok(views)
@@ -81,15 +94,22 @@ impl StateMachine {
     /// again, because elements have vanished or returned without a change of their own.
     pub(in crate::state) fn compare_views(
         &self,
-        views: Vec<(Bytes, KeyView)>,
+        views: Vec<EarlierView>,
         changed: &mut Vec<RecordKey>,
         store: &impl Read,
     ) -> Result<Vec<RecordKey>, StoreError> {
         let mut resent = Vec::new();
-        for (key, before) in views {
+        for EarlierView {
+            key,
+            before,
+            is_sweep,
+        } in views
+        {
             let after = self.closed_view(&key, store)?;
 
-            if after.has_other_elements_than(&before, RECORDS_MAX, store)? {
+            // A sweep removes what its deadline hides, so a large key need not be sent again.
+            let differs = after.has_other_elements_than(&before, RECORDS_MAX, store)?;
+            if differs.unwrap_or(!is_sweep) {
                 changed.push(RecordKey::whole(key.clone()));
                 resent.push(RecordKey::whole(key));
             } else if after.deadline() != before.deadline() {

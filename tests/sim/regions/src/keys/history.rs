@@ -184,7 +184,7 @@ impl History {
         self.changes.push(change);
     }
 
-    /// Notes the deadline of the first of these changes if it has passed. After a change with a condition, the next one may count.
+    /// Notes the deadline of the first of these changes if it has passed. After a change with a condition or `KEEPTTL`, the next one may count.
     pub(super) fn note_passed(&mut self, latest_first: impl Iterator<Item = Dot>, now: u64) {
         for dot in latest_first {
             let Some(change) = self.changes.iter().find(|it| it.dot == dot) else {
@@ -198,7 +198,8 @@ impl History {
                     .max(deadline * 1000)
                     .max(change.timestamp.micros + 1);
             }
-            if !change.has_conditional_deadline() {
+            let may_keep = change.commands.iter().any(|seen| seen.has_word("KEEPTTL"));
+            if !change.has_conditional_deadline() && !may_keep {
                 return;
             }
         }

@@ -33,7 +33,7 @@ pub(super) fn mark_blind(commands: &mut [Seen], kind: Kind) {
 }
 
 impl Seen {
-    fn has_word(&self, word: &str) -> bool {
+    pub(super) fn has_word(&self, word: &str) -> bool {
         self.command.iter().any(|it| it == word)
     }
 
