@@ -1,6 +1,7 @@
 //! The Redis endpoint of real processes: compared with the real server, with subscribers, and behind a load balancer.
 
 mod field_deadlines;
+mod key_life;
 mod load_balancer;
 mod many_elements;
 mod notifications;
