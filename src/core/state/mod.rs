@@ -365,7 +365,9 @@ impl StateMachine {
             Command::StartIncarnation { origin } => {
                 // Two leaders may both have proposed one.
                 if self.state.origin.is_none_or(|own| own < *origin) {
-                    self.state.origin = Some(*origin);
+                    if self.state.origin.replace(*origin).is_some() {
+                        self.forget_ancestors(store)?;
+                    }
                     let own = BTreeMap::from([(origin.region, origin.incarnation)]);
                     self.merge_incarnations(&own, store);
                 }

@@ -4,15 +4,35 @@ use bytes::Bytes;
 
 use crate::growth::Progress;
 use crate::state::{State, StateMachine, load_record, names};
-use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load};
+use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
 use crate::tables::{
     Definition, FillId, FillRecord, IndexKey, Schema, TableRef, TableVersion, table_prefix,
 };
-use crate::{Order, PartitionId, Read, Record, RecordKey};
+use crate::{Feature, KeyspaceKind, Order, PartitionId, Read, Record, RecordKey};
 
 use super::read::{definition, scan_index};
 
 impl StateMachine {
+    /// After a loss of data, a grown partition can no longer vouch for a fill that its ancestors began; see [`may_have_lost_items`].
+    pub(in crate::state) fn forget_ancestors(
+        &self,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        if self.partition.kind() != KeyspaceKind::Tables
+            || !Feature::TableFills.is_in(self.state.cluster_version)
+        {
+            return Ok(());
+        }
+
+        let name = names::copy_progress(self.partition);
+        let progress: Option<Progress> = load(store, ColumnFamily::Meta, &name)?;
+        if let Some(mut progress) = progress {
+            progress.ancestors.clear();
+            save(store, ColumnFamily::Meta, name, &progress);
+        }
+        Ok(())
+    }
+
     /// If this is the state of a fill, prepares the indexes of its generation, or purges its items.
     pub(super) fn follow_fill(
         &mut self,

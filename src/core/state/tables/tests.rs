@@ -523,3 +523,31 @@ fn a_child_catches_up_although_each_page_leaves_overwritten_rows_behind() {
     let progress = growth::progress(PARTITION, &child.store).unwrap();
     assert_eq!((progress.current_at, progress.sealed), (Wall(NOW), 0));
 }
+
+#[test]
+fn a_grown_partition_forgets_its_ancestors_when_it_is_recovered() {
+    let mut replica = Replica::new(1);
+    replica.apply(&Command::Raise { cluster_version: 9 });
+    let origin = |incarnation| Origin {
+        region: RegionId(1),
+        incarnation,
+    };
+    let grown = crate::growth::Progress {
+        ancestors: vec![origin(0)],
+        ..Default::default()
+    };
+    crate::store::save(
+        &mut replica.store,
+        ColumnFamily::Meta,
+        names::copy_progress(PARTITION),
+        &grown,
+    );
+
+    for (incarnation, ancestors) in [(1, 1), (2, 0)] {
+        replica.apply(&Command::StartIncarnation {
+            origin: origin(incarnation),
+        });
+        let progress = growth::progress(PARTITION, &replica.store).unwrap();
+        assert_eq!(progress.ancestors.len(), ancestors);
+    }
+}
