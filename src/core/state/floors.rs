@@ -255,7 +255,7 @@ impl StateMachine {
             for element in rest {
                 match this.load(&change.element(element.clone()), store)? {
                     Some(Record::Siblings(_)) => {
-                        this.write_element(element, None, change, store)?
+                        this.write_element(element, None, change, store)?;
                     }
                     Some(_) | None => this.remove_expired(element, change, store)?,
                 }

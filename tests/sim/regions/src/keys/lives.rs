@@ -25,9 +25,19 @@ pub(super) struct Born {
 /// Marks the additions among the commands of a round on one key that do not depend on it.
 pub(super) fn mark_blind(commands: &mut [Seen], kind: Kind) {
     let mut is_refill = false;
+    let mut added = BTreeSet::new();
     for seen in commands {
         let is_addition = matches!(seen.name(), "SADD" | "ZADD") && !seen.has_word("XX");
-        seen.is_blind = is_addition && !is_refill;
+        // A further score of a member that the round has just added goes into the same version.
+        let is_added =
+            seen.name() == "ZADD" && seen.command.last().is_some_and(|it| added.contains(it));
+        seen.is_blind = is_addition && !is_refill || is_added;
+
+        if seen.is_blind {
+            added.extend(seen.command.iter().cloned());
+        } else if seen.after.key_type.is_none() {
+            added.clear();
+        }
         is_refill |= kind == Kind::Transaction && seen.name() != "FLUSHALL" && seen.may_delete();
     }
 }

@@ -515,7 +515,7 @@ impl Regions {
                 let store = records(PARTITION, &self.network.region(*source)?.store)?;
                 match load_record(&store, &name)? {
                     Some(Record::Latest(version)) => {
-                        versions.push((version.timestamp, version.dot))
+                        versions.push((version.timestamp, version.dot));
                     }
                     Some(Record::Siblings(all)) => {
                         versions.extend(all.versions.iter().map(|it| (it.timestamp, it.dot)));
