@@ -63,6 +63,7 @@ pub(crate) async fn export(target: &Target, path: &Path, notes: &mut dyn Write) 
     Ok(exporter.keys)
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Exporter<'a> {
     client: TargetClient<'a>,
     file: File,

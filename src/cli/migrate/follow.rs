@@ -233,6 +233,7 @@ async fn write_all(
 type QueuedCommand = (u64, Vec<Bytes>);
 
 /// Parses the replication stream, and tracks its state: the selected database, an open transaction, and deadlines.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct WriteStream {
     unread: Bytes,
     /// The offset of `unread`.

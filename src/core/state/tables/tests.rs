@@ -260,12 +260,8 @@ fn fills_and_the_redo_log_have_their_recorded_bytes() {
     }
     text += &line(&TableData::Incomplete);
 
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../tests/fixtures/level-9-tables.txt"
-    );
     assert!(
-        text == std::fs::read_to_string(path).unwrap(),
+        text == include_str!("../../../../tests/fixtures/level-9-tables.txt"),
         "the bytes are now:\n{text}"
     );
 }
