@@ -51,6 +51,8 @@ pub enum TrimRange {
     Selected(Box<Selection>),
     /// The sums of all fields and scores. A sum is hidden if its last addition was observed, until it is reset. Since cluster version 9.
     Sums,
+    /// No element. It records that a cleared hash had deadlines of fields, in place of their tombstones. Since cluster version 9.
+    FieldDeadlines,
 }
 
 impl Clear {
@@ -65,6 +67,13 @@ impl Clear {
     /// Whether it may [hide](Self::hides) sums.
     pub(crate) fn has_sums(&self) -> bool {
         self.trims.iter().any(|trim| trim.range == TrimRange::Sums)
+    }
+
+    /// Whether it has removed deadlines of fields.
+    pub(crate) fn has_field_deadlines(&self) -> bool {
+        self.trims
+            .iter()
+            .any(|trim| trim.range == TrimRange::FieldDeadlines)
     }
 
     /// Whether it removes a sum of a field or score that is not reset yet.
@@ -147,7 +156,11 @@ impl TrimRange {
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
         match self {
-            Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_) | Self::Sums => 32,
+            Self::ItemsUpTo(_)
+            | Self::ItemsFrom(_)
+            | Self::EntriesUpTo(_)
+            | Self::Sums
+            | Self::FieldDeadlines => 32,
             Self::Selected(selection) => 32 + selection.size(),
         }
     }
@@ -160,9 +173,14 @@ impl TrimRange {
             (Self::EntriesUpTo(last), Element::Item(position)) => {
                 is_stream_entry(position) && position <= last
             }
-            (Self::ItemsUpTo(_) | Self::ItemsFrom(_) | Self::EntriesUpTo(_) | Self::Sums, _) => {
-                false
-            }
+            (
+                Self::ItemsUpTo(_)
+                | Self::ItemsFrom(_)
+                | Self::EntriesUpTo(_)
+                | Self::Sums
+                | Self::FieldDeadlines,
+                _,
+            ) => false,
             (Self::Selected(selection), _) => {
                 selection.contains(element, version.value.as_deref().unwrap_or_default())
             }
@@ -175,7 +193,7 @@ impl TrimRange {
             | (Self::EntriesUpTo(own), Self::EntriesUpTo(other)) => own <= other,
             (Self::ItemsFrom(own), Self::ItemsFrom(other)) => own >= other,
             (Self::Selected(own), Self::Selected(other)) => own.is_within(other),
-            (Self::Sums, Self::Sums) => true,
+            (Self::Sums, Self::Sums) | (Self::FieldDeadlines, Self::FieldDeadlines) => true,
             _ => false,
         }
     }
@@ -263,6 +281,7 @@ mod tests {
     #[test]
     fn the_trim_of_sums_keeps_its_stored_form() {
         assert_eq!(postcard::from_bytes(b"\x04"), Ok(TrimRange::Sums));
+        assert_eq!(postcard::from_bytes(b"\x05"), Ok(TrimRange::FieldDeadlines));
     }
 
     #[test]

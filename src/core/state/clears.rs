@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use crate::element::{cleared_tags, stored_key};
+use crate::element::{FIELD_DEADLINE, cleared_tags, stored_key};
 use crate::store::{Span, Store, StoreError, continue_if};
 use crate::{
     Clear, Collection, Dot, Element, Feature, KeyspaceKind, Observed, Record, RecordKey, Trim,
@@ -51,10 +51,12 @@ impl StateMachine {
         let mut hides_sums = false;
         let mut counters = Vec::new();
         let mut is_empty = true;
+        let mut has_field_deadlines = false;
         for &tag in cleared_tags(collection) {
             let span = Span::prefix(&[prefix.as_slice(), &[tag]].concat());
             scan_records(store, &span, |name, record| {
                 is_empty = false;
+                has_field_deadlines |= tag == FIELD_DEADLINE;
                 match &record {
                     Record::Siblings(siblings) => {
                         let dots = siblings.versions.iter().map(|version| version.dot);
@@ -101,7 +103,17 @@ impl StateMachine {
             upto: applied,
             ahead,
         };
-        self.put_clear(collection, all, sums, change, store)
+        let deadlines = has_field_deadlines.then(|| Trim {
+            range: TrimRange::FieldDeadlines,
+            observed: Observed::default(),
+        });
+        self.put_clear(
+            collection,
+            all,
+            sums.into_iter().chain(deadlines),
+            change,
+            store,
+        )
     }
 
     /// Removes a range of elements with a single record.
@@ -167,7 +179,7 @@ impl StateMachine {
         &mut self,
         collection: Collection,
         all: Observed,
-        trim: Option<Trim>,
+        trims: impl IntoIterator<Item = Trim>,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
@@ -175,7 +187,7 @@ impl StateMachine {
         let mut clear = Clear {
             dot: change.dot,
             all,
-            trims: trim.into_iter().collect(),
+            trims: trims.into_iter().collect(),
         };
         if let Some(Record::Clear(before)) = self.load(&key, store)? {
             clear.extend(before);

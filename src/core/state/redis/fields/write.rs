@@ -6,10 +6,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::record::{Record, Siblings, Sum, Version};
+use crate::state::read::clear_of;
 use crate::state::write::Change;
 use crate::state::{KeyTime, KeyUpdate, KeyView, StateMachine, read_record};
 use crate::store::{Store, StoreError};
-use crate::{Dot, Element, KeyChange, Wall, codec};
+use crate::{Collection, Dot, Element, KeyChange, Wall, codec};
 
 use super::{FieldDeadline, NEVER, StoredField};
 
@@ -88,10 +89,18 @@ impl StateMachine {
         let (keyspace, key) = (self.partition.records(), change.key);
         let now = update.time.now;
 
-        for (name, write) in FieldWrite::all_of(&update.elements) {
+        let writes = FieldWrite::all_of(&update.elements);
+        let were_cleared = !writes.is_empty()
+            && clear_of(keyspace, key, Collection::Map, store)?
+                .is_some_and(|it| it.has_field_deadlines());
+
+        for (name, write) in writes {
             // A tombstone counts, too: another region may still repeat the deadline that it has removed.
             let record = change.element(Element::FieldDeadline(name.clone()));
-            if write.ttl.is_none() && read_record(keyspace, &record, store)?.is_none() {
+            if write.ttl.is_none()
+                && !were_cleared
+                && read_record(keyspace, &record, store)?.is_none()
+            {
                 continue;
             }
 
