@@ -34,7 +34,7 @@ impl StateMachine {
 
     /// Clears a collection with a single record. [`super::Command::Sweep`] deletes its members or value fields later.
     ///
-    /// Counters are reset at once, unless a Redis key has many; see [`super::cleared_sums`].
+    /// Counters are reset at once, unless a Redis key has many; see [`super::redis::cleared_sums`].
     pub(super) fn clear(
         &mut self,
         collection: Collection,

@@ -18,8 +18,8 @@ use crate::{
 };
 
 use super::feed::register_and_counter;
-use super::key_view::{Gaps, KeyTime, KeyView, wall};
 use super::read::clear_of;
+use super::redis::view::{Gaps, KeyTime, KeyView, wall};
 use super::{load_digest, read_record, scan_records};
 
 /// The most records that are hashed, and read for the first page. A record counts once more for each [`RECORD_BYTES`].

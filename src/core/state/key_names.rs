@@ -10,10 +10,10 @@ use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Element, KeyspaceId, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
-use super::key_view::{Clears, Gaps, KeyTime, KeyView, expiry};
 use super::names;
 use super::read::load_record;
 use super::redis::deadlines::due_at;
+use super::redis::view::{Clears, Gaps, KeyTime, KeyView, expiry};
 use super::walk::{Next, walk};
 
 /// Keys whose tokens differ only in this many low bits share a page, because a `SCAN` cursor lacks these bits.

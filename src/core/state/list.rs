@@ -14,8 +14,8 @@ use crate::{Collection, Element, PartitionId, Read, RecordKey, Wall};
 
 use super::State;
 use super::inspect::Filter;
-use super::key_view::{Gaps, KeyTime};
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_element, visible_value};
+use super::redis::view::{Gaps, KeyTime};
 use super::walk::{Next, walk};
 
 /// What a listing shows.

@@ -15,10 +15,10 @@ use crate::{
     Wall, Watermark,
 };
 
-use super::key_view::Gaps;
 use super::read::{collection_of, read_record, without_cleared};
 use super::redis::fields::send::field_companions;
 use super::redis::merging::{has_new_sibling, merge_copies};
+use super::redis::view::Gaps;
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names};
 
 /// The size of the largest page that is sent, in bytes.
@@ -398,7 +398,7 @@ impl StateMachine {
         !sender.knows_incarnations_of(&self.state.coverage)
     }
 
-    /// Merges a record of a Redis key, and resets its [hidden sums](super::cleared_sums).
+    /// Merges a record of a Redis key, and resets its [hidden sums](super::redis::cleared_sums).
     fn merge_under_clear(
         &mut self,
         key: &RecordKey,

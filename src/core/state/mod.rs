@@ -3,26 +3,18 @@
 //! [`StateMachine::apply`] is a pure function of the state and the command: no clock, no randomness, no configuration.
 //! So replicas that have applied the same log have equal state.
 
-mod cache;
-mod candidates;
-mod cleared_sums;
 mod clears;
 mod collect;
 mod command;
 mod edit;
 mod estimate;
 mod feed;
-mod floors;
 mod garbage;
 pub mod growth;
 mod heads;
 mod index;
 mod inspect;
-mod key_change;
-mod key_life;
 mod key_names;
-mod key_update;
-mod key_view;
 mod list;
 mod live;
 mod merge;
@@ -70,8 +62,6 @@ use sweep::{SweptMembers, sweep_cost};
 use tables::{Derivations, RowAudit};
 
 pub use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, is_stream_entry};
-pub use cache::CacheState;
-pub use candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use collect::expired_values;
 pub(crate) use command::size_of_records;
 pub(crate) use command::with_clears;
@@ -84,13 +74,7 @@ pub use feed::{
 };
 pub use heads::{Census, HEAD_BYTES_MAX, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
-pub use key_change::{Deletion, KeyChange};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, SweepPlan, Sweepable, key_names};
-pub(crate) use key_update::whole_update;
-pub use key_update::{End, Intent, Keep, KeyUpdate, Life, Ttl};
-pub use key_view::{
-    Contents, ElementRange, ElementValue, Gaps, KeyTime, KeyView, VisibleElement, expiry,
-};
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
 pub use merge::{LeafRecords, Outgoing, PageQuery, leaf_records};
@@ -98,9 +82,17 @@ pub use read::{
     FieldValue, LiveValue, MembersPage, MembersQuery, Value, counter, element, fields, load_record,
     members, read_record, size, value,
 };
+pub use redis::cache::CacheState;
+pub use redis::candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
+pub use redis::change::{Deletion, KeyChange};
 pub use redis::deadlines::ExpireIf;
 pub use redis::fields::view::FieldTtl;
 pub use redis::fields::write::FieldTtlChange;
+pub(crate) use redis::update::whole_update;
+pub use redis::update::{End, Intent, Keep, KeyUpdate, Life, Ttl};
+pub use redis::view::{
+    Contents, ElementRange, ElementValue, Gaps, KeyTime, KeyView, VisibleElement, expiry,
+};
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub use slices::ScannedSlices;
 pub(crate) use staging::needs_of_repair;

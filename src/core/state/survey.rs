@@ -9,8 +9,8 @@ use crate::element::stored_key;
 use crate::store::{ColumnFamily, Order, Span, StoreError, Visit};
 use crate::{Collection, Element, Filter, PartitionId, Read, Record, Version};
 
-use super::key_view::Clears;
 use super::read::clear_of;
+use super::redis::view::Clears;
 use super::{State, decoded};
 
 /// What the store says about a planned trim.

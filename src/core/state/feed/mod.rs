@@ -23,9 +23,9 @@ use crate::{
     Collection, Dot, Element, KeyspaceKind, PartitionId, Read, RecordKey, VersionVector, Wall,
 };
 
-use super::cleared_sums::is_cleared_counter;
 use super::merge::partition_span;
 use super::read::LiveValue;
+use super::redis::cleared_sums::is_cleared_counter;
 use super::{ChangeLogEntry, Gaps, KeyTime, State, entries, names};
 
 use objects::Object;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::element::KeyType;
 use crate::state::FieldTtl;
-use crate::state::key_view::{ElementValue, KeyView, wall};
+use crate::state::redis::view::{ElementValue, KeyView, wall};
 use crate::store::{StoreError, continue_if};
 use crate::{Element, Read, RecordKey, Wall};
 

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::view::{millis, wall};
 use crate::record::{Record, Siblings, Version};
-use crate::state::key_view::{millis, wall};
 use crate::{Dot, Timestamp, Wall};
 
 /// How a change of the deadline treats a concurrent, earlier one. These are the options of `EXPIRE`.

@@ -1,10 +1,10 @@
 //! Writes and sweeps the [siblings](super::deadlines) in the expiry of a Redis key. Since cluster version 9.
 
+use super::floors::Floor;
+use super::update::{Keep, KeyUpdate, Life, Ttl};
+use super::view::KeyView;
 use crate::record::{Record, Version};
 use crate::state::StateMachine;
-use crate::state::floors::Floor;
-use crate::state::key_update::{Keep, KeyUpdate, Life, Ttl};
-use crate::state::key_view::KeyView;
 use crate::state::write::Change;
 use crate::store::{Store, StoreError};
 use crate::{Dot, Element, Timestamp};

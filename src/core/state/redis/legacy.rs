@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 
+use super::change::{Deletion, KeyChange};
+use super::update::{End, Keep, KeyUpdate, Life, Ttl};
+use super::view::{KeyTime, KeyView, SMALL_KEY_RECORDS, expiry, floor, latest};
 use crate::record::{Expired, Record, Siblings, Version, WriteKind};
 use crate::state::StateMachine;
-use crate::state::key_change::{Deletion, KeyChange};
-use crate::state::key_update::{End, Keep, KeyUpdate, Life, Ttl};
-use crate::state::key_view::{KeyTime, KeyView, SMALL_KEY_RECORDS, expiry, floor, latest};
 use crate::state::write::Change;
 use crate::store::{Store, StoreError};
 use crate::{Collection, Element, Feature, Read, RecordKey, Timestamp, Wall, Write, WriteOp};

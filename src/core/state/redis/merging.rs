@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
+use super::floors::Floor;
+use super::view::{KeyTime, KeyView};
 use crate::record::{Record, Siblings, Version, merge};
 use crate::state::StateMachine;
-use crate::state::floors::Floor;
-use crate::state::key_view::{KeyTime, KeyView};
 use crate::store::StoreError;
 use crate::{Coverage, Element, Read, RecordKey, Wall};
 

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use crate::store::{Store, StoreError};
 use crate::{Clear, Collection, Element, KeyspaceId, KeyspaceKind, Read, Record, RecordKey, Sum};
 
-use super::StateMachine;
-use super::read::{clear_of, load_record};
+use crate::state::StateMachine;
+use crate::state::read::{clear_of, load_record};
 
 impl StateMachine {
     /// The clear that may hide sums of this record. Even at cluster version 8, a region that is ahead may have sent one.
-    pub(super) fn clear_of_sums(
+    pub(in crate::state) fn clear_of_sums(
         &self,
         key: &RecordKey,
         store: &impl Read,
@@ -25,7 +25,7 @@ impl StateMachine {
     }
 
     /// Resets the hidden sums of these counters, in one change.
-    pub(super) fn reset_hidden(
+    pub(in crate::state) fn reset_hidden(
         &mut self,
         key: &Bytes,
         counters: Vec<Element>,
@@ -45,7 +45,7 @@ impl StateMachine {
     }
 
     /// Prepares the merge of a counter whose key has this clear. Returns whether either copy has a sum that clients can see.
-    pub(super) fn prepare_sums(
+    pub(in crate::state) fn prepare_sums(
         &mut self,
         key: &RecordKey,
         theirs: Option<&Record>,
@@ -62,7 +62,7 @@ impl StateMachine {
 }
 
 /// Whether this record of a Redis key is a counter whose sums a clear has all removed.
-pub(super) fn is_cleared_counter(
+pub(in crate::state) fn is_cleared_counter(
     keyspace: KeyspaceId,
     key: &RecordKey,
     store: &impl Read,

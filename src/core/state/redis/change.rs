@@ -8,9 +8,9 @@ use crate::record::{Record, WriteKind};
 use crate::store::{ColumnFamily, Span, Store, StoreError};
 use crate::{Addition, Element, RecordKey, Timestamp};
 
-use super::StateMachine;
-use super::index::names_in;
-use super::write::Change;
+use crate::state::StateMachine;
+use crate::state::index::names_in;
+use crate::state::write::Change;
 
 /// What command batches change about a key: first its deletion, then the removals, then the rest. Since cluster version 4.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl KeyChange {
 
 impl StateMachine {
     /// Removes and writes elements. `kind_of` takes an index into [`KeyChange::put`].
-    pub(super) fn change_elements(
+    pub(in crate::state) fn change_elements(
         &mut self,
         wanted: &KeyChange,
         kind_of: impl Fn(usize) -> WriteKind,
@@ -98,7 +98,7 @@ impl StateMachine {
     }
 
     /// The first elements of a key that have records, at most `limit`.
-    pub(super) fn first_elements(
+    pub(in crate::state) fn first_elements(
         &self,
         key: &[u8],
         limit: usize,
@@ -110,7 +110,7 @@ impl StateMachine {
         Ok(keys.map(|key| key.element).collect())
     }
 
-    pub(super) fn remove_element(
+    pub(in crate::state) fn remove_element(
         &mut self,
         element: Element,
         change: &mut Change<'_>,
@@ -134,7 +134,7 @@ impl StateMachine {
     }
 
     /// Sets or deletes a last-writer-wins element.
-    pub(super) fn write_latest(
+    pub(in crate::state) fn write_latest(
         &mut self,
         element: Element,
         value: Option<&Bytes>,

@@ -15,14 +15,14 @@ use crate::{
     Timestamp, Wall,
 };
 
+use super::deadlines::{DeadlineChange, Lifetimes, limit};
+use super::fields::view::{FieldScan, FieldTtl};
 use super::floors::Floor;
-use super::read::read_visible;
-use super::redis::deadlines::{DeadlineChange, Lifetimes, limit};
-use super::redis::fields::view::{FieldScan, FieldTtl};
-use super::{Records, State, decoded, scan_records};
+use crate::state::read::read_visible;
+use crate::state::{Records, State, decoded, scan_records};
 
 /// A key with at most this many records is deleted record by record.
-pub(super) const SMALL_KEY_RECORDS: usize = 8;
+pub(in crate::state) const SMALL_KEY_RECORDS: usize = 8;
 
 /// The value of an element of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,10 +136,10 @@ impl Expiry {
 /// is also hidden while it is *early*: until all of its creation has arrived. Of the rest, the first type is visible.
 #[derive(Clone, Debug)]
 pub struct KeyView {
-    pub(super) keyspace: KeyspaceId,
-    pub(super) key: Bytes,
+    pub(in crate::state) keyspace: KeyspaceId,
+    pub(in crate::state) key: Bytes,
     /// The time by which the deadlines of fields are judged.
-    pub(super) now: Wall,
+    pub(in crate::state) now: Wall,
     floor: Floor,
     /// See [`Lifetimes::ended`].
     ended: Timestamp,
@@ -208,14 +208,18 @@ impl Default for ElementRange {
 
 /// The clears of a key. Their records come before those that they cover.
 #[derive(Default)]
-pub(super) struct Clears {
+pub(in crate::state) struct Clears {
     set: Option<Clear>,
     map: Option<Clear>,
 }
 
 impl Clears {
     /// The type of a record and what is left of it, if it has a value or a sum. Remembers clears.
-    pub(super) fn live(&mut self, element: &Element, record: Record) -> Option<(KeyType, Record)> {
+    pub(in crate::state) fn live(
+        &mut self,
+        element: &Element,
+        record: Record,
+    ) -> Option<(KeyType, Record)> {
         let Some(key_type) = KeyType::of(element) else {
             match (element, record) {
                 (Element::Clear(Collection::Set), Record::Clear(clear)) => self.set = Some(clear),
@@ -267,7 +271,7 @@ impl KeyView {
     }
 
     /// The view of a key whose expiry is this record.
-    pub(super) fn with_record(
+    pub(in crate::state) fn with_record(
         keyspace: KeyspaceId,
         key: &Bytes,
         stored: Option<&Record>,
@@ -314,7 +318,7 @@ impl KeyView {
     }
 
     /// The lifetimes of the key if its expiry has these siblings.
-    pub(super) fn lifetimes(
+    pub(in crate::state) fn lifetimes(
         &self,
         siblings: &Siblings,
         store: &(impl Read + ?Sized),
@@ -337,7 +341,7 @@ impl KeyView {
     }
 
     /// The view of a key if it had no expiry, or this one of an earlier cluster version.
-    pub(super) fn with_expiry(
+    pub(in crate::state) fn with_expiry(
         keyspace: KeyspaceId,
         key: &Bytes,
         stored: Option<&Version>,
@@ -400,7 +404,10 @@ impl KeyView {
         Ok(births)
     }
 
-    pub(super) fn has_births(&self, store: &(impl Read + ?Sized)) -> Result<bool, StoreError> {
+    pub(in crate::state) fn has_births(
+        &self,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
         Ok(!self.births(store)?.is_empty())
     }
 
@@ -439,7 +446,7 @@ impl KeyView {
     }
 
     /// The timestamp in [`Element::Birth`], or zero.
-    pub(super) fn recorded_birth(
+    pub(in crate::state) fn recorded_birth(
         &self,
         key_type: KeyType,
         store: &(impl Read + ?Sized),
@@ -457,7 +464,10 @@ impl KeyView {
     }
 
     /// The mark of the first visible element. Zero if many deleted ones come before it.
-    pub(super) fn first_mark(&self, store: &(impl Read + ?Sized)) -> Result<Timestamp, StoreError> {
+    pub(in crate::state) fn first_mark(
+        &self,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Timestamp, StoreError> {
         let (mut mark, mut budget) = (None, SMALL_KEY_RECORDS);
         let visit = &mut |_, _, content: VisibleElement| {
             mark = content.value.map(|_| content.mark);
@@ -469,7 +479,7 @@ impl KeyView {
     }
 
     /// The least mark among the first few elements. Outside caches, nothing else tells the birth of a key without a deadline.
-    pub(super) fn least_mark(
+    pub(in crate::state) fn least_mark(
         &self,
         store: &(impl Read + ?Sized),
     ) -> Result<Option<Timestamp>, StoreError> {
@@ -501,23 +511,23 @@ impl KeyView {
     }
 
     /// The timestamp of the expiry and the birth in it, if its deadline is still ahead.
-    pub(super) fn time_to_live(&self) -> Option<(Timestamp, Timestamp)> {
+    pub(in crate::state) fn time_to_live(&self) -> Option<(Timestamp, Timestamp)> {
         let ahead = self.expiry.filter(|expiry| !expiry.has_passed);
         ahead.map(|expiry| (expiry.set_at, expiry.birth))
     }
 
     /// The floor that has the effect of the deadline, whether that has passed or not.
-    pub(super) fn floor_of_deadline(&self) -> Option<Timestamp> {
+    pub(in crate::state) fn floor_of_deadline(&self) -> Option<Timestamp> {
         self.expiry.map(Expiry::limit)
     }
 
     /// The lowest mark that is visible.
-    pub(super) fn lowest_mark(&self) -> Timestamp {
+    pub(in crate::state) fn lowest_mark(&self) -> Timestamp {
         self.floor.timestamp.max(self.expired_below())
     }
 
     /// The lowest mark that no passed deadline hides.
-    pub(super) fn expired_below(&self) -> Timestamp {
+    pub(in crate::state) fn expired_below(&self) -> Timestamp {
         match self.expiry {
             Some(expiry) if expiry.has_passed => expiry.limit(),
             Some(_) | None => self.ended,
@@ -525,7 +535,7 @@ impl KeyView {
     }
 
     /// The view as if no deadline after this limit had passed.
-    pub(super) fn expired_only_below(self, limit: Timestamp) -> Self {
+    pub(in crate::state) fn expired_only_below(self, limit: Timestamp) -> Self {
         Self {
             ended: limit,
             expiry: None,
@@ -556,7 +566,7 @@ impl KeyView {
     }
 
     /// The view as if the deadline were still ahead.
-    pub(super) fn before_deadline(mut self) -> Self {
+    pub(in crate::state) fn before_deadline(mut self) -> Self {
         if let Some(expiry) = &mut self.expiry {
             expiry.has_passed = false;
         }
@@ -564,12 +574,12 @@ impl KeyView {
     }
 
     /// Whether the floor or a deadline hides this mark.
-    pub(super) fn has_expired(&self, mark: Timestamp) -> bool {
+    pub(in crate::state) fn has_expired(&self, mark: Timestamp) -> bool {
         mark < self.lowest_mark()
     }
 
     /// Whether the floor or a deadline hides a member, field, score or item.
-    pub(super) fn hides(&self, version: &Version) -> bool {
+    pub(in crate::state) fn hides(&self, version: &Version) -> bool {
         if version.is_blind() {
             version.timestamp < self.floor.flushed || version.mark() < self.expired_below()
         } else {
@@ -578,7 +588,7 @@ impl KeyView {
     }
 
     /// Whether the floor or a deadline hides the value of a string.
-    pub(super) fn hides_value(&self, value: &Version) -> bool {
+    pub(in crate::state) fn hides_value(&self, value: &Version) -> bool {
         value.timestamp < self.floor.timestamp || self.mark_of_value(value) < self.expired_below()
     }
 
@@ -590,7 +600,7 @@ impl KeyView {
     }
 
     /// Whether the floor or a deadline hides anything. Counts the records that it reads.
-    pub(super) fn hides_any(
+    pub(in crate::state) fn hides_any(
         &self,
         records: &mut usize,
         store: &(impl Read + ?Sized),
@@ -606,7 +616,7 @@ impl KeyView {
 
     /// Whether an element has returned since an earlier view of the key, or now belongs to a lifetime that has ended. `None` if the
     /// budget of records is too small to tell.
-    pub(super) fn has_other_elements_than(
+    pub(in crate::state) fn has_other_elements_than(
         &self,
         earlier: &Self,
         mut budget: usize,
@@ -644,7 +654,7 @@ impl KeyView {
     }
 
     /// What is visible of a record. The caller must have removed the versions that a clear covers.
-    pub(super) fn visible(&self, key_type: KeyType, record: Record) -> VisibleElement {
+    pub(in crate::state) fn visible(&self, key_type: KeyType, record: Record) -> VisibleElement {
         if self.is_early(key_type) {
             return VisibleElement::default();
         }
@@ -826,7 +836,7 @@ impl KeyView {
     }
 
     /// Whether the key shows a type that wins over this one. Reads no record of this type.
-    pub(super) fn has_earlier_type(
+    pub(in crate::state) fn has_earlier_type(
         &self,
         key_type: KeyType,
         store: &(impl Read + ?Sized),
@@ -866,7 +876,7 @@ impl KeyView {
     }
 
     /// Visits all records that have a value or a sum, also hidden ones.
-    pub(super) fn records(
+    pub(in crate::state) fn records(
         &self,
         store: &(impl Read + ?Sized),
         visit: impl FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
@@ -896,7 +906,7 @@ impl KeyView {
     }
 
     /// The names of all records of the key.
-    pub(super) fn span(&self) -> Span {
+    pub(in crate::state) fn span(&self) -> Span {
         Span::prefix(&stored_key(self.keyspace, &self.key))
     }
 
@@ -919,7 +929,7 @@ fn first_element(key_type: KeyType) -> Element {
 }
 
 /// The value or the expiry of a key, unless it is deleted.
-pub(super) fn latest(
+pub(in crate::state) fn latest(
     keyspace: KeyspaceId,
     key: &Bytes,
     element: Element,
@@ -933,7 +943,7 @@ pub(super) fn latest(
 }
 
 /// The floor of a key. Zero if it has none.
-pub(super) fn floor(
+pub(in crate::state) fn floor(
     keyspace: KeyspaceId,
     key: &Bytes,
     store: &(impl Read + ?Sized),
@@ -948,11 +958,11 @@ pub fn expiry(value: &[u8]) -> Option<Wall> {
     millis(value).map(wall)
 }
 
-pub(super) fn millis(value: &[u8]) -> Option<u64> {
+pub(in crate::state) fn millis(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
 }
 
-pub(super) fn wall(millis: u64) -> Wall {
+pub(in crate::state) fn wall(millis: u64) -> Wall {
     Wall(millis.saturating_mul(1000))
 }
 

@@ -14,12 +14,12 @@ use crate::{
     Wall, Write, WriteOp,
 };
 
-use super::key_change::KeyChange;
-use super::key_view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, latest};
-use super::read::read_record;
-use super::redis::deadlines::ExpireIf;
-use super::write::Change;
-use super::{StateMachine, scan_records};
+use super::change::KeyChange;
+use super::deadlines::ExpireIf;
+use super::view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, latest};
+use crate::state::read::read_record;
+use crate::state::write::Change;
+use crate::state::{StateMachine, scan_records};
 
 /// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -145,21 +145,21 @@ impl KeyUpdate {
     }
 
     /// The type of the elements that it writes.
-    pub(super) fn key_type(&self) -> Option<KeyType> {
+    pub(in crate::state) fn key_type(&self) -> Option<KeyType> {
         let put = self.elements.put.iter().map(|(element, _)| element);
         let added = self.elements.add.iter().map(|(element, _)| element);
         put.chain(added).find_map(KeyType::of)
     }
 
     /// Whether it writes to a set or sorted set other than by blind additions.
-    pub(super) fn has_checked_members(&self) -> bool {
+    pub(in crate::state) fn has_checked_members(&self) -> bool {
         let written = self.elements.put.len() + self.elements.add.len();
         matches!(self.key_type(), Some(KeyType::Set | KeyType::SortedSet))
             && written > self.intent.blind
     }
 
     /// Whether it writes the value of a string.
-    pub(super) fn has_value(&self) -> bool {
+    pub(in crate::state) fn has_value(&self) -> bool {
         self.key_type() == Some(KeyType::String)
             && self.elements.put.iter().any(|it| it.0 == Element::Value)
     }
@@ -167,7 +167,7 @@ impl KeyUpdate {
 
 impl StateMachine {
     /// Removes all elements except the unexpired ones of the types that `is_kept` accepts.
-    pub(super) fn keep_only(
+    pub(in crate::state) fn keep_only(
         &mut self,
         view: &KeyView,
         is_kept: &dyn Fn(KeyType) -> bool,
@@ -305,7 +305,7 @@ impl StateMachine {
     }
 
     /// Removes the value, the expiry or a birth, but nothing that another region has written later.
-    pub(super) fn remove_expired(
+    pub(in crate::state) fn remove_expired(
         &mut self,
         element: Element,
         change: &mut Change<'_>,

@@ -10,23 +10,23 @@ use crate::record::{Record, Version};
 use crate::store::{Store, StoreError};
 use crate::{Dot, Element, Feature, KeyspaceKind, Origin, Read, RecordKey, Timestamp};
 
-use super::StateMachine;
-use super::growth::progress;
-use super::key_view::{KeyTime, KeyView};
-use super::write::Change;
+use super::view::{KeyTime, KeyView};
+use crate::state::StateMachine;
+use crate::state::growth::progress;
+use crate::state::write::Change;
 
 /// The tombstone of a whole key. Of two floors, the greater timestamps count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Floor {
+pub(in crate::state) struct Floor {
     /// It hides all lower marks, except those of blind additions.
-    pub(super) timestamp: Timestamp,
+    pub(in crate::state) timestamp: Timestamp,
     /// It hides the blind additions that were made before this. Since cluster version 9.
-    pub(super) flushed: Timestamp,
+    pub(in crate::state) flushed: Timestamp,
 }
 
 impl Floor {
     /// The floor of a writer that removes the blind additions that it has seen.
-    pub(super) fn sparing_blind(timestamp: Timestamp) -> Self {
+    pub(in crate::state) fn sparing_blind(timestamp: Timestamp) -> Self {
         Self {
             timestamp,
             flushed: Timestamp::ZERO,
@@ -34,7 +34,7 @@ impl Floor {
     }
 
     /// A floor that hides every earlier write.
-    pub(super) fn of_all(timestamp: Timestamp) -> Self {
+    pub(in crate::state) fn of_all(timestamp: Timestamp) -> Self {
         Self {
             timestamp,
             flushed: timestamp,
@@ -42,7 +42,7 @@ impl Floor {
     }
 
     /// The floor in a record. Zero if there is none.
-    pub(super) fn of(record: Option<&Record>) -> Self {
+    pub(in crate::state) fn of(record: Option<&Record>) -> Self {
         match record {
             Some(Record::Latest(floor)) => Self {
                 timestamp: floor.timestamp,
@@ -55,7 +55,7 @@ impl Floor {
 
 impl StateMachine {
     /// Returns whether the floor rose.
-    pub(super) fn raise_floor(
+    pub(in crate::state) fn raise_floor(
         &mut self,
         mut wanted: Floor,
         change: &mut Change<'_>,
@@ -90,7 +90,7 @@ impl StateMachine {
     }
 
     /// Raises the floor before a remote record is merged, if the record predates a flush. Returns whether the floor rose.
-    pub(super) fn raise_floor_before(
+    pub(in crate::state) fn raise_floor_before(
         &mut self,
         name: &RecordKey,
         theirs: &Record,
@@ -123,7 +123,7 @@ impl StateMachine {
     }
 
     /// Whether a key has anything below its floor. Counts the records that it reads.
-    pub(super) fn is_floor_hiding(
+    pub(in crate::state) fn is_floor_hiding(
         &self,
         key: &Bytes,
         records: &mut usize,
@@ -133,7 +133,7 @@ impl StateMachine {
     }
 
     /// Removes what the floor of a key hides. Returns whether there was anything: then the floor stays until the next collection.
-    pub(super) fn remove_below_floor(
+    pub(in crate::state) fn remove_below_floor(
         &mut self,
         key: &Bytes,
         records: &mut usize,
@@ -200,7 +200,7 @@ impl StateMachine {
 
     /// Removes the expiry and the births of a key that has no other record, not even a tombstone: no region can add to it any more.
     /// Returns false if that must wait for another collection.
-    pub(super) fn remove_rest(
+    pub(in crate::state) fn remove_rest(
         &mut self,
         key: &Bytes,
         store: &mut impl Store,

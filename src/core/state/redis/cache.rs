@@ -13,10 +13,10 @@ use crate::{
 };
 
 use super::floors::Floor;
-use super::index::names_in;
-use super::merge::partition_span;
-use super::sweep::{SWEEP_BUDGET, sweep_cost};
-use super::{LiveSize, Reply, State, StateMachine, names, scan_records};
+use crate::state::index::names_in;
+use crate::state::merge::partition_span;
+use crate::state::sweep::{SWEEP_BUDGET, sweep_cost};
+use crate::state::{LiveSize, Reply, State, StateMachine, names, scan_records};
 
 /// What a tombstone and its entry in the index take beside their names, in bytes.
 const TOMBSTONE_BYTES: usize = 100;
@@ -25,7 +25,7 @@ const TOMBSTONE_BYTES: usize = 100;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CacheState {
     /// When each database was last flushed here.
-    pub(super) flushed: BTreeMap<u8, Timestamp>,
+    pub(in crate::state) flushed: BTreeMap<u8, Timestamp>,
     /// The approximate size of the tombstones written since the last collection, in bytes.
     pub(crate) garbage_bytes: u64,
     /// Whether a client has written here while the keyspace evicted. Its options may change before a region hears that it was given up.
@@ -46,7 +46,7 @@ struct Emptying {
 }
 
 impl CacheState {
-    pub(super) fn load(
+    pub(in crate::state) fn load(
         partition: PartitionId,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {
@@ -63,11 +63,11 @@ impl CacheState {
 }
 
 impl StateMachine {
-    pub(super) fn has_cache_state(&self) -> bool {
+    pub(in crate::state) fn has_cache_state(&self) -> bool {
         LiveSize::is_kept(self.partition) && Feature::Floors.is_in(self.state.cluster_version)
     }
 
-    pub(super) fn save_cache_state(&self, store: &mut impl Store) {
+    pub(in crate::state) fn save_cache_state(&self, store: &mut impl Store) {
         if self.has_cache_state() {
             let name = names::cache(self.partition);
             save(store, ColumnFamily::Meta, name, &self.state.cache);
@@ -75,14 +75,14 @@ impl StateMachine {
     }
 
     /// Adds the tombstone of a record to [`CacheState::garbage_bytes`].
-    pub(super) fn count_garbage(&mut self, name: &[u8]) {
+    pub(in crate::state) fn count_garbage(&mut self, name: &[u8]) {
         if self.has_cache_state() {
             self.state.cache.garbage_bytes += (2 * name.len() + TOMBSTONE_BYTES) as u64;
         }
     }
 
     /// A flush deletes the keys that this region has. Those that it lacks get their floors when they arrive.
-    pub(super) fn note_flush(&mut self, database: Option<u8>, at: Timestamp) {
+    pub(in crate::state) fn note_flush(&mut self, database: Option<u8>, at: Timestamp) {
         let flushed = (0..DATABASES).filter(|it| database.is_none_or(|only| only == *it));
         self.state
             .cache
@@ -91,8 +91,8 @@ impl StateMachine {
         self.state.closed_timestamp = at;
     }
 
-    /// Applies [`Command::Empty`](super::Command::Empty).
-    pub(super) fn begin_emptying(
+    /// Applies [`Command::Empty`](crate::state::Command::Empty).
+    pub(in crate::state) fn begin_emptying(
         &mut self,
         origin: Origin,
         sender: &Coverage,
@@ -138,7 +138,10 @@ impl StateMachine {
     }
 
     /// Deletes the next log entries or records, if the partition is being emptied. Returns whether it was.
-    pub(super) fn empty_some(&mut self, store: &mut impl Store) -> Result<bool, StoreError> {
+    pub(in crate::state) fn empty_some(
+        &mut self,
+        store: &mut impl Store,
+    ) -> Result<bool, StoreError> {
         let Some(mut emptying) = self.state.cache.emptying.take() else {
             return Ok(false);
         };

@@ -7,17 +7,17 @@ use crate::record::{Record, WriteKind};
 use crate::store::{Store, StoreError};
 use crate::{Element, Feature, Timestamp};
 
-use super::StateMachine;
 use super::floors::Floor;
-use super::key_update::{End, Keep, KeyUpdate, Life, Ttl};
-use super::key_view::{Gaps, KeyView, floor, latest};
-use super::write::Change;
+use super::update::{End, Keep, KeyUpdate, Life, Ttl};
+use super::view::{Gaps, KeyView, floor, latest};
+use crate::state::StateMachine;
+use crate::state::write::Change;
 
 /// The births and floors of up to this many regions never have equal timestamps.
 const REGIONS_APART: u32 = 256;
 
 impl StateMachine {
-    pub(super) fn update_key(
+    pub(in crate::state) fn update_key(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -97,7 +97,7 @@ impl StateMachine {
     }
 
     /// Settles the timestamp of an update, and reads as much of the floor and the expiry as it needs.
-    pub(super) fn open_update(
+    pub(in crate::state) fn open_update(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -119,7 +119,7 @@ impl StateMachine {
     }
 
     /// Chooses the mark of the written elements. Without a `birth` the key is new, which a cache records.
-    pub(super) fn mark_change(
+    pub(in crate::state) fn mark_change(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -158,7 +158,7 @@ impl StateMachine {
     }
 
     /// Raises the floor to at least `floor`, and removes what the update does not keep. Returns the view afterwards.
-    pub(super) fn end_key(
+    pub(in crate::state) fn end_key(
         &mut self,
         view: KeyView,
         mut floor: Timestamp,

@@ -8,9 +8,9 @@ use crate::record::{Record, Version};
 use crate::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Capacity, Element, PartitionId, Read, RecordKey, Timestamp, Wall};
 
-use super::key_view::{Clears, KeyTime, KeyView};
-use super::live::live_bytes;
-use super::walk::{Next, walk};
+use super::view::{Clears, KeyTime, KeyView};
+use crate::state::live::live_bytes;
+use crate::state::walk::{Next, walk};
 
 /// A page starts no further key after this many records, including tombstones. A record counts once more for each KiB.
 const RECORDS_MAX: usize = 16_384;
