@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::state::{Command, State};
-use crate::{Duration, Feature, RegionId};
+use crate::{Duration, Feature, RegionId, Wall};
 
 use super::{Effect, RegionMessage, ReplicationContext, Replicator};
 
@@ -45,7 +45,12 @@ impl Replicator {
         if present.iter().any(|(region, _)| **region < self.region) {
             return;
         }
-        let next = |region| state.coverage.new_origin(region, moment.wall).incarnation;
+        // An even number ends an incarnation, and the odd one after it begins the next. So a region that is given up again, before its
+        // return is known, always notices that.
+        let next = |region| {
+            let least = state.coverage.new_origin(region, moment.wall).incarnation;
+            least.saturating_add(least % 2)
+        };
         let away = away.into_iter().map(|(region, _)| *region);
         let ended: BTreeMap<_, _> = away
             .filter(|it| !self.given_up.contains_key(it))
@@ -67,7 +72,6 @@ impl Replicator {
     /// Whether a message must be dropped because this region was given up. If so, proposes to empty the partition.
     pub(super) fn is_given_up(
         &self,
-        moment: ReplicationContext,
         message: &RegionMessage,
         state: &State,
         effects: &mut Vec<Effect>,
@@ -82,7 +86,9 @@ impl Replicator {
 
         let is_given_up = self.may_be_emptied(state) && state.is_given_up_by(sender);
         if is_given_up {
-            let (origin, sender) = (sender.new_origin(self.region, moment.wall), sender.clone());
+            // Not by the clock: that might skip the number with which the others give it up next.
+            let origin = sender.new_origin(self.region, Wall(0));
+            let sender = sender.clone();
             effects.push(Effect::Propose(Command::Empty { origin, sender }));
         }
         is_given_up

@@ -80,7 +80,7 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
-        if self.is_given_up(moment, &message, state, effects) {
+        if self.is_given_up(&message, state, effects) {
             return;
         }
 

@@ -509,6 +509,11 @@ fn what_has_outlived_a_flush_takes_further_writes() {
 }
 
 #[test]
+fn a_region_notices_that_it_was_given_up_twice() {
+    assert_eq!(run_seed(98_001_890, Output::Nothing), Ok(()));
+}
+
+#[test]
 fn fixed_seeds_hold() {
     // In the last ones, a region that was being filled removed the expiry of a key; births were left; a birth was recorded too early;
     // a new key arrived before the removal of an old expiry.
