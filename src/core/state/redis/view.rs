@@ -714,17 +714,23 @@ impl KeyView {
         visit: &mut dyn FnMut(KeyType, Element, ElementValue) -> ControlFlow<()>,
     ) -> Result<Contents, StoreError> {
         let mut found = Contents::default();
-        self.records(store, |key_type, element, content| {
-            found.hidden += usize::from(content.has_expired);
-            let Some(value) = content.value else {
-                return ControlFlow::Continue(());
-            };
-            if *found.key_type.get_or_insert(key_type) == key_type {
-                return visit(key_type, element, value);
-            }
-            found.hidden += 1;
-            ControlFlow::Continue(())
-        })?;
+        let span = self.data_span();
+        self.records_in(
+            &span,
+            Clears::default(),
+            store,
+            |key_type, element, content| {
+                found.hidden += usize::from(content.has_expired);
+                let Some(value) = content.value else {
+                    return ControlFlow::Continue(());
+                };
+                if *found.key_type.get_or_insert(key_type) == key_type {
+                    return visit(key_type, element, value);
+                }
+                found.hidden += 1;
+                ControlFlow::Continue(())
+            },
+        )?;
         Ok(found)
     }
 
@@ -875,13 +881,13 @@ impl KeyView {
         Ok(is_found)
     }
 
-    /// Visits all records that have a value or a sum, also hidden ones.
+    /// Visits all records that have a value, a sum or the deadline of a field, also hidden ones.
     pub(in crate::state) fn records(
         &self,
         store: &(impl Read + ?Sized),
         visit: impl FnMut(KeyType, Element, VisibleElement) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        self.records_in(&self.data_span(), Clears::default(), store, visit)
+        self.records_in(&self.span(), Clears::default(), store, visit)
     }
 
     fn records_in(

@@ -200,7 +200,11 @@ impl KeyView {
         name: &Bytes,
         store: &(impl Read + ?Sized),
     ) -> Result<Vec<FieldDeadline>, StoreError> {
-        let record = self.field_record(Element::FieldDeadline(name.clone()), store)?;
+        let mut record = self.field_record(Element::FieldDeadline(name.clone()), store)?;
+        if let Some(Record::Siblings(siblings)) = &mut record {
+            // Those of a key that has ended must not touch the next one.
+            siblings.versions.retain(|version| !self.hides(version));
+        }
         Ok(FieldDeadline::all_of(record.as_ref()))
     }
 

@@ -514,6 +514,17 @@ fn a_region_notices_that_it_was_given_up_twice() {
 }
 
 #[test]
+fn the_deadline_of_a_field_ends_with_its_key() {
+    for seed in [98_006_568, 98_008_592, 98_009_572] {
+        assert_eq!(
+            field_deadlines::run(seed, Output::Nothing),
+            Ok(()),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn fixed_seeds_hold() {
     // In the last ones, a region that was being filled removed the expiry of a key; births were left; a birth was recorded too early;
     // a new key arrived before the removal of an old expiry.
