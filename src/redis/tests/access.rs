@@ -283,7 +283,7 @@ async fn command_answers_from_the_table() {
     }
     assert_eq!(
         client.call("COMMAND INFO BLPOP").await,
-        "*1|*10|$5|blpop|:-3|*3|+write|+noscript|+blocking|:1|:-2|:1|*3|+@read|+@write|+@blocking|*0|*0|*0|"
+        "*1|*10|$5|blpop|:-3|*2|+write|+blocking|:1|:-2|:1|*3|+@read|+@write|+@blocking|*0|*0|*0|"
     );
 }
 
