@@ -28,6 +28,11 @@ impl Db<'_> {
             return Ok(());
         }
 
+        // The sweep of the key comes first. Until then, a renewal may bring back values that decide whether the field expires.
+        if self.source.view(key)?.has_passed() {
+            return Ok(());
+        }
+
         let update = KeyUpdate {
             time: KeyTime {
                 now: *sweepable.deadlines.end(),

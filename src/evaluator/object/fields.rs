@@ -43,6 +43,13 @@ impl Object {
         self.has_other_type && self.has_only_expired_fields()
     }
 
+    /// Whether a field is expiring or has expired. The sweep may have removed that deadline from the store since.
+    pub(super) fn has_had_field_deadlines(&self) -> bool {
+        let is_expiring =
+            matches!(&self.value, Some(Value::Hash(hash)) if hash.next_deadline().is_some());
+        is_expiring || self.last_field_expiry.is_some()
+    }
+
     pub(super) fn has_only_expired_fields(&self) -> bool {
         self.last_field_expiry.is_some() && self.value().is_none()
     }

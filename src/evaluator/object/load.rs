@@ -416,7 +416,9 @@ impl Object {
                 }
                 self.stale.clear();
             } else if let Some(name) = element.field()
-                && (current.field_ttl.is_some() || matches!(element, Element::FieldDeadline(_)))
+                && (current.field_ttl.is_some()
+                    || self.has_had_field_deadlines()
+                    || matches!(element, Element::FieldDeadline(_)))
             {
                 self.reload_field(name, &view, source.store)?;
             } else {

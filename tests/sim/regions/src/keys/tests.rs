@@ -525,6 +525,17 @@ fn the_deadline_of_a_field_ends_with_its_key() {
 }
 
 #[test]
+fn the_sweep_of_a_field_changes_nothing_that_clients_see() {
+    for seed in [98_101_548, 98_105_256, 98_109_408] {
+        assert_eq!(
+            field_deadlines::run(seed, Output::Nothing),
+            Ok(()),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn fixed_seeds_hold() {
     // In the last ones, a region that was being filled removed the expiry of a key; births were left; a birth was recorded too early;
     // a new key arrived before the removal of an old expiry.
