@@ -161,7 +161,8 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
     let direction = options.direction(db.cluster_version());
     let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
-    for &(number, member) in &given {
+    let mut written = Vec::new();
+    for (number, member) in given {
         let before = set.score(member);
         let score = match before {
             Some(before) if adds => before + number,
@@ -183,6 +184,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             set.add(member, number, fractions, direction);
         } else {
             set.set_towards(member, score, direction);
+            written.push(member);
         }
         sum = Reply::Double(score);
         match before {
@@ -193,7 +195,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
         }
     }
     if !adds && !only_old {
-        db.note_added(key, given.iter().map(|(_, member)| *member));
+        db.note_added(key, written);
     }
     if new + changed > 0 {
         db.emit(Class::SortedSet, if adds { "zincr" } else { "zadd" }, key);

@@ -497,6 +497,14 @@ fn an_entry_stays_in_its_tag() {
 }
 
 #[test]
+fn a_score_that_is_refused_makes_no_other_one_blind() {
+    check(
+        "allkeys; us: ZADD k 4 f; sync; eu: ZADD k XX 64 f, ZADD k GT 16 f; us: DEL k",
+        "none",
+    );
+}
+
+#[test]
 fn what_has_outlived_a_flush_takes_further_writes() {
     check(
         "allkeys; us: ZADD k 1 a; sync; us: FLUSHALL; eu: ZADD k 4 b; sync; eu: ZINCRBY k 16 b; sync 60; eu: ZINCRBY k 64 b",
