@@ -41,6 +41,7 @@ impl FieldTtlChange {
 
 /// What an update does to one field.
 #[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct FieldWrite {
     /// Whether its value is set or removed.
     is_replaced: bool,
