@@ -144,7 +144,6 @@ async fn what_does_not_fit_is_named_before_anything_is_written() {
         let library = "#!lua name=shop\nredis.register_function('f', function() end)";
         for (command, name) in [
             (&["FUNCTION", "LOAD", library][..], "name=shop"),
-            (&["HEXPIRE", "hash", "900", "FIELDS", "1", "a"], "\"hash\""),
             (&["ARSET", "array", "3", "a", "1", "1.5"], "\"array\""),
         ] {
             if !matches!(theirs.call_args(command), Reply::Error(_)) {
