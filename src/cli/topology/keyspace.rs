@@ -119,7 +119,8 @@ struct Settings {
     /// What to do at that limit. --evict is allkeys-lru
     #[arg(long, value_name = "POLICY", value_parser = ["noeviction", "allkeys-lru", "volatile-lru"])]
     eviction: Option<String>,
-    /// With eviction: a DEL also ends what other regions add to a set or sorted set meanwhile. Leave it off if sets hold cache tags
+    /// With eviction: a DEL also ends what other regions add to a set or sorted set meanwhile. Leave it off if sets hold cache tags;
+    /// --whole-sets=false turns it off
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     whole_sets: Option<bool>,
     /// The time to live of keys that get none from their client, such as 15m or 30d, or `none`
@@ -415,7 +416,7 @@ async fn list(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exi
             format!("{strong}{}{default}", it.merge),
             it.partitions.to_string(),
             or_dash(it.max_bytes.map(DecimalBytes)),
-            or_dash(it.eviction),
+            or_dash(it.eviction) + if it.whole_sets { ", whole sets" } else { "" },
             or_dash(it.ttl_s.map(Duration::from_secs).map(duration)),
             it.regions.join(","),
             or_dash((!it.tokens.is_empty()).then(|| it.tokens.join(","))),
