@@ -224,7 +224,7 @@ mod tests {
             birth: Timestamp::ZERO,
             kind: crate::WriteKind::Plain,
             supersedes: false,
-            ratchet: None,
+            condition: None,
         }
     }
 

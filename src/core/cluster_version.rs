@@ -117,7 +117,7 @@ pub enum Feature {
     /// A trim may select elements by their values, such as a range of scores.
     Selections,
     /// The version of a score records whether `GT` or `LT` has written it.
-    Ratchets,
+    ScoreConditions,
     /// The clear of a large Redis key hides its sums, and sweeps reset them.
     ClearedSums,
     /// The start of a consumer group records whether `XGROUP SETID` has written it.
@@ -193,7 +193,7 @@ impl Feature {
             Self::Streaming
             | Self::CausalExpiry
             | Self::Selections
-            | Self::Ratchets
+            | Self::ScoreConditions
             | Self::ClearedSums
             | Self::GroupRewinds
             | Self::TrafficPolicy

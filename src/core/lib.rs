@@ -20,10 +20,10 @@ mod hlc;
 mod ids;
 mod limits;
 pub mod node;
-mod ratchet;
 mod record;
 pub mod replicate;
 mod request;
+mod score_condition;
 mod selection;
 mod session;
 mod slots;
@@ -45,7 +45,6 @@ pub use digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use element::{Collection, Element, RecordKey};
 pub use ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use limits::Limits;
-pub use ratchet::{Direction, Ratchet};
 pub use record::{
     Conflict, Expired, Record, Reset, Siblings, Sum, Version, WriteKind, counter_value, merge,
 };
@@ -53,6 +52,7 @@ pub use request::{
     Condition, Consistency, Data, Denied, Etag, IdempotencyKey, Operation, Outcome, ReadWhat,
     Refusal, Request, Unavailable, WhenBehind, Write, WriteOp, Written,
 };
+pub use score_condition::{Direction, ScoreCondition};
 pub use selection::{Filter, ScoreBound, Selection};
 pub use session::{Dependency, Observation, Session};
 pub use slots::{SLOTS, Slot};

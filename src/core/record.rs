@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Clear, Coverage, Dot, Element, Extra, Ratchet, Timestamp, VersionVector, Wall};
+use crate::{Clear, Coverage, Dot, Element, Extra, ScoreCondition, Timestamp, VersionVector, Wall};
 
 pub(crate) use form::{has_value, has_versions};
 
@@ -42,7 +42,7 @@ pub struct Version {
     pub supersedes: bool,
     /// The condition with which a score was written. Since cluster version 9.
     #[serde(skip)]
-    pub ratchet: Option<Ratchet>,
+    pub condition: Option<ScoreCondition>,
 }
 
 /// How a Redis client has written a [`Version`], as far as that matters to concurrent deadlines and deletions.
@@ -612,7 +612,7 @@ mod form {
     use serde::{Deserialize, Serialize, Serializer};
 
     use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version, WriteKind};
-    use crate::{Dot, Extra, Ratchet, Timestamp, Trim, Wall};
+    use crate::{Dot, Extra, ScoreCondition, Timestamp, Trim, Wall};
 
     /// Whether an encoded record is [`Siblings`] with any version. `None` if it is of another kind.
     pub(crate) fn has_versions(encoded: &[u8]) -> Option<bool> {
@@ -653,7 +653,7 @@ mod form {
         Superseding(Siblings, Vec<bool>),
         WithTrims(Clear, Vec<Trim>),
         WithBases(Vec<(Sum, Timestamp, bool)>),
-        Annotated(Siblings, Vec<(bool, bool, Option<Ratchet>)>),
+        Annotated(Siblings, Vec<(bool, bool, Option<ScoreCondition>)>),
         Edited(Version, Timestamp, Timestamp),
     }
 
@@ -671,7 +671,7 @@ mod form {
         Superseding(&'a Siblings, Vec<bool>),
         WithTrims(&'a Clear, &'a [Trim]),
         WithBases(Vec<(&'a Sum, Timestamp, bool)>),
-        Annotated(&'a Siblings, Vec<(bool, bool, Option<Ratchet>)>),
+        Annotated(&'a Siblings, Vec<(bool, bool, Option<ScoreCondition>)>),
         Edited(&'a Version, Timestamp, Timestamp),
     }
 
@@ -686,11 +686,11 @@ mod form {
                     ..version
                 }),
                 Read::Annotated(mut siblings, flags) => {
-                    for (version, (supersedes, is_blind, ratchet)) in
+                    for (version, (supersedes, is_blind, condition)) in
                         siblings.versions.iter_mut().zip(flags)
                     {
                         version.supersedes = supersedes;
-                        version.ratchet = ratchet;
+                        version.condition = condition;
                         if is_blind {
                             version.kind = WriteKind::Blind;
                         }
@@ -731,7 +731,7 @@ mod form {
 
     impl Serialize for Record {
         fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-            let is_annotated = |it: &Version| it.is_blind() || it.ratchet.is_some();
+            let is_annotated = |it: &Version| it.is_blind() || it.condition.is_some();
             let written = match self {
                 Self::Latest(version) => match (version.kind, version.birth) {
                     (WriteKind::Edit(set_at), mark) => Written::Edited(version, mark, set_at),
@@ -742,7 +742,7 @@ mod form {
                     let flags = siblings
                         .versions
                         .iter()
-                        .map(|it| (it.supersedes, it.is_blind(), it.ratchet));
+                        .map(|it| (it.supersedes, it.is_blind(), it.condition));
                     Written::Annotated(siblings, flags.collect())
                 }
                 Self::Siblings(siblings) if siblings.versions.iter().any(|it| it.supersedes) => {

@@ -9,8 +9,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::clear::Clear;
 use crate::element::{KeyType, STREAM_POSITION_BYTES, group_record, stored_key};
-use crate::ratchet::winner;
 use crate::record::{Record, Sum, Version, counted_sums};
+use crate::score_condition::winner;
 use crate::store::{Span, StoreError};
 use crate::{
     Added, Collection, DIGEST_LEAVES, Element, KeyspaceKind, PartitionId, Read, RecordKey,

@@ -10,8 +10,8 @@ use crate::store::{
     save, version_of,
 };
 use crate::{
-    Addition, Direction, Dot, Element, Extra, Feature, Limits, Ratchet, Read, RecordKey, Timestamp,
-    VersionVector, Wall, codec,
+    Addition, Direction, Dot, Element, Extra, Feature, Limits, Read, RecordKey, ScoreCondition,
+    Timestamp, VersionVector, Wall, codec,
 };
 
 use super::read::{etag_of, read_record};
@@ -70,7 +70,7 @@ impl<'a> Change<'a> {
             },
             kind: self.kind,
             supersedes: false,
-            ratchet: None,
+            condition: None,
         }
     }
 
@@ -556,7 +556,8 @@ impl StateMachine {
             .as_mut()
             .filter(|_| matches!(key.element, Element::Score(_)));
         let direction = score.and_then(Direction::take_from);
-        let ratchet = direction.map(|direction| Ratchet::after(&siblings.versions, direction));
+        let condition =
+            direction.map(|direction| ScoreCondition::after(&siblings.versions, direction));
 
         let is_there = !siblings.versions.is_empty();
         let is_own = |version: &Version| version.dot.origin == change.dot.origin;
@@ -572,7 +573,7 @@ impl StateMachine {
         match value {
             Some(value) => siblings.add(Version {
                 supersedes,
-                ratchet,
+                condition,
                 ..change.version(change.mark, Some(value))
             }),
             None if !is_there => return Ok(()),

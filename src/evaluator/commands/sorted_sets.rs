@@ -111,7 +111,7 @@ impl Options {
         } else {
             self.only_less.then_some(Direction::Down)
         };
-        direction.filter(|_| Feature::Ratchets.is_in(cluster_version))
+        direction.filter(|_| Feature::ScoreConditions.is_in(cluster_version))
     }
 }
 

@@ -135,7 +135,7 @@ fn lost(number: u64, value: Option<&'static str>) -> (Bytes, Conflict) {
             birth: Timestamp::ZERO,
             kind: sterna_core::WriteKind::Plain,
             supersedes: false,
-            ratchet: None,
+            condition: None,
             timestamp,
             dot,
             replaced: Timestamp::ZERO,

@@ -52,7 +52,7 @@ fn record(name: &[u8], bytes: Option<usize>) -> Bytes {
         birth: Timestamp::ZERO,
         kind: crate::WriteKind::Plain,
         supersedes: bytes % 2 == 1,
-        ratchet: None,
+        condition: None,
     };
     let versions = bytes.map(version).into_iter().collect();
     encode_value(

@@ -25,7 +25,7 @@ fn version(kind: WriteKind, birth: Timestamp) -> Version {
         value: Some(Bytes::from_static(&[7])),
         birth,
         kind,
-        ratchet: None,
+        condition: None,
         supersedes: false,
     }
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::clear::Clear;
 use crate::element::{KeyType, LIFE, stored_key};
-use crate::ratchet::winner;
 use crate::record::{Record, Siblings, Version, WriteKind};
+use crate::score_condition::winner;
 use crate::store::{ColumnFamily, Order, Span, StoreError, Visit, continue_if, load};
 use crate::{
     Added, Collection, Dot, Duration, Element, Feature, KeyspaceId, PartitionId, Read, RecordKey,

@@ -20,7 +20,7 @@ pub enum Direction {
 
 /// The condition with which a version of a score was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Ratchet {
+pub struct ScoreCondition {
     /// The direction of the write.
     pub direction: Direction,
     /// The last write before it that had no condition, or the opposite one. Zero if the member has had none.
@@ -59,12 +59,12 @@ impl Direction {
     }
 }
 
-impl Ratchet {
-    /// The ratchet of a write that replaces these versions.
+impl ScoreCondition {
+    /// The condition of a write that replaces these versions.
     pub(crate) fn after(replaced: &[Version], direction: Direction) -> Self {
-        let starts = replaced.iter().map(|version| match version.ratchet {
-            Some(ratchet) if [direction, Direction::Neither].contains(&ratchet.direction) => {
-                ratchet.since
+        let starts = replaced.iter().map(|version| match version.condition {
+            Some(condition) if [direction, Direction::Neither].contains(&condition.direction) => {
+                condition.since
             }
             Some(_) | None => version.timestamp,
         });
@@ -73,13 +73,13 @@ impl Ratchet {
     }
 }
 
-/// Of concurrent versions of an element, the one that clients see. Without ratchets, that is the latest.
+/// Of concurrent versions of an element, the one that clients see. Without conditions, that is the latest.
 ///
 /// It replays the writes as one server might have got them. The last write that has set the score regardless of its value overrides all
 /// before it. The conditional writes after it take effect in order, each if its condition holds. The latest `NX` goes first
 /// among them, because its region may have removed the member. It never replaces a version without a condition.
 pub(crate) fn winner(mut versions: Vec<Version>) -> Option<Version> {
-    let set_at = |version: &Version| version.ratchet.map_or(version.timestamp, |it| it.since);
+    let set_at = |version: &Version| version.condition.map_or(version.timestamp, |it| it.since);
 
     versions.sort_unstable_by_key(Version::rank);
     let (index, last_set) = versions
@@ -90,14 +90,14 @@ pub(crate) fn winner(mut versions: Vec<Version>) -> Option<Version> {
 
     let creation = versions.iter().rposition(|version| {
         let creates = version
-            .ratchet
+            .condition
             .is_some_and(|it| it.direction == Direction::Neither);
-        creates && last_set.ratchet.is_some() && version.timestamp >= overridden_before
+        creates && last_set.condition.is_some() && version.timestamp >= overridden_before
     });
     let mut winner = versions.remove(creation.unwrap_or(index));
 
     for version in versions {
-        let is_met = version.ratchet.is_some_and(|it| match it.direction {
+        let is_met = version.condition.is_some_and(|it| match it.direction {
             Direction::Up => score(&version) > score(&winner),
             Direction::Down => score(&version) < score(&winner),
             Direction::Neither => false,
@@ -121,21 +121,21 @@ mod tests {
     use crate::record::has_versions;
 
     #[test]
-    fn ratchets_keep_their_stored_form() {
-        let stored = include_bytes!("../../tests/fixtures/level-9-ratchet.bin");
+    fn conditions_keep_their_stored_form() {
+        let stored = include_bytes!("../../tests/fixtures/level-9-score-condition.bin");
         let record: Record = postcard::from_bytes(stored).unwrap();
         assert_eq!(crate::codec::encode(0, &record).unwrap()[1..], stored[..]);
         assert_eq!(has_versions(stored), Some(true));
 
         let version = winner(crate::Siblings::of(Some(record)).versions).unwrap();
-        let ratchet = Ratchet {
+        let condition = ScoreCondition {
             direction: Direction::Down,
             since: Timestamp {
                 micros: 5,
                 logical: 1,
             },
         };
-        assert_eq!(version.ratchet, Some(ratchet));
+        assert_eq!(version.condition, Some(condition));
         assert_eq!(score(&version), Some(2.0));
         assert!(version.supersedes);
         assert_eq!(postcard::from_bytes(&[2]), Ok(Direction::Neither));
