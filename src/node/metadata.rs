@@ -447,7 +447,7 @@ impl Handle {
                 self.check_version(&current, cluster_version)?;
                 let mut next = current.raise(cluster_version, entry);
                 if !self.is_inherited() {
-                    next.kept_defaults.forget_version_7();
+                    next.kept_defaults.forget_earlier_versions();
                 }
                 next
             }

@@ -299,8 +299,8 @@ impl Topology {
                             ("eviction", eviction(old), eviction(keyspace)),
                             (
                                 "whole_sets",
-                                old.whole_sets.unwrap_or_default().to_string(),
-                                keyspace.whole_sets.unwrap_or_default().to_string(),
+                                or_none(old.whole_sets),
+                                or_none(keyspace.whole_sets),
                             ),
                             (
                                 "split_transactions",

@@ -1,9 +1,11 @@
 //! What a cluster remembers so that clients which rely on a default keep working after an upgrade, or with a new token.
 
-use serde::{Deserialize, Serialize};
-use sterna_core::Feature;
+use std::collections::BTreeSet;
 
-use super::Revision;
+use serde::{Deserialize, Serialize};
+use sterna_core::{Eviction, Feature};
+
+use super::{Keyspace, Revision, Topology};
 
 /// Scripts may give each token a new name, so the oldest names must be forgotten.
 const NAMES_MAX: usize = 1_000;
@@ -16,6 +18,9 @@ pub struct KeptDefaults {
     skipped_version_8: bool,
     /// The oldest comes first.
     former_keyspaces: Vec<FormerKeyspace>,
+    /// The first ids of the caches that existed at cluster version 8. There, sets ended as a whole, so `whole_sets` is their default.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    whole_sets: BTreeSet<u32>,
 }
 
 /// Where a token for all keyspaces led before it was revoked, or before a file dropped that keyspace.
@@ -35,18 +40,43 @@ impl Revision {
 
     /// What the cluster remembers after an upgrade to `cluster_version`.
     pub(super) fn kept_defaults_at(&self, cluster_version: u16) -> KeptDefaults {
-        KeptDefaults {
-            skipped_version_8: self.has_defaults_of_version_7()
-                && Feature::KeptDefaults.is_in(cluster_version),
-            ..self.kept_defaults.clone()
+        let mut kept = self.kept_defaults.clone();
+        if !Feature::KeptDefaults.is_in(cluster_version) {
+            return kept;
         }
+
+        kept.skipped_version_8 = self.has_defaults_of_version_7();
+        // Each revision was parsed when it was made or read.
+        if self.cluster_version == 8
+            && let Ok(topology) = self.topology()
+        {
+            let caches = topology.keyspaces.iter().filter(|it| is_cache(it));
+            kept.whole_sets = caches.map(|it| it.first_id.0).collect();
+        }
+        kept
     }
+}
+
+fn is_cache(keyspace: &Keyspace) -> bool {
+    keyspace
+        .capacity
+        .is_some_and(|it| it.eviction != Eviction::Never)
 }
 
 impl KeptDefaults {
     /// For a cluster that had a low version only because nodes were absent at its first write.
-    pub fn forget_version_7(&mut self) {
+    pub fn forget_earlier_versions(&mut self) {
         self.skipped_version_8 = false;
+        self.whole_sets.clear();
+    }
+
+    /// Fills in the options that the file leaves open.
+    pub(super) fn apply_to(&self, topology: &mut Topology) {
+        for keyspace in &mut topology.keyspaces {
+            if is_cache(keyspace) && self.whole_sets.contains(&keyspace.first_id.0) {
+                keyspace.whole_sets.get_or_insert(true);
+            }
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -90,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_stored_form_stays() {
-        let json = r#"{"skipped_version_8":true,"former_keyspaces":[{"token":"shop","keyspace":"redis"}]}"#;
+        let json = r#"{"skipped_version_8":true,"former_keyspaces":[{"token":"shop","keyspace":"redis"}],"whole_sets":[7]}"#;
         let kept: KeptDefaults = serde_json::from_str(json).unwrap();
         assert_eq!(serde_json::to_string(&kept).unwrap(), json);
     }

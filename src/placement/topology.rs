@@ -196,7 +196,7 @@ pub struct Keyspace {
     pub ttl: Option<Duration>,
     /// How long versions are kept that lost to a concurrent write. `None` means that they are only counted.
     pub conflicts_kept: Option<Duration>,
-    /// See [`sterna_core::CacheOptions::whole_sets`]. `None` if the file does not set it.
+    /// See [`sterna_core::CacheOptions::whole_sets`]. `None` if neither the file nor an upgrade has set it.
     pub whole_sets: Option<bool>,
     /// Its share of a full link, if the file sets one.
     pub priority: Option<Priority>,

@@ -558,3 +558,35 @@ fn only_a_keyspace_that_has_grown_takes_the_writes_of_an_old_file() {
     );
     assert!(grown.grown_from(&with(MergePolicy::Lww, Some(2))).is_none());
 }
+
+#[test]
+fn a_cache_of_cluster_version_8_keeps_its_whole_sets() {
+    let cache = || create(json!({"merge": "redis", "max_bytes": "1GB", "eviction": "allkeys-lru"}));
+    let whole_sets = |revision: &Revision| {
+        let topology = revision.topology().unwrap();
+        topology.keyspace_named("pages").unwrap().whole_sets
+    };
+
+    for (version, wanted) in [(7, None), (8, Some(true))] {
+        let old = command(&cluster().with_version(version), "pages", cache()).unwrap();
+        let upgraded = old.raise(CLUSTER_VERSION, at(0));
+        assert_eq!(whole_sets(&upgraded), wanted);
+
+        // The operator's file knows nothing of the option.
+        let file = format!("{}\n[[keyspace]]\nname = 'more'\nmerge = 'lww'\n", old.text);
+        assert_eq!(whole_sets(&change(&upgraded, &file).unwrap()), wanted);
+
+        let with_tags = command(&upgraded, "pages", set(json!({"whole_sets": false}))).unwrap();
+        assert_eq!(whole_sets(&with_tags), Some(false));
+
+        let unlimited = command(&upgraded, "pages", set(json!({"max_bytes": null}))).unwrap();
+        assert_eq!(whole_sets(&unlimited), None);
+
+        let dropped = command(&upgraded, "pages", KeyspaceChange::Drop).unwrap();
+        let dropped = dropped.finish(at(0)).unwrap();
+        assert_eq!(
+            whole_sets(&command(&dropped, "pages", cache()).unwrap()),
+            None
+        );
+    }
+}
