@@ -16,6 +16,7 @@ use crate::state::{ChangeLogEntry, State, entries, names};
 use crate::store::{ColumnFamily, Span, StoreError, continue_if};
 use crate::{Collection, Dot, Element, Read, RecordKey, VersionVector};
 
+use super::uncovered::WatchedDeadlines;
 use super::{FeedExpiry, FeedQuery, ITEM_BYTES, PAGE_BYTES_MAX, Page, VisibleValue};
 
 /// With so many waiting resends, they begin at once. That keeps positions short.
@@ -56,6 +57,8 @@ pub struct FeedCursor {
     rounds: u8,
     /// The Redis key in which a scan has stopped, if all its elements have expired. Each page would have to read all to learn that.
     pub(super) expired: Option<Bytes>,
+    /// When hashes may [uncover](super::uncovered) another type. A reader that is current may have this, too.
+    pub(super) watched: Option<WatchedDeadlines>,
 }
 
 /// The changes of one origin of which the reader has a part: those after its position.
@@ -121,7 +124,11 @@ impl<S: Read> Page<'_, S> {
             return Ok(None);
         }
 
-        let has_log = since.includes(&state.coverage.applied);
+        // Uncovered keys count as the end of the log. They wait for running resends, whose order they would disturb.
+        let has_log = since.includes(&state.coverage.applied)
+            && !self.cursor.is_resending()
+            && self.add_uncovered(limit, bytes_max.min(self.part_bytes()))?;
+
         let cursor = &mut self.cursor;
         if has_log && cursor.resends.is_empty() {
             cursor.rounds = 0;

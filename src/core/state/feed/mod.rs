@@ -7,6 +7,7 @@
 mod cursor;
 mod objects;
 mod tables;
+mod uncovered;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -262,6 +263,7 @@ fn read_page(
         clear: None,
         objects: BTreeMap::new(),
         plain: BTreeSet::new(),
+        hides_type: BTreeMap::new(),
         has_collected: since.includes(&state.coverage.collected),
         resumed: None,
         tables: BTreeMap::new(),
@@ -359,6 +361,8 @@ struct Page<'a, S> {
     objects: BTreeMap<Bytes, Object>,
     /// The keys of a Redis keyspace that are known to have no hidden elements.
     plain: BTreeSet<Bytes>,
+    /// Caches whether each hash with expiring fields hides another type.
+    hides_type: BTreeMap<Bytes, bool>,
     /// Whether the reader has all collected changes. If not, it may hold a sum of which its counter has no trace.
     has_collected: bool,
     /// The key at which the scan has resumed.

@@ -65,6 +65,10 @@ impl<S: Read> Page<'_, S> {
         Ok(object)
     }
 
+    pub(super) fn visible_type(&mut self, key: &Bytes) -> Result<Option<KeyType>, StoreError> {
+        Ok(self.object(key)?.key_type)
+    }
+
     /// Whether this page or an earlier one has found that all elements of a key have expired.
     pub(super) fn has_expired(&self, key: &Bytes) -> bool {
         match self.objects.get(key) {
@@ -154,6 +158,16 @@ impl<S: Read> Page<'_, S> {
         Ok(has_hidden)
     }
 
+    fn hides_type(&mut self, key: &Bytes, object: &Object) -> Result<bool, StoreError> {
+        if let Some(known) = self.hides_type.get(key) {
+            return Ok(*known);
+        }
+
+        let hides_type = object.view.has_other_type(object.key_type, self.store)?;
+        self.hides_type.insert(key.clone(), hides_type);
+        Ok(hides_type)
+    }
+
     /// Reports that the expiry of an existing key has changed or was removed.
     fn add_expiry(&mut self, changed: RecordKey, object: &Object) -> Result<(), StoreError> {
         let key = changed.key.clone();
@@ -225,6 +239,9 @@ impl<S: Read> Page<'_, S> {
         let visible = if written.is_none() && added.is_none() {
             VisibleValue::Nothing
         } else if let Some(FieldTtl::Until(field_expires)) = register.field_ttl {
+            if self.hides_type(&key.key, object)? {
+                self.watch(field_expires);
+            }
             VisibleValue::ExpiringField {
                 written,
                 added,

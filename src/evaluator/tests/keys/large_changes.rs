@@ -53,7 +53,6 @@ impl Reader {
             return Err(answer);
         };
         assert!(page.items.len() < 100);
-        assert!(cursor.is_empty() || !page.is_current);
 
         self.received += page.items.len();
         for (key, value) in page.items {
@@ -65,6 +64,9 @@ impl Reader {
                 self.copy.insert(key, value);
             }
         }
+
+        let is_expiring = |it: &VisibleValue| matches!(it, VisibleValue::ExpiringField { .. });
+        assert!(cursor.is_empty() || !page.is_current || self.copy.values().any(is_expiring));
         self.next.query.position = page.next;
         self.next.cursor = cursor;
         Ok(page.is_current)
@@ -195,4 +197,26 @@ fn the_resets_of_a_deleted_key_do_not_read_its_other_sums() {
         reader.catch_up(&[&region], NOW);
         assert_eq!(reader.copy, Reader::of(&region, NOW, FeedExpiry::Key).copy);
     }
+}
+
+#[test]
+fn the_types_that_expired_hashes_uncover_arrive_without_a_sweep() {
+    let [mut us, mut eu, _] = Region::three();
+    run(&mut us, 1_500, "HSETEX k# PX # FIELDS 1 f v");
+    run(&mut eu, 1_500, "SADD k# member");
+    // These sets are too large for a page, and there are more of them than a cursor can name.
+    for key in 1..40 {
+        run(&mut eu, 100, &format!("SADD k{key} #"));
+    }
+    us.merge(&eu);
+    eu.merge(&us);
+    let mut reader = Reader::of(&us, NOW, FeedExpiry::Key);
+    assert_eq!(reader.copy.len(), 1_500);
+
+    for now in [NOW + 200_000, NOW + 2_000_000] {
+        reader.catch_up(&[&eu, &us], now);
+        assert_eq!(reader.copy, Reader::of(&us, now, FeedExpiry::Key).copy);
+    }
+    assert_eq!(reader.copy.len(), 1_500 + 39 * 100);
+    assert!(reader.next.cursor.is_empty());
 }

@@ -108,10 +108,6 @@ fn check_fields(regions: &mut Regions, rows: usize) -> SimResult {
     }
 
     regions.wait(2 * TTL_MAX_MS * 1_000)?;
-    if rows == FORMS.len() {
-        // If an expired hash has hidden another type, the feed reports that type when the hash is swept.
-        (0..10).try_for_each(|_| regions.exchange(true))?;
-    }
     if rows > 1 {
         return Ok(());
     }

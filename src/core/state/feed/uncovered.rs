@@ -1,0 +1,82 @@
+//! Reports the type that appears when the last field of a hash expires. Since cluster version 9.
+//!
+//! Regions may create a key as a hash and as a later type, which the hash then hides. The expiry of a field writes nothing, so no change
+//! log tells when that ends. Instead, the cursor remembers when such fields expire, and the index of deadlines finds their keys.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::element::KeyType;
+use crate::state::index::names_in;
+use crate::state::{Deadline, names};
+use crate::store::{ColumnFamily, StoreError};
+use crate::{Read, RecordKey, Wall};
+
+use super::Page;
+
+/// The most entries of the index that one page checks.
+const ENTRIES_MAX: usize = 1_000;
+
+/// The part of the index of deadlines that has all fields which the reader holds, and which hide another type.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct WatchedDeadlines {
+    from: Wall,
+    until: Wall,
+    /// The last entry that was checked. Its name is the same in all regions.
+    after: Bytes,
+}
+
+impl<S: Read> Page<'_, S> {
+    /// Notes that the reader gets a field which hides another type until this time.
+    pub(super) fn watch(&mut self, deadline: Wall) {
+        let watched = self.cursor.watched.get_or_insert(WatchedDeadlines {
+            from: deadline,
+            until: deadline,
+            after: Bytes::new(),
+        });
+
+        watched.until = watched.until.max(deadline);
+        if deadline <= watched.from {
+            watched.from = deadline;
+            watched.after.clear();
+        }
+    }
+
+    /// Adds the keys whose watched fields have expired, and have left another type. Returns whether the page had room for all.
+    pub(super) fn add_uncovered(
+        &mut self,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<bool, StoreError> {
+        let now = self.time.now;
+        let Some(mut watched) = self.cursor.watched.take_if(|it| it.from <= now) else {
+            return Ok(true);
+        };
+
+        let due = names::deadlines(self.partition, watched.from, watched.until.min(now));
+        let due = due.after(&watched.after);
+        let entries = names_in(ColumnFamily::Meta, &due, ENTRIES_MAX, self.store)?;
+        let mut has_all = entries.len() < ENTRIES_MAX;
+
+        for entry in entries {
+            let Deadline { at, key, field } = Deadline::of_entry(self.partition, &entry);
+            let whole = RecordKey::whole(key);
+
+            if field.is_some() && self.is_wanted(&whole) && !self.is_covered(&whole) {
+                if self.items.len() >= limit || self.bytes >= bytes_max {
+                    has_all = false;
+                    break;
+                }
+                if self.visible_type(&whole.key)? > Some(KeyType::Hash) {
+                    self.add_change(whole)?;
+                }
+            }
+
+            watched.from = at;
+            watched.after = entry.into();
+        }
+
+        self.cursor.watched = Some(watched).filter(|it| !has_all || now < it.until);
+        Ok(has_all)
+    }
+}
