@@ -6,12 +6,21 @@
 use std::collections::BTreeMap;
 
 use crate::state::{Command, State};
-use crate::{Duration, Feature, RegionId, Wall};
+use crate::{Duration, Feature, RegionId, VersionVector, Wall};
 
 use super::{Effect, RegionMessage, ReplicationContext, Replicator};
 
 /// A region must be silent for this long before it is given up.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
+
+/// What a leader remembers of a region that it has given up, until the next collection.
+#[derive(Debug)]
+pub(super) struct GivenUp {
+    /// The incarnation that has ended the region's old one.
+    incarnation: u32,
+    /// The changes that the leader had then.
+    applied: VersionVector,
+}
 
 impl Replicator {
     /// The size limit of tombstones, if the partition is a cache that may evict any key.
@@ -34,7 +43,7 @@ impl Replicator {
         let known = &state.coverage.incarnations;
         // Forget the regions that have started a new incarnation since.
         self.given_up
-            .retain(|region, ended| known.get(region) <= Some(ended));
+            .retain(|region, ended| known.get(region) <= Some(&ended.incarnation));
         let is_full = self
             .garbage_bytes_max(state)
             .is_some_and(|limit| state.cache.garbage_bytes > limit);
@@ -57,16 +66,32 @@ impl Replicator {
             .map(|region| (region, next(region)))
             .collect();
         if !ended.is_empty() {
-            self.given_up.extend(&ended);
+            for (&region, &incarnation) in &ended {
+                let applied = state.coverage.applied.clone();
+                self.given_up.insert(
+                    region,
+                    GivenUp {
+                        incarnation,
+                        applied,
+                    },
+                );
+            }
+
             effects.extend(ended.keys().copied().map(Effect::GivenUp));
             effects.push(Effect::Propose(Command::Incarnations(ended)));
         }
     }
 
-    /// Whether the next collection need not wait for a region.
-    pub(super) fn has_given_up(&self, region: RegionId, state: &State) -> bool {
-        let ended = self.given_up.get(&region);
-        ended.is_some() && ended == state.coverage.incarnations.get(&region)
+    /// If the next collection need not wait for a region: the changes that it may cover. The region may be back before this leader hears
+    /// of it, and then needs the tombstones of later changes.
+    pub(super) fn collectable_without(
+        &self,
+        region: RegionId,
+        state: &State,
+    ) -> Option<&VersionVector> {
+        let given_up = self.given_up.get(&region)?;
+        let is_ended = state.coverage.incarnations.get(&region) == Some(&given_up.incarnation);
+        is_ended.then_some(&given_up.applied)
     }
 
     /// Whether a message must be dropped because this region was given up. If so, proposes to empty the partition.

@@ -164,8 +164,10 @@ impl Replicator {
         let (mut all_have, mut any_has) = (own.applied.clone(), own.applied.clone());
         // A time that every region has reached, so that a wrong clock expires no values. No change in `all_have` is later.
         let mut at = moment.clock;
+        let mut collectable = own.applied.clone();
         for (region, peer) in &self.peers {
-            if self.has_given_up(*region, local.state) {
+            if let Some(changes) = self.collectable_without(*region, local.state) {
+                collectable = collectable.meet(changes);
                 continue;
             }
             // Collect nothing until every region knows the same incarnations.
@@ -205,7 +207,7 @@ impl Replicator {
                 if is_garbage(at) && at.micros > own.collected_at.micros + COLLECT_EVERY =>
             {
                 self.candidate = Some(GarbageCollectionCandidate {
-                    all_have,
+                    all_have: all_have.meet(&collectable),
                     at,
                     any_has,
                     incarnations: own.incarnations.clone(),

@@ -317,8 +317,8 @@ pub struct Replicator {
     sweeps: Sweeps,
     /// Removed regions for which this leader has proposed a new incarnation.
     retired: BTreeSet<RegionId>,
-    /// The regions that this leader has given up, each with the incarnation that ended its old one.
-    given_up: BTreeMap<RegionId, u32>,
+    /// The regions that this leader has given up.
+    given_up: BTreeMap<RegionId, absence::GivenUp>,
     /// The partition's origin at the last call of [`Replicator::on_state`].
     origin: Option<Origin>,
 }

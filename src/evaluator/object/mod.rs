@@ -116,8 +116,11 @@ impl Object {
             self.remove_all();
         }
         if self.value().is_none() {
-            self.set_expires(None);
-            self.is_created = true;
+            // A hash without fields shows no deadline. But the store has one, which may have passed and then hides records.
+            if self.has_only_expired_fields() && self.has_stored_expiry && self.keep == Keep::All {
+                self.keep = Keep::Only(key_type);
+            }
+            self.note_creation();
         }
         self.value.get_or_insert_with(|| Value::new(key_type))
     }
@@ -125,9 +128,16 @@ impl Object {
     /// Replaces the value by a new one, which does not expire.
     pub(crate) fn replace(&mut self, value: Value) {
         self.delete();
-        (self.value, self.is_created) = (Some(value), true);
+        self.value = Some(value);
         self.note_set();
+        self.note_creation();
+    }
+
+    /// A new key has no deadline, not even one that this round has given to the key before it.
+    fn note_creation(&mut self) {
         self.set_expires(None);
+        self.new_deadline = None;
+        self.is_created = true;
     }
 
     /// Deletes the key, and what other regions have written to it earlier. Returns whether it existed.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::databases::{DATABASES, client_key};
@@ -54,6 +55,11 @@ impl CacheState {
             return Ok(Self::default());
         }
         Ok(load(store, ColumnFamily::Meta, &names::cache(partition))?.unwrap_or_default())
+    }
+
+    /// When the database of a key was last flushed here.
+    pub(in crate::state) fn last_flush_of(&self, key: &Bytes) -> Option<Timestamp> {
+        self.flushed.get(&client_key(key).0).copied()
     }
 
     /// Whether records are left that must go before the partition serves clients or other regions.

@@ -4,13 +4,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::databases::client_key;
 use crate::element::KeyType;
 use crate::record::{Record, Version};
 use crate::store::{Store, StoreError};
 use crate::{Dot, Element, Feature, KeyspaceKind, Origin, Read, RecordKey, Timestamp};
 
-use super::view::{KeyTime, KeyView};
+use super::view::{Gaps, KeyTime, KeyView};
 use crate::state::StateMachine;
 use crate::state::growth::progress;
 use crate::state::write::Change;
@@ -100,12 +99,7 @@ impl StateMachine {
             return Ok(false);
         }
 
-        let flushed = self
-            .state
-            .cache
-            .flushed
-            .get(&client_key(&name.key).0)
-            .copied();
+        let flushed = self.state.cache.last_flush_of(&name.key);
         let is_flushed = |at: &Timestamp| {
             KeyType::of(&name.element).is_some() && theirs.marks().any(|mark| mark < *at)
         };
@@ -172,6 +166,12 @@ impl StateMachine {
             let birth = view.recorded_birth(key_type, store)?;
             let may_exist = birth > Timestamp::ZERO || key_type == first_type && first_mark < floor;
             survivors.extend((may_exist && birth < floor).then_some(key_type));
+        }
+
+        // A new birth would show a collection whose creation has not arrived whole, so the floor must wait for that.
+        let shown = view.without_early(&Gaps::of(self.partition, &self.state), store)?;
+        if survivors.iter().any(|key_type| shown.is_early(*key_type)) {
+            return Ok(true);
         }
 
         self.change_internally(key, store, |this, change, store| {

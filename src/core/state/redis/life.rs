@@ -197,6 +197,14 @@ impl StateMachine {
                 let gaps = Gaps::of(self.partition, &self.state);
                 let seen = view.clone().without_early(&gaps, store)?;
                 self.keep_only(&view, &|of| seen.is_early(of), change, store)?;
+
+                // The blind additions of an early collection outlive a `DEL`, which has not seen them, but not a flush.
+                if life.end == End::Deleted
+                    && seen.has_early()
+                    && let Some(flushed) = self.state.cache.last_flush_of(change.key)
+                {
+                    self.raise_floor(Floor::of_all(flushed), change, store)?;
+                }
             }
         }
 

@@ -5,11 +5,9 @@ use crate::state::read_record;
 use crate::store::StoreError;
 use crate::{Element, KeyspaceId, Read, RecordKey};
 
-use super::FieldDeadline;
-
 /// The records that must travel with `sent`, which belongs to the field with these `deadlines`.
 ///
-/// A value without its deadline would not expire. Neither would an old value whose deadline is removed before it.
+/// A value without its deadline would not expire. A deadline without the values and sums would apply to those that its writer has removed.
 pub(in crate::state) fn field_companions(
     keyspace: KeyspaceId,
     sent: &RecordKey,
@@ -22,17 +20,13 @@ pub(in crate::state) fn field_companions(
     ) else {
         return Ok(Vec::new());
     };
-    let is_removal = FieldDeadline::all_of(Some(&record))
-        .iter()
-        .all(|it| it.at.is_none());
 
     let mut companions = vec![(deadlines, record)];
-    if is_removal {
-        for element in [Element::FieldCounter, Element::Field] {
-            let key = RecordKey::new(sent.key.clone(), element(name.clone()));
-            companions.extend(read_record(keyspace, &key, store)?.map(|record| (key, record)));
-        }
+    for element in [Element::FieldCounter, Element::Field] {
+        let key = RecordKey::new(sent.key.clone(), element(name.clone()));
+        companions.extend(read_record(keyspace, &key, store)?.map(|record| (key, record)));
     }
+
     companions.retain(|(key, _)| key != sent);
     Ok(companions)
 }

@@ -268,12 +268,14 @@ impl History {
                 && other.dot.origin != change.dot.origin
                 && seen.before.key_type.is_some_and(|of| of < element.key_type)
         });
-        // Anti-entropy brings a change part by part. To delete a large key removes all parts of the changes that it has any of.
+        // Anti-entropy brings a change part by part. To delete or trim a large key removes all parts of the changes that it has any of.
         let is_cleared = || {
             let mut written = change.after().elements();
             written.retain(|element| change.commands.iter().any(|seen| seen.writes(element)));
             self.commands().any(|(other, seen)| {
-                let is_deleted = seen.is_copy() || seen.before.key_type != seen.after.key_type;
+                let is_deleted = seen.is_copy()
+                    || seen.name() == "LTRIM"
+                    || seen.before.key_type != seen.after.key_type;
                 is_deleted
                     && other.is_concurrent_with(change)
                     && !seen.removed().is_disjoint(&written)

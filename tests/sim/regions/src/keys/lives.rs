@@ -130,7 +130,17 @@ impl History {
         let line = related.map(|it| it.born.line).min().unwrap_or_default();
         let known = self.changes.iter();
         let known = known.filter(|it| is_same_region(it) || change.arrived.covers(it.dot));
-        let latest = known.map(|it| it.born.latest).max().unwrap_or_default();
+        let mut latest = known
+            .clone()
+            .map(|it| it.born.latest)
+            .max()
+            .unwrap_or_default();
+        if self.is_cache && !self.is_whole_type(&before) {
+            // Blind additions that have outlived a `DEL` or a flush are a new key.
+            let deletes = known.filter(|it| it.commands.iter().any(Seen::may_delete));
+            let ends = deletes.map(|it| it.timestamp).chain([self.flushed]);
+            latest = ends.filter(|end| *end < own).fold(latest, Ord::max);
+        }
         // A copy may be equal to what it replaces.
         let latest = if change.commands.iter().any(Seen::is_copy) || change.creates() {
             own
@@ -384,10 +394,16 @@ impl History {
             return false;
         }
 
-        let is_replaced = |deadline| {
+        let is_replaced = |setter: &Change, deadline| {
+            // A copy may bring a deadline again that was replaced before.
+            let is_copied = setter
+                .commands
+                .iter()
+                .any(|it| it.is_copy() && it.creates());
             self.commands().any(|(other, Seen { before, after, .. })| {
                 (other.dot == write.dot
                     || other.dot.origin == write.dot.origin && write.has_seen(other))
+                    && (!is_copied || other.has_seen(setter))
                     && before.deadline == Some(deadline)
                     && after.deadline != Some(deadline)
                     && other.after().key_type.is_some()
@@ -402,7 +418,7 @@ impl History {
             setter
                 .last_deadline()
                 .filter(is_threat)
-                .is_none_or(is_replaced)
+                .is_none_or(|deadline| is_replaced(setter, deadline))
         })
     }
 

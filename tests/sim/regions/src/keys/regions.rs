@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, Victim};
 use sterna_core::replicate::Settings;
-use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, audit, candidates};
+use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, Ttl, audit, candidates};
 use sterna_core::{
     CLUSTER_VERSION, Capacity, Command, Element, Eviction, FeedExpiry, Memory, Record, RecordKey,
     RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
@@ -386,8 +386,7 @@ impl Regions {
             for (write, written) in round.writes.iter().zip(results) {
                 if matches!(write.op, WriteOp::Flush(_)) {
                     history.flushed = history.flushed.max(written.timestamp);
-                } else if write.key == *key {
-                    // A key may be swept, and then written.
+                } else if write.key == *key && !is_sweep(write) {
                     last = written.dot.map(|dot| (dot, written.timestamp));
                     let chosen = round.chosen.get(key).filter(|_| is_eviction(write));
                     history.evicted = history.evicted.max(chosen.copied());
@@ -754,6 +753,11 @@ fn arrived(state: &State) -> VersionVector {
         .iter()
         .chain(state.ahead.iter())
         .collect()
+}
+
+/// A sweep may share its round with commands that write nothing. Unlike a client's write, it leaves what a later deadline hides.
+fn is_sweep(write: &Write) -> bool {
+    matches!(&write.op, WriteOp::CausalUpdate(update, _) if update.ttl == Ttl::Swept)
 }
 
 fn is_eviction(write: &Write) -> bool {

@@ -95,6 +95,13 @@ fn check(events: &str, expected: &str) {
     assert_eq!(run(CLUSTER_VERSION, events).as_deref(), Ok(expected));
 }
 
+#[track_caller]
+fn check_seeds(seeds: &[u64]) {
+    for &seed in seeds {
+        assert_eq!(run_seed(seed, Output::Nothing), Ok(()), "seed {seed}");
+    }
+}
+
 /// Also before `sterna upgrade finish`.
 #[track_caller]
 fn check_at_all_versions(events: &str, expected: &str) {
@@ -541,6 +548,43 @@ fn the_sweep_of_a_field_changes_nothing_that_clients_see() {
             "seed {seed}"
         );
     }
+}
+
+#[test]
+fn a_field_travels_whole_and_so_expires() {
+    check_seeds(&[
+        98_200_120, 98_234_816, 98_300_980, 98_310_004, 98_327_828, 98_345_340,
+    ]);
+}
+
+#[test]
+fn a_hash_that_is_made_anew_removes_what_its_old_deadline_hides() {
+    check_seeds(&[98_345_024]);
+}
+
+#[test]
+fn the_sweep_shows_no_collection_before_its_creation_has_arrived() {
+    check_seeds(&[98_229_330, 98_302_311]);
+}
+
+#[test]
+fn a_flush_ends_blind_additions_that_have_arrived_early() {
+    check_seeds(&[98_237_771]);
+}
+
+#[test]
+fn a_new_key_drops_the_deadline_of_the_one_before_it_in_its_round() {
+    check_seeds(&[98_312_835, 98_314_091, 98_384_331]);
+}
+
+#[test]
+fn a_region_that_was_given_up_misses_no_later_delete() {
+    check_seeds(&[98_259_150]);
+}
+
+#[test]
+fn the_judges_follow_sweeps_copies_flushes_and_trims() {
+    check_seeds(&[98_205_920, 98_224_501, 98_247_360, 98_308_731, 98_346_622]);
 }
 
 #[test]
