@@ -72,7 +72,8 @@ impl KeptDefaults {
 
     /// Fills in the options that the file leaves open.
     pub(super) fn apply_to(&self, topology: &mut Topology) {
-        for keyspace in &mut topology.keyspaces {
+        let copy = topology.growth.as_mut().map(|(_, copy)| copy);
+        for keyspace in topology.keyspaces.iter_mut().chain(copy) {
             if is_cache(keyspace) && self.whole_sets.contains(&keyspace.first_id.0) {
                 keyspace.whole_sets.get_or_insert(true);
             }

@@ -282,10 +282,10 @@ impl Revision {
         if Feature::LargeValues.is_in(self.cluster_version) && !topology.has_value_limit {
             topology.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
         }
-        self.kept_defaults.apply_to(&mut topology);
         if let Some(growth) = &self.growth {
             topology.growth = growth.with_copy(&self.text, &topology)?;
         }
+        self.kept_defaults.apply_to(&mut topology);
         Ok(topology)
     }
 
