@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::placement::KeyspaceOptions;
+use crate::placement::{KeyspaceOptions, Topology};
 
 #[derive(Default, Deserialize)]
 struct File {
@@ -32,4 +32,38 @@ pub(crate) fn keyspace_options(topology: &str) -> BTreeMap<String, KeyspaceOptio
         }
     }
     by_name
+}
+
+/// Adds the defaults that an upgrade has kept, which another cluster would not have.
+pub(crate) fn with_kept_defaults(
+    mut by_name: BTreeMap<String, KeyspaceOptions>,
+    topology: &Topology,
+) -> BTreeMap<String, KeyspaceOptions> {
+    for keyspace in &topology.keyspaces {
+        if let Some((options, whole_sets)) =
+            by_name.get_mut(&keyspace.name).zip(keyspace.whole_sets)
+        {
+            options.insert("whole_sets".to_owned(), Value::Bool(whole_sets));
+        }
+    }
+    by_name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::{ChangeEntry, Revision};
+
+    #[test]
+    fn the_options_of_an_upgraded_cache_have_its_whole_sets() {
+        let old = Revision::first("f", include_str!("../../regions/local.toml")).unwrap();
+        let upgraded = old.with_version(8).raise(9, ChangeEntry::default());
+
+        let options = with_kept_defaults(
+            keyspace_options(&upgraded.text),
+            &upgraded.topology().unwrap(),
+        );
+        assert_eq!(options["cache"]["whole_sets"], true);
+        assert!(!options["redis"].contains_key("whole_sets"));
+    }
 }

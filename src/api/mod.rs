@@ -47,7 +47,7 @@ pub(crate) use feed::{
 };
 pub(crate) use identity::{FullStatus, Identified, SideEntry};
 pub(crate) use inspect::{KeyCopy, Preview, type_name};
-pub(crate) use keyspace_options::keyspace_options;
+pub(crate) use keyspace_options::{keyspace_options, with_kept_defaults};
 pub(crate) use listen::{Client, ListenOptions, Listener, Protocol, Rejection};
 pub use listen::{Connections, REFUSALS_MAX};
 pub(crate) use listing::{After, Cursor, Listing, ListingQuery};

@@ -30,6 +30,9 @@ const BATCH_TIME: Duration = Duration::from_secs(1);
 const DELETE_INCOMPLETE: &str = "local count = redis.call(ARGV[1], KEYS[1]) \
     if count > 0 and count < tonumber(ARGV[2]) then redis.call('DEL', KEYS[1]) end";
 
+/// A field that expires sooner may be gone before its key is counted.
+const COUNTED_WITHIN_MS: u64 = 600_000;
+
 pub(super) struct LoadResult {
     pub(super) keys: u64,
     /// Keys that were skipped because they had expired.
@@ -262,7 +265,7 @@ fn counter_of(element: &Element) -> Option<&'static str> {
         Element::Field(..) => Some("HLEN"),
         Element::Scored(..) => Some("ZCARD"),
         Element::Entry(..) => Some("XLEN"),
-        // An expiring field may be gone before it is counted.
+        Element::ExpiringField(_, _, at) if *at > now_ms() + COUNTED_WITHIN_MS => Some("HLEN"),
         Element::ExpiringField(..)
         | Element::Text(_)
         | Element::History(_)

@@ -18,7 +18,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(10);
 pub(super) struct GivenUp {
     /// The incarnation that has ended the region's old one.
     incarnation: u32,
-    /// The changes that the leader had then.
+    /// The changes that all present regions had then.
     applied: VersionVector,
 }
 
@@ -66,8 +66,13 @@ impl Replicator {
             .map(|region| (region, next(region)))
             .collect();
         if !ended.is_empty() {
+            // Any of the present regions may be the one that fills a returning region.
+            let statuses = present.iter().filter_map(|(_, peer)| peer.status.as_ref());
+            let own = state.coverage.applied.clone();
+            let all_have = statuses.fold(own, |all, it| all.meet(&it.coverage.applied));
+
             for (&region, &incarnation) in &ended {
-                let applied = state.coverage.applied.clone();
+                let applied = all_have.clone();
                 self.given_up.insert(
                     region,
                     GivenUp {

@@ -15,6 +15,7 @@ use sterna_wire::{StageTotals, Utc};
 
 use crate::api::{
     Api, FullStatus, Identified, NodeDigests, NodeHandle, keyspace_options, millis, region_name,
+    with_kept_defaults,
 };
 use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
@@ -127,7 +128,7 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         identified: Identified::new(&api.node, answer),
         unavailable_strong: Some(view.strong_unavailable as u64),
         epoch: Some(revision.epoch),
-        keyspace_options: keyspace_options(&revision.text),
+        keyspace_options: with_kept_defaults(keyspace_options(&revision.text), topology),
         first_ids: FullStatus::first_ids_of(topology),
         founders: founders.iter().map(|it| format!("{it:016x}")).collect(),
         is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),

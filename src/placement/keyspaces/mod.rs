@@ -223,7 +223,10 @@ impl Revision {
         // A keyspace without a limit evicts nothing.
         if options.get("max_bytes").is_some_and(Json::is_null) {
             options.entry("eviction").or_insert(Json::Null);
-            options.entry("whole_sets").or_insert(Json::Null);
+            // `false` stays, because it may overrule the default of an upgraded cache.
+            if before.keyspace_named(name).and_then(|it| it.whole_sets) == Some(true) {
+                options.entry("whole_sets").or_insert(Json::Null);
+            }
         }
         for (option, value) in &options {
             let converted = to_toml(value);

@@ -581,6 +581,8 @@ fn a_cache_of_cluster_version_8_keeps_its_whole_sets() {
 
         let unlimited = command(&upgraded, "pages", set(json!({"max_bytes": null}))).unwrap();
         assert_eq!(whole_sets(&unlimited), None);
+        let unlimited = command(&with_tags, "pages", set(json!({"max_bytes": null}))).unwrap();
+        assert_eq!(whole_sets(&unlimited), Some(false));
 
         let dropped = command(&upgraded, "pages", KeyspaceChange::Drop).unwrap();
         let dropped = dropped.finish(at(0)).unwrap();

@@ -65,8 +65,12 @@ impl<S: Read> Page<'_, S> {
         Ok(object)
     }
 
-    pub(super) fn visible_type(&mut self, key: &Bytes) -> Result<Option<KeyType>, StoreError> {
-        Ok(self.object(key)?.key_type)
+    /// Whether a key shows a type that a hash would hide.
+    pub(super) fn shows_type_after_hash(&mut self, key: &Bytes) -> Result<bool, StoreError> {
+        // The first test spares nearly all hashes a walk over their expired fields.
+        let view = self.view(key)?.before_deadline();
+        Ok(view.has_type_after_hash(self.store)?
+            && self.object(key)?.key_type > Some(KeyType::Hash))
     }
 
     /// Whether this page or an earlier one has found that all elements of a key have expired.
@@ -163,7 +167,7 @@ impl<S: Read> Page<'_, S> {
             return Ok(*known);
         }
 
-        let hides_type = object.view.has_other_type(object.key_type, self.store)?;
+        let hides_type = object.view.has_type_after_hash(self.store)?;
         self.hides_type.insert(key.clone(), hides_type);
         Ok(hides_type)
     }

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
-use crate::element::KeyType;
 use crate::state::index::names_in;
 use crate::state::{Deadline, names};
 use crate::store::{ColumnFamily, StoreError};
@@ -16,6 +16,8 @@ use super::Page;
 
 /// The most entries of the index that one page checks.
 const ENTRIES_MAX: usize = 1_000;
+/// The most keys in [`WatchedDeadlines::sent`], which keeps positions short.
+const SENT_MAX: usize = 16;
 
 /// The part of the index of deadlines that has all fields which the reader holds, and which hide another type.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,6 +26,8 @@ pub(super) struct WatchedDeadlines {
     until: Wall,
     /// The last entry that was checked. Its name is the same in all regions.
     after: Bytes,
+    /// The hashes of the last keys that were sent. Each of their other fields would send them again.
+    sent: Vec<u128>,
 }
 
 impl<S: Read> Page<'_, S> {
@@ -33,8 +37,10 @@ impl<S: Read> Page<'_, S> {
             from: deadline,
             until: deadline,
             after: Bytes::new(),
+            sent: Vec::new(),
         });
 
+        watched.sent.clear();
         watched.until = watched.until.max(deadline);
         if deadline <= watched.from {
             watched.from = deadline;
@@ -60,15 +66,19 @@ impl<S: Read> Page<'_, S> {
 
         for entry in entries {
             let Deadline { at, key, field } = Deadline::of_entry(self.partition, &entry);
+            let hash = xxh3_128(&key);
             let whole = RecordKey::whole(key);
+            let is_sent = watched.sent.contains(&hash) || self.is_covered(&whole);
 
-            if field.is_some() && self.is_wanted(&whole) && !self.is_covered(&whole) {
+            if field.is_some() && self.is_wanted(&whole) && !is_sent {
                 if self.items.len() >= limit || self.bytes >= bytes_max {
                     has_all = false;
                     break;
                 }
-                if self.visible_type(&whole.key)? > Some(KeyType::Hash) {
+                if self.shows_type_after_hash(&whole.key)? {
                     self.add_change(whole)?;
+                    watched.sent.insert(0, hash);
+                    watched.sent.truncate(SENT_MAX);
                 }
             }
 

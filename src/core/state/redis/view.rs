@@ -865,9 +865,27 @@ impl KeyView {
         is_wanted: impl Fn(KeyType, VisibleElement) -> bool,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
+        self.has_element_after(visible.filter(|_| !self.has_passed()), is_wanted, store)
+    }
+
+    /// Whether the key has a type that would be visible without a hash. Reads no field.
+    pub(in crate::state) fn has_type_after_hash(
+        &self,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        self.has_element_after(Some(KeyType::Hash), |_, it| it.value.is_some(), store)
+    }
+
+    /// Whether any element matches `is_wanted`, apart from the types up to `skipped`.
+    fn has_element_after(
+        &self,
+        skipped: Option<KeyType>,
+        is_wanted: impl Fn(KeyType, VisibleElement) -> bool,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
         let (mut span, mut clears) = (self.data_span(), Clears::default());
-        if let Some(visible) = visible.filter(|_| !self.has_passed()) {
-            let Some(next) = KeyType::ALL.into_iter().find(|next| *next > visible) else {
+        if let Some(skipped) = skipped {
+            let Some(next) = KeyType::ALL.into_iter().find(|next| *next > skipped) else {
                 return Ok(false);
             };
             let next = first_element(next);

@@ -220,3 +220,19 @@ fn the_types_that_expired_hashes_uncover_arrive_without_a_sweep() {
     assert_eq!(reader.copy.len(), 1_500 + 39 * 100);
     assert!(reader.next.cursor.is_empty());
 }
+
+#[test]
+fn an_uncovered_key_arrives_once_for_all_its_fields() {
+    let [mut us, mut eu, _] = Region::three();
+    run(
+        &mut us,
+        300,
+        "HSETEX a PX # FIELDS 1 # v; HSETEX b PX # FIELDS 1 # v",
+    );
+    run(&mut eu, 30, "SADD a #; SADD b #");
+    us.merge(&eu);
+
+    let mut reader = Reader::of(&us, NOW, FeedExpiry::Key);
+    reader.catch_up(&[&us], NOW + 1_000_000);
+    assert_eq!((reader.copy.len(), reader.received), (60, 62));
+}

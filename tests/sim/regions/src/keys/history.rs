@@ -87,6 +87,20 @@ impl Seen {
         &self.before.elements() - &self.after.elements()
     }
 
+    /// Whether it has trimmed an item of a change, and kept none between that and this element.
+    fn trims_beside(&self, element: &Item, change: &Change) -> bool {
+        if self.name() != "LTRIM" {
+            return false;
+        }
+
+        let items = change.after().parts;
+        let mut runs = items.split(|item| self.after.parts.contains(item));
+        runs.any(|run| {
+            run.iter().any(|(_, value)| *value == element.token)
+                && run.iter().any(|item| self.before.parts.contains(item))
+        })
+    }
+
     /// Whether it may have written an element, new or again.
     fn writes(&self, element: &Item) -> bool {
         let is_named = matches!(self.name(), "SADD" | "SMOVE" | "LMOVE")
@@ -274,7 +288,7 @@ impl History {
             written.retain(|element| change.commands.iter().any(|seen| seen.writes(element)));
             self.commands().any(|(other, seen)| {
                 let is_deleted = seen.is_copy()
-                    || seen.name() == "LTRIM"
+                    || seen.trims_beside(element, change)
                     || seen.before.key_type != seen.after.key_type;
                 is_deleted
                     && other.is_concurrent_with(change)

@@ -135,7 +135,11 @@ impl History {
             .map(|it| it.born.latest)
             .max()
             .unwrap_or_default();
-        if self.is_cache && !self.is_whole_type(&before) {
+        if seen
+            .iter()
+            .flat_map(|it| self.writers(it))
+            .any(|(_, it)| it.is_blind)
+        {
             // Blind additions that have outlived a `DEL` or a flush are a new key.
             let deletes = known.filter(|it| it.commands.iter().any(Seen::may_delete));
             let ends = deletes.map(|it| it.timestamp).chain([self.flushed]);
