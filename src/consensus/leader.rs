@@ -16,6 +16,10 @@ pub(crate) struct Leader {
     /// See [`Body::AppendEntries`].
     round: u64,
     is_round_sent: bool,
+    /// The latest round that any follower has answered, and who was first.
+    quickest: Option<(u64, ReplicaId)>,
+    /// Whether the current round has gone only to that follower.
+    is_round_thrifty: bool,
     pub(crate) transfer: Option<Transfer>,
 }
 
@@ -37,6 +41,8 @@ impl Leader {
             followers: BTreeMap::new(),
             round: 1,
             is_round_sent: false,
+            quickest: None,
+            is_round_thrifty: false,
             transfer: None,
         }
     }
@@ -74,15 +80,42 @@ impl Leader {
 
     /// Schedules a heartbeat to every follower. Returns its round. Reads and heartbeats share a round until it is sent.
     pub(crate) fn begin_round(&mut self) -> u64 {
+        self.schedule_messages();
+        self.unsent_round()
+    }
+
+    /// Like [`Self::begin_round`], but only for the quickest follower, if that has answered all rounds and completes a majority.
+    pub(crate) fn begin_thrifty_round(&mut self, membership: &Membership) -> u64 {
+        let last_sent = self.round - u64::from(!self.is_round_sent);
+        if let Some((answered, id)) = self.quickest
+            && answered == last_sent
+            && membership.is_majority_pair(self.me, id)
+            && let Some(follower) = self.followers.get_mut(&id)
+        {
+            follower.is_message_due = true;
+            self.is_round_thrifty = true;
+            return self.unsent_round();
+        }
+        self.begin_round()
+    }
+
+    /// Asks all followers if the quickest one has not answered its round.
+    pub(crate) fn widen_round(&mut self, membership: &Membership) {
+        if self.is_round_thrifty && self.majority_round(membership) < self.round {
+            self.schedule_messages();
+        }
+    }
+
+    fn unsent_round(&mut self) -> u64 {
         if self.is_round_sent {
             self.round += 1;
             self.is_round_sent = false;
         }
-        self.schedule_messages();
         self.round
     }
 
     fn schedule_messages(&mut self) {
+        self.is_round_thrifty = false;
         for follower in self.followers.values_mut() {
             follower.is_message_due = true;
         }
@@ -102,6 +135,10 @@ impl Leader {
         if let Some(follower) = &mut follower {
             follower.last_contact = now;
             follower.round = follower.round.max(round);
+
+            if self.quickest.is_none_or(|(answered, _)| answered < round) {
+                self.quickest = Some((round, from));
+            }
         }
         Ok(follower)
     }

@@ -22,6 +22,7 @@
 //! **How a read is confirmed (ReadIndex).** [`Raft::read`] records the commit index and starts a new *round*, a number that
 //! the leader puts into its messages and the followers return. When a majority has returned it, the leader knows that it was
 //! still the leader when the read began. The read is linearizable if it sees the state at the recorded index, or a later one.
+//! [`Raft::read_thrifty`] and [`Raft::read_for`] get that majority with fewer messages.
 //!
 //! **How entries are replaced.** A follower with entries of an older leader truncates its log in memory and appends the new
 //! ones (`Log::accept`). The next [`LogWrite`] deletes the old ones from the disk and writes the new ones, in one step. If an
@@ -48,6 +49,7 @@ mod membership;
 mod message;
 mod progress;
 mod raft;
+mod read;
 #[cfg(test)]
 mod tests;
 
@@ -58,4 +60,5 @@ pub use message::{
     Body, ElectionPhase, Entry, HardState, LogIndex, Message, Payload, Position, ReplicaId, Term,
 };
 pub use progress::{Progress, ProgressState};
-pub use raft::{Config, PendingRead, Persist, Raft, ReadState, Ready, Saved, WriteId};
+pub use raft::{Config, Persist, Raft, Ready, Saved, WriteId};
+pub use read::{LeaderClaim, PendingRead, ReadState};

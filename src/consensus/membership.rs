@@ -67,6 +67,11 @@ impl Membership {
         self.reached_by_majority(|id| u64::from(who.contains(&id))) == 1
     }
 
+    /// Whether these two replicas are a majority.
+    pub(crate) fn is_majority_pair(&self, one: ReplicaId, other: ReplicaId) -> bool {
+        self.reached_by_majority(|id| u64::from(id == one || id == other)) == 1
+    }
+
     /// The first step of a change. If the voters stay the same, it is the only one.
     pub(crate) fn change_to(
         &self,

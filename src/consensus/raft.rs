@@ -137,25 +137,6 @@ pub struct Persist {
     pub log: Option<LogWrite>,
 }
 
-/// A linearizable read that waits for [`ReadState::ReadAt`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PendingRead {
-    term: Term,
-    round: u64,
-    index: LogIndex,
-}
-
-/// The state of a linearizable read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadState {
-    /// No majority has confirmed this leader yet, or the leader has not committed an entry of its term yet.
-    Waiting,
-    /// Read the state machine once it has applied this entry.
-    ReadAt(LogIndex),
-    /// This replica no longer leads. Retry on the new leader.
-    Lost,
-}
-
 /// One replica of one partition.
 #[derive(Debug)]
 pub struct Raft {
@@ -274,6 +255,7 @@ impl Raft {
         if self.now.is_multiple_of(self.config.heartbeat_ticks) {
             leader.begin_round();
         }
+        leader.widen_round(self.log.membership().1);
         leader
             .transfer
             .take_if(|transfer| transfer.deadline <= self.now);
@@ -345,6 +327,7 @@ impl Raft {
                 if let Some(follower) = leader.followers.get_mut(&peer) {
                     follower.probe_after(follower.durable);
                 }
+                leader.widen_round(self.log.membership().1);
             }
             Role::Follower(follower) if follower.leader == Some(peer) => {
                 follower.leader = None;
@@ -382,33 +365,6 @@ impl Raft {
             return Err(Refused::Overloaded);
         }
         Ok(self.append(Payload::Command(command)))
-    }
-
-    /// Starts a linearizable read. Reads that start before the next [`Raft::take_ready`] share one round of heartbeats.
-    pub fn read(&mut self) -> Result<PendingRead, Refused> {
-        let term = self.term();
-        let Role::Leader(leader) = &mut self.role else {
-            return Err(Refused::NotLeader);
-        };
-        // A new leader knows the commit index only once it has committed an entry of its own term.
-        let index = self.commit.max(leader.first_index);
-        let round = leader.begin_round();
-        Ok(PendingRead { term, round, index })
-    }
-
-    /// Whether a read may go ahead.
-    pub fn read_state(&self, read: &PendingRead) -> ReadState {
-        match &self.role {
-            Role::Leader(leader) if read.term == self.term() => {
-                let (_, membership) = self.log.membership();
-                if leader.majority_round(membership) >= read.round && self.commit >= read.index {
-                    ReadState::ReadAt(read.index)
-                } else {
-                    ReadState::Waiting
-                }
-            }
-            Role::Leader(_) | Role::Follower(_) | Role::Candidate { .. } => ReadState::Lost,
-        }
     }
 
     /// Hands over to this voter, or by default to the one with the longest log. Refuses commands until that one has taken

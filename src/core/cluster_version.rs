@@ -141,6 +141,10 @@ pub enum Feature {
     FieldDeadlines,
     /// A reader of the change feed can continue within a large change.
     FeedCursors,
+    /// The follower that has forwarded a read confirms its result, which saves a round of heartbeats.
+    FollowerConfirmation,
+    /// The frames of a lane share the context of their compression. This depends on the version of the connection.
+    StreamCompression,
     /// A counter of an HTTP keyspace can be set, and of concurrent settings only the last counts.
     CounterBases,
     /// One write restores many siblings, also more than `siblings_max`.
@@ -206,6 +210,8 @@ impl Feature {
             | Self::Parcels
             | Self::RedoLog
             | Self::FeedCursors
+            | Self::FollowerConfirmation
+            | Self::StreamCompression
             | Self::CounterBases
             | Self::BulkSiblings => 9,
         }

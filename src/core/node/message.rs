@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sterna_consensus::{LogStart, Position, Term};
+use sterna_consensus::{LeaderClaim, LogStart, Position, Term};
 
 use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
@@ -256,4 +256,14 @@ pub enum Answer {
     Fenced(Fenced),
     /// The request is blocked, and will have no effect. Another answer follows when it is woken. Since cluster version 8.
     Waiting,
+    /// The outcome of a request that had no effect. It is valid only if the receiver confirms the claim. Since cluster version 9.
+    Unconfirmed(Outcome, ReadClaim),
+}
+
+/// Takes the place of a heartbeat in the answer to a forwarded read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReadClaim {
+    pub(super) leadership: LeaderClaim,
+    /// No earlier than the time of the read; see [`ConsensusMessages::clock`].
+    pub(super) clock: Timestamp,
 }

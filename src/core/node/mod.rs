@@ -58,7 +58,8 @@ pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use message::{
-    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, VersionReport,
+    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, ReadClaim,
+    VersionReport,
 };
 pub use pubsub::{
     Audience, Gateway, GatewayAction, Parcel, PeerChange, Probe, Publication, Subscriptions, Topic,

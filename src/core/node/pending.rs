@@ -6,7 +6,7 @@ use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHin
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::Fence;
 use crate::node::layout::{Layout, METADATA};
-use crate::node::message::{Answer, Message};
+use crate::node::message::{Answer, Message, ReadClaim};
 use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::request::{Operation, Outcome, Refusal, Request, Unavailable, Write};
 use crate::time::micros;
@@ -45,6 +45,8 @@ pub(super) struct Pending {
     pub(super) may_forward: bool,
     /// The fence that the client's node has stamped on the request.
     pub(super) fence: Option<Fence>,
+    /// Makes the answer [`Answer::Unconfirmed`]. The request may then be sent again, so it must be certain to have no effect.
+    pub(super) claim: Option<ReadClaim>,
 }
 
 impl Pending {
@@ -63,6 +65,7 @@ impl Pending {
             region,
             may_forward: true,
             fence: None,
+            claim: None,
         }
     }
 
@@ -203,7 +206,11 @@ impl Pending {
     }
 
     pub(super) fn reply(self, outcome: Outcome, outputs: &mut Vec<Output>) {
-        self.send(Answer::Done(outcome), outputs);
+        let answer = match self.claim {
+            Some(claim) => Answer::Unconfirmed(outcome, claim),
+            None => Answer::Done(outcome),
+        };
+        self.send(answer, outputs);
     }
 
     /// The stage times of a client's write that is answered now, given the times of its log entry.
@@ -237,9 +244,13 @@ impl Pending {
             (ReplyTo::Client(id), Answer::Done(outcome) | Answer::Timed(outcome, _)) => {
                 Output::Reply(id, outcome)
             }
-            (ReplyTo::Client(id), Answer::NotLeader(_) | Answer::Fenced(_) | Answer::Waiting) => {
-                Output::Reply(id, Outcome::Unavailable(Unavailable::NoLeader))
-            }
+            (
+                ReplyTo::Client(id),
+                Answer::NotLeader(_)
+                | Answer::Fenced(_)
+                | Answer::Waiting
+                | Answer::Unconfirmed(..),
+            ) => Output::Reply(id, Outcome::Unavailable(Unavailable::NoLeader)),
             (ReplyTo::Node(node, id), answer) => {
                 let answer = Box::new(answer);
                 Output::Send(node, Message::Response { id, answer })

@@ -4,7 +4,7 @@ use crate::node::Node;
 use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::{Fenced, ProcessId};
 use crate::node::layout::{Layout, METADATA};
-use crate::node::message::{Answer, Forward};
+use crate::node::message::{Answer, Forward, ReadClaim};
 use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo, SEND_AGAIN};
 use crate::node::replica::Replica;
 use crate::node::requests::Forwarded;
@@ -178,6 +178,7 @@ impl Node {
             return self.forward_to_region(clocks, partition, pending);
         }
         self.dirty.insert(partition);
+        pending.claim = None;
         self.stamp(partition, &mut pending);
         let replica = self.replicas.get_mut(&partition).zip(pending.fence);
         if let Some(Err(fenced)) = replica.map(|(replica, fence)| replica.admit(fence)) {
@@ -367,9 +368,8 @@ impl Node {
         let Some(forwarded) = self.requests.take(id) else {
             return;
         };
-        let mut pending = forwarded.pending;
+        let pending = forwarded.pending;
         let partition = self.context.config.layout.partition_of(&pending.request);
-        let group = (pending.region, partition);
         match answer {
             // A relay has abandoned the request.
             Answer::Done(Outcome::Unknown) => self.give_up(pending),
@@ -390,30 +390,58 @@ impl Node {
                 let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
                 step.reply_timed(pending, outcome, times);
             }
-            // Nothing was appended, so it is safe to try again.
-            Answer::NotLeader(leader) => {
-                match leader {
-                    Some(leader) => self.leaders.insert(group, leader),
-                    None => self.leaders.remove(&group),
-                };
-                let layout = &self.context.config.layout;
-                let is_here = pending.region == layout.region;
-                let own_replica = self.own_replica(partition).filter(|_| is_here);
-                if own_replica.is_some_and(Replica::is_leader) {
-                    return self.route(clocks, pending);
-                }
-                // Do not use a relay here: it could refuse the request at once, and the two nodes would repeat this in a loop.
-                let next = own_replica.and_then(Replica::leader).or(leader);
-                let is_reachable = |next: &NodeId| {
-                    *next != from && (!is_here || self.context.is_alive(*next, clocks.time))
-                };
-                let next = next.filter(is_reachable);
-                self.stamp(partition, &mut pending);
-                match next {
-                    Some(next) => self.forward(clocks.time, next, false, pending),
-                    None => self.requests.park(pending),
+            Answer::Unconfirmed(outcome, claim) => {
+                if self.confirm(clocks, partition, claim) {
+                    pending.reply(outcome, &mut self.services.outputs);
+                } else {
+                    self.on_not_leader(clocks, from, None, pending);
                 }
             }
+            Answer::NotLeader(leader) => self.on_not_leader(clocks, from, leader, pending),
+        }
+    }
+
+    /// Whether the replica here still follows the leader that has answered a read.
+    fn confirm(&mut self, clocks: ClockReading, partition: PartitionId, claim: ReadClaim) -> bool {
+        // Its next vote carries this time to the next leader, for which expired values then stay expired.
+        self.services.see_timestamp(clocks, claim.clock);
+
+        let raft = self.replicas.get(&partition).and_then(Replica::raft);
+        raft.is_some_and(|raft| raft.confirms(claim.leadership))
+    }
+
+    /// A request has reached a node that does not lead. Nothing was appended, so it is safe to try again.
+    fn on_not_leader(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        leader: Option<NodeId>,
+        mut pending: Pending,
+    ) {
+        let partition = self.context.config.layout.partition_of(&pending.request);
+        let group = (pending.region, partition);
+        match leader {
+            Some(leader) => self.leaders.insert(group, leader),
+            None => self.leaders.remove(&group),
+        };
+
+        let layout = &self.context.config.layout;
+        let is_here = pending.region == layout.region;
+        let own_replica = self.own_replica(partition).filter(|_| is_here);
+        if own_replica.is_some_and(Replica::is_leader) {
+            return self.route(clocks, pending);
+        }
+
+        // Do not use a relay here: it could refuse the request at once, and the two nodes would repeat this in a loop.
+        let next = own_replica.and_then(Replica::leader).or(leader);
+        let is_reachable = |next: &NodeId| {
+            *next != from && (!is_here || self.context.is_alive(*next, clocks.time))
+        };
+        let next = next.filter(is_reachable);
+        self.stamp(partition, &mut pending);
+        match next {
+            Some(next) => self.forward(clocks.time, next, false, pending),
+            None => self.requests.park(pending),
         }
     }
 

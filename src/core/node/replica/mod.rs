@@ -16,7 +16,8 @@ mod writes;
 use std::collections::BTreeMap;
 
 use sterna_consensus::{
-    Config, Error, LogIndex, LogWrite, Persist, Position, Raft, ReplicaId, Saved, Term, WriteId,
+    Config, Error, LogIndex, LogWrite, PendingRead, Persist, Position, Raft, ReplicaId, Saved,
+    Term, WriteId,
 };
 
 use crate::evaluation::RoundOutcome;
@@ -549,12 +550,31 @@ impl Replica {
                 }
             }
         }
-        let Some(Ok(read)) = self.raft.as_mut().map(Raft::read) else {
+        let now = Wall(step.timestamp().micros);
+        let Some(read) = self.begin_read(&mut pending, step) else {
             return Some(pending);
         };
-        let now = Wall(step.timestamp().micros);
         self.reads.push(read, after, now, pending);
         None
+    }
+
+    fn begin_read(
+        &mut self,
+        pending: &mut Pending,
+        step: &mut StepContext<'_>,
+    ) -> Option<PendingRead> {
+        let raft = self.raft.as_mut()?;
+
+        // On some other operations, the leader itself acts once they are confirmed.
+        if matches!(
+            pending.request.operation,
+            Operation::Read { .. } | Operation::TableRead(..)
+        ) && let Some((read, claim)) = reads::confirm_by_sender(raft, pending, step)
+        {
+            pending.claim = Some(claim);
+            return Some(read);
+        }
+        reads::confirm_by_round(raft, self.partition, step)
     }
 
     /// Reads this replica's applied state. If the read is linearizable, ReadIndex must have confirmed it.

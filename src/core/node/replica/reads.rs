@@ -2,9 +2,50 @@
 
 use sterna_consensus::{LogIndex, PendingRead, Raft, ReadState};
 
-use crate::node::pending::Pending;
+use crate::node::layout::replica_id;
+use crate::node::message::ReadClaim;
+use crate::node::pending::{Pending, ReplyTo};
+use crate::node::services::StepContext;
 use crate::state::State;
-use crate::{Time, Timestamp, Wall};
+use crate::{Feature, PartitionId, Time, Timestamp, Wall};
+
+/// Starts a read that heartbeats confirm. `None` if the replica does not lead.
+pub(super) fn confirm_by_round(
+    raft: &mut Raft,
+    partition: PartitionId,
+    step: &StepContext<'_>,
+) -> Option<PendingRead> {
+    // Links between regions lose packets, so there a second follower is worth its messages.
+    if step.layout().is_strong(partition.keyspace) {
+        raft.read().ok()
+    } else {
+        raft.read_thrifty().ok()
+    }
+}
+
+/// Starts a read that the node confirms which has forwarded the request, if it can.
+pub(super) fn confirm_by_sender(
+    raft: &mut Raft,
+    pending: &Pending,
+    step: &mut StepContext<'_>,
+) -> Option<(PendingRead, ReadClaim)> {
+    let ReplyTo::Node(sender, _) = pending.reply_to else {
+        return None;
+    };
+
+    // A follower in another region may refuse the leader's clock.
+    let layout = step.layout();
+    if !Feature::FollowerConfirmation.is_in(layout.cluster_version)
+        || layout.is_strong(pending.request.keyspace)
+    {
+        return None;
+    }
+
+    let disk = step.context.neighbours.get(&sender)?.disk;
+    let (read, leadership) = raft.read_for(replica_id(sender, disk))?;
+    let clock = step.timestamp();
+    Some((read, ReadClaim { leadership, clock }))
+}
 
 #[derive(Debug)]
 struct Read {

@@ -27,7 +27,7 @@ impl Cluster {
     }
 }
 
-fn of_values() -> Cluster {
+pub(super) fn of_values() -> Cluster {
     let mut cluster = Cluster::down(&[A, B, C]);
     cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.start_all(&[A, B, C]);

@@ -11,6 +11,7 @@ mod idle;
 mod logs;
 mod lost;
 mod pubsub;
+mod reads;
 mod rebalance;
 mod region_clocks;
 mod regions;

@@ -169,8 +169,26 @@ const RULES: &[Rule] = &[
     ),
     // Reads.
     rule(
+        "a follower confirms a read only while it follows that leader",
+        "read.rs",
+        " && still_follows",
+        "",
+    ),
+    rule(
+        "a follower confirms a read only if it completes a majority",
+        "read.rs",
+        " || !self.membership().is_majority_pair(self.me, follower)",
+        "",
+    ),
+    rule(
+        "a thrifty read needs a round of its own",
+        "leader.rs",
+        "return self.unsent_round();",
+        "return last_sent;",
+    ),
+    rule(
         "a read waits until a majority has answered",
-        "raft.rs",
+        "read.rs",
         "if leader.majority_round(membership) >= read.round && self.commit >= read.index {",
         "if self.commit >= read.index {",
     ),
@@ -182,7 +200,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a new leader serves reads only after it has committed an entry of its own term",
-        "raft.rs",
+        "read.rs",
         "let index = self.commit.max(leader.first_index);",
         "let index = self.commit;",
     ),

@@ -6,8 +6,8 @@ use std::fmt;
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_consensus::{
-    Body, Config, LogIndex, LogStart, Message, PendingRead, Position, Progress, ProgressState,
-    Raft, ReadState, ReplicaId, Saved, Term,
+    Body, Config, LeaderClaim, LogIndex, LogStart, Message, PendingRead, Position, Progress,
+    ProgressState, Raft, ReadState, ReplicaId, Saved, Term,
 };
 
 use crate::check::{History, SimResult, check_logs, is_durable};
@@ -53,10 +53,19 @@ pub(crate) struct Replica {
     pub(crate) applied: LogIndex,
     /// Commands that clients are waiting for.
     commands: Vec<Position>,
-    /// Reads that clients are waiting for, with the log index that each must see.
-    reads: Vec<(PendingRead, LogIndex)>,
+    /// Reads that clients are waiting for.
+    reads: Vec<Read>,
     /// A snapshot that is being fetched.
     snapshot: Option<(LogStart, Term)>,
+}
+
+/// A read on a leader.
+struct Read {
+    id: PendingRead,
+    /// The log index that it must see.
+    started: LogIndex,
+    /// The follower that must confirm the result, if any.
+    claim: Option<(ReplicaId, LeaderClaim)>,
 }
 
 /// One direction between two replicas.
@@ -196,6 +205,7 @@ impl<'a> Simulation<'a> {
                 }
             }
             Event::Propose => drop(self.propose(id)),
+            Event::Read if self.rng.u8(..3) == 0 => self.read_for(id, other),
             Event::Read => self.read(id),
             Event::Compact => self.compact(id),
             Event::Crash => self.crash(id),
@@ -326,18 +336,29 @@ impl<'a> Simulation<'a> {
                 "replaced commands"
             });
         }
-        let mut reads = std::mem::take(&mut replica.reads);
-        for (read, started) in reads.extract_if(.., |(read, _)| match raft.read_state(read) {
-            ReadState::Waiting => false,
-            ReadState::ReadAt(index) => index <= applied,
-            ReadState::Lost => true,
-        }) {
-            if let ReadState::ReadAt(index) = raft.read_state(&read) {
-                self.history.on_read(started, index, applied)?;
-                self.counts.count("reads");
+
+        let mut results = Vec::new();
+        replica
+            .reads
+            .retain(|read| match raft.read_state(&read.id) {
+                ReadState::ReadAt(index) if index <= applied => {
+                    results.push((read.started, index, read.claim));
+                    false
+                }
+                ReadState::Waiting | ReadState::ReadAt(_) => true,
+                ReadState::Lost => false,
+            });
+
+        for (started, index, claim) in results {
+            if let Some((follower, claim)) = claim {
+                if !self.raft(follower).is_some_and(|raft| raft.confirms(claim)) {
+                    continue;
+                }
+                self.counts.count("reads that a follower confirms");
             }
+            self.history.on_read(started, index, applied)?;
+            self.counts.count("reads");
         }
-        replica.reads = reads;
         Ok(())
     }
 
@@ -429,10 +450,28 @@ impl<'a> Simulation<'a> {
         let Some(replica) = self.replicas.get_mut(&id) else {
             return;
         };
-        if let Some(raft) = &mut replica.raft
-            && let Ok(read) = raft.read()
+        let begin = if self.rng.bool() {
+            Raft::read
+        } else {
+            Raft::read_thrifty
+        };
+        if let Some(Ok(id)) = replica.raft.as_mut().map(begin) {
+            replica.reads.push(Read {
+                id,
+                started,
+                claim: None,
+            });
+        }
+    }
+
+    /// Starts a read that a follower has forwarded, if that can confirm it.
+    fn read_for(&mut self, leader: ReplicaId, follower: ReplicaId) {
+        let started = self.history.seen();
+        if let Some(replica) = self.replicas.get_mut(&leader)
+            && let Some((id, claim)) = replica.raft.as_mut().and_then(|it| it.read_for(follower))
         {
-            replica.reads.push((read, started));
+            let claim = Some((follower, claim));
+            replica.reads.push(Read { id, started, claim });
         }
     }
 

@@ -21,8 +21,10 @@ use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
 use crate::node::event::{ClockReading, DiskSpace, Output};
 use crate::node::fence::SeenFences;
+use crate::node::message::ReadClaim;
 use crate::node::pending::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::pubsub::Publication;
+use crate::node::replica::reads::{confirm_by_round, confirm_by_sender};
 use crate::node::services::StepContext;
 use crate::node::stages::EntryTimes;
 use crate::node::tuning::GroupTuning;
@@ -60,8 +62,10 @@ struct OpenRound {
     now: Wall,
     /// The requests of the round. One that has timed out leaves `None`.
     tasks: Vec<Option<Pending>>,
-    /// Confirms that this replica still led when the evaluation began.
-    read: PendingRead,
+    /// Confirms that this replica still led after an evaluation without effects. Otherwise their commit does.
+    read: Option<PendingRead>,
+    /// One for each task, if the nodes that have forwarded them confirm the round.
+    claims: Vec<ReadClaim>,
     /// The result. `None` during the evaluation.
     evaluation: Option<Evaluation>,
     /// The log entry with the round's effects, if it has any.
@@ -98,6 +102,37 @@ impl OpenRound {
             }
         }
         has_dismissed
+    }
+
+    /// Lets the senders of all tasks confirm a round that writes nothing, if they can.
+    fn confirm_by_senders(
+        &mut self,
+        evaluation: &Evaluation,
+        raft: &mut Raft,
+        step: &mut StepContext<'_>,
+    ) -> Option<PendingRead> {
+        // A rejected task runs again, so its reply must be all that comes of it.
+        let only_replies = evaluation.published.is_empty()
+            && evaluation.shard_published.is_empty()
+            && !self.continues_removal
+            && evaluation
+                .results
+                .iter()
+                .all(|it| matches!(it, Evaluated::Done(_)));
+        if !only_replies {
+            return None;
+        }
+
+        let mut claims = Vec::new();
+        let mut last_read = None;
+        for task in &self.tasks {
+            let (read, claim) = confirm_by_sender(raft, task.as_ref()?, step)?;
+            claims.push(claim);
+            last_read = Some(read);
+        }
+
+        self.claims = claims;
+        last_read
     }
 
     /// The keys that the round invalidates for caching clients. Swept keys were already reported when they expired.
@@ -353,7 +388,7 @@ impl Evaluations {
         let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
         let is_whole = !applied.cache.is_emptying() && !applied.staging.is_revealing();
-        if is_busy || !has_work || !is_current || !is_whole {
+        if is_busy || !has_work || !is_current || !is_whole || !raft.is_leader() {
             return;
         }
         let (count, may_grow) = self.next_round(tuning);
@@ -362,7 +397,6 @@ impl Evaluations {
         if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
             return;
         }
-        let Ok(read) = raft.read() else { return };
         let mut tasks: Vec<Pending> = self.queue.drain(..count).collect();
         let is_fenced = |batch: &mut Pending| {
             batch.is_abandoned(now) || !fences.allows(batch.fence, raft.term())
@@ -419,7 +453,8 @@ impl Evaluations {
             number,
             now: time.now,
             tasks: tasks.into_iter().map(Some).collect(),
-            read,
+            read: None,
+            claims: Vec::new(),
             evaluation: None,
             position: None,
             continues_removal: self.jobs.has_removal(),
@@ -465,7 +500,13 @@ impl Evaluations {
             // During a leadership transfer, Raft would refuse the slices of the removal.
             return self.abort_unproposed();
         }
-        if !evaluation.writes.is_empty() {
+        if evaluation.writes.is_empty() {
+            let by_senders = running.confirm_by_senders(&evaluation, raft, step);
+            running.read = by_senders.or_else(|| confirm_by_round(raft, self.partition, step));
+            if running.read.is_none() {
+                return self.abort_unproposed();
+            }
+        } else {
             if running.dismiss_late_blocking(&evaluation, step) {
                 return self.abort_unproposed();
             }
@@ -556,10 +597,9 @@ impl Evaluations {
         step: &mut StepContext<'_>,
     ) {
         while let Some(first) = self.running.front()
-            && first.position.is_none()
-            && first.evaluation.is_some()
+            && let Some(read) = &first.read
         {
-            match raft.read_state(&first.read) {
+            match raft.read_state(read) {
                 ReadState::Waiting if !first.tasks.is_empty() => return,
                 ReadState::Lost => return self.abort_unproposed(),
                 ReadState::Waiting | ReadState::ReadAt(_) => {
@@ -657,14 +697,17 @@ impl Evaluations {
         }
 
         let times = running.position.map(|_| running.times);
+        let mut claims = running.claims.into_iter();
         for (result, batch) in evaluation.results.into_iter().zip(running.tasks) {
-            let Some(batch) = batch else { continue };
+            let claim = claims.next();
+            let Some(mut batch) = batch else { continue };
             match result {
                 Evaluated::Done(mut outcome) => {
                     if let TaskOutcome::Key(_, observation) = &mut outcome {
                         observation.latest.clone_from(&state.coverage.latest);
                         step.add_visit(self.partition, observation);
                     }
+                    batch.claim = claim;
                     step.reply_after(batch, Outcome::Evaluated(outcome), times);
                 }
                 Evaluated::Removing(reply) => {
