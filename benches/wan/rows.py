@@ -1,7 +1,9 @@
 """The rows of the benchmark. Unless a row says otherwise, region a writes, and region b has to catch up."""
 
+import itertools
 import json
 import math
+import random
 import signal
 import statistics
 import time
@@ -392,6 +394,57 @@ def healthy(options: Options) -> Figures:
             yield figure
 
 
+def bill(options: Options) -> Figures:
+    """the bytes between zones for JSON, between regions for small writes, and of 256 idle partitions"""
+    with Cluster(options.binary, 3, regions="a") as cluster:
+        connections = [Connection(cluster, "a", "data") for _ in cluster.nodes]
+        for connection, node in zip(connections, cluster.nodes, strict=True):
+            connection.nodes = itertools.cycle([node])
+
+        before = udp_bytes(cluster)
+        writes = 0
+        for connection in connections * 10:
+            commands = [(b"SET", b"order:%d" % (writes + index), order()) for index in range(100)]
+            writes += len(connection.call(commands) or [])
+        yield Figure("between zones, for JSON of 1 KiB in bulk", (udp_bytes(cluster) - before) / max(1, writes), at_most=1200)
+
+    seconds = 10 * options.scale
+    for regions in ("abc", "abcdefghij"):
+        with Cluster(options.binary, 1, regions=regions) as cluster:
+            idle = bytes_during(cluster.relay.sent_bytes, seconds)
+            with Writer(cluster).steady(mbit=10 * 94 * 8 / 1e6, size=94):
+                busy = bytes_during(cluster.relay.sent_bytes, seconds)
+
+            receivers = len(regions) - 1
+            yield Figure(f"to each of {receivers} regions, for 94 B at 10 a second", (busy - idle) / seconds / 10 / receivers, at_most=350)
+
+    with Cluster(options.binary, 3, regions="abc", partitions=256, keyspaces=("default",)) as cluster:
+        idle = bytes_during(lambda: udp_bytes(cluster), seconds)
+        yield Figure("nine idle nodes, 256 partitions, GB a month", idle / seconds * 30 * 86_400 / 1e9, at_most=127)
+
+
+def order() -> bytes:
+    """About 1 KiB of JSON, in which all ids and numbers are random."""
+    items = [
+        {"sku": random.randbytes(6).hex(), "quantity": random.randint(1, 9), "price": random.randint(99, 99_999) / 100, "currency": "EUR"}
+        for _ in range(12)
+    ]
+    return json.dumps({"id": random.randbytes(16).hex(), "customer": random.randbytes(16).hex(), "status": "paid", "items": items}).encode()
+
+
+def udp_bytes(cluster: Cluster) -> float:
+    """What all nodes have sent, without the headers of IP and UDP."""
+    return sum(sum(cluster.metric(region, "sterna_net_udp_sent_bytes_total")) for region in cluster.regions)
+
+
+def bytes_during(total: Callable[[], float], seconds: float) -> float:
+    """Counts for so long, after the traffic has had as long to settle."""
+    time.sleep(seconds)
+    before = total()
+    time.sleep(seconds)
+    return total() - before
+
+
 def usual_lag_s(watcher: Watcher) -> float:
     """The longest lag in five seconds, after the congestion window has had time to grow."""
     time.sleep(3)
@@ -437,4 +490,4 @@ USUAL: list[Row] = [
     new_region, busy_repair, digests, loss, path_change, true_lag,
 ]
 WITH_OLD: list[Row] = [upgrade, healthy]
-ALL: list[Row] = [*USUAL, reveal, large, *WITH_OLD]
+ALL: list[Row] = [*USUAL, reveal, large, bill, *WITH_OLD]

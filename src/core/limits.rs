@@ -27,6 +27,8 @@ pub struct Limits {
     pub staged_bytes_max: Option<u64>,
     /// How long clients wait while such a backlog is merged. `None` for [`Limits::REVEAL_WAIT`].
     pub reveal_wait: Option<Duration>,
+    /// Whether nodes compress what they send to other zones of their region, if the topology file says so. By default they do.
+    pub compress_between_zones: Option<bool>,
     /// How long changes are kept for readers of the change feed. `None` for [`Limits::CHANGES_KEPT`].
     pub changes_kept: Option<Duration>,
     /// The most bytes that the scrub reads per second.
@@ -78,6 +80,7 @@ impl Default for Limits {
             log_bytes_max: 256 << 20,
             staged_bytes_max: None,
             reveal_wait: None,
+            compress_between_zones: None,
             changes_kept: None,
             scrub_bytes_per_second: 16 << 20,
             scrub_every: Duration::from_hours(20),

@@ -406,6 +406,7 @@ mod tests {
                 region: "eu".to_owned(),
                 addresses: vec![address.to_owned()],
                 is_remote: false,
+                is_compressed: false,
             };
             peers.set(BTreeMap::from([(NodeId::of("a"), info)]));
             let address = address.parse().unwrap();

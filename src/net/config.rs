@@ -73,8 +73,10 @@ pub struct PeerInfo {
     /// host:port of its QUIC endpoint. With several, the first one at which the node answers is used. Names are resolved again for
     /// each attempt.
     pub addresses: Vec<String>,
-    /// Whether the peer is in another region. Then frames are compressed, and the connection is tuned for high latency.
+    /// Whether the peer is in another region. Then the connection is tuned for high latency.
     pub is_remote: bool,
+    /// Whether the frames for it are compressed.
+    pub is_compressed: bool,
 }
 
 /// An event of the network.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::select_all;
@@ -13,8 +14,9 @@ use tokio::time::Instant;
 use sterna_core::node::Message;
 use sterna_core::{Duration, NodeId};
 
+use super::compression::Compressor;
 use super::config::{NetEvent, ReceivePermit};
-use super::frame::{FrameCompressor, FrameError, FrameReader};
+use super::frame::{FrameError, FrameReader, compress};
 use super::greeting::Greetings;
 use super::lane::Lane;
 use super::peer::{Peer, add};
@@ -257,10 +259,10 @@ impl PeerConnection {
     fn start(self, peer: &Arc<Peer>, events: &EventSender) -> JoinSet<Result<(), PeerError>> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.greetings.keep_up());
-        let writers = self
-            .senders
-            .into_iter()
-            .map(|(lane, stream)| Box::pin(write_lane(Arc::clone(peer), lane, stream)));
+        let cluster_version = common_version(&self.connection);
+        let writers = self.senders.into_iter().map(|(lane, stream)| {
+            Box::pin(write_lane(Arc::clone(peer), lane, stream, cluster_version))
+        });
         // In one task, so that messages on several lanes share datagrams.
         let first_ended = select_all(writers);
         let connection = self.connection;
@@ -324,8 +326,13 @@ fn on_task_ended(connection: &Connection, result: Result<(), PeerError>) -> Conn
 
 /// Writes the queue of a lane to its stream. Messages that arrive during a write are sent together in the next one. When the network
 /// stops, only the lane `Requests` is flushed, so that the peer gets its responses.
-async fn write_lane(peer: Arc<Peer>, lane: Lane, mut stream: SendStream) -> Result<(), PeerError> {
-    let mut compressor = peer.is_remote.then(FrameCompressor::new).transpose()?;
+async fn write_lane(
+    peer: Arc<Peer>,
+    lane: Lane,
+    mut stream: SendStream,
+    cluster_version: u16,
+) -> Result<(), PeerError> {
+    let mut compressor = Compressor::new(cluster_version, peer.is_remote)?;
     loop {
         let mut frames = tokio::select! {
             biased;
@@ -337,9 +344,9 @@ async fn write_lane(peer: Arc<Peer>, lane: Lane, mut stream: SendStream) -> Resu
                 return Ok(());
             }
         };
-        if let Some(compressor) = &mut compressor {
+        if peer.is_compressed.load(Ordering::Relaxed) {
             let plain_bytes = frames.len();
-            frames = compressor.compress(frames);
+            frames = compress(frames, &mut compressor)?;
             if lane == Lane::Changes {
                 add(
                     &peer.counters.saved_bytes,

@@ -1,33 +1,28 @@
 //! Frames: the encoding of messages on a stream.
 //!
 //! A frame has a length (u32, little-endian, of the payload), a flags byte, and the payload: one or more messages, each a version
-//! byte followed by postcard. If the flag [`COMPRESSED`] is set, the payload is the uncompressed length (u32, little-endian)
-//! followed by zstd data. While a stream is busy, messages collect in one frame and are compressed together.
+//! byte followed by postcard. The flags give the [`Encoding`] of the payload.
+//! While a stream is busy, messages collect in one frame and are compressed together.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use zstd::bulk::{Compressor, Decompressor};
 
 use sterna_core::Feature;
 use sterna_core::codec::{self, CodingError};
 use sterna_core::node::Message;
 
+use super::compression::{Compressor, Decompressor, Encoding};
+
 /// The version byte of an encoded message.
 pub(super) const MESSAGE_VERSION: u8 = 1;
 /// Longest payload, before and after compression. Enough for a record with a concurrent version of 12 MiB from each of ten regions.
-const FRAME_BYTES_MAX: usize = 128 << 20;
+pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
 /// Longest payload below cluster version 7. A peer of such a version closes the connection after a longer frame.
 const EARLIER_FRAME_BYTES_MAX: usize = 20 << 20;
 /// A frame of this length gets no further messages, so that the receiver can start to process it.
 const FRAME_BYTES_FULL: usize = 32 << 10;
 /// The highest offset in a frame at which a receiver accepts a message. Senders stop at [`FRAME_BYTES_FULL`].
 const LAST_MESSAGE_AT_MAX: usize = 2 * FRAME_BYTES_FULL;
-/// Flag: the payload is compressed.
-const COMPRESSED: u8 = 1;
 const HEADER_BYTES: usize = 5;
-/// Shorter payloads are not worth compressing.
-const COMPRESS_BYTES_MIN: usize = 256;
-/// The fastest level, because every change between regions is compressed.
-const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FrameError {
@@ -140,65 +135,36 @@ pub(super) enum DropReason {
     TooLong,
 }
 
-/// Compresses frames for a link between regions.
-pub(super) struct FrameCompressor {
-    zstd: Compressor<'static>,
-}
-
-impl FrameCompressor {
-    pub(super) fn new() -> std::io::Result<Self> {
-        let zstd = Compressor::new(ZSTD_LEVEL)?;
-        Ok(Self { zstd })
+/// Compresses the frames of a [`FrameBuffer`], if that is worth it.
+pub(super) fn compress(mut frames: Bytes, compressor: &mut Compressor) -> std::io::Result<Bytes> {
+    if compressor.skips(frames.len().saturating_sub(HEADER_BYTES)) {
+        return Ok(frames);
     }
 
-    /// Compresses each frame, unless that makes it longer.
-    pub(super) fn compress(&mut self, mut frames: Bytes) -> Bytes {
-        let mut out = BytesMut::with_capacity(frames.len());
-        while frames.len() >= HEADER_BYTES {
-            let length = frames.get_u32_le();
-            let flags = frames.get_u8();
-            let payload = frames.split_to(frames.len().min(to_usize(length)));
-            if !self.compress_frame(&payload, &mut out) {
-                out.put_u32_le(length);
-                out.put_u8(flags);
-                out.extend_from_slice(&payload);
-            }
-        }
-        out.freeze()
-    }
+    let mut out = Vec::new();
+    while frames.len() >= HEADER_BYTES {
+        let length = to_usize(frames.split_to(HEADER_BYTES).get_u32_le());
+        let payload = frames.split_to(frames.len().min(length));
 
-    /// Appends the compressed frame and returns true, if it is shorter than the original.
-    fn compress_frame(&mut self, payload: &[u8], out: &mut BytesMut) -> bool {
-        if payload.len() < COMPRESS_BYTES_MIN {
-            return false;
-        }
         let start = out.len();
-        let body = start + HEADER_BYTES + 4;
-        // The buffer is shorter than the payload, so zstd fails if compression does not help.
-        out.resize(body + payload.len() - 4, 0);
-        let written = out
-            .get_mut(body..)
-            .and_then(|buffer| self.zstd.compress_to_buffer(payload, buffer).ok());
-        let Some(written) = written else {
-            out.truncate(start);
-            return false;
-        };
-        out.truncate(body + written);
-        let mut header = BytesMut::with_capacity(HEADER_BYTES + 4);
-        header.put_u32_le(u32::try_from(written + 4).unwrap_or(u32::MAX));
-        header.put_u8(COMPRESSED);
-        header.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
-        if let Some(to) = out.get_mut(start..body) {
-            to.copy_from_slice(&header);
-        }
-        true
+        out.put_bytes(0, HEADER_BYTES);
+        let encoding = compressor.compress(&payload, &mut out)?;
+
+        let length = u32::try_from(out.len() - start - HEADER_BYTES).unwrap_or(u32::MAX);
+        let mut header = out.get_mut(start..).unwrap_or_default();
+        header.put_u32_le(length);
+        header.put_u8(encoding as u8);
     }
+
+    // QUIC keeps the allocation until it is acknowledged, but its windows count only the length.
+    out.shrink_to_fit();
+    Ok(out.into())
 }
 
 /// Reads frames from a stream. Buffers at most one frame, and what arrived together with its last bytes.
 pub(super) struct FrameReader {
     bytes: BytesMut,
-    zstd: Decompressor<'static>,
+    zstd: Decompressor,
 }
 
 impl FrameReader {
@@ -231,34 +197,17 @@ impl FrameReader {
         if length > FRAME_BYTES_MAX {
             return Err(FrameError::TooLong { bytes: length });
         }
-        if flags & !COMPRESSED != 0 {
-            return Err(FrameError::Flags { flags });
-        }
+        let encoding = Encoding::of(flags)?;
         let Some(payload) = rest.get(..length) else {
             return Ok(None);
         };
-        let read = if flags & COMPRESSED == 0 {
-            read_messages(payload, messages)?
-        } else {
-            read_messages(&decompress(&mut self.zstd, payload)?, messages)?
+        let read = match encoding {
+            Encoding::Plain => read_messages(payload, messages)?,
+            Encoding::Alone => read_messages(&self.zstd.alone(payload)?, messages)?,
+            Encoding::Streamed => read_messages(self.zstd.streamed(payload)?, messages)?,
         };
         self.bytes.advance(HEADER_BYTES + length);
         Ok(Some(read))
-    }
-}
-
-fn decompress(zstd: &mut Decompressor<'static>, payload: &[u8]) -> Result<Vec<u8>, FrameError> {
-    let (mut length, compressed) = payload.split_at_checked(4).ok_or(FrameError::Decompress)?;
-    let bytes = to_usize(length.get_u32_le());
-    if bytes > FRAME_BYTES_MAX {
-        return Err(FrameError::TooLong { bytes });
-    }
-    let mut plain = Vec::with_capacity(bytes);
-    let written = zstd.decompress_to_buffer(compressed, &mut plain);
-    if written.is_ok_and(|written| written == bytes) {
-        Ok(plain)
-    } else {
-        Err(FrameError::Decompress)
     }
 }
 
@@ -312,25 +261,30 @@ mod tests {
             buffer.push(message, usize::MAX).unwrap();
         }
         let plain = buffer.take();
-        let compressed = FrameCompressor::new().unwrap().compress(plain.clone());
-        assert!(compressed.len() * 5 < plain.len(), "{}", compressed.len());
-        for step in [1, 7, 1400, usize::MAX] {
-            assert_eq!(read_all(&plain, step).unwrap(), sent);
-            assert_eq!(read_all(&compressed, step).unwrap(), sent);
+        for version in [8, 9] {
+            let compressor = &mut Compressor::new(version, true).unwrap();
+            let compressed = compress(plain.clone(), compressor).unwrap();
+            assert!(compressed.len() * 5 < plain.len(), "{}", compressed.len());
+            for step in [1, 7, 1400, usize::MAX] {
+                assert_eq!(read_all(&plain, step).unwrap(), sent);
+                assert_eq!(read_all(&compressed, step).unwrap(), sent);
+            }
         }
     }
 
     #[test]
-    fn compression_does_not_make_random_data_longer() {
+    fn compression_adds_at_most_its_headers_to_random_data() {
         let mut rng = fastrand::Rng::with_seed(1);
         let value = (0..5000).map(|_| rng.u8(..)).collect();
         let mut buffer = FrameBuffer::default();
         buffer.push(&large(1, value), usize::MAX).unwrap();
         let plain = buffer.take();
-        assert_eq!(
-            FrameCompressor::new().unwrap().compress(plain.clone()),
-            plain
-        );
+        let at_version = |version| {
+            compress(plain.clone(), &mut Compressor::new(version, true).unwrap()).unwrap()
+        };
+        assert_eq!(at_version(8), plain);
+        // The headers of the stream, and of a block.
+        assert!(at_version(9).len() <= plain.len() + 6 + 3);
     }
 
     #[test]
@@ -368,7 +322,7 @@ mod tests {
         for claimed in [100u32, u32::MAX] {
             let mut frame = BytesMut::new();
             frame.put_u32_le(u32::try_from(bomb.len() + 4).unwrap());
-            frame.put_u8(COMPRESSED);
+            frame.put_u8(Encoding::Alone as u8);
             frame.put_u32_le(claimed);
             frame.extend_from_slice(&bomb);
             assert!(read_all(&frame, usize::MAX).is_err());
@@ -380,7 +334,7 @@ mod tests {
         let compressed = zstd::bulk::compress(payload, 1).unwrap();
         let mut frame = BytesMut::new();
         frame.put_u32_le(u32::try_from(compressed.len() + 4).unwrap());
-        frame.put_u8(COMPRESSED);
+        frame.put_u8(Encoding::Alone as u8);
         frame.put_u32_le(u32::try_from(payload.len()).unwrap());
         frame.extend_from_slice(&compressed);
         assert!(frame.len() < 20_000, "{} bytes", frame.len());
@@ -432,7 +386,7 @@ mod tests {
             let length = rng.usize(0..60);
             let mut frame = BytesMut::new();
             frame.put_u32_le(u32::try_from(length).unwrap());
-            frame.put_u8(rng.u8(0..3));
+            frame.put_u8(rng.u8(0..4));
             frame.put_u8(MESSAGE_VERSION);
             frame.extend((0..length).map(|_| rng.u8(..)));
             drop(read_all(&frame, usize::MAX));

@@ -11,6 +11,7 @@
 
 mod accept;
 mod certs;
+mod compression;
 mod config;
 mod congestion;
 mod connection;

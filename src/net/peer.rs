@@ -23,6 +23,8 @@ pub(super) struct Peer {
     pub(super) name: String,
     pub(super) region: String,
     pub(super) is_remote: bool,
+    /// See [`PeerInfo::is_compressed`].
+    pub(super) is_compressed: AtomicBool,
     /// The name of this node, for log lines.
     pub(super) own_name: String,
     pub(super) addresses: watch::Sender<Vec<String>>,
@@ -90,6 +92,7 @@ impl Peer {
             name: info.name,
             region: info.region,
             is_remote: info.is_remote,
+            is_compressed: AtomicBool::new(info.is_compressed),
             own_name: config.node.clone(),
             addresses: watch::Sender::new(info.addresses),
             last_address: watch::Sender::default(),
@@ -103,12 +106,14 @@ impl Peer {
         }
     }
 
-    /// Uses the new addresses of a peer. Returns false if anything else has changed.
+    /// Uses the new addresses and compression of a peer. Returns false if anything else has changed.
     pub(super) fn update(&self, info: &PeerInfo) -> bool {
         let is_same = self.name == info.name
             && self.region == info.region
             && self.is_remote == info.is_remote;
         if is_same {
+            self.is_compressed
+                .store(info.is_compressed, Ordering::Relaxed);
             self.addresses.send_if_modified(|addresses| {
                 let is_changed = *addresses != info.addresses;
                 addresses.clone_from(&info.addresses);

@@ -544,16 +544,21 @@ pub(super) fn peers(
     me: NodeId,
 ) -> BTreeMap<NodeId, PeerInfo> {
     let own_region = topology.region_of(me).map(|region| region.id);
+    let own_zone = topology.node(me).map(|node| &node.zone);
+    let compresses_zones = topology.limits.compress_between_zones.unwrap_or(true);
     let mut file = file.clone();
     file.move_ports(port_offset);
+
     let mut peers = BTreeMap::new();
     for region in &topology.regions {
         for node in region.nodes.iter().filter(|node| node.id != me) {
+            let is_remote = Some(region.id) != own_region;
             let info = PeerInfo {
                 name: node.name.clone(),
                 region: region.name.clone(),
                 addresses: topology.peer_addresses(node.id, own_region, &file),
-                is_remote: Some(region.id) != own_region,
+                is_remote,
+                is_compressed: is_remote || compresses_zones && Some(&node.zone) != own_zone,
             };
             peers.insert(node.id, info);
         }

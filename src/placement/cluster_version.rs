@@ -38,6 +38,7 @@ pub(super) fn without_options_above(
     {
         limits.remove("staged_bytes_max");
         limits.remove("reveal_wait_ms");
+        limits.remove("compress_between_zones");
     }
     if !Feature::CausalExpiry.is_in(cluster_version) {
         for keyspace in tables(&mut file, "keyspace") {

@@ -36,6 +36,7 @@ pub(super) struct RawLimits {
     pub(super) log_bytes_max: Option<Spanned<i64>>,
     pub(super) staged_bytes_max: Option<Spanned<i64>>,
     pub(super) reveal_wait_ms: Option<Spanned<i64>>,
+    pub(super) compress_between_zones: Option<bool>,
     pub(super) changes_kept_ms: Option<Spanned<i64>>,
     pub(super) scrub_bytes_per_second: Option<Spanned<i64>>,
     pub(super) scrub_every_ms: Option<Spanned<i64>>,

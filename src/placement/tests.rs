@@ -317,6 +317,7 @@ fn a_good_file_is_read_whole() {
 fn every_limit_of_the_file_reaches_its_place() {
     let text = "key_bytes_max = 1\nvalue_bytes_max = 2\nrequests_max = 3\nbatch_bytes_max = 4\n\
         log_bytes_max = 7\nstaged_bytes_max = 0\nreveal_wait_ms = 5\nchanges_kept_ms = 8\nmax_offset_ms = 9\nreconcile_every_ms = 12\n\
+        compress_between_zones = false\n\
         siblings_max = 14\nparts_max = 15\noperation_window_ms = 16\n\
         scrub_bytes_per_second = 17\nscrub_every_ms = 18\ndisk_low_bytes = 19\ndisk_full_bytes = 20\n\
         copy_bytes_per_second = 21";
@@ -329,6 +330,7 @@ fn every_limit_of_the_file_reaches_its_place() {
         log_bytes_max: 7,
         staged_bytes_max: Some(0),
         reveal_wait: Some(Duration::from_millis(5)),
+        compress_between_zones: Some(false),
         changes_kept: Some(Duration::from_millis(8)),
         max_offset: Duration::from_millis(9),
         reconcile_every: Duration::from_millis(12),

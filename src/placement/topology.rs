@@ -304,7 +304,10 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
-        if self.limits.staged_bytes_max.is_some() || self.limits.reveal_wait.is_some() {
+        if self.limits.staged_bytes_max.is_some()
+            || self.limits.reveal_wait.is_some()
+            || self.limits.compress_between_zones.is_some()
+        {
             return Feature::Streaming.cluster_version();
         }
         if self.keyspaces.iter().any(|it| it.whole_sets.is_some()) {

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 const KEYS: u32 = 20_000;
-const VALUE: [u8; 1024] = [b'x'; 1024];
+const VALUE_BYTES: usize = 1024;
 
 type Stream = BufStream<TcpStream>;
 
@@ -37,7 +37,7 @@ enum Workload {
     Reads,
 }
 
-/// Sends requests for values of 1 KiB, and prints their rate and latency. Each client has a connection, and one request at a time.
+/// Sends requests for random values of 1 KiB, and prints their rate and latency. Each client has a connection, and one request at a time.
 #[derive(Parser)]
 struct Arguments {
     server: Server,
@@ -86,14 +86,22 @@ async fn client(
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
     let (mut stream, mut times) = (BufStream::new(socket), Vec::new());
-    let value = (arguments.workload != Workload::Reads).then_some(&VALUE[..]);
+    let mut rng = fastrand::Rng::new();
+    let mut bytes = [0; VALUE_BYTES];
+
     for (number, key) in (0..).zip(std::iter::from_fn(next_key)) {
+        // Values that compress would spare the servers most of their work for disks and links.
+        let value = (arguments.workload != Workload::Reads).then(|| {
+            rng.fill(&mut bytes);
+            &bytes[..]
+        });
+
         let (key, sent) = (format!("bench-{key:06}"), Instant::now());
         let received = match arguments.server {
             Server::Sterna => sterna::request(&mut stream, &key, value).await?,
             Server::Etcd => etcd::request(&mut stream, number, &key, value).await?,
         };
-        if value.is_none() && received < VALUE.len() {
+        if value.is_none() && received < VALUE_BYTES {
             return Err(io::Error::other(format!(
                 "{key} is missing: run `fill` first"
             )));

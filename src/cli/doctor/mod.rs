@@ -170,6 +170,7 @@ fn nodes(topology: &Topology, file: &Topology, local: &Region) -> BTreeMap<NodeI
                 region: region.name.clone(),
                 addresses: topology.peer_addresses(node.id, Some(local.id), file),
                 is_remote: region.id != local.id,
+                is_compressed: false,
             };
             nodes.insert(node.id, info);
         }

@@ -209,6 +209,7 @@ mod tests {
                 region: "eu".to_owned(),
                 addresses: vec!["b:7151".to_owned()],
                 is_remote: false,
+                is_compressed: false,
             },
             probe: &Probe {
                 addresses: Vec::new(),

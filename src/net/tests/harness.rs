@@ -145,6 +145,7 @@ impl Cluster {
             region: member.region.clone(),
             addresses: vec![member.address.to_string()],
             is_remote: member.region != own.region,
+            is_compressed: member.region != own.region,
         };
         let others = self.members.iter().filter(|member| member.name != own.name);
         others.map(|member| (member.id(), info(member))).collect()

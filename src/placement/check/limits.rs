@@ -33,6 +33,7 @@ pub(super) fn limits(source: &Source<'_>, raw: &RawLimits) -> Result<Limits, Top
     if let Some(at) = &raw.staged_bytes_max {
         to.staged_bytes_max = Some(source.integer("staged_bytes_max", at, 0, 1 << 40)?);
     }
+    to.compress_between_zones = raw.compress_between_zones;
     if let Some(at) = &raw.reveal_wait_ms {
         let wait = source.integer("reveal_wait_ms", at, 0, DAY_MS)?;
         to.reveal_wait = Some(Duration::from_millis(wait));
