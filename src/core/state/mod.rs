@@ -140,10 +140,7 @@ pub struct State {
 impl State {
     /// Loads the state of a partition.
     pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
-        let state = load(store, ColumnFamily::Meta, &names::state(partition))?;
-        let mut state = state.unwrap_or_else(Self::empty);
-        check_version(state.cluster_version)?;
-
+        let mut state = Self::load_main_row(partition, store)?;
         if !state.coverage.applied.includes(&state.ahead) {
             state.staging = Staging::load(partition, store)?;
         }
@@ -155,6 +152,17 @@ impl State {
             cache,
             ..state
         })
+    }
+
+    /// Reads the state without `staging`, `live` and `cache`, which take a lookup each.
+    fn load_main_row(
+        partition: PartitionId,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        let state = load(store, ColumnFamily::Meta, &names::state(partition))?;
+        let state = state.unwrap_or_else(Self::empty);
+        check_version(state.cluster_version)?;
+        Ok(state)
     }
 
     /// The state of a partition without data.

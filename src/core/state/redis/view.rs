@@ -98,7 +98,10 @@ impl Gaps {
         if partition.own_place().is_none() {
             return Ok(Self::default());
         }
-        Ok(Self::of(partition, &State::load(partition, store)?))
+        Ok(Self::of(
+            partition,
+            &State::load_main_row(partition, store)?,
+        ))
     }
 
     /// Whether there are no gaps.
