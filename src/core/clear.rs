@@ -53,6 +53,9 @@ pub enum TrimRange {
     Sums,
     /// No element. It records that a cleared hash had deadlines of fields, in place of their tombstones. Since cluster version 9.
     FieldDeadlines,
+    /// No element. It observes a change that has written the clear, because a merge keeps only one [`Clear::dot`], and the clear must stay
+    /// until all regions have each of them. Since cluster version 9.
+    Writer,
 }
 
 impl Clear {
@@ -103,6 +106,14 @@ impl Clear {
         trims.chain([&self.all])
     }
 
+    /// The changes that are known to have written it.
+    pub(crate) fn writers(&self) -> impl Iterator<Item = Dot> {
+        let trims = self.trims.iter().filter(|it| it.range == TrimRange::Writer);
+        trims
+            .flat_map(|it| it.observed.upto.iter())
+            .chain([self.dot])
+    }
+
     /// Its approximate size, in bytes.
     pub(crate) fn size(&self) -> usize {
         let dots = self.observed().map(|it| it.upto.len() + it.ahead.len());
@@ -143,6 +154,16 @@ impl Observed {
 }
 
 impl Trim {
+    /// See [`TrimRange::Writer`].
+    pub(crate) fn writer(dot: Dot) -> Self {
+        let mut observed = Observed::default();
+        observed.upto.add(dot);
+        Self {
+            range: TrimRange::Writer,
+            observed,
+        }
+    }
+
     /// Whether `other` removes everything that this trim does.
     fn is_within(&self, other: &Self) -> bool {
         let Observed { upto, ahead } = &self.observed;
@@ -160,7 +181,8 @@ impl TrimRange {
             | Self::ItemsFrom(_)
             | Self::EntriesUpTo(_)
             | Self::Sums
-            | Self::FieldDeadlines => 32,
+            | Self::FieldDeadlines
+            | Self::Writer => 32,
             Self::Selected(selection) => 32 + selection.size(),
         }
     }
@@ -178,7 +200,8 @@ impl TrimRange {
                 | Self::ItemsFrom(_)
                 | Self::EntriesUpTo(_)
                 | Self::Sums
-                | Self::FieldDeadlines,
+                | Self::FieldDeadlines
+                | Self::Writer,
                 _,
             ) => false,
             (Self::Selected(selection), _) => {
@@ -193,7 +216,9 @@ impl TrimRange {
             | (Self::EntriesUpTo(own), Self::EntriesUpTo(other)) => own <= other,
             (Self::ItemsFrom(own), Self::ItemsFrom(other)) => own >= other,
             (Self::Selected(own), Self::Selected(other)) => own.is_within(other),
-            (Self::Sums, Self::Sums) | (Self::FieldDeadlines, Self::FieldDeadlines) => true,
+            (Self::Sums, Self::Sums)
+            | (Self::FieldDeadlines, Self::FieldDeadlines)
+            | (Self::Writer, Self::Writer) => true,
             _ => false,
         }
     }
@@ -282,6 +307,7 @@ mod tests {
     fn the_trim_of_sums_keeps_its_stored_form() {
         assert_eq!(postcard::from_bytes(b"\x04"), Ok(TrimRange::Sums));
         assert_eq!(postcard::from_bytes(b"\x05"), Ok(TrimRange::FieldDeadlines));
+        assert_eq!(postcard::from_bytes(b"\x06"), Ok(TrimRange::Writer));
     }
 
     #[test]

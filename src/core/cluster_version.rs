@@ -120,6 +120,8 @@ pub enum Feature {
     ScoreConditions,
     /// The clear of a large Redis key hides its sums, and sweeps reset them.
     ClearedSums,
+    /// A clear names each change that has written it, and the merge of two copies of one version always keeps it.
+    LastingTombstones,
     /// The start of a consumer group records whether `XGROUP SETID` has written it.
     GroupRewinds,
     /// Caps of links and priorities of keyspaces in the topology file.
@@ -199,6 +201,7 @@ impl Feature {
             | Self::Selections
             | Self::ScoreConditions
             | Self::ClearedSums
+            | Self::LastingTombstones
             | Self::GroupRewinds
             | Self::TrafficPolicy
             | Self::Greetings

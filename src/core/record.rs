@@ -352,8 +352,8 @@ pub fn merge(
             Some(Record::Clear(ours.merge(theirs)))
         }
         (ours, theirs) => {
-            let ours = ours.filter(|record| !us.was_deleted_at(record.dot(), them));
-            let theirs = theirs.filter(|record| !them.was_deleted_at(record.dot(), us));
+            let ours = ours.filter(|record| !record.was_deleted_at(us, them));
+            let theirs = theirs.filter(|record| !record.was_deleted_at(them, us));
             match (ours, theirs) {
                 // Of two copies of an expired version, the one without its value wins; see `expired.rs`.
                 (Some(ours), Some(theirs)) => Some(match theirs.rank().cmp(&ours.rank()) {
@@ -389,6 +389,14 @@ impl Record {
     /// The change that wrote the record, except for siblings and counters.
     fn dot(&self) -> Dot {
         self.rank().2
+    }
+
+    /// See [`Coverage::was_deleted_at`]. A region that lacks one writer of a clear has deleted only an earlier form of it.
+    fn was_deleted_at(&self, holder: &Coverage, other: &Coverage) -> bool {
+        if let Self::Clear(clear) = self {
+            return clear.writers().all(|dot| holder.was_deleted_at(dot, other));
+        }
+        holder.was_deleted_at(self.dot(), other)
     }
 
     fn has_no_value(&self) -> bool {

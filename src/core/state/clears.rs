@@ -160,7 +160,10 @@ impl StateMachine {
         let Some(Record::Clear(clear)) = theirs else {
             return Ok(false);
         };
-        let (mut is_obsolete, mut count) = (self.state.coverage.collected.covers(clear.dot), 0);
+
+        let collected = &self.state.coverage.collected;
+        let mut is_obsolete = clear.writers().all(|dot| collected.covers(dot));
+        let mut count = 0;
         if is_obsolete {
             let span = Span::prefix(&stored_key(self.partition.records(), key));
             scan_records(store, &span, |name, record| {
@@ -189,6 +192,9 @@ impl StateMachine {
             all,
             trims: trims.into_iter().collect(),
         };
+        if Feature::LastingTombstones.is_in(self.state.cluster_version) {
+            clear.trims.push(Trim::writer(change.dot));
+        }
         if let Some(Record::Clear(before)) = self.load(&key, store)? {
             clear.extend(before);
         }

@@ -449,11 +449,18 @@ impl StateMachine {
         {
             self.note_conflict(key, ours, theirs, merging, store)?;
         }
-        let merged = merge_copies(
-            &key.element,
-            (ours.clone(), &self.coverage_of(key)),
-            (theirs, merging.sender),
-        );
+        let merged = if self.are_same_version(ours.as_ref(), theirs.as_ref()) {
+            // Neither region has deleted it, whatever their coverages suggest.
+            let nothing = &Coverage::default();
+            merge_copies(&key.element, (ours.clone(), nothing), (theirs, nothing))
+        } else {
+            let coverage = &self.coverage_of(key);
+            merge_copies(
+                &key.element,
+                (ours.clone(), coverage),
+                (theirs, merging.sender),
+            )
+        };
         let merged = without_cleared(keyspace, key, merged, store)?;
         let collect = |record: Option<Record>| {
             let record = record?;
@@ -488,6 +495,14 @@ impl StateMachine {
             has_changed,
             is_live,
         })
+    }
+
+    /// Two copies of a version may differ: one has lost its expired value, or is a floor with a later flush.
+    fn are_same_version(&self, ours: Option<&Record>, theirs: Option<&Record>) -> bool {
+        let (Some(Record::Latest(ours)), Some(Record::Latest(theirs))) = (ours, theirs) else {
+            return false;
+        };
+        ours.rank() == theirs.rank() && Feature::LastingTombstones.is_in(self.state.cluster_version)
     }
 
     /// Counts a version of this region that loses to a concurrent one, and keeps it if the keyspace wants that. Only

@@ -583,6 +583,16 @@ fn a_region_that_was_given_up_misses_no_later_delete() {
 }
 
 #[test]
+fn a_merged_clear_stays_until_all_regions_have_each_delete() {
+    check_seeds(&[98_416_365]);
+}
+
+#[test]
+fn two_regions_that_are_being_filled_keep_a_floor() {
+    check_seeds(&[98_429_271]);
+}
+
+#[test]
 fn the_judges_follow_sweeps_copies_flushes_and_trims() {
     check_seeds(&[98_205_920, 98_224_501, 98_247_360, 98_308_731, 98_346_622]);
 }
