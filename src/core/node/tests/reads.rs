@@ -52,7 +52,7 @@ fn a_follower_that_has_left_the_term_reads_again() {
 fn the_follower_that_confirms_a_read_learns_its_time() {
     let mut cluster = of_values();
     let clocks = present(cluster.now, 0);
-    let ahead = crate::Timestamp::at(Wall(cluster.now + 100 * MILLISECOND));
+    let ahead = Timestamp::at(Wall(cluster.now + 100 * MILLISECOND));
     cluster
         .machine(A)
         .node
