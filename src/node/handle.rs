@@ -301,6 +301,11 @@ impl Handle {
                 store.queries,
             ),
             (
+                "evaluation_rounds_total",
+                "Rounds in which Redis commands or writes to tables were evaluated.",
+                store.rounds,
+            ),
+            (
                 "store_lookups_total",
                 "Reads of one row of the store.",
                 store.lookups,

@@ -170,6 +170,7 @@ impl EvaluatorThread {
             .counters
             .expired_keys
             .fetch_add(expired, Relaxed);
+        self.shared.counters.rounds.fetch_add(1, Relaxed);
         self.shared
             .send(Input::Evaluated(number, partition, outcome));
         Ok(())

@@ -100,6 +100,8 @@ pub struct StoreStats {
     pub sync_micros: u64,
     /// Answered queries.
     pub queries: u64,
+    /// Evaluated rounds of commands.
+    pub rounds: u64,
     /// Reads of one row.
     pub lookups: u64,
     /// Reads of a range of rows.
@@ -120,6 +122,7 @@ pub(super) struct Counters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
     pub(super) queries: AtomicU64,
+    pub(super) rounds: AtomicU64,
     pub(super) expired_keys: AtomicU64,
 }
 
@@ -357,6 +360,7 @@ impl Store {
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
             queries: counters.queries.load(Relaxed),
+            rounds: counters.rounds.load(Relaxed),
             expired_keys: counters.expired_keys.load(Relaxed),
             lookups: snapshot.accesses.lookups.load(Relaxed),
             scans: snapshot.accesses.scans.load(Relaxed),
