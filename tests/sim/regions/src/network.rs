@@ -446,7 +446,12 @@ impl Region {
     /// Whether each key that has records has one from a change that has arrived only in part. No collection covers such a change.
     pub(crate) fn has_only_lost_changes(&self) -> bool {
         let (applied, records) = (&self.machine.state().coverage.applied, self.records());
-        let is_lost = |record: &Record| !record.is_within(applied);
+        let is_lost = |record: &Record| {
+            // A clear also names the changes that had arrived ahead of their turn.
+            let removes_lost = matches!(record, Record::Clear(it) if it.all.ahead.iter().any(|dot| !applied.covers(*dot)));
+            removes_lost || !record.is_within(applied)
+        };
+
         let mut keys = records.chunk_by(|one, next| one.0.key == next.0.key);
         keys.all(|records| records.iter().flat_map(|(_, it)| it).any(is_lost))
     }

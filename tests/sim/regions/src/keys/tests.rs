@@ -593,6 +593,11 @@ fn two_regions_that_are_being_filled_keep_a_floor() {
 }
 
 #[test]
+fn the_clear_of_a_lost_change_may_stay() {
+    check_seeds(&[98_530_952]);
+}
+
+#[test]
 fn the_judges_follow_sweeps_copies_flushes_and_trims() {
     check_seeds(&[98_205_920, 98_224_501, 98_247_360, 98_308_731, 98_346_622]);
 }
