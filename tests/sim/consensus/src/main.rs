@@ -123,6 +123,7 @@ mod tests {
             "commands",
             "replaced commands",
             "reads",
+            "reads that a follower confirms",
             "elections",
             "crashes",
             "cuts",

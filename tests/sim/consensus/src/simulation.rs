@@ -465,7 +465,7 @@ impl<'a> Simulation<'a> {
     }
 
     /// Starts a read that a follower has forwarded, if that can confirm it.
-    fn read_for(&mut self, leader: ReplicaId, follower: ReplicaId) {
+    pub(crate) fn read_for(&mut self, leader: ReplicaId, follower: ReplicaId) {
         let started = self.history.seen();
         if let Some(replica) = self.replicas.get_mut(&leader)
             && let Some((id, claim)) = replica.raft.as_mut().and_then(|it| it.read_for(follower))

@@ -23,12 +23,13 @@ enum Trial {
     LeaderHandsOver,
     LeaderIsRemoved,
     MinorityDies,
+    MinorityPauses,
     LinksAreCut,
     DisksAreSlow,
     LeaderCompacts,
 }
 
-const TRIALS: [Trial; 13] = [
+const TRIALS: [Trial; 14] = [
     Trial::LeaderDies,
     Trial::LeaderFreezes,
     Trial::LeaderIsDeaf,
@@ -39,6 +40,7 @@ const TRIALS: [Trial; 13] = [
     Trial::LeaderHandsOver,
     Trial::LeaderIsRemoved,
     Trial::MinorityDies,
+    Trial::MinorityPauses,
     Trial::LinksAreCut,
     Trial::DisksAreSlow,
     Trial::LeaderCompacts,
@@ -133,6 +135,7 @@ impl Simulation<'_> {
                 }
                 self.commit_within(failover, None)
             }
+            Trial::MinorityPauses => self.read_after_pause(leader, failover),
             Trial::LinksAreCut => {
                 // All replicas reach one of them, but perhaps not each other.
                 let others = self.voters(leader);
@@ -211,6 +214,29 @@ impl Simulation<'_> {
                 }
             }
         }
+    }
+
+    /// The leader and the rest of a minority stand still, with their clocks, while the others commit. Then it gets reads of all kinds.
+    fn read_after_pause(&mut self, leader: ReplicaId, failover: u64) -> SimResult {
+        let voters = self.voters(leader);
+        let mut paused = Vec::new();
+        for &id in voters.iter().rev().take((voters.len() - 1) / 2) {
+            let raft = self.replicas.get_mut(&id).and_then(|it| it.raft.take());
+            paused.push((id, raft));
+        }
+
+        self.commit_within(failover, Some(leader))?;
+        for (id, raft) in paused {
+            if let Some(replica) = self.replicas.get_mut(&id) {
+                replica.raft = raft;
+            }
+        }
+
+        self.read(leader);
+        for follower in self.ids() {
+            self.read_for(leader, follower);
+        }
+        self.handle_ready(leader)
     }
 
     /// All voters, the leader last.
