@@ -53,8 +53,8 @@ pub enum TrimRange {
     Sums,
     /// No element. It records that a cleared hash had deadlines of fields, in place of their tombstones. Since cluster version 9.
     FieldDeadlines,
-    /// No element. It observes a change that has written the clear, because a merge keeps only one [`Clear::dot`], and the clear must stay
-    /// until all regions have each of them. Since cluster version 9.
+    /// No element. It names a change that has written the clear. The clear must stay until all regions have each such change, but a merge
+    /// keeps only one [`Clear::dot`]. Since cluster version 9.
     Writer,
 }
 

@@ -565,7 +565,7 @@ impl Replica {
     ) -> Option<PendingRead> {
         let raft = self.raft.as_mut()?;
 
-        // On some other operations, the leader itself acts once they are confirmed.
+        // For other operations, such as a growth, the leader itself may need the confirmation.
         if matches!(
             pending.request.operation,
             Operation::Read { .. } | Operation::TableRead(..)

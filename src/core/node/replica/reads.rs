@@ -23,7 +23,7 @@ pub(super) fn confirm_by_round(
     }
 }
 
-/// Starts a read that the node confirms which has forwarded the request, if it can.
+/// Starts a read that the forwarding node will confirm. `None` if that node cannot.
 pub(super) fn confirm_by_sender(
     raft: &mut Raft,
     pending: &Pending,

@@ -19,7 +19,7 @@ const ENTRIES_MAX: usize = 1_000;
 /// The most keys in [`WatchedDeadlines::sent`], which keeps positions short.
 const SENT_MAX: usize = 16;
 
-/// The part of the index of deadlines that has all fields which the reader holds, and which hide another type.
+/// A span of the index of deadlines. It covers each of the reader's fields that hides another type.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct WatchedDeadlines {
     from: Wall,
