@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # What the benchmark scripts share. They need jq and `cargo build --profile dist`, or another program in STERNA_BIN.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -10,7 +11,8 @@ if [ ! -x "$sterna" ]; then
 fi
 # The load would go to that cluster.
 unset STERNA_ENDPOINT
-if (: </dev/tcp/127.0.0.1/${http_port:=7101}) 2>/dev/null; then
+http_port=${http_port:-7101}
+if (: <"/dev/tcp/127.0.0.1/$http_port") 2>/dev/null; then
     echo "port $http_port is in use: stop the cluster that runs there" >&2
     exit 2
 fi
@@ -18,6 +20,7 @@ dir=$(mktemp -d)
 trap 'stop; rm -rf "$dir"' EXIT
 
 stop() {
+    # shellcheck disable=SC2046 # Each process id is an argument.
     kill $(jobs -p) 2>/dev/null || true
     wait || true
     # Otherwise the next server would share the disk with what this one has written.
@@ -38,18 +41,49 @@ processor_time() {
     jobs -p | xargs -I PID cat /proc/PID/stat | awk '{ sum += $14 + $15 } END { print sum }'
 }
 
+# Runs a load, and adds the processor time that the servers need meanwhile.
+measure_load() {
+    local name=$1 before after
+    shift
+    before=$(processor_time)
+    local result
+    result=$("$@")
+    after=$(processor_time)
+    echo "$name: $result, $(((after - before) * 10000 / seconds / ${result%%/*})) µs of processor time for each"
+}
+
+# Prints the path of sterna-load, which is built beside Sterna.
+find_load() {
+    local path=${sterna%/*}/sterna-load
+    if [ ! -x "$path" ]; then
+        echo "there is no $path: type \`cargo build --profile dist --workspace\` first" >&2
+        return 2
+    fi
+    echo "$path"
+}
+
 # Starts a new cluster of 1, 3 or 9 nodes, each in a process of its own.
 start_sterna() {
-    local data node links=() cluster=one-region nodes="us-east-1 us-east-2 us-east-3"
-    if [ "$1" = 1 ]; then cluster=single nodes=local-1; fi
-    if [ "$1" = 9 ]; then cluster=local nodes=$(echo {us-east,eu-west,ap-northeast}-{1,2,3}) links=(--emulate-links); fi
+    case $1 in
+    1) start_topology regions/single.toml ;;
+    9) start_topology regions/local.toml --emulate-links ;;
+    *) start_topology regions/one-region.toml ;;
+    esac
+}
+
+# Starts all nodes of a topology file that is named after its cluster. More arguments go to `sterna serve`.
+start_topology() {
+    local data node nodes
     data=$(mktemp -d -p "$dir")
-    "$sterna" cert init --certs "$data/certs" --cluster $cluster >/dev/null
-    "$sterna" cert node --certs "$data/certs" --topology regions/$cluster.toml >/dev/null
+    nodes=$(awk -F '"' '/^id = / { print $2 }' "$1")
+
+    "$sterna" cert init --certs "$data/certs" --cluster "$(basename "$1" .toml)" >/dev/null
+    "$sterna" cert node --certs "$data/certs" --topology "$1" >/dev/null
     for node in $nodes; do
-        "$sterna" serve --topology regions/$cluster.toml --node $node --data "$data/$node" --certs "$data/certs" \
-            "${links[@]}" >"$data/$node.log" 2>&1 &
+        "$sterna" serve --topology "$1" --node "$node" --data "$data/$node" --certs "$data/certs" \
+            "${@:2}" >"$data/$node.log" 2>&1 &
     done
+
     await "$sterna" status
     await "$sterna" upgrade finish
 }

@@ -8,26 +8,15 @@ source "$(dirname "$0")/../common.sh"
 
 rounds=${1:-3}
 seconds=5
-load=$(dirname "$sterna")/sterna-load
+load=$(find_load)
 (cd benches/compare/etcd && go build -o "$dir/etcd" .)
-
-# Runs a load, and adds the processor time that the servers need meanwhile.
-measure() {
-    local name=$1 before after
-    shift
-    before=$(processor_time)
-    local result
-    result=$("$@")
-    after=$(processor_time)
-    echo "$name: $result, $(((after - before) * 10000 / seconds / ${result%%/*})) µs of processor time for each"
-}
 
 lean_loads() { # server, addresses...
     local clients workload
     await "$load" "$1" fill "${@:2}"
     for clients in 1 64; do
         for workload in writes reads; do
-            measure "$1, $clients clients, $workload" "$load" --clients $clients --seconds $seconds "$1" $workload "${@:2}"
+            measure_load "$1, $clients clients, $workload" "$load" --clients $clients --seconds $seconds "$1" $workload "${@:2}"
         done
     done
 }

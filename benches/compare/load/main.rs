@@ -1,30 +1,39 @@
-//! One lean client for Sterna and etcd, so that the same share of the processors is left to both.
+//! One lean client for Sterna, etcd, Redis and Cassandra, so that the same share of the processors is left to each.
 
 #![expect(clippy::print_stdout, reason = "it prints one line")]
 
+mod cassandra;
 mod etcd;
+mod resp;
 mod sterna;
 
 use std::cell::Cell;
 use std::io;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use futures_util::TryStreamExt as _;
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::BufStream;
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
-const KEYS: u32 = 20_000;
 const VALUE_BYTES: usize = 1024;
 
 type Stream = BufStream<TcpStream>;
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Server {
+    /// Sterna, in HTTP
     Sterna,
+    /// etcd, in gRPC, with linearizable reads
     Etcd,
+    /// Any server that speaks the protocol of Redis
+    Resp,
+    /// Cassandra, at `LOCAL_QUORUM`. `fill` creates the table, with as many replicas in each of `dc1` and `dc2` as there are addresses
+    Cassandra,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -33,7 +42,7 @@ enum Workload {
     Fill,
     /// Write random keys
     Writes,
-    /// Read random keys, linearizably. They must exist
+    /// Read random keys. They must exist
     Reads,
 }
 
@@ -49,64 +58,155 @@ struct Arguments {
     clients: usize,
     #[arg(long, default_value_t = 5)]
     seconds: u64,
+    /// The number of different keys
+    #[arg(long, default_value = "20000")]
+    keys: NonZeroU32,
+    /// Requests a second, of all clients together. Latency then counts from the time at which a request was due, and the run
+    /// lasts until each is answered. The timer adds about 1 ms
+    #[arg(long)]
+    rate: Option<NonZeroU32>,
+}
+
+/// Hands each request to the next client that is free.
+struct Schedule<'a> {
+    arguments: &'a Arguments,
+    began: Instant,
+    next_number: Cell<u32>,
+}
+
+struct Request {
+    key: u32,
+    /// When to send it, if the rate is fixed.
+    due: Option<Instant>,
+}
+
+struct Client {
+    stream: Stream,
+    protocol: Protocol,
+}
+
+enum Protocol {
+    Http,
+    Grpc,
+    Resp,
+    Cql(cassandra::Statement),
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
-    let (began, filled) = (Instant::now(), Cell::new(0));
-    let next_key = || {
-        if arguments.workload == Workload::Fill {
-            return Some(filled.replace(filled.get() + 1)).filter(|key| *key < KEYS);
-        }
-        (began.elapsed().as_secs() < arguments.seconds).then(|| fastrand::u32(..KEYS))
-    };
+
+    // Only one node gets the schema, because concurrent changes to it can conflict.
+    if arguments.server == Server::Cassandra
+        && arguments.workload == Workload::Fill
+        && let Some(address) = arguments.addresses.first()
+    {
+        cassandra::create_table(&mut connect(address).await?, arguments.addresses.len()).await?;
+    }
+
+    // The clock starts after this, or the first requests would be late through no fault of the server.
     let addresses = arguments.addresses.iter().cycle().take(arguments.clients);
-    let clients: FuturesUnordered<_> = addresses
-        .map(|it| client(it, &arguments, next_key))
-        .collect();
-    let mut times: Vec<Duration> = clients.try_concat().await?;
-    let rate = times.len() as f64 / began.elapsed().as_secs_f64();
+    let clients = try_join_all(addresses.map(|it| Client::new(it, &arguments))).await?;
+
+    let schedule = Schedule {
+        arguments: &arguments,
+        began: Instant::now(),
+        next_number: Cell::new(0),
+    };
+    let runs: FuturesUnordered<_> = clients.into_iter().map(|it| it.run(&schedule)).collect();
+    let mut times: Vec<Duration> = runs.try_concat().await?;
+    let rate = times.len() as f64 / schedule.began.elapsed().as_secs_f64();
+
     times.sort_unstable();
-    let [p50, p99] = [50, 99].map(|percent| {
-        times
-            .get(times.len() * percent / 100)
-            .map_or(0.0, |it| it.as_secs_f64() * 1e3)
+    let [p50, p99, p999, max] = [500, 990, 999, 1000].map(|permille| {
+        let time = times.get(times.len() * permille / 1000).or(times.last());
+        time.map_or(0.0, |it| it.as_secs_f64() * 1e3)
     });
-    println!("{rate:.0}/s, p50 {p50:.2} ms, p99 {p99:.2} ms");
+    println!("{rate:.0}/s, p50 {p50:.2} ms, p99 {p99:.2} ms, p99.9 {p999:.2} ms, max {max:.2} ms");
     Ok(())
 }
 
-/// Returns the time of each request.
-async fn client(
-    address: &str,
-    arguments: &Arguments,
-    next_key: impl Fn() -> Option<u32>,
-) -> io::Result<Vec<Duration>> {
+impl Client {
+    async fn new(address: &str, arguments: &Arguments) -> io::Result<Self> {
+        let mut stream = connect(address).await?;
+        let protocol = match arguments.server {
+            Server::Sterna => Protocol::Http,
+            Server::Etcd => Protocol::Grpc,
+            Server::Resp => Protocol::Resp,
+            Server::Cassandra => {
+                Protocol::Cql(cassandra::Statement::prepare(&mut stream, arguments.workload).await?)
+            }
+        };
+        Ok(Self { stream, protocol })
+    }
+
+    /// Returns the time of each request.
+    async fn run(mut self, schedule: &Schedule<'_>) -> io::Result<Vec<Duration>> {
+        let stream = &mut self.stream;
+        let mut times = Vec::new();
+        let mut rng = fastrand::Rng::new();
+        let mut bytes = [0; VALUE_BYTES];
+
+        for (number, request) in (0..).zip(std::iter::from_fn(|| schedule.next_request())) {
+            let key = format!("bench-{:06}", request.key);
+            // Values that compress would spare the servers most of their work for disks and links.
+            let value = (schedule.arguments.workload != Workload::Reads).then(|| {
+                rng.fill(&mut bytes);
+                &bytes[..]
+            });
+
+            // A stall of the server also counts against the requests that could not be sent meanwhile.
+            let now = Instant::now();
+            let due = request.due.unwrap_or(now);
+            if due > now {
+                sleep_until(due).await;
+            }
+
+            let received = match &self.protocol {
+                Protocol::Http => sterna::request(stream, &key, value).await?,
+                Protocol::Grpc => etcd::request(stream, number, &key, value).await?,
+                Protocol::Resp => resp::request(stream, &key, value).await?,
+                Protocol::Cql(statement) => statement.execute(stream, &key, value).await?,
+            };
+            if value.is_none() && received < VALUE_BYTES {
+                return Err(io::Error::other(format!(
+                    "{key} is missing: run `fill` first"
+                )));
+            }
+
+            times.push(due.elapsed());
+        }
+        Ok(times)
+    }
+}
+
+impl Schedule<'_> {
+    fn next_request(&self) -> Option<Request> {
+        let Arguments {
+            workload,
+            seconds,
+            keys,
+            rate,
+            ..
+        } = *self.arguments;
+        let number = self.next_number.get();
+        self.next_number.set(number.checked_add(1)?);
+
+        let due = rate.map(|rate| self.began + Duration::from_secs(number.into()) / rate.get());
+        let key = match workload {
+            Workload::Fill => (number < keys.get()).then_some(number),
+            Workload::Writes | Workload::Reads => {
+                let elapsed = due.unwrap_or_else(Instant::now) - self.began;
+                (elapsed.as_secs() < seconds).then(|| fastrand::u32(..keys.get()))
+            }
+        };
+
+        key.map(|key| Request { key, due })
+    }
+}
+
+async fn connect(address: &str) -> io::Result<Stream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
-    let (mut stream, mut times) = (BufStream::new(socket), Vec::new());
-    let mut rng = fastrand::Rng::new();
-    let mut bytes = [0; VALUE_BYTES];
-
-    for (number, key) in (0..).zip(std::iter::from_fn(next_key)) {
-        // Values that compress would spare the servers most of their work for disks and links.
-        let value = (arguments.workload != Workload::Reads).then(|| {
-            rng.fill(&mut bytes);
-            &bytes[..]
-        });
-
-        let (key, sent) = (format!("bench-{key:06}"), Instant::now());
-        let received = match arguments.server {
-            Server::Sterna => sterna::request(&mut stream, &key, value).await?,
-            Server::Etcd => etcd::request(&mut stream, number, &key, value).await?,
-        };
-        if value.is_none() && received < VALUE_BYTES {
-            return Err(io::Error::other(format!(
-                "{key} is missing: run `fill` first"
-            )));
-        }
-        times.push(sent.elapsed());
-    }
-    Ok(times)
+    Ok(BufStream::new(socket))
 }
