@@ -20,7 +20,7 @@ const SHORT_VALUE_BYTES: usize = 640;
 
 /// Kinds of data. The storage engine keeps each in its own column family (fjall calls it a keyspace; it is not a
 /// [`KeyspaceId`](crate::KeyspaceId)).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ColumnFamily {
     /// Records.
     Records,

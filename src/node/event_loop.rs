@@ -23,6 +23,8 @@ use super::ready::{DiskShortage, space};
 
 /// Events that are handled before the outputs are executed.
 const EVENTS_PER_TURN_MAX: usize = 512;
+/// Reads that the loop tries itself in one turn. With more, it has no time to spare, and reader threads take the rest.
+const READS_PER_TURN_MAX: usize = 64;
 /// How often the view for status and metrics is updated.
 const VIEW_EVERY: Duration = Duration::from_millis(200);
 /// If the store makes no progress for longer, the disk is slow, and other nodes should lead.
@@ -266,6 +268,14 @@ impl EventLoop {
     }
 
     fn execute_outputs(&mut self, now: ClockReading) {
+        let mut reads_left = READS_PER_TURN_MAX;
+
+        // The node turns answers into replies with its next flush.
+        while self.flush(now, &mut reads_left) {}
+    }
+
+    /// Executes what the node wants now. Tries up to `reads_left` queries in memory, and returns whether it has answered any.
+    fn flush(&mut self, now: ClockReading, reads_left: &mut usize) -> bool {
         let (mut writes, mut work, mut queries) = (Vec::new(), Vec::new(), Vec::new());
         for output in self.node.flush(now) {
             match output {
@@ -301,7 +311,26 @@ impl EventLoop {
         if !work.is_empty() {
             self.shared.store.submit(work);
         }
+
+        // Only now, so that the other threads have begun their work.
+        let asked = queries.len();
+        queries.retain(|(number, partition, query)| {
+            if *reads_left == 0 {
+                return true;
+            }
+            *reads_left -= 1;
+
+            let Some(answer) = self.shared.store.answer_from_memory(*partition, query) else {
+                return true;
+            };
+            self.node
+                .step(now, Input::Answered(*number, *partition, answer));
+            false
+        });
+
+        let has_answered = queries.len() < asked;
         self.shared.store.query(queries);
+        has_answered
     }
 
     fn reply(&mut self, id: RequestId, outcome: Outcome) {

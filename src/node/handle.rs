@@ -301,6 +301,11 @@ impl Handle {
                 store.queries,
             ),
             (
+                "store_memory_queries_total",
+                "Queries answered from memory, without a reader thread.",
+                store.memory_queries,
+            ),
+            (
                 "evaluation_rounds_total",
                 "Rounds in which Redis commands or writes to tables were evaluated.",
                 store.rounds,

@@ -3,15 +3,14 @@
 //! A checkpoint takes only the newest value of each name. So the state of a partition, its digest and hot keys reach the engine once
 //! for each checkpoint, however often they change.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::hash::{BuildHasher, Hasher};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use fjall::Slice;
 use sterna_core::{ColumnFamily, Order, Span};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::name_map::NameMap;
 use super::staged::{Batch, OrderedName};
 
 /// The memory overhead of a name in the indexes, in bytes.
@@ -22,6 +21,9 @@ const SCAN_STEP: usize = 32;
 /// A name and its new value; `None` deletes.
 pub(super) type Change = (Slice, Option<Slice>);
 
+/// The writer is adding a batch.
+pub(super) struct Busy;
+
 /// A multi-version map of the changes since the last checkpoint, for each column family.
 #[derive(Default)]
 pub(super) struct WriteBuffer([RwLock<Family>; 3]);
@@ -29,7 +31,7 @@ pub(super) struct WriteBuffer([RwLock<Family>; 3]);
 /// The changes of one column family.
 #[derive(Default)]
 struct Family {
-    newest: HashMap<Slice, Version, NameHasher>,
+    newest: NameMap<Version>,
     order: BTreeSet<OrderedName<Slice>>,
     /// Replaced versions that a reader may need, each with the batch that has replaced it.
     replaced: VecDeque<(u64, Version)>,
@@ -53,44 +55,13 @@ impl Version {
     }
 }
 
-/// XXH3 with a random seed, which is faster than the default. A write looks its name up four times.
-#[derive(Clone, Copy)]
-struct NameHasher(u64);
-
-impl Default for NameHasher {
-    fn default() -> Self {
-        Self(fastrand::u64(..))
-    }
-}
-
-impl BuildHasher for NameHasher {
-    type Hasher = Self;
-
-    fn build_hasher(&self) -> Self {
-        *self
-    }
-}
-
-impl Hasher for NameHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
-    }
-
-    /// Ignores the length prefix of a name: XXH3 already mixes the length in.
-    fn write_usize(&mut self, _: usize) {}
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 impl WriteBuffer {
     /// An empty buffer with capacity for as many names as this one has, which saves rehashing them several times.
     pub(super) fn successor(&self) -> Self {
         Self(ColumnFamily::ALL.map(|space| {
             let last = self.read(space);
             RwLock::new(Family {
-                newest: HashMap::with_capacity_and_hasher(last.newest.len(), NameHasher::default()),
+                newest: NameMap::with_capacity(last.order.len()),
                 ..Family::default()
             })
         }))
@@ -116,6 +87,17 @@ impl WriteBuffer {
         name: &[u8],
     ) -> Option<Option<Slice>> {
         Some(self.read(space).version(batch, name)?.value.clone())
+    }
+
+    /// Like [`Self::get`], but fails instead of waiting for the writer.
+    pub(super) fn try_get(
+        &self,
+        batch: u64,
+        space: ColumnFamily,
+        name: &[u8],
+    ) -> Result<Option<Option<Slice>>, Busy> {
+        let family = self.family(space).try_read().map_err(|_locked| Busy)?;
+        Ok(family.version(batch, name).map(|it| it.value.clone()))
     }
 
     /// The changes in a span as of a batch. The writer can go on meanwhile.

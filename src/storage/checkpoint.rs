@@ -18,6 +18,8 @@ use super::store::StoreState;
 
 /// How often readers get the tables that the engine has written or merged meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
+/// How long a checkpoint waits for the readers of an old write buffer.
+const READERS_WAIT: Duration = Duration::from_millis(10);
 /// No value has this name.
 const UNUSED_NAME: &[u8] = &[0];
 
@@ -69,8 +71,16 @@ impl CheckpointThread {
 
     fn write(&mut self, Checkpoint { snapshot, waiters }: Checkpoint) -> Result<(), Error> {
         let buffer = Arc::clone(&snapshot.active);
-        // This frees the buffer of the last checkpoint, which would take the writer too long.
+
+        // This frees the buffer of the last checkpoint, which would take the writer or the event loop too long. A short read may still
+        // have it, so wait a moment to be its last owner.
+        let last_buffer = Arc::clone(&snapshot.sealed);
         drop(snapshot);
+        if Arc::strong_count(&last_buffer) > 1 {
+            std::thread::park_timeout(READERS_WAIT);
+        }
+        drop(last_buffer);
+
         let (all, is_flush) = (Span::prefix(&[]), !waiters.flushes.is_empty());
         let changes = ColumnFamily::ALL.into_iter().flat_map(|space| {
             // The engine needs a change in each column family to notice that it is flushed. Then it deletes the journals and tables

@@ -6,8 +6,9 @@
 //! - A new database is created in a temporary directory and then renamed: fjall cannot open a half-created one.
 
 use std::fs;
-use std::ops::Range;
-use std::path::Path;
+use std::ops::{ControlFlow, Range};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fjall::config::PartitioningPolicy;
@@ -21,6 +22,9 @@ use super::damage::{COMMIT, DataState};
 use super::error::{engine_error, file_error};
 use super::file::{self, STORE};
 use super::gaps::{self, Gaps};
+use super::name_filter::NameFilter;
+use super::pacing::MergePacer;
+use super::row_cache::RowCache;
 use super::tail::{Tail, TailFile};
 use super::{CacheSize, Error, journal, release};
 
@@ -34,6 +38,8 @@ const WORKERS: usize = 1;
 const ENGINE_LIMIT_FACTOR: u64 = 16;
 /// Total journal size in bytes at which idle memtables are flushed too. Journals may still grow larger.
 const JOURNAL_BYTES: u64 = 192 << 20;
+/// A database with more bytes of records gets no [`NameFilter`], because reading them after a start would keep the disk busy for long.
+const FILTERED_BYTES_MAX: u64 = 1 << 30;
 /// The version of the engine's files.
 const ENGINE_VERSION: u8 = 3;
 /// The names of the column families.
@@ -44,6 +50,8 @@ pub(super) struct Engine {
     keyspaces: Keyspaces,
     tail: TailFile,
     gaps: Gaps,
+    rows: RowCache,
+    names: Arc<NameFilter>,
 }
 
 /// The engine's tables.
@@ -92,6 +100,8 @@ impl Engine {
             keyspaces,
             tail,
             gaps: Gaps::default(),
+            rows: RowCache::new(cache.row_cache_bytes()),
+            names: Arc::new(NameFilter::new(cache.name_filter_bytes())),
         })
     }
 
@@ -107,7 +117,13 @@ impl Engine {
             .batch()
             .durability(Some(PersistMode::SyncData));
         self.gaps.begin_version();
+        self.rows.begin_version();
+
         for (space, (name, value)) in changes {
+            self.rows.forget(space, &name);
+            if space == ColumnFamily::Records && value.is_some() {
+                self.names.add(&name);
+            }
             if space == gaps::SPACE && value.is_some() {
                 self.gaps.note_put(&name);
             }
@@ -159,6 +175,8 @@ impl Engine {
             snapshot: self.database.snapshot(),
             keyspaces: self.keyspaces.clone(),
             gaps: self.gaps.newest(),
+            rows: self.rows.newest(),
+            names: Arc::clone(&self.names),
         }
     }
 }
@@ -182,6 +200,12 @@ fn check_families(store: &Path) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Where the engine keeps the tables of a column family. It numbers the families as they are created.
+pub(super) fn tables_directory(store: &Path, family: &str) -> Option<PathBuf> {
+    let number = 1 + FAMILIES.iter().position(|name| *name == family)?;
+    Some(store.join(format!("keyspaces/{number}/tables")))
 }
 
 /// Creates an empty database in a temporary directory, and renames it when it is complete.
@@ -219,7 +243,11 @@ fn check_version(path: &Path) -> Result<(), Error> {
 }
 
 fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
+    let store = path.to_owned();
     let database = Database::builder(path)
+        .with_compaction_filter_factories(Arc::new(move |family| {
+            Some(Arc::new(MergePacer::new(tables_directory(&store, family)?)))
+        }))
         .cache_size(cache.block_cache_bytes())
         .max_cached_files(Some(OPEN_TABLES_MAX))
         .max_journaling_size(JOURNAL_BYTES)
@@ -272,9 +300,31 @@ pub(super) struct EngineSnapshot {
     snapshot: fjall::Snapshot,
     keyspaces: Keyspaces,
     gaps: Gaps,
+    /// Only [short reads](super::short_read) use it.
+    pub(super) rows: RowCache,
+    names: Arc<NameFilter>,
 }
 
 impl EngineSnapshot {
+    /// Adds all names to the [`NameFilter`], and begins to use it. No older snapshot may be read afterwards. `go_on` can give up.
+    pub(super) fn complete_filter(&self, go_on: impl Fn() -> ControlFlow<()>) {
+        let records = &self.keyspaces.records;
+        if records.approximate_len() > self.names.capacity()
+            || records.disk_space() > FILTERED_BYTES_MAX
+        {
+            return;
+        }
+
+        for row in self.snapshot.iter(records) {
+            match row.key() {
+                Ok(name) if go_on().is_continue() => self.names.add(&name),
+                // Whoever needs the row, or the scrub, will report the damage.
+                Ok(_) | Err(_) => return,
+            }
+        }
+        self.names.mark_complete();
+    }
+
     /// The size of all tables in bytes.
     pub(super) fn disk_space(&self) -> u64 {
         self.keyspaces.all().map(Keyspace::disk_space).iter().sum()
@@ -307,6 +357,10 @@ impl EngineSnapshot {
 
 impl Read for EngineSnapshot {
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if space == ColumnFamily::Records && self.names.excludes(name) {
+            return Ok(None);
+        }
+
         let found = self.snapshot.get(self.keyspaces.get(space), name);
         let found = found.map_err(unreadable(space, name))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))

@@ -2,8 +2,10 @@
 
 /// A larger write buffer would only make checkpoints and restarts slower.
 const BUFFER_BYTES_MAX: u64 = 64 << 20;
+/// A larger row cache would hold up the event loop while one of its tables grows.
+const ROW_CACHE_BYTES_MAX: u64 = 64 << 20;
 
-/// The memory for the block cache and the two write buffers of a store.
+/// The memory for the block cache, the row cache and the two write buffers of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheSize {
     mebibytes: u32,
@@ -30,7 +32,16 @@ impl CacheSize {
     }
 
     pub(super) fn block_cache_bytes(self) -> u64 {
-        self.bytes() - 2 * self.buffer_bytes()
+        self.bytes() - 2 * self.buffer_bytes() - self.row_cache_bytes()
+    }
+
+    /// In addition to the caches. It is not larger, because a start reads only so much to fill it.
+    pub(super) fn name_filter_bytes(self) -> u64 {
+        self.buffer_bytes() / 8
+    }
+
+    pub(super) fn row_cache_bytes(self) -> u64 {
+        (self.bytes() / 8).min(ROW_CACHE_BYTES_MAX)
     }
 
     /// The memory for the evaluators' object caches, in addition to the block cache and the write buffers.
@@ -75,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_block_cache_gets_what_the_buffers_leave() {
-        for (text, buffer, blocks) in [("64", 16, 32), ("256", 64, 128), ("1024", 64, 896)] {
+        for (text, buffer, blocks) in [("64", 16, 24), ("256", 64, 96), ("1024", 64, 832)] {
             let size: CacheSize = text.parse().unwrap();
             assert_eq!(
                 (size.buffer_bytes() >> 20, size.block_cache_bytes() >> 20),

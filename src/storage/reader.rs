@@ -6,6 +6,7 @@ use sterna_core::node::{self, Input, Query, QueryAnswer};
 use sterna_core::replicate::StreamRead;
 use sterna_core::{NodeId, PartitionId};
 
+use super::short_read::{Caching, InMemory};
 use super::store::StoreState;
 
 /// Work for a reader thread.
@@ -35,6 +36,30 @@ impl StoreState {
         }
     }
 
+    /// See [`Store::answer_from_memory`](super::Store::answer_from_memory).
+    pub(super) fn answer_from_memory(
+        &self,
+        partition: PartitionId,
+        query: &Query,
+    ) -> Option<QueryAnswer> {
+        if !query.is_short() {
+            return None;
+        }
+
+        let snapshot = self.snapshots.load();
+        let rows = InMemory::new(&snapshot);
+        let answer = node::answer(partition, self.partitions, query.clone(), &rows);
+
+        // A reader thread finds damage again, and marks the store, which takes a write to the disk.
+        if rows.has_missed.get() || matches!(answer, QueryAnswer::Failed(_)) {
+            return None;
+        }
+
+        self.counters.queries.fetch_add(1, Relaxed);
+        self.counters.memory_queries.fetch_add(1, Relaxed);
+        Some(answer)
+    }
+
     fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) {
         self.counters
             .queries
@@ -42,7 +67,12 @@ impl StoreState {
         let snapshot = self.snapshots.load();
         let (mut answers, mut failure) = (Vec::with_capacity(queries.len()), None);
         for (number, partition, query) in queries {
-            let answer = node::answer(partition, self.partitions, query, &*snapshot);
+            let answer = if query.is_short() {
+                node::answer(partition, self.partitions, query, &Caching(&snapshot))
+            } else {
+                node::answer(partition, self.partitions, query, &*snapshot)
+            };
+
             if let QueryAnswer::Failed(error) = &answer {
                 failure = Some(error.clone());
             }

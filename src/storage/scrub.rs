@@ -66,6 +66,15 @@ impl Scrub {
         }
     }
 
+    /// Breaks if the scrub is stopped.
+    pub(super) fn check_stopped(&self) -> ControlFlow<()> {
+        if lock(&self.signals).is_stopped {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    }
+
     /// Waits for a time or until the scrub is stopped.
     pub(super) fn wait(&self, time: Duration) -> ControlFlow<()> {
         self.wait_for(time, false)

@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use sterna_core::{ColumnFamily, Order, Pinned, Read, Span, StoreError, Visit, overlay};
 
-use super::buffer::WriteBuffer;
+use super::buffer::{Busy, WriteBuffer};
 use super::engine::EngineSnapshot;
 use super::gaps::{self, Gaps};
 use super::lock::lock;
@@ -20,7 +20,7 @@ pub(super) struct Snapshot {
     batch: Arc<u64>,
     pub(super) active: Arc<WriteBuffer>,
     /// The buffer of the last checkpoint. It stays as a cache when the database has it, too.
-    sealed: Arc<WriteBuffer>,
+    pub(super) sealed: Arc<WriteBuffer>,
     /// Has all buffers before `sealed`, and none after it.
     pub(super) database: Arc<EngineSnapshot>,
     /// These include what the buffers delete. The database needs its own, because a scan reads it ahead of the buffers.
@@ -41,6 +41,27 @@ impl Snapshot {
     pub(super) fn buffered_bytes(&self) -> u64 {
         (self.active.bytes() + self.sealed.bytes()) as u64
     }
+
+    /// The value of a row or its deletion, if a write buffer has either.
+    pub(super) fn buffered(&self, space: ColumnFamily, name: &[u8]) -> Option<Option<Bytes>> {
+        let get = |buffer: &WriteBuffer| buffer.get(*self.batch, space, name);
+        let value = get(&self.active).or_else(|| get(&self.sealed))?;
+        Some(value.map(Bytes::from_owner))
+    }
+
+    /// Like [`Self::buffered`], but fails instead of waiting for the writer.
+    pub(super) fn try_buffered(
+        &self,
+        space: ColumnFamily,
+        name: &[u8],
+    ) -> Result<Option<Option<Bytes>>, Busy> {
+        for buffer in [&self.active, &self.sealed] {
+            if let Some(value) = buffer.try_get(*self.batch, space, name)? {
+                return Ok(Some(value.map(Bytes::from_owner)));
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl Read for Snapshot {
@@ -50,9 +71,8 @@ impl Read for Snapshot {
 
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.accesses.lookups.fetch_add(1, Relaxed);
-        let get = |buffer: &WriteBuffer| buffer.get(*self.batch, space, name);
-        match get(&self.active).or_else(|| get(&self.sealed)) {
-            Some(value) => Ok(value.map(Bytes::from_owner)),
+        match self.buffered(space, name) {
+            Some(value) => Ok(value),
             None => self.database.get(space, name),
         }
     }
@@ -165,6 +185,7 @@ mod tests {
     use super::super::tail::Tail;
     use super::*;
     use crate::storage::gaps::SPACE;
+    use crate::storage::short_read::{Caching, InMemory};
     use crate::storage::staged::OrderedName;
     use crate::storage::tests::{new_engine, seeded_rng};
 
@@ -207,6 +228,34 @@ mod tests {
     }
 
     #[test]
+    fn a_short_row_is_in_memory_from_its_first_read_until_it_changes() {
+        let (_directory, engine) = new_engine();
+        let commit = |value: &[u8]| {
+            let change = (b"k".into(), Some(value.into()));
+            engine.commit([(SPACE, change)], Tail::default()).unwrap();
+            SnapshotPublisher::new(engine.snapshot()).load()
+        };
+        let read = |snapshot: &Snapshot| Caching(snapshot).get(SPACE, b"k").unwrap().unwrap();
+        let in_memory = |snapshot: &Snapshot| InMemory::new(snapshot).get(SPACE, b"k").ok();
+
+        let old = commit(b"old");
+        assert_eq!(in_memory(&old), None);
+        assert_eq!(read(&old), "old");
+        assert_eq!(in_memory(&old), Some(Some("old".into())));
+
+        // A late reader must not bring the old value back, nor see the new one.
+        let new = commit(b"new");
+        assert_eq!(read(&old), "old");
+        assert_eq!(in_memory(&new), None);
+        assert_eq!(read(&new), "new");
+        assert_eq!(read(&old), "old");
+
+        let long = commit(&vec![0; 20_000]);
+        assert_eq!(read(&long).len(), 20_000);
+        assert_eq!(in_memory(&long), None);
+    }
+
+    #[test]
     fn snapshots_stay_as_they_were_through_batches_and_checkpoints() {
         let rng = &mut seeded_rng();
         let (_directory, engine) = new_engine();
@@ -244,10 +293,13 @@ mod tests {
                     from: name(rng),
                     to: rng.bool().then(|| name(rng)),
                 };
-                assert_eq!(
-                    snapshot.get(SPACE, &span.from),
-                    model.get(SPACE, &span.from)
-                );
+                let wanted = model.get(SPACE, &span.from);
+                assert_eq!(snapshot.get(SPACE, &span.from), wanted);
+                assert_eq!(Caching(snapshot).get(SPACE, &span.from), wanted);
+
+                let in_memory = InMemory::new(snapshot);
+                assert!(in_memory.get(SPACE, &span.from) == wanted || in_memory.has_missed.get());
+
                 let limit = rng.usize(1..100);
                 let order = rng.choice([Order::Ascending, Order::Descending]).unwrap();
                 assert_eq!(

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
-use sterna_core::node::{Applier, Input, Query, StoreOp};
+use sterna_core::node::{Applier, Input, Query, QueryAnswer, StoreOp};
 use sterna_core::state::{Records, Size, estimate_size, spans};
 use sterna_core::{ColumnFamily, Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
 use tokio::sync::mpsc::Sender;
@@ -100,6 +100,8 @@ pub struct StoreStats {
     pub sync_micros: u64,
     /// Answered queries.
     pub queries: u64,
+    /// Those of them that the event loop has answered from memory.
+    pub memory_queries: u64,
     /// Evaluated rounds of commands.
     pub rounds: u64,
     /// Reads of one row.
@@ -122,6 +124,7 @@ pub(super) struct Counters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
     pub(super) queries: AtomicU64,
+    pub(super) memory_queries: AtomicU64,
     pub(super) rounds: AtomicU64,
     pub(super) expired_keys: AtomicU64,
 }
@@ -209,6 +212,7 @@ impl Store {
             on_failure: options.on_failure,
             limits: options.limits,
         });
+        let first_database = Arc::clone(&shared.snapshots.load().database);
         let (work, work_receiver) = flume::unbounded();
         let (requests, request_receiver) = flume::unbounded();
         let (checkpoints, checkpoint_receiver) = flume::unbounded();
@@ -276,6 +280,10 @@ impl Store {
         })?;
         let (scrubber, scrubbed) = (Arc::clone(&scrub), Arc::clone(&shared));
         threads.push(spawn("sterna-scrub", data, move || {
+            first_database.complete_filter(|| scrubber.check_stopped());
+            // It would keep old tables on the disk.
+            drop(first_database);
+
             scrubber.run(&scrubbed);
         })?);
         Ok(Self {
@@ -300,6 +308,11 @@ impl Store {
     pub fn submit(&self, work: Vec<StoreOp>) {
         // The writer ends only after a failure, and then the process or the node stops.
         _ = self.work.send(WriteRequest::Ops(work));
+    }
+
+    /// Answers a short query at once if all its rows are in memory. It waits neither for the disk nor for the writer.
+    pub fn answer_from_memory(&self, partition: PartitionId, query: &Query) -> Option<QueryAnswer> {
+        self.shared.answer_from_memory(partition, query)
     }
 
     /// Queues queries about partitions. Each answer carries the number of its query.
@@ -360,6 +373,7 @@ impl Store {
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
             queries: counters.queries.load(Relaxed),
+            memory_queries: counters.memory_queries.load(Relaxed),
             rounds: counters.rounds.load(Relaxed),
             expired_keys: counters.expired_keys.load(Relaxed),
             lookups: snapshot.accesses.lookups.load(Relaxed),

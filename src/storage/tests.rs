@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::Instant;
 
-use super::engine::{Engine, Tables};
+use super::engine::{Engine, Tables, tables_directory};
 use super::open::StoreFiles;
 use super::staged::{CHANGES_PER_STEP, StagedStore};
 use super::tail::Tail;
@@ -465,4 +465,45 @@ fn only_the_build_of_a_store_replaces_it() {
     drop(open(data, WhenDamaged::StartEmpty).unwrap());
     assert!(data.join("store.damaged-1").exists());
     assert_eq!(fs::read(&build).unwrap(), own);
+}
+
+#[test]
+fn merges_are_paced_where_the_engine_writes_its_tables() {
+    let (directory, engine) = new_engine();
+    for keyspace in engine.tables().keyspaces {
+        let paced = tables_directory(&directory.path().join("store"), keyspace.name()).unwrap();
+        assert_eq!(paced, keyspace.path().join("tables"));
+        assert!(paced.is_dir());
+    }
+}
+
+#[test]
+fn the_name_filter_hides_no_record_from_before_or_after_a_start() {
+    let (directory, engine) = new_engine();
+    write(&engine, b"deleted", Some(b"1"));
+    engine.flush().unwrap();
+    write(&engine, b"old", Some(b"1"));
+    drop(engine);
+
+    let engine = Engine::open(directory.path(), CacheSize::MIN).unwrap();
+    let first = engine.snapshot();
+    write(&engine, b"deleted", None);
+
+    for (name, flow) in [
+        (b"a", ControlFlow::Break(())),
+        (b"b", ControlFlow::Continue(())),
+    ] {
+        first.complete_filter(|| flow);
+        write(&engine, name, Some(b"1"));
+
+        let last = engine.snapshot();
+        for (snapshot, name) in [
+            (&first, &b"deleted"[..]),
+            (&last, b"old"),
+            (&last, b"a"),
+            (&last, name),
+        ] {
+            assert!(snapshot.get(ColumnFamily::Records, name).unwrap().is_some());
+        }
+    }
 }

@@ -1,12 +1,11 @@
 //! The LRU cache of a partition's objects. It also holds the changes that the store has not applied yet.
 
 mod jobs;
+mod lru;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hashlink::LinkedHashMap;
-use hashlink::linked_hash_map::RawEntryMut;
 use sterna_core::evaluation::Awaited;
 use sterna_core::state::{End, Intent, Keep, KeyTime, KeyUpdate, Life, Ttl};
 use sterna_core::{KeyChange, RecordKey, Timestamp};
@@ -18,11 +17,13 @@ use crate::object::{LoadScope, Object, Source};
 use crate::sizes::{Share, Sizes};
 
 use jobs::JobQueue;
+use lru::LruMap;
 
 /// Values of this size are slow to free, so another thread frees them.
 const DISCARDED_BYTES_MIN: usize = 1 << 20;
 /// A key counts as at most the cache size divided by this. So a few keys that are larger than the cache can be used in turn.
 const LARGEST_SHARE: usize = 4;
+const NOT_IN_MEMORY: Error = Error::new("ERR the key is no longer in memory");
 
 /// Memory that is no longer needed, and takes long to free.
 pub type Garbage = Vec<Box<dyn Send>>;
@@ -86,8 +87,7 @@ impl std::fmt::Debug for Memory {
 /// The keys of one partition that are in memory.
 #[derive(Debug, Default)]
 pub(crate) struct ObjectCache {
-    /// The most recently used entry is at the back.
-    entries: LinkedHashMap<Bytes, Entry>,
+    entries: LruMap<Entry>,
     memory: Memory,
     /// The number of the current round.
     pub(crate) number: u64,
@@ -152,8 +152,8 @@ impl ObjectCache {
 
     pub(crate) fn has_statement_used_keys(&self) -> bool {
         self.entries
-            .back()
-            .is_some_and(|(_, entry)| entry.statement == self.statement)
+            .newest()
+            .is_some_and(|entry| entry.statement == self.statement)
     }
 
     pub(crate) fn has_statement_reloaded(&self) -> bool {
@@ -222,26 +222,24 @@ impl ObjectCache {
             if scope.at_ends
                 && self
                     .entries
-                    .back()
-                    .is_some_and(|(_, entry)| entry.changed_statement == self.statement)
+                    .newest()
+                    .is_some_and(|entry| entry.changed_statement == self.statement)
             {
                 // The transaction will be undone. That changes the ends of the key, so loading only the ends might never suffice.
                 scope = LoadScope::ALL;
             }
             let used = self
                 .entries
-                .iter()
-                .rev()
+                .newest_first()
                 .take_while(|(_, entry)| entry.statement == self.statement);
             let load = self
                 .jobs
                 .add_load(key, scope, used.map(|(key, _)| key.clone()));
             return Err(Error::Deferred(Awaited::Job(load)));
         }
-        // `prepare` has moved the entry to the back.
-        let last = self.entries.values_mut().next_back();
-        last.map(|entry| &mut entry.object)
-            .ok_or(Error::new("ERR the key is no longer in memory"))
+        // `prepare` has made the entry the newest.
+        let entry = self.entries.newest_mut().ok_or(NOT_IN_MEMORY)?;
+        Ok(&mut entry.object)
     }
 
     /// Finds or creates the entry of a key, and reads up to `limit` records. Returns whether the object now satisfies `scope`.
@@ -252,20 +250,15 @@ impl ObjectCache {
         limit: usize,
         source: &Source<'_>,
     ) -> Result<bool> {
-        let entry = match self.entries.raw_entry_mut().from_key(key) {
-            RawEntryMut::Occupied(mut found) => {
-                found.to_back();
-                found.into_mut()
+        if !self.entries.touch(key) {
+            let mut entry = Entry::default();
+            if source.store.may_have(key)? {
+                entry.object = Object::unread();
             }
-            RawEntryMut::Vacant(free) => {
-                let mut entry = Entry::default();
-                if source.store.may_have(key)? {
-                    entry.object = Object::unread();
-                }
-                // Copy the key: it may be a slice of a large buffer.
-                free.insert(Bytes::copy_from_slice(key), entry).1
-            }
-        };
+            self.entries.push(key, entry);
+        }
+
+        let entry = self.entries.newest_mut().ok_or(NOT_IN_MEMORY)?;
         (entry.used, entry.statement) = (self.number, self.statement);
         let is_stored = entry.written <= self.applied && !entry.is_in_round;
         if is_stored {
@@ -295,12 +288,17 @@ impl ObjectCache {
 
     /// Deletes or evicts a key without loading it.
     pub(crate) fn end(&mut self, key: &Bytes, end: End) {
-        let entry = self.entries.entry(Bytes::copy_from_slice(key));
-        let unread = || Entry {
-            object: Object::unread(),
-            ..Entry::default()
+        if !self.entries.touch(key) {
+            let unread = Entry {
+                object: Object::unread(),
+                ..Entry::default()
+            };
+            self.entries.push(key, unread);
+        }
+
+        let Some(Entry { object, .. }) = self.entries.newest_mut() else {
+            return;
         };
-        let object = &mut entry.or_insert_with(unread).object;
         object.remove_unread(end);
         if self.watches.is_absent(key) {
             // The key had only dead records, so reset the flag: `WATCH` must see no change.
@@ -420,22 +418,26 @@ impl ObjectCache {
 
     /// The last round that used the least recently used object.
     pub(crate) fn oldest(&self) -> Option<u64> {
-        self.entries.front().map(|(_, entry)| entry.used)
+        self.entries.oldest().map(|(_, entry)| entry.used)
     }
 
     /// Drops the least recently used objects to free `bytes`. Returns how many bytes it could not free.
     pub(crate) fn evict(&mut self, mut bytes: usize) -> usize {
         let pinned = self.jobs.pinned();
         for _ in 0..self.entries.len() {
-            let Some((key, entry)) = self.entries.pop_front() else {
+            let Some((key, entry)) = self.entries.oldest() else {
                 break;
             };
+            let key = key.clone();
             if entry.written > self.applied || pinned.contains(&key) {
-                self.entries.insert(key, entry);
+                self.entries.touch(&key);
                 continue;
             }
-            bytes = bytes.saturating_sub(entry.bytes);
-            self.memory.remove(entry);
+
+            if let Some(entry) = self.entries.remove(&key) {
+                bytes = bytes.saturating_sub(entry.bytes);
+                self.memory.remove(entry);
+            }
             if bytes == 0 {
                 break;
             }
