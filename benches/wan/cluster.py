@@ -88,7 +88,7 @@ class Node:
 
 @dataclass
 class Cluster:
-    """A region's name is one letter. `data` and `other` are keyspaces for Redis clients, and `default` is for HTTP."""
+    """A region's name is one letter. `data`, `other` and `strong` are keyspaces for Redis clients, and `default` is for HTTP."""
 
     binary: Path
     nodes_per_region: int
@@ -206,6 +206,8 @@ class Cluster:
         for name in self.keyspaces:
             merge = "lww" if name == "default" else "redis"
             lines += ["[[keyspace]]", f'name = "{name}"', f'merge = "{merge}"', f"partitions = {self.partitions}"]
+            if name == "strong":
+                lines += ["strong = true", f"regions = {json.dumps(list(regions))}"]
         lines += ["[limits]", self.limits]
         if self.has_short_log:
             lines += ['log_bytes_max = "1MiB"']

@@ -423,6 +423,46 @@ def bill(options: Options) -> Figures:
         yield Figure("nine idle nodes, 256 partitions, GB a month", idle / seconds * 30 * 86_400 / 1e9, at_most=127)
 
 
+def small_change(options: Options) -> Figures:
+    """the bytes between two regions for APPEND and SETBIT on a random value of 1 MB"""
+    with Cluster(options.binary, 1) as cluster:
+        connection = Connection(cluster, "a", "data")
+        reader = Connection(cluster, "b", "data")
+
+        def bytes_of(*command: bytes) -> int:
+            before = cluster.relay.sent_bytes()
+            if not connection.call([command]):
+                raise RuntimeError(f"{command[0].decode()} has failed")
+
+            value = connection.call([(b"GET", b"k")])
+            require("b has the value", lambda: reader.call([(b"GET", b"k")]) == value)
+            return cluster.relay.sent_bytes() - before
+
+        bytes_of(b"SET", b"k", random.randbytes(1_000_000))
+        yield Figure("APPEND", statistics.median(bytes_of(b"APPEND", b"k", b"a line") for _ in range(9)), at_most=2000)
+        yield Figure("SETBIT", statistics.median(bytes_of(b"SETBIT", b"k", b"4000000", b"%d" % (n % 2)) for n in range(9)), at_most=2000)
+
+
+def strong_pipeline(options: Options) -> Figures:
+    """a pipeline of 500 SET of 10 kB in a strong keyspace, from the leader's region"""
+    with Cluster(options.binary, 1, regions="abc", keyspaces=("strong",)) as cluster:
+        connection = Connection(cluster, "a", "strong")
+
+        # The first pipelines open the congestion windows.
+        times, rounds = [], []
+        for _ in range(9):
+            commands = [(b"SET", b"k%d" % key, random.randbytes(10_000)) for key in range(500)]
+            before = sum(cluster.metric("a", "sterna_fsyncs_total"))
+            began = time.monotonic()
+            if not connection.call(commands):
+                raise RuntimeError("the pipeline has failed")
+            times.append(time.monotonic() - began)
+            rounds.append(sum(cluster.metric("a", "sterna_fsyncs_total")) - before)
+
+        yield Figure("commits, each of which takes a round trip", statistics.median(rounds[4:]), at_most=5)
+        yield Figure("its time in round trips", statistics.median(times[4:]) * 1000 / RTT_MS, at_most=5)
+
+
 def order() -> bytes:
     """About 1 KiB of JSON, in which all ids and numbers are random."""
     items = [
@@ -490,4 +530,4 @@ USUAL: list[Row] = [
     new_region, busy_repair, digests, loss, path_change, true_lag,
 ]
 WITH_OLD: list[Row] = [upgrade, healthy]
-ALL: list[Row] = [*USUAL, reveal, large, bill, *WITH_OLD]
+ALL: list[Row] = [*USUAL, reveal, large, bill, small_change, strong_pipeline, *WITH_OLD]

@@ -2,6 +2,8 @@
 //!
 //! Short payloads have little to gain by themselves, but resemble earlier ones. So from cluster version 9 on, those of a lane are the
 //! pieces of one endless zstd frame. A long payload is compressed alone, which allows a larger window.
+//!
+//! The stream of changes looks so far back that a large value which is sent again costs little more than what has changed in it.
 
 use std::io;
 
@@ -12,15 +14,12 @@ use zstd::stream::raw::{
     CParameter, DParameter, Decoder, Encoder, InBuffer, Operation as _, OutBuffer,
 };
 
+use super::Lane;
 use super::frame::{FRAME_BYTES_MAX, FrameError};
 
 /// The fastest level, because every change is compressed.
 const ZSTD_LEVEL: i32 = 1;
-/// The window of a stream is small, because each lane of each peer has one.
-const WINDOW_LOG: u32 = 16;
-/// The longest payload that joins the stream.
-const STREAMED_BYTES_MAX: usize = 1 << WINDOW_LOG;
-/// More than zstd adds to such a payload.
+/// More than zstd adds to a streamed payload.
 const OVERHEAD_BYTES_MAX: usize = 512;
 /// Shorter payloads are not worth compressing.
 const BYTES_MIN: usize = 256;
@@ -32,6 +31,35 @@ const ZONE_BYTES_MAX: usize = 2 << 20;
 const SAMPLE_BYTES: usize = 32 << 10;
 /// If it does not pay, it pauses for this multiple of the sample.
 const PAUSE_FACTOR: usize = 32;
+
+/// The sizes of a lane's stream.
+#[derive(Clone, Copy)]
+struct StreamSizes {
+    window_log: u32,
+    /// The longest payload that joins the stream.
+    payload_bytes_max: usize,
+}
+
+impl StreamSizes {
+    /// Small, because each lane of each peer has a window.
+    const USUAL: Self = Self {
+        window_log: 16,
+        payload_bytes_max: 64 << 10,
+    };
+    /// Takes each segment of a link, and remembers a value of 1 MiB while as many other bytes pass.
+    const CHANGES: Self = Self {
+        window_log: 21,
+        payload_bytes_max: 640 << 10,
+    };
+
+    fn of(lane: Lane) -> Self {
+        if lane == Lane::Changes {
+            Self::CHANGES
+        } else {
+            Self::USUAL
+        }
+    }
+}
 
 /// The form of a payload. Its number is the flags byte of the frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,6 +84,7 @@ pub(super) struct Compressor {
     alone: bulk::Compressor<'static>,
     /// `None` if the peer is of an earlier release.
     stream: Option<Encoder<'static>>,
+    sizes: StreamSizes,
     bytes_min: usize,
     /// `None` between regions, where each payload is tried.
     sample: Option<Sample>,
@@ -92,11 +121,16 @@ impl Sample {
 
 impl Compressor {
     /// `cluster_version` is that of the connection.
-    pub(super) fn new(cluster_version: u16, is_remote: bool) -> io::Result<Self> {
+    pub(super) fn new(lane: Lane, cluster_version: u16, is_remote: bool) -> io::Result<Self> {
+        let sizes = StreamSizes::of(lane);
         let mut stream = None;
         if Feature::StreamCompression.is_in(cluster_version) {
             let encoder = stream.insert(Encoder::new(ZSTD_LEVEL)?);
-            encoder.set_parameter(CParameter::WindowLog(WINDOW_LOG))?;
+            encoder.set_parameter(CParameter::WindowLog(sizes.window_log))?;
+            if lane == Lane::Changes {
+                // The tables of the fastest level remember only the last few KiB.
+                encoder.set_parameter(CParameter::EnableLongDistanceMatching(true))?;
+            }
         }
 
         let bytes_min = if is_remote && stream.is_some() {
@@ -107,6 +141,7 @@ impl Compressor {
         Ok(Self {
             alone: bulk::Compressor::new(ZSTD_LEVEL)?,
             stream,
+            sizes,
             bytes_min,
             sample: (!is_remote).then(Sample::default),
         })
@@ -126,7 +161,7 @@ impl Compressor {
 
         let start = out.len();
         let encoding = match &mut self.stream {
-            Some(stream) if payload.len() <= STREAMED_BYTES_MAX => {
+            Some(stream) if payload.len() <= self.sizes.payload_bytes_max => {
                 continue_stream(stream, payload, out)?;
                 Encoding::Streamed
             }
@@ -177,15 +212,17 @@ pub(super) struct Decompressor {
     alone: bulk::Decompressor<'static>,
     /// Created with the first streamed payload, which many lanes never get.
     stream: Option<Decoder<'static>>,
+    sizes: StreamSizes,
     /// The last streamed payload.
     plain: Vec<u8>,
 }
 
 impl Decompressor {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(super) fn new(lane: Lane) -> io::Result<Self> {
         Ok(Self {
             alone: bulk::Decompressor::new()?,
             stream: None,
+            sizes: StreamSizes::of(lane),
             plain: Vec::new(),
         })
     }
@@ -210,7 +247,9 @@ impl Decompressor {
     /// Decodes [`Encoding::Streamed`].
     pub(super) fn streamed(&mut self, payload: &[u8]) -> Result<&[u8], FrameError> {
         match self.continue_stream(payload) {
-            Ok(read) if read == payload.len() && self.plain.len() <= STREAMED_BYTES_MAX => {
+            Ok(read)
+                if read == payload.len() && self.plain.len() <= self.sizes.payload_bytes_max =>
+            {
                 Ok(&self.plain)
             }
             Ok(_) | Err(_) => Err(FrameError::Decompress),
@@ -223,13 +262,13 @@ impl Decompressor {
             stream
         } else {
             let stream = self.stream.insert(Decoder::new()?);
-            stream.set_parameter(DParameter::WindowLogMax(WINDOW_LOG))?;
+            stream.set_parameter(DParameter::WindowLogMax(self.sizes.window_log))?;
             stream
         };
 
         // One byte more than a sender may use: while there is room, zstd holds nothing back.
         self.plain.clear();
-        self.plain.reserve_exact(STREAMED_BYTES_MAX + 1);
+        self.plain.reserve_exact(self.sizes.payload_bytes_max + 1);
 
         let mut input = InBuffer::around(payload);
         stream.run(&mut input, &mut OutBuffer::around(&mut self.plain))?;
@@ -243,6 +282,9 @@ mod tests {
 
     use super::*;
 
+    const WINDOW_LOG: u32 = StreamSizes::USUAL.window_log;
+    const STREAMED_BYTES_MAX: usize = StreamSizes::USUAL.payload_bytes_max;
+
     fn random(rng: &mut fastrand::Rng, bytes: usize) -> Vec<u8> {
         (0..bytes).map(|_| rng.u8(..)).collect()
     }
@@ -252,8 +294,8 @@ mod tests {
         let seed = fastrand::u64(..);
         println!("seed {seed}");
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut sender = Compressor::new(CLUSTER_VERSION, true).unwrap();
-        let mut receiver = Decompressor::new().unwrap();
+        let mut sender = Compressor::new(Lane::Consensus, CLUSTER_VERSION, true).unwrap();
+        let mut receiver = Decompressor::new(Lane::Consensus).unwrap();
 
         for _ in 0..400 {
             let sizes = [
@@ -283,7 +325,7 @@ mod tests {
         for (version, encoding, bytes_max) in
             [(8, Encoding::Plain, 2_000), (9, Encoding::Streamed, 1_050)]
         {
-            let mut sender = Compressor::new(version, true).unwrap();
+            let mut sender = Compressor::new(Lane::Consensus, version, true).unwrap();
             let mut sent = Vec::new();
             for _ in 0..2 {
                 assert_eq!(sender.compress(&payload, &mut sent).unwrap(), encoding);
@@ -293,9 +335,35 @@ mod tests {
     }
 
     #[test]
+    fn a_small_change_of_a_large_value_costs_little() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut sender = Compressor::new(Lane::Changes, CLUSTER_VERSION, true).unwrap();
+        let mut receiver = Decompressor::new(Lane::Changes).unwrap();
+        let mut send = |segment: &[u8]| {
+            let mut sent = Vec::new();
+            sender.compress(segment, &mut sent).unwrap();
+            assert!(receiver.streamed(&sent).unwrap() == segment);
+            sent.len()
+        };
+
+        let mut value = random(&mut rng, 1_000_000);
+        assert!(value.chunks(8 << 10).map(&mut send).sum::<usize>() > 1_000_000);
+
+        for segment_bytes in [32 << 10, 256 << 10, StreamSizes::CHANGES.payload_bytes_max].repeat(3)
+        {
+            send(&random(&mut rng, 500_000));
+            value[rng.usize(..1_000_000)] ^= 1;
+            value.extend(b"one more line");
+
+            let bytes: usize = value.chunks(segment_bytes).map(&mut send).sum();
+            assert!(bytes < 2_000, "{bytes} in segments of {segment_bytes}");
+        }
+    }
+
+    #[test]
     fn between_zones_compression_pauses_while_it_does_not_pay() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut sender = Compressor::new(CLUSTER_VERSION, false).unwrap();
+        let mut sender = Compressor::new(Lane::Consensus, CLUSTER_VERSION, false).unwrap();
         let mut is_tried = |payload: &[u8]| {
             !sender.skips(payload.len()) && sender.compress(payload, &mut Vec::new()).is_ok()
         };
@@ -320,7 +388,12 @@ mod tests {
             let mut sent = Vec::new();
             continue_stream(&mut stream, &vec![0; bytes], &mut sent).unwrap();
 
-            assert!(Decompressor::new().unwrap().streamed(&sent).is_err());
+            assert!(
+                Decompressor::new(Lane::Consensus)
+                    .unwrap()
+                    .streamed(&sent)
+                    .is_err()
+            );
         }
     }
 }

@@ -142,6 +142,8 @@ pub struct NetStats {
     pub connects: u64,
     /// Bytes of UDP datagrams sent, including QUIC's overhead and retransmissions.
     pub udp_sent_bytes: u64,
+    /// UDP datagrams sent.
+    pub sent_datagrams: u64,
     /// Packets that QUIC considers lost.
     pub lost_packets: u64,
     /// QUIC's estimate of the round-trip time. Zero without a connection.

@@ -332,7 +332,7 @@ async fn write_lane(
     mut stream: SendStream,
     cluster_version: u16,
 ) -> Result<(), PeerError> {
-    let mut compressor = Compressor::new(cluster_version, peer.is_remote)?;
+    let mut compressor = Compressor::new(lane, cluster_version, peer.is_remote)?;
     loop {
         let mut frames = tokio::select! {
             biased;
@@ -366,7 +366,7 @@ async fn read_lane(
     lane: Lane,
     mut stream: RecvStream,
 ) -> Result<(), PeerError> {
-    let mut reader = FrameReader::new()?;
+    let mut reader = FrameReader::new(lane)?;
     let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
     loop {
         let count = stream.read_chunks(&mut chunks).await?;

@@ -10,6 +10,7 @@ use sterna_core::Feature;
 use sterna_core::codec::{self, CodingError};
 use sterna_core::node::Message;
 
+use super::Lane;
 use super::compression::{Compressor, Decompressor, Encoding};
 
 /// The version byte of an encoded message.
@@ -168,10 +169,10 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    pub(super) fn new() -> std::io::Result<Self> {
+    pub(super) fn new(lane: Lane) -> std::io::Result<Self> {
         Ok(Self {
             bytes: BytesMut::new(),
-            zstd: Decompressor::new()?,
+            zstd: Decompressor::new(lane)?,
         })
     }
 
@@ -242,7 +243,7 @@ mod tests {
     use super::*;
 
     fn read_all(bytes: &[u8], step: usize) -> Result<Vec<Message>, FrameError> {
-        let mut reader = FrameReader::new().unwrap();
+        let mut reader = FrameReader::new(Lane::Consensus).unwrap();
         let mut messages = Vec::new();
         for piece in bytes.chunks(step) {
             reader.extend(piece);
@@ -262,7 +263,7 @@ mod tests {
         }
         let plain = buffer.take();
         for version in [8, 9] {
-            let compressor = &mut Compressor::new(version, true).unwrap();
+            let compressor = &mut Compressor::new(Lane::Consensus, version, true).unwrap();
             let compressed = compress(plain.clone(), compressor).unwrap();
             assert!(compressed.len() * 5 < plain.len(), "{}", compressed.len());
             for step in [1, 7, 1400, usize::MAX] {
@@ -280,7 +281,11 @@ mod tests {
         buffer.push(&large(1, value), usize::MAX).unwrap();
         let plain = buffer.take();
         let at_version = |version| {
-            compress(plain.clone(), &mut Compressor::new(version, true).unwrap()).unwrap()
+            compress(
+                plain.clone(),
+                &mut Compressor::new(Lane::Consensus, version, true).unwrap(),
+            )
+            .unwrap()
         };
         assert_eq!(at_version(8), plain);
         // The headers of the stream, and of a block.

@@ -64,6 +64,7 @@ pub(super) struct Counters {
 struct ConnectionState {
     connection: Option<Connection>,
     udp_sent_bytes: u64,
+    sent_datagrams: u64,
     lost_packets: u64,
 }
 
@@ -188,6 +189,7 @@ impl Peer {
         if let Some(connection) = state.connection.take() {
             let stats = connection.stats();
             state.udp_sent_bytes += stats.udp_tx.bytes;
+            state.sent_datagrams += stats.udp_tx.datagrams;
             state.lost_packets += stats.path.lost_packets;
         }
     }
@@ -230,6 +232,7 @@ impl Peer {
             dropped_unsent: count(&self.counters.dropped_unsent),
             connects: count(&self.counters.connects),
             udp_sent_bytes: state.udp_sent_bytes + current.udp_tx.bytes,
+            sent_datagrams: state.sent_datagrams + current.udp_tx.datagrams,
             lost_packets: state.lost_packets + current.path.lost_packets,
             rtt: present.map_or(Duration::ZERO, |stats| stats.path.rtt),
         }

@@ -12,6 +12,8 @@ use super::window::{bytes_in, per_second};
 
 /// The bucket holds what the node may send in this time. It covers a late tick.
 const BURST: Duration = Duration::from_millis(200);
+/// Refunds fill the bucket at most so many times, because the next bytes may not compress.
+const OVERFILL_MAX: i64 = 16;
 /// A node that has reported nothing for this long sends nothing.
 const USAGE_KEPT: Duration = Duration::from_millis(500);
 
@@ -94,7 +96,10 @@ impl Cap {
 
         // Refunds may overfill the bucket. Otherwise data that compresses well could not reach the cap.
         let refunded = std::mem::take(&mut self.refunded);
-        self.tokens = self.tokens.saturating_add_unsigned(refunded);
+        self.tokens = self
+            .tokens
+            .saturating_add_unsigned(refunded)
+            .min(burst.saturating_mul(OVERFILL_MAX));
 
         // A node in debt still wants its share.
         if self.has_room() {
@@ -124,6 +129,14 @@ impl Cap {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refunds_allow_a_burst_of_a_few_seconds_at_most() {
+        let mut cap = Cap::new(Time(0));
+        cap.refund(100_000_000);
+        cap.on_tick(Time(100_000), 1_000_000);
+        assert_eq!(cap.tokens, 3_200_000);
+    }
 
     #[test]
     fn a_cap_counts_bytes_after_compression() {

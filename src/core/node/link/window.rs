@@ -12,6 +12,9 @@ const INITIAL_BYTES: u64 = 256 << 10;
 const BYTES_MIN: u64 = 16 << 10;
 /// Enough for 1.7 Gbit/s with a round trip of 150 ms. The send queue of the network must hold it.
 const BYTES_MAX: u64 = 32 << 20;
+/// The window grows to at most this multiple of what was in flight. The bytes count before compression, so a large value that travels
+/// as a small difference makes a slow link look fast.
+const GROWTH_MAX: u64 = 3;
 /// How long bytes may wait beyond the round trip. On longer links it is a round trip, so that the window can double in each.
 const QUEUE_MIN: Duration = Duration::from_millis(250);
 /// A link is lossy if so many of the last 32 ticks had a loss. Congestion causes fewer.
@@ -155,7 +158,8 @@ impl Window {
         if wanted >= self.bytes / 2 {
             self.used_at = now;
         }
-        self.bytes = wanted.clamp(self.bytes, BYTES_MAX);
+        let proven = request.in_flight.saturating_mul(GROWTH_MAX);
+        self.bytes = wanted.min(proven).clamp(self.bytes, BYTES_MAX);
 
         if now >= self.round.end {
             self.end_round(now, round_trip);
@@ -283,6 +287,14 @@ mod tests {
             window.on_receipt(Time(1_500_000), number);
             assert_eq!(window.bytes(), bytes);
         }
+    }
+
+    #[test]
+    fn a_value_that_arrives_at_once_opens_the_window_only_by_a_few_times_its_size() {
+        let mut window = Window::default();
+        let number = window.on_sent(Time(0), 999_999).unwrap();
+        window.on_receipt(Time(10_000), number);
+        assert_eq!(window.bytes(), 3_000_000);
     }
 
     #[test]
