@@ -112,13 +112,15 @@ class Region:
         self._command(b"s")
 
     def metrics(self) -> Counter[str]:
-        """The sums over all nodes, since their start. Under the name of each node stand the batches that it has applied."""
+        """The sums over all nodes, since their start. Under the name of each node stand the syncs of its log."""
         sums: Counter[str] = Counter()
         for node in self.nodes:
             for name, value in re.findall(r"^(\w+)\S* (\d+)$", node.get("/metrics"), re.MULTILINE):
                 if name in METRICS:
                     sums[METRICS[name]] += int(value)
-                if name == "sterna_store_commits_total":
+                if name == "sterna_store_memory_queries_total":
+                    sums["hand-offs"] -= int(value)
+                if name == "sterna_fsyncs_total":
                     sums[node.name] = int(value)
         return sums
 

@@ -22,7 +22,7 @@ Figures = dict[str, dict[str, float]]
 WARM_KEYS = [f"w{number:03}" for number in range(20)]
 KEYS = [f"k{number:03}" for number in range(40)]
 TRAFFIC_SAMPLES = 7
-# If a background entry lies across the start of a sample, only some nodes apply it there.
+# If a background entry lies across the start of a sample, only some nodes sync it there.
 SETTLE_MAX_S = 5
 COUNTS = ["allocations", "hand-offs", "lookups", "scans", "rows", "messages", "bytes"]
 # The share by which a figure may differ. The others must be exact.
@@ -104,12 +104,13 @@ def await_service(client: Client) -> None:
 
 
 def settled_metrics(region: Region, before: Counter[str]) -> Counter[str]:
-    """Followers go on working after the client has its reply. They have sent all for a write when they have applied it."""
+    """Followers go on working after the client has its reply. They have sent all for a write soon after they have synced it."""
     deadline = time.monotonic() + SETTLE_MAX_S
+    current = before
     while True:
-        current = region.metrics()
-        have_applied = {current[node.name] > before[node.name] for node in region.nodes}
-        if len(have_applied) == 1 or time.monotonic() > deadline:
+        last, current = current, region.metrics()
+        have_synced = {current[node.name] > before[node.name] for node in region.nodes}
+        if (len(have_synced) == 1 and current == last) or time.monotonic() > deadline:
             return region.metrics()
 
 

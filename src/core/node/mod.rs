@@ -200,12 +200,7 @@ impl Node {
             Input::Transport(to, report) => self.services.links.on_transport(to, report),
             Input::Applied(all) => {
                 for applied in all {
-                    let retried = self.with_replica(applied.partition, clocks, |replica, step| {
-                        replica.on_applied(applied, step)
-                    });
-                    for pending in retried.into_iter().flatten() {
-                        self.on_request(clocks, pending);
-                    }
+                    self.on_applied(clocks, applied);
                 }
             }
             Input::LogSynced(writes) => {
@@ -267,6 +262,21 @@ impl Node {
             }
         }
         self.route_returned(clocks);
+    }
+
+    fn on_applied(&mut self, clocks: ClockReading, applied: Applied) {
+        let partition = applied.partition;
+        let retried = self.with_replica(partition, clocks, |replica, step| {
+            replica.on_applied(applied, step)
+        });
+        for pending in retried.into_iter().flatten() {
+            self.on_request(clocks, pending);
+        }
+
+        let replica = self.replicas.get_mut(&partition);
+        if replica.is_some_and(Replica::take_parked_reads) {
+            self.route_parked(partition);
+        }
     }
 
     /// Routes the requests that replicas have given back.

@@ -195,6 +195,10 @@ impl Node {
             let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
             let request = &pending.request;
             if is_eventual && replica.can_answer(request, &self.context) {
+                if replica.parks_read(&self.context) {
+                    return self.requests.park(pending);
+                }
+
                 let now = Wall(step.timestamp().micros);
                 return replica.read_local(now, pending, step);
             }

@@ -25,7 +25,7 @@ use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
 use crate::node::fence::{Fence, Fenced, SeenFences};
-use crate::node::layout::{node_of, replica_id};
+use crate::node::layout::{METADATA, node_of, replica_id};
 use crate::node::pending::{Pending, SEND_AGAIN};
 use crate::node::query::Query;
 use crate::node::services::StepContext;
@@ -42,6 +42,7 @@ use group::leadership::Handover;
 #[cfg(test)]
 pub(super) use group::leaving::DELETE_AFTER;
 use group::leaving::Leaving;
+use log::apply_delay::ApplyDelay;
 use log::compaction::LogCompaction;
 use log::disk_order::{AfterSync, DiskOrder};
 use log::marks::LogMarks;
@@ -85,6 +86,7 @@ pub(super) struct Replica {
     applied: Applied,
     /// The last log entry that was given to the applier.
     given_to_applier: LogIndex,
+    apply_delay: ApplyDelay,
     /// The end of the log when the node started. A crash loses what was applied since the last checkpoint.
     recovered: LogIndex,
     disk: DiskOrder,
@@ -132,6 +134,7 @@ impl Replica {
             raft: None,
             is_uninitialized: saved.as_ref().is_none_or(has_nothing),
             given_to_applier: applied.state.last_applied.index,
+            apply_delay: ApplyDelay::default(),
             applied,
             recovered: saved.as_ref().map_or(0, last_index),
             disk: DiskOrder::new(partition),
@@ -602,6 +605,17 @@ impl Replica {
             .send(QueryPurpose::Client(Box::new(pending)), query, step);
     }
 
+    /// See [`ApplyDelay::parks_read`].
+    pub(super) fn parks_read(&mut self, context: &Context) -> bool {
+        let applied = self.applied.state.last_applied.index;
+        self.apply_delay.parks_read(context.ticks, applied)
+    }
+
+    /// See [`ApplyDelay::take_parked_reads`].
+    pub(super) fn take_parked_reads(&mut self) -> bool {
+        self.apply_delay.take_parked_reads()
+    }
+
     /// Whether this replica can answer an `eventual` read without its leader.
     pub(super) fn can_answer(&self, request: &Request, context: &Context) -> bool {
         let session = &request.session;
@@ -666,6 +680,9 @@ impl Replica {
         self.offer_to_links(step);
         self.drop_needless_snapshot(step);
         self.evaluate(step);
+
+        // A former leader may still owe replies.
+        let has_requests = self.has_unanswered_requests();
         let Some(raft) = &mut self.raft else {
             return Vec::new();
         };
@@ -679,7 +696,21 @@ impl Replica {
             self.disk.flush(&mut step.services.outputs);
         }
         let has_state = self.snapshot_fetch.is_none() && !self.disk.is_clearing();
-        if ready.committed > self.given_to_applier && has_state {
+        let mut is_delayed = || {
+            // Followers of a strong keyspace save sessions a way to another region, but only with what they have applied.
+            let keyspace = self.partition.keyspace;
+            let is_urgent = raft.is_leader()
+                || has_requests
+                || keyspace == METADATA
+                || step.layout().is_strong(keyspace);
+
+            let bytes = raft.bytes_between(self.given_to_applier, ready.committed);
+            !is_urgent
+                && self
+                    .apply_delay
+                    .delays(step.context.ticks, ready.committed, bytes)
+        };
+        if ready.committed > self.given_to_applier && has_state && !is_delayed() {
             let first = self.given_to_applier + 1;
             assert!(
                 ready.committed <= raft.last().index,

@@ -5,6 +5,7 @@ mod away;
 mod clocks;
 mod evaluations;
 mod fences;
+mod followers;
 mod foreign;
 mod growth;
 mod idle;
