@@ -2,8 +2,9 @@
 # Sends a steady 12,000 SETs a second to one node of Sterna, and then to a Redis that syncs each write. Prints rate and latency.
 #
 # A long run shows the pauses that compactions and rewrites of the log cause. Latency counts from the time at which a request was
-# due, so it includes the wait for one of the 50 connections. A server that cannot keep up takes longer, and shows a lower rate.
+# due, so it includes the wait for a free connection. A server that cannot keep up takes longer, and shows a lower rate.
 # Needs Debian's packages redis-server and redis-tools, and `cargo build --profile dist --workspace`.
+# Each connection has one request under way. With fewer than the 500 of CLIENTS, requests queue in the client after each pause.
 # Usage: benches/compare/steady.sh [seconds]
 # shellcheck source=benches/common.sh
 source "$(dirname "$0")/../common.sh"
@@ -16,7 +17,7 @@ steady_load() { # name, port
     await "$load" --clients 1 --keys 100 resp fill "127.0.0.1:$2"
 
     printf '%s: ' "$1"
-    "$load" --rate 12000 --clients 50 --keys 1000000 --seconds "$seconds" resp writes "127.0.0.1:$2"
+    "$load" --rate 12000 --clients "${CLIENTS:-500}" --keys 1000000 --seconds "$seconds" resp writes "127.0.0.1:$2"
 }
 
 start_sterna 1
