@@ -354,6 +354,8 @@ impl NodeHandle for Arc<Fake> {
             cluster_version: Some(1),
             sent_bytes: 100,
             received_bytes: 200,
+            udp_sent_bytes: 150,
+            sent_datagrams: 2,
             ..NetStats::default()
         };
         NodeStats {

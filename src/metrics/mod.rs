@@ -488,6 +488,8 @@ impl Scrape {
     }
 
     fn peers(&self, data: &ScrapeData<'_>) {
+        const HEADER_BYTES: u64 = 20 + 8;
+
         for peer in &data.stats.peers {
             let Some(node) = data.topology.node(peer.peer) else {
                 continue;
@@ -500,6 +502,10 @@ impl Scrape {
             count("sterna_sent_bytes_total", help, peer.sent_bytes);
             let help = "Bytes of frames received from the peer.";
             count("sterna_received_bytes_total", help, peer.received_bytes);
+
+            let help = "Bytes of packets sent to the peer, with the headers of IPv4 and UDP.";
+            let ip_bytes = peer.udp_sent_bytes + HEADER_BYTES * peer.sent_datagrams;
+            count("sterna_ip_sent_bytes_total", help, ip_bytes);
         }
     }
 }

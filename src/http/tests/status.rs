@@ -140,6 +140,7 @@ async fn metrics_count_operations() {
         r#"sterna_replication_keyspace_lag_seconds{from="eu",keyspace="default",to="us"} 0.041"#,
         "sterna_antientropy_repaired_records_total{from=\"eu\"} 2",
         "sterna_sent_bytes_total{peer=\"eu-1\"} 100",
+        "sterna_ip_sent_bytes_total{peer=\"eu-1\"} 206",
         "sterna_received_bytes_total{peer=\"eu-1\"} 200",
         "sterna_peer_up{peer=\"eu-1\"} 1",
         "sterna_store_commits_total 6",

@@ -34,6 +34,12 @@ test("a plan sets each figure beside its limit, and lets no remote region lead",
   }
   assert.match(text, /Let (london|paris) lead.*200 ms\sgiven with --rtt.*7 ms\sestimated.*cluster = "plan"/s);
   assert.equal(await page.locator(".wait").count(), data.figures.length);
+
+  // Each of 100 writes a second goes to two other regions, and to two followers in each of three. Some are still on their way.
+  const [zones, regions] = data.traffic.lines;
+  const copyGb = 100 * 1024 * 30 * 86_400 / 1e9;
+  assert.ok(zones.total_gb > 3 * copyGb && regions.total_gb > copyGb && regions.idle_gb > 0, JSON.stringify(data.traffic));
+  assert.match(text, new RegExp(`Traffic of a month.*${zones.cost.toFixed(2)}`, "s"));
   assert.deepEqual(await faults(page), []);
 });
 

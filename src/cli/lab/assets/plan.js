@@ -9,6 +9,7 @@ import { STAGES, add, circumstances, data, main, section, short, table, unique }
 /**
  * @type {Parameters<typeof circumstances>[0] & {regions: string[], figures: Figure[], warnings: string[], topology: string,
  *   value_bytes: number, rate: number, round_trips: {a: string, b: string, ms: number, source: keyof typeof SOURCES}[],
+ *   traffic: {summary: string, lines: ({between: string} & Record<"idle_gb" | "total_gb" | "price" | "cost", number>)[]} | null,
  *   advice: {leader: string, sentences: string[], command: string} | null}}
  */
 const plan = data;
@@ -67,6 +68,13 @@ figureTable(({ operation, other }) => operation === "lag" && `written in ${other
 
 section("A session that moves", "The worst case: a read with the token of a write that another region has just answered. The limit is one way.");
 figureTable(({ operation, other }) => operation === "session" && `coming from ${other}`);
+
+if (plan.traffic) {
+  section("Traffic of a month", plan.traffic.summary);
+  const rows = plan.traffic.lines.map(line => [line.between, line.idle_gb.toFixed(0), line.total_gb.toFixed(0), `${line.price}`, line.cost.toFixed(2)]);
+  table(["between", "GB when idle", "GB in all", "price of a GB", "cost"], rows);
+  add(main, "p", "Give your own load and prices with --writes, --reads, --value-size, --zone-price and --region-price.", "soft");
+}
 
 if (plan.advice) {
   section("Advice");

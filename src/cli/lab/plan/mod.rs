@@ -6,6 +6,7 @@ mod network;
 mod probe;
 #[cfg(test)]
 mod tests;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -30,12 +31,15 @@ use crate::placement::{Topology, units};
 use case::{Case, Figure, Operation, rounds};
 use network::Network;
 use probe::{Probes, REQUESTS_PER_SECOND, VALUE_BYTES};
+use traffic::TrafficArgs;
 
 const REGIONS_MAX: usize = 10;
+/// Each of the four phases in which the traffic is measured takes `--seconds` divided by this.
+const TRAFFIC_DIVISOR: u64 = 18;
 /// Leaves room for the names of its nodes and its keyspace.
 const NAME_BYTES_MAX: usize = 50;
 
-/// Measure what users in your regions will wait for, and find the best leader for locks
+/// Measure what users in your regions will wait for and what the traffic costs, and find the best leader for locks
 ///
 /// Starts three nodes for each region on this machine, and measures each consistency level, sessions that move, the replication lag,
 /// and each choice of a leader. Round trips are those measured between regions of AWS, or else estimated from the distance.
@@ -45,16 +49,19 @@ const NAME_BYTES_MAX: usize = 50;
 #[command(after_help = "Examples:
   sterna lab plan us-east-1 eu-west-1 ap-southeast-1
   sterna lab plan frankfurt london tokyo --rtt frankfurt,london=14
+  sterna lab plan us-east-1 eu-west-1 --writes 2000 --value-size 300 --region-price 0.05
   sterna lab plan plant office backup --rtt pings.csv")]
 pub(super) struct PlanArgs {
     /// Two to ten regions of AWS, Google Cloud or Azure, or their cities. Other names need --rtt
     #[arg(required = true, value_delimiter = ',', value_parser = region_name, value_name = "REGION")]
     regions: Vec<String>,
-    /// Measure for about this long in all
+    /// Measure the waits for about this long. The traffic takes a quarter more
     #[arg(long, default_value_t = 90, value_parser = units::seconds, value_name = "SECONDS")]
     seconds: u64,
     #[command(flatten)]
     cluster: ClusterArgs,
+    #[command(flatten)]
+    traffic: TrafficArgs,
 }
 
 fn region_name(text: &str) -> Result<String, String> {
@@ -86,18 +93,31 @@ impl PlanArgs {
         let processes = self.cluster.start(&dir, &topology, absent, out).await?;
         let client = processes.client()?;
         let probes = Probes::prepare(&client, &network, &processes.topology).await?;
-        let sampler = Sampler::new(&processes.topology, client, processes.data());
+        let sampler = Sampler::new(&processes.topology, client.clone(), processes.data());
         let (figures, errors) = self.measure(&network, &probes, &sampler).await;
 
         let (machine, advice) = (sampler.machine(), advice::advice(&network, &figures));
+
+        // Only now, so that its load does not make the machine look busy.
+        let time = Duration::from_secs((self.seconds / TRAFFIC_DIVISOR).max(1));
+        writeln!(out, "measuring the traffic")?;
+        let traffic = self
+            .traffic
+            .measure(&client, &processes.topology, time)
+            .await;
+
         let mut warnings = machine.warnings();
+        if let Err(error) = &traffic {
+            warnings.push(format!("the traffic could not be measured: {error}"));
+        }
+        let traffic = traffic.ok();
         if let (count, Some(error)) = (errors.len(), errors.first()) {
             warnings.push(format!("{count} failed requests are left out: {error}"));
         }
         let plan = json!({
             "version": env!("CARGO_PKG_VERSION"), "began": began, "machine": machine, "warnings": warnings,
             "value_bytes": VALUE_BYTES, "rate": REQUESTS_PER_SECOND, "regions": network.regions, "round_trips": network.round_trips,
-            "figures": figures, "advice": advice, "topology": topology,
+            "figures": figures, "advice": advice, "traffic": traffic, "topology": topology,
         });
         save(&dir.join("plan.json"), &plan)?;
         // With the usual ports, for `dev` and experiments.
@@ -105,6 +125,9 @@ impl PlanArgs {
         std::fs::write(&file, topology).map_err(CommandError::file("write", &file))?;
         let page = page::write(&dir, page::PLAN, &plan)?;
         print_figures(&network.regions, &figures, out)?;
+        if let Some(traffic) = &traffic {
+            traffic.print(out)?;
+        }
         if let Some(advice) = advice {
             let sentences = advice.sentences.join("\n");
             writeln!(out, "\n{sentences}\n\n  {}", advice.command)?;
@@ -113,7 +136,7 @@ impl PlanArgs {
             writeln!(out, "warning: {warning}")?;
         }
         writeln!(out, "\nopen {}", page.display())?;
-        Ok(Exit::success_if(errors.is_empty()))
+        Ok(Exit::success_if(errors.is_empty() && traffic.is_some()))
     }
 
     fn network(&self) -> Result<Network<'_>> {

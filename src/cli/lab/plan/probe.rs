@@ -137,7 +137,11 @@ impl<'a> Probes<'a> {
 }
 
 fn value() -> Bytes {
+    random_value(VALUE_BYTES)
+}
+
+pub(super) fn random_value(bytes: usize) -> Bytes {
     std::iter::repeat_with(|| fastrand::u8(..))
-        .take(VALUE_BYTES)
+        .take(bytes)
         .collect()
 }
