@@ -3,6 +3,7 @@
 //! Events are handled in batches, so that concurrent requests share log entries, messages and syncs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +13,8 @@ use sterna_core::node::{
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Sleep, sleep};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use crate::net::{Lane, NetEvent};
 use crate::placement::Topology;
@@ -79,13 +81,24 @@ enum Event {
     Stop,
 }
 
+/// What the loop waits for besides its queues. Registering these anew for each event would cost more than many events do.
+struct Alarms<'a> {
+    stop: Pin<Box<WaitForCancellationFuture<'a>>>,
+    tick: Pin<Box<Sleep>>,
+}
+
 impl EventLoop {
     /// Runs until `stop`, then completes the requests in flight.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         // Before the first request, so that no write is accepted while the disk is almost full.
         self.check_disk();
+
+        let mut alarms = Alarms {
+            stop: Box::pin(stop.cancelled()),
+            tick: Box::pin(sleep(TICK)),
+        };
         loop {
-            let event = self.next(&stop, true).await;
+            let event = self.next(&mut alarms, true).await;
             if matches!(event, Event::Stop) {
                 break;
             }
@@ -96,11 +109,11 @@ impl EventLoop {
             }
             self.turn(event);
         }
-        self.drain(&stop).await;
+        self.drain(&mut alarms).await;
     }
 
     /// Accepts no new requests, and waits up to [`DRAIN_MAX`] for those in flight.
-    async fn drain(&mut self, stop: &CancellationToken) {
+    async fn drain(&mut self, alarms: &mut Alarms<'_>) {
         self.calls.close();
         let now = self.now();
         self.node.step(now, Input::Stopping);
@@ -112,7 +125,7 @@ impl EventLoop {
         let is_busy = |this: &Self| !this.state.pending.is_empty() || this.node.is_needed();
         self.execute_outputs(now);
         while is_busy(self) && self.shared.clock.time() < until {
-            let event = self.next(stop, false).await;
+            let event = self.next(alarms, false).await;
             self.turn(event);
         }
         self.node.say_goodbye();
@@ -126,18 +139,22 @@ impl EventLoop {
         }
     }
 
-    async fn next(&mut self, stop: &CancellationToken, accepts_requests: bool) -> Event {
+    async fn next(&mut self, alarms: &mut Alarms<'_>, accepts_requests: bool) -> Event {
         let next_tick = self.state.last_tick.next_multiple_of(TICK);
         let tick_at = self.shared.clock.instant(next_tick);
+        if alarms.tick.deadline() != tick_at {
+            alarms.tick.as_mut().reset(tick_at);
+        }
+
         tokio::select! {
             biased;
-            () = stop.cancelled(), if accepts_requests => Event::Stop,
+            () = &mut alarms.stop, if accepts_requests => Event::Stop,
             // `select!` skips closed channels, such as that of a network without peers.
             Some(event) = self.store_events.recv() => Event::Store(event),
             Some(event) = self.net_events.recv() => Event::Net(event),
             Some(call) = self.calls.recv(), if accepts_requests => Event::Call(call),
             Some(layout) = self.layouts.recv() => Event::Layout(layout),
-            () = tokio::time::sleep_until(tick_at) => Event::Tick,
+            () = &mut alarms.tick => Event::Tick,
         }
     }
 
