@@ -15,6 +15,8 @@ const BYTES_MAX: u64 = 32 << 20;
 /// The window grows to at most this multiple of what was in flight. The bytes count before compression, so a large value that travels
 /// as a small difference makes a slow link look fast.
 const GROWTH_MAX: u64 = 3;
+/// Up to this size it grows freely, so that a quick link has full segments even while it carries little.
+const UNPROVEN_BYTES_MAX: u64 = 2 << 20;
 /// How long bytes may wait beyond the round trip. On longer links it is a round trip, so that the window can double in each.
 const QUEUE_MIN: Duration = Duration::from_millis(250);
 /// A link is lossy if so many of the last 32 ticks had a loss. Congestion causes fewer.
@@ -158,7 +160,10 @@ impl Window {
         if wanted >= self.bytes / 2 {
             self.used_at = now;
         }
-        let proven = request.in_flight.saturating_mul(GROWTH_MAX);
+        let proven = request
+            .in_flight
+            .saturating_mul(GROWTH_MAX)
+            .max(UNPROVEN_BYTES_MAX);
         self.bytes = wanted.min(proven).clamp(self.bytes, BYTES_MAX);
 
         if now >= self.round.end {
