@@ -73,7 +73,9 @@ if (plan.traffic) {
   section("Traffic of a month", plan.traffic.summary);
   const rows = plan.traffic.lines.map(line => [line.between, line.idle_gb.toFixed(0), line.total_gb.toFixed(0), `${line.price}`, line.cost.toFixed(2)]);
   table(["between", "GB when idle", "GB in all", "price of a GB", "cost"], rows);
-  add(main, "p", "Give your own load and prices with --writes, --reads, --value-size, --zone-price and --region-price.", "soft");
+
+  const cost = plan.traffic.lines.reduce((sum, line) => sum + line.cost, 0);
+  add(main, "p", `Together, that costs ${cost.toFixed(2)} a month. Give your own load with --writes, --reads and --value-size.`);
 }
 
 if (plan.advice) {
@@ -83,7 +85,7 @@ if (plan.advice) {
 }
 
 section("What was measured");
-add(main, "p", `HTTP clients sent up to ${plan.rate} requests a second in all, with values of ${plan.value_bytes} bytes, to three nodes in each `
+add(main, "p", `For the waits, HTTP clients sent up to ${plan.rate} requests a second in all, with values of ${plan.value_bytes} bytes, to three nodes in each `
   + `region. Each figure has at least ${Math.min(...plan.figures.map(figure => figure.samples))} samples. Where it exceeds its limit by over `
   + "10 % and over 5 ms, the stage that adds most is named. Add the way from your users to their region, and a few milliseconds between zones.");
 table(["link", "round trip", "source"], plan.round_trips.map(({ a, b, ms, source }) => [`${a} – ${b}`, `${ms} ms`, SOURCES[source]]));

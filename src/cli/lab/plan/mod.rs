@@ -55,7 +55,7 @@ pub(super) struct PlanArgs {
     /// Two to ten regions of AWS, Google Cloud or Azure, or their cities. Other names need --rtt
     #[arg(required = true, value_delimiter = ',', value_parser = region_name, value_name = "REGION")]
     regions: Vec<String>,
-    /// Measure the waits for about this long. The traffic takes a quarter more
+    /// Measure the waits for about this long. Measuring the traffic adds a quarter of this time
     #[arg(long, default_value_t = 90, value_parser = units::seconds, value_name = "SECONDS")]
     seconds: u64,
     #[command(flatten)]

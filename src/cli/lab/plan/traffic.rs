@@ -59,8 +59,13 @@ fn value_size(text: &str) -> Result<usize, String> {
 }
 
 fn price(text: &str) -> Result<f64, String> {
-    let number = text.parse().ok().filter(|it| (0.0..1e9).contains(it));
-    number.ok_or_else(|| "write a number without a currency, such as 0.02".to_owned())
+    let number = text
+        .parse()
+        .ok()
+        .filter(|it: &f64| it.is_sign_positive() && *it < 1e9);
+    number.ok_or_else(|| {
+        "write a number such as 0.02: with a point, and without a sign or a currency".to_owned()
+    })
 }
 
 #[derive(Debug, Serialize)]
@@ -104,9 +109,13 @@ struct Sent {
 
 impl Sent {
     /// Adds what a load costs, if `share` of it has raised the traffic from `idle` to `busy`.
-    fn add_load(&mut self, idle: Self, busy: Self, share: f64) {
+    fn add_load(&mut self, request: Request, idle: Self, busy: Self, share: f64) {
         self.zones += (busy.zones - idle.zones).max(0.0) / share;
-        self.regions += (busy.regions - idle.regions).max(0.0) / share;
+
+        // Reads stay in their region, so they would only scale up noise.
+        if matches!(request, Request::Write) {
+            self.regions += (busy.regions - idle.regions).max(0.0) / share;
+        }
     }
 }
 
@@ -146,7 +155,7 @@ impl TrafficArgs {
 
             // A busy machine may have taken longer than planned.
             let real_rate = due.len() as f64 / took.as_secs_f64();
-            total.add_load(idle, busy, real_rate / f64::from(wanted_rate));
+            total.add_load(request, idle, busy, real_rate / f64::from(wanted_rate));
         }
 
         let zones = Line::new("zones", idle.zones, total.zones, self.zone_price);
@@ -160,7 +169,8 @@ impl TrafficArgs {
 
     fn summary(self, rate_max: f64) -> String {
         let mut text = format!(
-            "The traffic between the nodes in 30 days, at {} writes and {} reads a second of {} random bytes.",
+            "The traffic between the nodes in 30 days, at {} writes and {} reads a second in all regions together, with \
+             random values of {} B and the level regional. The traffic of clients is left out.",
             self.writes, self.reads, self.value_size
         );
         if f64::from(self.writes.max(self.reads)) > rate_max {
@@ -168,7 +178,7 @@ impl TrafficArgs {
                 " It is scaled up from {rate_max:.0} requests a second. More requests share more packets, so expect less."
             );
         }
-        text
+        text + " Clouds' prices differ: give yours with --zone-price and --region-price."
     }
 
     fn keys(self) -> usize {
@@ -271,7 +281,10 @@ impl Traffic {
             ">price of a GB",
             ">cost",
         ];
-        write(out, &headers, rows)
+        write(out, &headers, rows)?;
+
+        let cost: f64 = self.lines.iter().map(|line| line.cost).sum();
+        Ok(writeln!(out, "\nTogether, that costs {cost:.2} a month.")?)
     }
 }
 
@@ -291,16 +304,17 @@ mod tests {
 
         let [idle, busy] = [1e6, 3e6].map(|zones| Sent {
             zones,
-            regions: 0.0,
+            regions: zones,
         });
         let mut total = idle;
-        total.add_load(idle, busy, 0.25);
+        total.add_load(Request::Read, idle, busy, 0.25);
+        assert!(total.regions <= idle.regions);
         assert_eq!(Line::new("zones", idle.zones, total.zones, 0.5), wanted);
     }
 
     #[test]
     fn prices_and_sizes_are_checked() {
-        for text in ["$0.02", "0,02", "-1", "NaN", "inf", ""] {
+        for text in ["$0.02", "0,02", "-1", "-0", "NaN", "inf", ""] {
             assert!(price(text).is_err(), "{text}");
         }
         assert_eq!(price("0"), Ok(0.0));
