@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints docs/benchmarks.svg: the comparison with etcd, Redis and Valkey, drawn from the tables of docs/benchmarks.md.
+"""Prints docs/benchmarks.svg: the comparison with etcd, Redis, Valkey and Kvrocks, drawn from the tables of docs/benchmarks.md.
 
 Usage: benches/plot.py > docs/benchmarks.svg
 """
