@@ -81,7 +81,7 @@ enum Event {
     Stop,
 }
 
-/// What the loop waits for besides its queues. Registering these anew for each event would cost more than many events do.
+/// What the loop waits for besides its queues. They are kept, to save registering them for each event.
 struct Alarms<'a> {
     stop: Pin<Box<WaitForCancellationFuture<'a>>>,
     tick: Pin<Box<Sleep>>,

@@ -306,7 +306,7 @@ pub(super) struct EngineSnapshot {
 }
 
 impl EngineSnapshot {
-    /// Adds all names to the [`NameFilter`], and begins to use it. No older snapshot may be read afterwards. `go_on` can give up.
+    /// Adds all names to the [`NameFilter`], and begins to use it. No older snapshot may be read afterwards. Stops when `go_on` breaks.
     pub(super) fn complete_filter(&self, go_on: impl Fn() -> ControlFlow<()>) {
         let records = &self.keyspaces.records;
         if records.approximate_len() > self.names.capacity()

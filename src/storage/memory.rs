@@ -35,7 +35,7 @@ impl CacheSize {
         self.bytes() - 2 * self.buffer_bytes() - self.row_cache_bytes()
     }
 
-    /// In addition to the caches. It is not larger, because a start reads only so much to fill it.
+    /// The size of the Bloom filter, in addition to the caches.
     pub(super) fn name_filter_bytes(self) -> u64 {
         self.buffer_bytes() / 8
     }

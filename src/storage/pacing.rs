@@ -56,7 +56,7 @@ impl CompactionFilter for MergePacer {
     }
 }
 
-/// The table that is being written. If two are, the other one goes without pacing.
+/// The table that is being written. If two are being written, only the newer one is paced.
 fn newest_table(tables: &Path) -> io::Result<File> {
     let names = fs::read_dir(tables)?.flatten().map(|it| it.file_name());
     let numbers = names.filter_map(|name| name.to_str()?.parse::<u64>().ok());

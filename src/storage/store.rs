@@ -281,7 +281,7 @@ impl Store {
         let (scrubber, scrubbed) = (Arc::clone(&scrub), Arc::clone(&shared));
         threads.push(spawn("sterna-scrub", data, move || {
             first_database.complete_filter(|| scrubber.check_stopped());
-            // It would keep old tables on the disk.
+            // This snapshot would keep old tables on the disk.
             drop(first_database);
 
             scrubber.run(&scrubbed);
