@@ -55,7 +55,8 @@ impl Cluster {
                 io::Error::other(format!("port {port}: {error}; choose another --port"))
             })?;
             cluster.nodes.push(spawn(&format!(
-                "serve {files} --node n{port} --data n{port}"
+                "serve {files} --node n{port} --data n{port} --cache-mib {}",
+                arguments.cache_mib
             ))?);
         }
         let began = Instant::now();

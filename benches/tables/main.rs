@@ -31,10 +31,10 @@ const TURNS: usize = 20;
 const RATE_RATIO_MIN: f64 = 0.7;
 const QUERY_RATIO_MAX: f64 = 2.0;
 
-/// Compares PutItem and GetItem with plain HTTP. Then it loads a large table, indexes it, deletes from it and drops it, and
-/// compares queries for 20 items with those in a table of 10,000.
+/// Compares PutItem and GetItem with plain HTTP, and PutItem with and without a stream. Then it loads a large table, indexes it,
+/// deletes from it and drops it, and compares queries for 20 items with those in a table of 10,000.
 ///
-/// The goals: 0.7 of the rates of HTTP, at most twice the median time of a query, and no failed request. It needs Linux, and starts
+/// The goals: 0.7 of each rate, at most twice the median time of a query, and no failed request. It needs Linux, and starts
 /// its own nodes, with their data in TMPDIR. Exit codes: 0 all goals are met, 1 some are missed, 2 an error.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
@@ -47,6 +47,9 @@ struct Arguments {
     /// Partitions of each keyspace
     #[arg(long, default_value_t = 1)]
     partitions: u16,
+    /// The cache of each node
+    #[arg(long, default_value_t = 256)]
+    cache_mib: u32,
     /// The first of 12 free ports
     #[arg(long, default_value_t = 25_000, value_parser = value_parser!(u16).range(1..65_000))]
     port: u16,
@@ -59,6 +62,8 @@ struct Arguments {
 enum Part {
     Rates,
     Growth,
+    /// Only loads a large table with a stream, and prints the memory of the nodes
+    Memory,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -75,6 +80,10 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
+    if arguments.only == Some(Part::Memory) {
+        return memory(arguments).await.map(|()| ExitCode::SUCCESS);
+    }
+
     let mut is_met = arguments.only == Some(Part::Growth) || rates(arguments).await?;
     is_met &= arguments.only == Some(Part::Rates) || growth(arguments).await?;
     Ok(ExitCode::from(u8::from(!is_met)))
@@ -88,19 +97,35 @@ async fn rates(arguments: &Arguments) -> io::Result<bool> {
         name: "rates",
         items: (TURNS * TURN) as u64,
     };
-    cluster
-        .client()
-        .await?
-        .retry(&table.create(), RETRY_SECONDS)
-        .await?;
+    let streamed = Table {
+        name: "streamed",
+        ..table
+    };
+    for request in [table.create(), streamed.create(), streamed.add_stream()] {
+        cluster
+            .client()
+            .await?
+            .retry(&request, RETRY_SECONDS)
+            .await?;
+    }
+
     let mut keys: Vec<u64> = (0..table.items).collect();
     fastrand::shuffle(&mut keys);
-    let [mut put, mut put_item, mut get, mut get_item] = [Cost::default(); 4];
+    let [
+        mut put,
+        mut put_item,
+        mut get,
+        mut get_item,
+        mut with_stream,
+    ] = [Cost::default(); 5];
     for turn in keys.chunks(TURN) {
         let plain = |key: &u64| Request::plain("PUT", *key, &random_text(ITEM_BYTES));
         put.add(&cluster, turn.iter().map(plain)).await?;
         put_item
             .add(&cluster, turn.iter().map(|key| table.put(*key)))
+            .await?;
+        with_stream
+            .add(&cluster, turn.iter().map(|key| streamed.put(*key)))
             .await?;
     }
     let random = || (0..TURN).map(|_| fastrand::u64(..table.items));
@@ -112,12 +137,16 @@ async fn rates(arguments: &Arguments) -> io::Result<bool> {
             .await?;
     }
     let mut is_met = true;
-    for (name, item, plain) in [("PutItem", put_item, put), ("GetItem", get_item, get)] {
+    for (name, item, other, plain) in [
+        ("PutItem", put_item, "plain HTTP", put),
+        ("PutItem with a stream", with_stream, "without", put_item),
+        ("GetItem", get_item, "plain HTTP", get),
+    ] {
         let (ratio, by_cpu) = (
             item.rate() / plain.rate(),
             plain.cpu_micros as f64 / item.cpu_micros as f64,
         );
-        println!("{name}: {item}\n  plain HTTP: {plain}");
+        println!("{name}: {item}\n  {other}: {plain}");
         is_met &= judge(
             &format!("ratio {ratio:.2}, by CPU {by_cpu:.2}"),
             ratio >= RATE_RATIO_MIN,
@@ -144,10 +173,7 @@ async fn growth(arguments: &Arguments) -> io::Result<bool> {
     };
     let tenth = large.items / 10;
     cluster.client().await?.retry(&large.create(), 0).await?;
-    for end in (1..=10).map(|step| step * tenth) {
-        let cost = Cost::of_batches(cluster, end - tenth..end, |it| large.put_all(it)).await?;
-        println!("{end} items: {cost}, {:?} MiB", cluster.memory_mib()?);
-    }
+    load(cluster, large).await?;
     let queries = |kinds| compare_queries([cluster, other], large, kinds);
 
     println!("While an index is built");
@@ -175,6 +201,32 @@ async fn growth(arguments: &Arguments) -> io::Result<bool> {
         Ok(())
     };
     Ok(probe(cluster, SMALL, dropped).await? && is_met)
+}
+
+async fn memory(arguments: &Arguments) -> io::Result<()> {
+    let cluster = Cluster::start(arguments, arguments.port).await?;
+    let large = Table {
+        name: "large",
+        items: arguments.items.next_multiple_of(SMALL.items),
+    };
+    for request in [large.create(), large.add_stream()] {
+        cluster
+            .client()
+            .await?
+            .retry(&request, RETRY_SECONDS)
+            .await?;
+    }
+
+    load(&cluster, large).await
+}
+
+async fn load(cluster: &Cluster, table: Table) -> io::Result<()> {
+    let tenth = table.items / 10;
+    for end in (1..=10).map(|step| step * tenth) {
+        let cost = Cost::of_batches(cluster, end - tenth..end, |it| table.put_all(it)).await?;
+        println!("{end} items: {cost}, {:?} MiB", cluster.memory_mib()?);
+    }
+    Ok(())
 }
 
 async fn build_index(cluster: &Cluster, table: Table) -> io::Result<()> {

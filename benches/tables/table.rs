@@ -45,6 +45,12 @@ impl Table {
         self.request("UpdateTable", &fields, "")
     }
 
+    pub(crate) fn add_stream(self) -> Request {
+        let stream =
+            r#""StreamSpecification":{"StreamEnabled":true,"StreamViewType":"NEW_AND_OLD_IMAGES"}"#;
+        self.request("UpdateTable", stream, "")
+    }
+
     pub(crate) fn delete(self) -> Request {
         Request::table(
             "DeleteTable",

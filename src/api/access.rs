@@ -6,6 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use sterna_core::Wall;
+use sterna_core::evaluation::WriteAccess;
 use sterna_wire::hash_token;
 use subtle::ConstantTimeEq as _;
 
@@ -121,7 +122,7 @@ impl Caller {
             || match privilege {
                 Privilege::Open | Privilege::Authenticated => true,
                 Privilege::Read => has(Permission::Read),
-                Privilege::Write => has(Permission::Write),
+                Privilege::Write => has(Permission::Write) || has(Permission::WriteData),
                 Privilege::Admin => false,
             };
         if !is_allowed {
@@ -132,6 +133,43 @@ impl Caller {
         }
         let allowed = Vec::from_iter(token.keyspaces()).join("`, `");
         Err(forbidden(format!("the token is for keyspace `{allowed}`")))
+    }
+
+    /// What the caller may change.
+    pub(crate) fn write_access(&self) -> WriteAccess {
+        let Self::Token(_, token) = self else {
+            return WriteAccess::All;
+        };
+
+        let has = |permission| token.permissions.contains(&permission);
+        if has(Permission::Write) || has(Permission::Admin) {
+            WriteAccess::All
+        } else if has(Permission::WriteData) {
+            WriteAccess::Data
+        } else {
+            WriteAccess::None
+        }
+    }
+
+    /// Checks a write that changes more than data, after [`Caller::check`].
+    pub(crate) fn check_full_write(&self, purpose: &str) -> Result<(), Error> {
+        if self.write_access() == WriteAccess::All {
+            return Ok(());
+        }
+        Err(forbidden(format!(
+            "the token needs the permission `write` {purpose}"
+        )))
+    }
+
+    /// Checks a write that returns a stored value, after [`Caller::check`]. The permission `write` suffices for that.
+    pub(crate) fn check_returning_write(&self) -> Result<(), Error> {
+        if self.write_access() == WriteAccess::All || self.check(Privilege::Read, None).is_ok() {
+            return Ok(());
+        }
+        Err(forbidden(
+            "this write returns the new value, so the token needs the permission `read`, too"
+                .to_owned(),
+        ))
     }
 
     /// Checks the access to a key, after [`Caller::check`].

@@ -86,7 +86,7 @@ impl Caller {
         Access {
             prefix: token.prefix.clone().map(Bytes::from),
             is_write_only: !has(Permission::Read),
-            is_read_only: !has(Permission::Write),
+            writes: self.write_access(),
         }
     }
 }

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use crate::metrics::Op;
 use crate::node::Permit;
 
-use super::objects::has_evaluator;
 use super::{Api, Error, NodeHandle, RequestContext};
 
 /// A page ends when its items have this many bytes. Their text is a few times as long at most.
@@ -86,7 +85,8 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
         convert: impl Fn(Bytes, ListItem) -> Option<(T, usize)>,
     ) -> Result<Listing<T>, Error> {
-        let is_plain = query.is_plain() && !has_evaluator(request.keyspace);
+        // Only HTTP keyspaces are divided by the tokens that a plain cursor is checked against.
+        let is_plain = query.is_plain() && !request.keyspace.partition(0).is_evaluated();
         let is_other_cursor = match &query.cursor.after {
             Some(After::Record(_)) => !is_plain,
             Some(After::Position(_)) => is_plain,

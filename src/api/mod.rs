@@ -32,6 +32,7 @@ mod secrets;
 mod session_token;
 mod sizes;
 mod slow_commands;
+mod table_conflicts;
 mod tables;
 mod wait;
 

@@ -11,8 +11,8 @@ use sterna_core::{
     Consistency, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session, WhenBehind,
 };
 use sterna_tables::{
-    Attempt, Call, Coordinator, ErrorKind as Kind, Freshness, Partitions, Response, TableCache,
-    execute,
+    Attempt, Call, Coordinator, ErrorKind as Kind, Freshness, Partitions, Placement, Response,
+    TableCache, execute,
 };
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::placement::{Keyspace, MergePolicy, Topology};
 use super::growth::SWITCHING;
 use super::{
     Api, Caller, Error, ErrorKind, NodeHandle, OptionNames, Privilege, RequestContext,
-    RequestOptions,
+    RequestOptions, region_name,
 };
 
 /// How often a leader ends overdue transactions, and compares its definitions with those of partition 0.
@@ -188,6 +188,10 @@ impl<N: NodeHandle> Tables<'_, N> {
         Coordinator::new(self, &self.cache, attempt)
     }
 
+    pub(super) fn caller(&self) -> &Caller {
+        self.request.caller
+    }
+
     /// The regions with Raft groups of their own. Those that are leaving come last.
     fn regions(&self) -> impl Iterator<Item = RegionId> {
         let keyspace = self.request.keyspace;
@@ -202,6 +206,25 @@ impl<N: NodeHandle> Tables<'_, N> {
 impl<N: NodeHandle> Partitions for Tables<'_, N> {
     fn count(&self) -> u16 {
         self.api.partition_count(self.request.keyspace)
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.api.node.revision().cluster_version
+    }
+
+    fn placement(&self) -> Placement {
+        let keyspace = self.request.keyspace;
+        let staying = keyspace
+            .regions
+            .iter()
+            .filter(|it| !keyspace.closing.contains(it));
+        Placement {
+            keyspace: keyspace.name.clone(),
+            regions: staying
+                .map(|it| region_name(&self.api.topology, *it).to_owned())
+                .collect(),
+            is_strong: keyspace.is_strong,
+        }
     }
 
     fn deciding_region(&self) -> Option<RegionId> {

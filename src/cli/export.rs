@@ -23,7 +23,8 @@ use crate::cli::transfer::backoff::{Backoff, interrupted};
 use crate::cli::transfer::checkpoint::{self, is_regular_file, open_at, with_suffix};
 use crate::cli::transfer::feed::{Feed, START};
 use crate::cli::transfer::format::{Fields, Format};
-use crate::cli::transfer::tables::has_tables;
+use crate::cli::transfer::tables::scan::scan;
+use crate::cli::transfer::tables::{self, has_tables};
 use crate::cli::{CommandError, Exit, Result};
 
 /// Values per request.
@@ -44,6 +45,8 @@ const PRINTED_MAX: usize = 20;
 /// With --all, the file has everything that the keyspace had at the end of the export. Counters, members and fields have lines
 /// of their own. What changes during the export has a further line, and the last one counts.
 ///
+/// With --table, each line is an item of that table, as DynamoDB imports it from S3 in the format DYNAMODB_JSON.
+///
 /// After an interruption, continue with --resume. The progress is in FILE.sterna-export. If values had to be left out,
 /// they are counted and the exit code is 1.
 ///
@@ -56,6 +59,7 @@ Examples:
   sterna export plain.ndjson
   sterna export - --keyspace users --records | jq .name
   sterna export cities.csv --keyspace cities --records
+  sterna export orders.json --table orders
   sterna export plain.ndjson --resume
   sterna export dump.rdb")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
@@ -72,6 +76,9 @@ pub(super) struct ExportArgs {
     /// Export all types of data, with the times at which they expire. `sterna import` reads such a file without --key
     #[arg(long, conflicts_with_all = ["records", "expiring"])]
     all: bool,
+    /// Export the items of this table in DynamoDB's JSON. The keyspace is then `tables` by default
+    #[arg(long, conflicts_with_all = ["all", "records", "expiring", "consistency"], value_name = "NAME")]
+    table: Option<String>,
     /// The format [default: by the name of the file; ndjson for standard output]
     #[arg(long, value_enum)]
     format: Option<Format>,
@@ -104,6 +111,8 @@ struct Job {
     expiring: bool,
     #[serde(default)]
     all: bool,
+    #[serde(default)]
+    table: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -147,9 +156,18 @@ impl ExportArgs {
     }
 
     pub(super) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
-        if self.format.is_none() && self.file.extension().is_some_and(|it| it == "rdb") {
+        if self.format.is_none()
+            && self.table.is_none()
+            && self.file.extension().is_some_and(|it| it == "rdb")
+        {
             return Box::pin(self.run_redis(out, notes)).await;
         }
+        if self.table.is_some() && self.file.extension().is_some_and(|it| it == "gz") {
+            return Err(CommandError::usage(
+                "an export is not compressed: type `sterna export - --table NAME | gzip > FILE`",
+            ));
+        }
+
         let start = Instant::now();
         let has_checkpoint = is_regular_file(&self.file);
         let is_output = self.file == Path::new("-");
@@ -161,10 +179,11 @@ impl ExportArgs {
         let status = client.status().await?;
         let begin = progress.cursor.as_deref().unwrap_or(START);
         let mut listing = self.listing.listing(&client).await;
-        let keyspace = self.keyspace.name();
-        if !self.all && has_tables(&status, keyspace) {
+        let keyspace = self.keyspace();
+        let is_plain = !self.all && self.table.is_none();
+        if is_plain && has_tables(&status, keyspace) {
             return Err(CommandError::usage(format!(
-                "keyspace `{keyspace}` has tables instead of values: export them with --all"
+                "keyspace `{keyspace}` has tables instead of values: export them with --all, or one with --table NAME"
             )));
         }
         let mut feed = if self.all {
@@ -230,7 +249,7 @@ impl ExportArgs {
             let count = progress.expiring;
             writeln!(notes, "values with a time to live: {count} {what}")?;
         }
-        if !self.all {
+        if is_plain {
             writeln!(
                 notes,
                 "note: only plain values are exported, not the counters, sets and maps of `{keyspace}`: --all exports everything"
@@ -239,14 +258,27 @@ impl ExportArgs {
         Ok(Exit::success_if(progress.skipped == 0))
     }
 
+    fn keyspace(&self) -> &str {
+        match (&self.keyspace.given, &self.table) {
+            (None, Some(_)) => tables::DEFAULT_KEYSPACE,
+            _ => self.keyspace.name(),
+        }
+    }
+
     /// The progress of the export to resume, or of a new one.
     fn progress(&self, format: Format, path: &Path) -> Result<Progress> {
         if self.all && format != Format::Ndjson {
             let reason = "--all needs NDJSON: name the file as all.ndjson, or add --format ndjson";
             return Err(CommandError::usage(reason));
         }
+        if self.table.is_some() && format != Format::Ndjson {
+            let reason = "--table writes DynamoDB's JSON, because CSV would lose the types: name the file as items.json";
+            return Err(CommandError::usage(reason));
+        }
+
         let job = Job {
-            keyspace: self.keyspace.name().to_owned(),
+            keyspace: self.keyspace().to_owned(),
+            table: self.table.clone(),
             format,
             records: self.records,
             expiring: self.expiring,
@@ -266,6 +298,22 @@ impl ExportArgs {
         feed: &mut Option<Feed>,
         progress: &mut Progress,
     ) -> Result<Vec<u8>> {
+        if let Some(table) = &self.table {
+            let page = scan(
+                &listing.client,
+                self.keyspace(),
+                table,
+                progress.cursor.as_deref(),
+                self.patience,
+            )
+            .await?;
+            let text = page.lines.concat().into_bytes();
+            progress.rows += page.lines.len() as u64;
+            progress.bytes += text.len() as u64;
+            progress.cursor = page.next;
+            return Ok(text);
+        }
+
         let Some(feed) = feed else {
             return progress.add(&self.page(listing, progress).await?);
         };

@@ -153,6 +153,20 @@ pub enum Feature {
     BulkSiblings,
     /// A restore fills a hidden generation of a table, and then switches to it.
     TableFills,
+    /// Streams of tables. For them, leaders note the time before they merge.
+    TableStreams,
+    /// Partitions of tables count DynamoDB's sizes, project the items of a page, and withhold large ones.
+    TableSizes,
+    /// The `ClientRequestToken` of a transaction is claimed in a partition of its own.
+    TokenClaims,
+    /// The large items that writes of tables return are kept for retries only while there is room.
+    BoundedResponses,
+    /// A growth copies the definitions of tables once, before all items.
+    DefinitionsFirst,
+    /// `conflicts_kept_s` in a keyspace for tables.
+    TableConflicts,
+    /// The permission `write-data`.
+    DataPermission,
 }
 
 impl Feature {
@@ -210,6 +224,13 @@ impl Feature {
             | Self::KeptDefaults
             | Self::Watermarks
             | Self::TableFills
+            | Self::TableStreams
+            | Self::TableSizes
+            | Self::TokenClaims
+            | Self::BoundedResponses
+            | Self::DefinitionsFirst
+            | Self::TableConflicts
+            | Self::DataPermission
             | Self::Parcels
             | Self::RedoLog
             | Self::FeedCursors

@@ -329,7 +329,7 @@ impl Route {
         }
         let context = |allowed: &[OptionHeader]| {
             let keyspace = keyspace.unwrap_or_default();
-            if is_feed {
+            if is_feed || matches!(endpoint, Endpoint::List(Listed::Conflicts)) {
                 http.request_context(caller, keyspace, &options, allowed)
             } else {
                 http.key_context(caller, keyspace, &options, allowed)

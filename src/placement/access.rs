@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::Feature;
 
 use super::keyspaces::UNDO_MAX_MS;
-use super::{ChangeEntry, ChangeError, KeptDefaults, Revision, Topology};
+use super::{ChangeEntry, ChangeError, KeptDefaults, MergePolicy, Revision, Topology};
 
 /// What a token allows.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -14,8 +14,11 @@ use super::{ChangeEntry, ChangeError, KeptDefaults, Revision, Topology};
 pub enum Permission {
     /// Read keys.
     Read,
-    /// Write keys.
+    /// Write keys, flush databases, and change or drop tables.
     Write,
+    /// Write keys and items, and nothing else. Since cluster version 9.
+    #[serde(rename = "write-data")]
+    WriteData,
     /// Everything, also the topology and other tokens.
     Admin,
 }
@@ -72,6 +75,19 @@ impl AccessToken {
             .as_deref()
             .or(self.keyspace.as_deref());
         own.or_else(|| Some(&topology.default_keyspace()?.name))
+    }
+
+    /// The name of the keyspace for clients of DynamoDB that choose none. A dropped one is not skipped, or they would write to another.
+    pub fn tables_keyspace(&self, topology: &Topology) -> Option<&str> {
+        let is_other_kind = |name: &str| {
+            topology
+                .keyspaces
+                .iter()
+                .any(|it| it.name == name && it.merge != MergePolicy::Tables)
+        };
+        self.keyspaces()
+            .find(|name| !is_other_kind(name))
+            .or(self.keyspace.as_deref())
     }
 
     /// A warning if the token has the name of a Redis keyspace, but clients with that user name get another one.
@@ -160,6 +176,8 @@ impl Revision {
         if self.tokens.get(name) != Some(&old) {
             return refuse("was changed or revoked meanwhile: look at it again");
         }
+        self.check_permissions(&token)?;
+
         // A new secret alone must not lead clients to another keyspace.
         if token.other_keyspaces != old.other_keyspaces
             || (&token.keyspace, &token.default_keyspace) != (&old.keyspace, &old.default_keyspace)
@@ -185,6 +203,13 @@ impl Revision {
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
     }
 
+    fn check_permissions(&self, token: &AccessToken) -> Result<(), ChangeError> {
+        if token.permissions.contains(&Permission::WriteData) {
+            self.require(Feature::DataPermission, "the permission `write-data`")?;
+        }
+        Ok(())
+    }
+
     /// Checks the keyspaces of a new token, and fixes its default one.
     fn checked_token(
         &self,
@@ -192,6 +217,7 @@ impl Revision {
         mut token: AccessToken,
     ) -> Result<AccessToken, ChangeError> {
         let refuse = |why: String| Err(ChangeError::Impossible(why));
+        self.check_permissions(&token)?;
         if !token.other_keyspaces.is_empty() {
             self.require(Feature::TokenKeyspaces, "a token with several keyspaces")?;
             if token.keyspace.is_none() {

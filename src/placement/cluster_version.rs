@@ -45,6 +45,13 @@ pub(super) fn without_options_above(
             keyspace.remove("whole_sets");
         }
     }
+    if !Feature::TableConflicts.is_in(cluster_version) {
+        for keyspace in tables(&mut file, "keyspace") {
+            if keyspace.get("merge").and_then(Value::as_str) == Some("tables") {
+                keyspace.remove("conflicts_kept_s");
+            }
+        }
+    }
     if !Feature::TrafficPolicy.is_in(cluster_version) {
         file.remove("cap");
         for keyspace in tables(&mut file, "keyspace") {

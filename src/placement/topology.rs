@@ -313,6 +313,13 @@ impl Topology {
         if self.keyspaces.iter().any(|it| it.whole_sets.is_some()) {
             return Feature::CausalExpiry.cluster_version();
         }
+        if self
+            .keyspaces
+            .iter()
+            .any(|it| it.merge == MergePolicy::Tables && it.conflicts_kept.is_some())
+        {
+            return Feature::TableConflicts.cluster_version();
+        }
         if !self.caps.is_empty() || self.keyspaces.iter().any(|it| it.priority.is_some()) {
             return Feature::TrafficPolicy.cluster_version();
         }

@@ -34,6 +34,8 @@ pub enum ErrorKind {
     TransactionInProgress,
     /// A different request has used the same token.
     IdempotentParameterMismatch,
+    /// A stream no longer has the records at a position.
+    TrimmedDataAccess,
     /// The operation is not supported.
     UnknownOperation,
     /// The access token does not allow the request.
@@ -92,6 +94,7 @@ impl ErrorKind {
             Self::TransactionConflict => "TransactionConflictException",
             Self::TransactionInProgress => "TransactionInProgressException",
             Self::IdempotentParameterMismatch => "IdempotentParameterMismatchException",
+            Self::TrimmedDataAccess => "TrimmedDataAccessException",
             Self::UnknownOperation => "UnknownOperationException",
             Self::AccessDenied => "AccessDeniedException",
             Self::UnrecognizedClient => "UnrecognizedClientException",
@@ -114,6 +117,7 @@ impl ErrorKind {
             | Self::TransactionConflict
             | Self::TransactionInProgress
             | Self::IdempotentParameterMismatch
+            | Self::TrimmedDataAccess
             | Self::UnknownOperation
             | Self::AccessDenied
             | Self::UnrecognizedClient

@@ -15,7 +15,7 @@ mod table;
 mod value;
 
 pub use coordinator::{
-    Attempt, Coordinator, Freshness, Page, Partitions, Snapshot, Status, TableCache,
+    Attempt, Coordinator, Freshness, Page, Partitions, Placement, Snapshot, Status, TableCache,
 };
 pub use error::{Error, ErrorKind};
 pub use evaluator::Evaluator;

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use sterna_core::Wall;
-use sterna_core::tables::{Definition, IndexKey, ItemKey, KeyAttribute, Schema, TableRef};
+use sterna_core::tables::{
+    Definition, IndexKey, ItemKey, KeyAttribute, Schema, StreamSpec, StreamView, TableRef,
+};
 
 use crate::{Error, ErrorKind, Item, ScalarType, Value};
 
@@ -14,6 +16,11 @@ use crate::{Error, ErrorKind, Item, ScalarType, Value};
 const PARTITION_KEY_BYTES_MAX: u16 = 2_048;
 /// The longest sort key, in bytes.
 const SORT_KEY_BYTES_MAX: u16 = 1_024;
+
+/// The tag that limits each shard of a table's stream, in MiB.
+const STREAM_LIMIT_TAG: &str = "sterna:stream-mib";
+/// The limit without that tag.
+const STREAM_MIB: u32 = 1_024;
 
 /// One version of a table.
 #[derive(Clone, PartialEq, Debug)]
@@ -64,6 +71,9 @@ pub struct Description {
     /// The attribute that says when an item expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_to_live: Option<String>,
+    /// What the records of its stream have, if that is enabled. Since cluster version 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<StreamView>,
     /// The tags.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
@@ -79,9 +89,30 @@ impl Description {
         self.key.attributes().chain(indexes)
     }
 
-    /// The definition with this description.
+    /// The limit of each shard of the table's stream, in MiB.
+    pub(crate) fn stream_mib(&self) -> Result<u32, Error> {
+        let Some(text) = self.tags.get(STREAM_LIMIT_TAG) else {
+            return Ok(STREAM_MIB);
+        };
+        let mib = text.parse().ok().filter(|mib| *mib > 0);
+        mib.ok_or_else(|| {
+            Error::validation(format!(
+                "The tag {STREAM_LIMIT_TAG} must be a whole number above 0, such as 4096"
+            ))
+        })
+    }
+
+    /// The definition with this description. The deciding partition adds the times.
     pub fn to_definition(&self, table: TableRef, request: u128) -> Definition {
         let indexes = self.indexes.iter().map(|index| index.key.index_key());
+        let stream = self.stream.map(|view| StreamSpec {
+            created: Wall::default(),
+            is_enabled: true,
+            view,
+            key_names: self.key.names(),
+            bytes_max: u64::from(self.stream_mib().unwrap_or(STREAM_MIB)) << 20,
+        });
+
         Definition {
             table,
             request,
@@ -89,6 +120,7 @@ impl Description {
             schema: Schema {
                 indexes: indexes.collect(),
                 expiry: self.time_to_live.clone(),
+                stream: stream.map(Box::new),
             },
             // Encoding our own types cannot fail.
             description: serde_json::to_vec(self).unwrap_or_default().into(),
@@ -117,6 +149,11 @@ pub struct Index {
 impl Index {
     pub(crate) const LOCAL_LIST: &str = "LocalSecondaryIndexes";
     pub(crate) const GLOBAL_LIST: &str = "GlobalSecondaryIndexes";
+
+    /// All attributes that the index has, unless it has whole items.
+    pub(crate) fn projected(&self, primary: &KeySchema) -> Option<Vec<String>> {
+        Some([self.projection.clone()?, primary.names(), self.key.names()].concat())
+    }
 
     /// The member of requests and responses that lists indexes of this kind.
     pub(crate) fn list_name(&self) -> &'static str {
@@ -160,6 +197,11 @@ impl KeySchema {
             partition: value(partition)?,
             sort: sort.map(value).transpose()?.unwrap_or_default(),
         })
+    }
+
+    /// The names of the partition key, and of the sort key if there is one.
+    pub fn names(&self) -> Vec<String> {
+        self.attributes().map(|it| it.name.clone()).collect()
     }
 
     pub(crate) fn attributes(&self) -> impl Iterator<Item = &Attribute> {

@@ -18,5 +18,6 @@ mod local_work;
 mod migrate;
 mod redis;
 mod strong;
+mod table_streams;
 mod tables;
 mod upgrade;

@@ -10,9 +10,10 @@ use sterna_core::tables::{Action, ActionKind, ActionResult, ItemKey};
 use sterna_core::{PartitionId, Read, RecordKey, RegionId, StoreError};
 use sterna_tables::{Coordinator, Error, ErrorKind, Item, Snapshot, Table, Value};
 
-use crate::tables::{action, description, integer, key, toggle_index};
+use crate::tables::{action, description, integer, key, stream_view, toggle_index};
 
-const TABLE: &str = "accounts";
+/// The name of the table.
+pub const TABLE: &str = "accounts";
 const ACCOUNTS: i64 = 5;
 
 /// The key of an account.
@@ -94,6 +95,7 @@ impl Work {
             (Self::ToggleIndex, _) | (_, Err(_)) => {
                 let change = |present: Option<_>| {
                     let mut table = present.unwrap_or_else(description);
+                    table.stream = stream_view(coordinator).or(table.stream);
                     toggle_index(&mut table, "balance", None);
                     Ok(table)
                 };
@@ -121,7 +123,7 @@ impl Work {
                 results
                     .into_iter()
                     .try_fold(Answer::Booked, |answer, result| match result {
-                        ActionResult::Done { .. } => Ok(answer),
+                        ActionResult::Done { .. } | ActionResult::Metered { .. } => Ok(answer),
                         ActionResult::ConditionFailed(_) | ActionResult::Conflict => {
                             Ok(Answer::Refused)
                         }

@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use futures_channel::oneshot;
 use futures_util::future::{BoxFuture, FutureExt as _, LocalBoxFuture};
-use sterna_core::tables::{Action, ActionKind, Returns};
-use sterna_core::{Operation, Outcome, RegionId};
+use sterna_core::tables::{Action, ActionKind, Extras, Returns, StreamView};
+use sterna_core::{Feature, Operation, Outcome, RegionId};
 use sterna_tables::{
     Attempt, Attribute, Coordinator, Description, Error, ErrorKind, Freshness, Index, Item,
     KeySchema, Partitions, ScalarType, Table, TableCache, Value,
@@ -23,6 +23,8 @@ pub struct Keyspace {
     pub other_regions: Vec<RegionId>,
     /// The next [unique number](Partitions::unique_number). It must begin at random.
     pub next_number: AtomicU64,
+    /// The cluster version that the node knows.
+    pub cluster_version: u16,
     /// The node's cache.
     pub cache: Arc<TableCache>,
 }
@@ -105,6 +107,10 @@ impl Partitions for Outbox {
         self.keyspace.count
     }
 
+    fn cluster_version(&self) -> u16 {
+        self.keyspace.cluster_version
+    }
+
     fn deciding_region(&self) -> Option<RegionId> {
         self.keyspace.deciding_region
     }
@@ -153,9 +159,17 @@ pub fn description() -> Description {
         key: key_schema("p", Some("s")),
         indexes: Vec::new(),
         time_to_live: None,
+        stream: None,
         tags: [].into(),
         settings: [].into_iter().collect(),
     }
+}
+
+/// The stream of a table, if the cluster version has streams.
+pub fn stream_view(coordinator: &Coordinator<'_>) -> Option<StreamView> {
+    coordinator
+        .supports(Feature::TableStreams)
+        .then_some(StreamView::NewAndOldImages)
 }
 
 /// Adds an index over numbers, or removes it if it exists.
@@ -226,6 +240,6 @@ pub fn action(
         kind,
         expressions: expressions.into(),
         returns: Returns::Nothing,
-        returns_on_failure: false,
+        extras: Extras::None,
     })
 }

@@ -11,6 +11,8 @@ mod table_write;
 mod transactions;
 mod write;
 
+pub(super) use table_write::{api_error, attempt};
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -74,6 +74,7 @@ impl<N: NodeHandle> Api<N> {
             return Err(api::Error::new(ErrorKind::Unsupported, message));
         }
         self.require(Feature::TableFills, "cannot fill hidden tables")?;
+        request.caller.check_full_write("to replace a table")?;
 
         let (valid, mut outcomes) = check_records(records, request);
         let mut by_name: BTreeMap<Bytes, FillRecords> = BTreeMap::new();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::tables::{Action, ActionKind, ItemKey, Returns};
+use sterna_core::tables::{Action, ActionKind, Extras, ItemKey, Returns};
 use sterna_tables::{
     Attempt, Coordinator, Description, Error, ErrorKind, Item, Table, Value, check_table_name,
     parse_object,
@@ -142,6 +142,8 @@ impl<N: NodeHandle> Tables<'_, N> {
             let message = "the table of this name has another generation, so it is not dropped: if it should be, use DeleteTable";
             return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
         }
+        self.caller().check_full_write("to drop a table")?;
+
         let coordinator = self.coordinator(attempt());
         coordinator
             .drop_table(name, Description::check_deletable)
@@ -155,6 +157,7 @@ impl<N: NodeHandle> Tables<'_, N> {
         let table = if let Some(table) = self.live_table(name).await? {
             table
         } else {
+            self.caller().check_full_write("to create a table")?;
             let keep = |present: Option<Description>| Ok(present.unwrap_or_else(|| wanted.clone()));
             self.coordinator(attempt()).define(name, &keep).await?
         };
@@ -279,7 +282,7 @@ fn action(table: &Table, key: &PrimaryKey, item: Option<&Json>) -> Result<Action
         kind,
         expressions: Bytes::new(),
         returns: Returns::Nothing,
-        returns_on_failure: false,
+        extras: Extras::None,
     })
 }
 
@@ -287,14 +290,14 @@ fn parse(json: &Json) -> Result<serde_json::Value, Error> {
     parse_object(json.text().as_bytes()).map(serde_json::Value::Object)
 }
 
-pub(super) fn attempt() -> Attempt {
+pub(in crate::api) fn attempt() -> Attempt {
     Attempt {
         request: fastrand::u128(..),
         is_retry: false,
     }
 }
 
-pub(super) fn api_error(mut error: Error) -> api::Error {
+pub(in crate::api) fn api_error(mut error: Error) -> api::Error {
     let kind = match error.kind {
         ErrorKind::Throttling => api::ErrorKind::Overloaded,
         // The name of a dropped table becomes free by itself.
@@ -314,6 +317,7 @@ pub(super) fn api_error(mut error: Error) -> api::Error {
         | ErrorKind::LimitExceeded
         | ErrorKind::TransactionCanceled
         | ErrorKind::IdempotentParameterMismatch
+        | ErrorKind::TrimmedDataAccess
         | ErrorKind::UnknownOperation => api::ErrorKind::Unsupported,
     };
     api::Error::new(kind, error.message)

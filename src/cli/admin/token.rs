@@ -31,7 +31,7 @@ const SECRET_BYTES: usize = 32;
 /// that is cut off keeps what it knew.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
-  sterna token create --name shop --read --write --keyspace cart --expires 90d
+  sterna token create --name shop --read --write-data --keyspace cart --expires 90d
   sterna token create --name jobs --read --write --keyspace cache,locks
   sterna token revoke shop")]
 pub(crate) struct TokenArgs {
@@ -63,9 +63,12 @@ struct NewTokenArgs {
     #[arg(long)]
     name: String,
     /// Allow reading
-    #[arg(long, required_unless_present_any = ["write", "admin"])]
+    #[arg(long, required_unless_present_any = ["write", "write_data", "admin"])]
     read: bool,
-    /// Allow writing
+    /// Allow writing keys and items. Give applications this
+    #[arg(long)]
+    write_data: bool,
+    /// Like --write-data, and also allow FLUSHDB, and creating, changing and deleting tables
     #[arg(long)]
     write: bool,
     /// Allow everything, also changes of the topology and of tokens
@@ -97,6 +100,7 @@ impl NewTokenArgs {
         let permissions = [
             (self.read, Permission::Read),
             (self.write, Permission::Write),
+            (self.write_data, Permission::WriteData),
             (self.admin, Permission::Admin),
         ];
         let allowed = permissions
@@ -144,7 +148,8 @@ impl TokenArgs {
                     Topology::parse("the cluster's topology", &current(&client).await?.text)?;
                 let rows = tokens.into_iter().map(|(name, token)| {
                     let permissions = token.permissions.iter();
-                    let words = permissions.map(|one| format!("{one:?}").to_lowercase());
+                    let words =
+                        permissions.map(|one| json!(one).as_str().unwrap_or_default().to_owned());
                     let keyspaces = Vec::from_iter(token.keyspaces()).join(",");
                     let default = token
                         .redis_keyspace(&topology)

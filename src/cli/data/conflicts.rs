@@ -3,14 +3,15 @@
 use std::io::Write;
 
 use clap::Args;
-use serde_json::json;
-use sterna_client::Client;
+use serde_json::{Value, json};
 use sterna_client::internal::keyspace_path;
+use sterna_client::{Client, Metadata};
 use sterna_wire::json::Conflict;
 use sterna_wire::parse_timestamp;
 
 use crate::cli::listing::ListingArgs;
 use crate::cli::options::{NodeArgs, parse_name};
+use crate::cli::transfer::tables::has_tables;
 use crate::cli::{CommandError, Exit, Result, table};
 
 /// Conflicts per request.
@@ -19,14 +20,18 @@ const PAGE_CONFLICTS: usize = 1000;
 /// List writes that lost to concurrent ones, or repeat the last of them.
 ///
 /// If two regions write a key at the same time, the later write wins in a keyspace with `merge = "lww"`. The other one
-/// is dropped. With `conflicts_kept_s` in the topology file it is kept for that long, and listed here.
+/// is dropped. After `sterna keyspace set NAME --keep-conflicts 7d` it is kept for that long, and listed here.
+///
+/// The same holds for the items of tables. Their keys are shown as TABLE/PARTITION_KEY/SORT_KEY, with %2F for a slash in
+/// a key, and their values in DynamoDB's JSON. The list shortens long values, and --json has them whole.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
   sterna conflicts default
   sterna conflicts default --json
   sterna conflicts default --replay user:1          prints what it would write
-  sterna conflicts default --replay user:1 --yes")]
+  sterna conflicts default --replay user:1 --yes
+  sterna conflicts tables --replay orders/ada/7 --yes")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct ConflictsArgs {
     #[command(flatten)]
@@ -83,7 +88,7 @@ impl ConflictsArgs {
             let keyspace = &self.keyspace;
             writeln!(
                 std::io::stderr(),
-                "no conflicts are kept in `{keyspace}` (they are only counted where conflicts_kept_s is not set)"
+                "no conflicts are kept in `{keyspace}` now. Either there were none, or the keyspace only counts them, because it lacks conflicts_kept_s (`sterna keyspace set --keep-conflicts`)"
             )?;
         }
         Ok(Exit::Success)
@@ -109,6 +114,16 @@ impl ConflictsArgs {
         }
     }
 
+    async fn put_item(&self, client: &Client, key: &[u8], item: &[u8]) -> Result<()> {
+        let key = String::from_utf8_lossy(key);
+        let item: Value = serde_json::from_slice(item).unwrap_or_default();
+        let request = json!({"TableName": key.split('/').next(), "Item": item});
+        client
+            .call_dynamodb(&self.keyspace, "PutItem", &request)
+            .await?;
+        Ok(())
+    }
+
     async fn replay(&self, out: &mut dyn Write, client: &Client, key: &str) -> Result<Exit> {
         let key = parse_name(key, self.hex)?;
         let mut last: Option<Conflict> = None;
@@ -126,11 +141,14 @@ impl ConflictsArgs {
         let Some(last) = last else {
             let keyspace = &self.keyspace;
             return Err(CommandError::Negative(format!(
-                "no conflict is kept for this key in `{keyspace}`"
+                "no conflict is kept for this key in `{keyspace}`: write it as `sterna conflicts {keyspace}` lists it"
             )));
         };
         if !self.yes {
             let action = match &last.value {
+                Some(item) if has_tables(&client.status().await?, &self.keyspace) => {
+                    format!("write {}", String::from_utf8_lossy(&item.0))
+                }
                 Some(value) => format!("write {}", table::value(value)),
                 None => "delete the key".to_owned(),
             };
@@ -139,7 +157,15 @@ impl ConflictsArgs {
                 "this would {action}, as {region} did at {at}, and replace the present value: add --yes to do it"
             )));
         }
+
         let (metadata, action) = match last.value {
+            Some(item) if has_tables(&client.status().await?, &self.keyspace) => {
+                self.put_item(client, &key, &item.0).await?;
+                (
+                    Metadata::default(),
+                    format!("wrote {}", table::value(&item)),
+                )
+            }
             Some(value) => {
                 let action = format!("wrote {}", table::value(&value));
                 (client.put(&self.keyspace, &key, value.0).await?, action)

@@ -1,4 +1,4 @@
-//! Turns items in DynamoDB's JSON into the change records of a table: those of full and incremental exports, and of `aws dynamodb scan`.
+//! Turns items into the change records of a table: those of DynamoDB's exports, of `aws dynamodb scan`, and of CSV files.
 
 use std::io;
 
@@ -8,6 +8,7 @@ use sterna_client::Client;
 use sterna_tables::Value;
 use sterna_wire::change_record::{ChangeRecord, Json, PrimaryKey, TableChange};
 
+use super::csv_items::{self, CsvItems, Types};
 use super::input::Input;
 use super::layout::{Content, Layout};
 use super::manifest::DataFile;
@@ -16,8 +17,6 @@ use crate::cli::transfer::format::{Fields, Format};
 use crate::cli::transfer::tables::row_key;
 use crate::cli::{CommandError, Result};
 
-/// The keyspace in which clients of DynamoDB have their tables by default.
-pub(super) const DEFAULT_KEYSPACE: &str = "tables";
 /// The lines of each file are numbered from a multiple of this on, so that one number names both.
 const LINES_PER_FILE: u64 = 1 << 40;
 /// How files in Amazon Ion begin.
@@ -28,6 +27,8 @@ pub(super) struct TargetTable {
     name: String,
     partition: String,
     sort: Option<String>,
+    /// The types of the attributes in all its keys, and of its time to live.
+    types: Types,
 }
 
 impl TargetTable {
@@ -52,7 +53,24 @@ impl TargetTable {
             let name = reply.pointer(&format!("/Table/KeySchema/{index}/AttributeName"))?;
             name.as_str().map(str::to_owned)
         };
+
+        let definitions = reply
+            .pointer("/Table/AttributeDefinitions")
+            .and_then(|it| it.as_array());
+        let typed = definitions.into_iter().flatten().filter_map(|it| {
+            let text = |member| Some(it.get(member)?.as_str()?.to_owned());
+            text("AttributeName").zip(text("AttributeType"))
+        });
+        let expiry = client
+            .call_dynamodb(keyspace, "DescribeTimeToLive", &request)
+            .await?;
+        let expiry = expiry
+            .pointer("/TimeToLiveDescription/AttributeName")
+            .and_then(|it| it.as_str());
+        let expiry = expiry.map(|name| (name.to_owned(), "N".to_owned()));
+
         Ok(Self {
+            types: expiry.into_iter().chain(typed).collect(),
             name: name.to_owned(),
             partition: attribute(0).unwrap_or_default(),
             sort: attribute(1),
@@ -66,19 +84,28 @@ impl TargetTable {
         layout: &Layout,
         bar: &ProgressBar,
     ) -> Result<Source> {
-        let json_layout = Layout {
-            format: Some(Format::Ndjson),
-            ..layout.clone()
-        };
+        let file_layout = layout.clone();
+        let key = self.partition.clone();
         let bar = bar.clone();
         let mut files = files
             .into_iter()
             .zip(0..)
             .map(move |(file, index): (_, u64)| {
-                open(&file, &json_layout, &bar).map(|source| (file, index * LINES_PER_FILE, source))
+                open(&file, &file_layout, &key, &bar)
+                    .map(|source| (file, index * LINES_PER_FILE, source))
             });
         let (mut current, mut count) = (files.next().transpose()?, 0);
-        Ok(Source::converted(layout.clone(), move || {
+
+        let csv = current.as_ref().and_then(|(.., source)| source.table());
+        let csv = csv.map(|it| CsvItems::new(it, layout, self.sort.as_ref(), self.types.clone()));
+        let csv = csv.transpose().map_err(CommandError::usage)?;
+        if csv.is_none() && (!layout.types.is_empty() || layout.decimal.is_some()) {
+            return Err(CommandError::usage(
+                "--types and --decimal are for CSV, and this file is JSON or empty",
+            ));
+        }
+
+        Ok(Source::converted(layout.clone(), move |notes| {
             while let Some((file, start, source)) = &mut current {
                 let in_file = |error| {
                     io::Error::other(format!(
@@ -88,12 +115,20 @@ impl TargetTable {
                 };
                 if let Some(Record { line, content }) = source.next().map_err(in_file)? {
                     count += 1;
-                    let content =
-                        content.and_then(|(_, text)| self.convert(&String::from_utf8_lossy(&text)));
+                    let content = content.and_then(|(_, text)| {
+                        let text = String::from_utf8_lossy(&text);
+                        match &csv {
+                            Some(csv) => self.convert(&csv.item(&text)?),
+                            None => self.convert(&text),
+                        }
+                    });
                     return Ok(Some(Record {
                         line: *start + line,
                         content,
                     }));
+                }
+                if csv.is_some() {
+                    notes.texts.append(&mut source.notes.texts);
                 }
                 if let Some(listed) = file.count.take().filter(|listed| *listed != count) {
                     let content = Err(format!(
@@ -167,20 +202,37 @@ pub(super) fn locate(files: &[DataFile], line: u64) -> (Option<String>, u64) {
     (name, line % LINES_PER_FILE)
 }
 
-fn open(file: &DataFile, layout: &Layout, bar: &ProgressBar) -> Result<Source> {
+fn open(file: &DataFile, layout: &Layout, key: &str, bar: &ProgressBar) -> Result<Source> {
     let input = Input::open(&file.path)?.decompressed(bar)?;
     let head = input
         .head
         .strip_prefix(b"\xef\xbb\xbf")
         .unwrap_or(&input.head)
         .trim_ascii_start();
-    let problem = if ION_STARTS.iter().any(|start| head.starts_with(start)) {
-        "is in Amazon Ion, which Sterna does not read: export the table again, with --export-format DYNAMODB_JSON"
-    } else if matches!(head, [] | [b'{' | b'[', ..]) {
-        return Source::open(input, layout.clone(), &ProgressBar::hidden());
-    } else {
-        input.refuse_binary()?;
-        "is not JSON: --table reads exports in the format DYNAMODB_JSON, and the output of `aws dynamodb scan --output json`"
-    };
-    Err(CommandError::usage(format!("{} {problem}", input.name)))
+    if ION_STARTS.iter().any(|start| head.starts_with(start)) {
+        return Err(CommandError::usage(format!(
+            "{} is in Amazon Ion, which Sterna does not read: export the table again, with --export-format DYNAMODB_JSON",
+            input.name
+        )));
+    }
+
+    let mut layout = layout.clone();
+    let format = *layout.format.get_or_insert(match head {
+        [] | [b'{' | b'[', ..] => Format::Ndjson,
+        _ if matches!(Format::of(None, &file.path), Ok(Format::Tsv)) => Format::Tsv,
+        _ => Format::Csv,
+    });
+    if format == Format::Csv {
+        layout.delimiter = layout
+            .delimiter
+            .or_else(|| csv_items::find_delimiter(head, key));
+    }
+    if format != Format::Ndjson {
+        key.clone_into(&mut layout.key);
+    }
+
+    Source::open_with(input, layout, &ProgressBar::hidden(), |path| {
+        bar.reset();
+        Input::open(path)?.decompressed(bar)
+    })
 }

@@ -159,6 +159,9 @@ pub(super) fn missing_column(
         return hint;
     }
     if let Some(found) = found.iter().find(|name| name.eq_ignore_ascii_case(column)) {
+        if layout.table.is_some() {
+            return format!("rename `{found}`, because the case of a key's name matters");
+        }
         let option = if layout.key == column {
             "--key"
         } else {
@@ -171,6 +174,9 @@ pub(super) fn missing_column(
         let ending = Format::of(layout.format, path).map_or("csv", Format::ending);
         let how = convert(path, &format!("tail -n +{}", above + 1), ending, "");
         return format!("the columns are named in a later line: {how}");
+    }
+    if layout.table.is_some() {
+        return "that is the partition key of the table. Name the columns like the attributes, in the first line or with --columns".to_owned();
     }
     name_columns(begin, layout, found)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
 use super::escapes::Escapes;
@@ -38,9 +38,26 @@ pub(super) struct Layout {
     /// What a backslash means in a CSV or TSV file [default: none]
     #[arg(long, value_enum)]
     pub(super) escapes: Option<Escapes>,
-    /// Write the items of an export or scan of DynamoDB to this table, which must exist. The keyspace is then `tables` by default
-    #[arg(long, conflicts_with_all = ["key", "value", "format", "delimiter", "columns", "escapes"], value_name = "NAME")]
+    /// Write the items of a CSV file, or of an export or scan of DynamoDB, to this table, which must exist. The keyspace is then `tables` by default
+    #[arg(long, conflicts_with_all = ["key", "value"], value_name = "NAME")]
     pub(super) table: Option<String>,
+    /// With --table and CSV: the columns that are no strings, such as price=N,paid=BOOL,photo=B. Keys and the time to live have their
+    /// types already
+    #[arg(long, requires = "table", value_delimiter = ',', value_parser = column_type, value_name = "COLUMN=TYPE")]
+    #[serde(default)]
+    pub(super) types: Vec<(String, String)>,
+    /// With --table and CSV: how numbers are written [default: point, but 1.234 is refused between semicolons]
+    #[arg(long, requires = "table", value_enum)]
+    pub(super) decimal: Option<Decimal>,
+}
+
+/// The decimal separator of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
+pub(super) enum Decimal {
+    /// 1234.5 or 1,234.5
+    Point,
+    /// 1234,5 or 1.234,5
+    Comma,
 }
 
 impl Layout {
@@ -91,5 +108,15 @@ pub(super) fn delimiter(text: &str) -> Result<u8, String> {
             Ok(*byte)
         }
         _ => Err("write one character such as ';', or `tab`".to_owned()),
+    }
+}
+
+/// Parses an entry of `--types`.
+fn column_type(text: &str) -> Result<(String, String), String> {
+    match text.rsplit_once('=') {
+        Some((name, kind @ ("S" | "N" | "B" | "BOOL"))) => {
+            Ok((name.trim().to_owned(), kind.to_owned()))
+        }
+        _ => Err("write a column and one of S, N, B and BOOL, as in price=N".to_owned()),
     }
 }

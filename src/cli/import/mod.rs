@@ -3,6 +3,7 @@
 //! Records are written in rounds. A round is complete before the next one is read, so that the last record of a key wins,
 //! and a checkpoint is one number. If a round has several records of a key, only the last is sent.
 
+mod csv_items;
 mod dynamodb;
 mod escapes;
 mod hints;
@@ -42,7 +43,7 @@ use crate::cli::transfer::feed::{
     Feed, START, check_feed_version, find_keyspace, nearest, request_timeout,
 };
 use crate::cli::transfer::sender::{RecordError, Row, Sender};
-use crate::cli::transfer::tables::has_tables;
+use crate::cli::transfer::tables::{self, has_tables};
 use crate::cli::{CommandError, Exit, Result};
 use dynamodb::TargetTable;
 use input::Input;
@@ -66,7 +67,7 @@ const ONLY_REDIS: &str = "--check, --partial, --flush, --source-ca and --source-
 /// be repeated.
 ///
 /// With --table, it reads items in DynamoDB's JSON, which may be compressed with gzip: the directory of a full or incremental export
-/// to S3, one of its files, or the output of `aws dynamodb scan`.
+/// to S3, one of its files, or the output of `aws dynamodb scan`. It also reads CSV whose columns have the names of attributes.
 ///
 /// Failed writes are tried again. Other clients should not write the same keys during the import. In a keyspace with
 /// `merge = "siblings"` every record adds a value, and a retry may add it twice.
@@ -91,6 +92,7 @@ Examples:
   sterna import plain.ndjson --key key --value value      what `sterna export` wrote
   sterna import all.ndjson                                what `sterna export --all` wrote
   sterna import AWSDynamoDB/0169-2d87 --table orders      an export of DynamoDB
+  sterna import orders.csv --table orders --types price=N
   sterna import dump.rdb --check                          does a snapshot of Redis fit?
   sterna import dump.rdb.gz                               a snapshot may be compressed with gzip
   redis-cli --rdb - | sterna import -                     or come from a pipe
@@ -174,7 +176,7 @@ impl ImportArgs {
             args.target
                 .keyspace
                 .given
-                .get_or_insert_with(|| dynamodb::DEFAULT_KEYSPACE.to_owned());
+                .get_or_insert_with(|| tables::DEFAULT_KEYSPACE.to_owned());
             // The progress of a directory is kept beside its manifest.
             args.file = manifest::find(&self.file).unwrap_or(args.file);
             return Box::pin(args.run_dynamodb(table, out, notes)).await;

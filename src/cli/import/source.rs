@@ -2,6 +2,7 @@
 //! refused when it is opened, with a hint.
 
 use std::io::{self, Cursor, ErrorKind, Read};
+use std::path::Path;
 
 use indicatif::ProgressBar;
 use serde_json::value::RawValue;
@@ -36,15 +37,28 @@ pub(super) struct Source {
     pub(super) notes: Notes,
 }
 
+/// Makes the next record from those of other sources.
+type Converter = dyn FnMut(&mut Notes) -> io::Result<Option<Record>>;
+
 enum Records {
     Json(JsonReader),
     Table(Box<Table>),
-    Converted(Box<dyn FnMut() -> io::Result<Option<Record>>>),
+    Converted(Box<Converter>),
 }
 
 impl Source {
     /// Checks that the input has the expected format.
     pub(super) fn open(input: Input<'_>, layout: Layout, bar: &ProgressBar) -> Result<Self> {
+        Self::open_with(input, layout, bar, Input::open)
+    }
+
+    /// Like [`Source::open`]. `reopen` begins the input again, for a second pass.
+    pub(super) fn open_with<'a>(
+        input: Input<'a>,
+        layout: Layout,
+        bar: &ProgressBar,
+        reopen: impl FnOnce(&'a Path) -> Result<Input<'a>>,
+    ) -> Result<Self> {
         let path = input.path;
         let source = Self::start(input, layout.clone(), bar)?;
         let is_table = matches!(source.records, Records::Table(_));
@@ -64,13 +78,21 @@ impl Source {
             }
         }
         bar.reset();
-        Self::start(Input::open(path)?, layout, bar)
+        Self::start(reopen(path)?, layout, bar)
+    }
+
+    /// The reader, if the file is CSV or TSV.
+    pub(super) fn table(&self) -> Option<&Table> {
+        let Records::Table(table) = &self.records else {
+            return None;
+        };
+        Some(table)
     }
 
     /// A source whose records a function makes from those of other sources.
     pub(super) fn converted(
         layout: Layout,
-        next: impl FnMut() -> io::Result<Option<Record>> + 'static,
+        next: impl FnMut(&mut Notes) -> io::Result<Option<Record>> + 'static,
     ) -> Self {
         Self {
             layout,
@@ -166,7 +188,9 @@ impl Source {
         let found = match &mut self.records {
             Records::Json(reader) => reader.next(&self.layout, &mut self.notes),
             Records::Table(table) => table.next(&self.layout, &mut self.notes),
-            Records::Converted(next) => Ok(next()?.map(|record| (record.line, record.content))),
+            Records::Converted(next) => {
+                Ok(next(&mut self.notes)?.map(|record| (record.line, record.content)))
+            }
         };
         let found = found?;
         if found.is_none() && self.is_empty {

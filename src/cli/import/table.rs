@@ -22,6 +22,8 @@ pub(super) struct Table {
     reader: csv::Reader<QuoteCheck<Text>>,
     dialect: Dialect,
     names: Vec<String>,
+    /// Whether a space follows each delimiter in the first line.
+    is_spaced: bool,
     key: usize,
     /// `None` is the whole record.
     value: Option<usize>,
@@ -78,6 +80,12 @@ impl Table {
             .from_reader(QuoteCheck::new(file, dialect, line));
         let not_utf8 = not_utf8(path, format);
         let first = (reader.byte_headers()).map_err(|error| format!("cannot be read: {error}"))?;
+        let is_spaced = first.len() > 1
+            && first
+                .iter()
+                .skip(1)
+                .all(|it| it.is_empty() || it.starts_with(b" "))
+            && first.get(1) != Some(b"");
         let mut is_utf8 = true;
         let columns = layout.columns.iter().map(|name| name.trim().to_owned());
         let mut names: Vec<String> = columns.collect();
@@ -109,7 +117,11 @@ impl Table {
             if !is_utf8 {
                 return Err(format!("names columns that are {not_utf8}"));
             }
-            names.iter().try_for_each(|name| find(name).map(drop))?;
+            // An item leaves out the empty columns that spreadsheets add.
+            let mut named = names
+                .iter()
+                .filter(|it| layout.table.is_none() || !it.is_empty());
+            named.try_for_each(|name| find(name).map(drop))?;
         }
         if layout.columns.is_empty() {
             if layout.key.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -124,6 +136,7 @@ impl Table {
             reader,
             dialect,
             names,
+            is_spaced,
             key,
             value,
             record: ByteRecord::new(),
@@ -134,6 +147,14 @@ impl Table {
 
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.names.iter()
+    }
+
+    pub(super) fn is_spaced(&self) -> bool {
+        self.is_spaced
+    }
+
+    pub(super) fn delimiter(&self) -> u8 {
+        self.dialect.delimiter
     }
 
     /// The first line of the next record that is not blank in all columns, and what it holds. It is an error if backslashes

@@ -48,7 +48,7 @@ pub(super) fn open(
         tables.check(table).map_err(refuse)?;
     }
     let (mut source, definitions) = (start()?, definitions(&tables));
-    let next = move || {
+    let next = move |_: &mut _| {
         while let Some(mut record) = source.next()? {
             match parse(&record) {
                 Some(change) if tables.is_obsolete(record.line, &change) => continue,

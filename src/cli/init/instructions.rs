@@ -45,7 +45,7 @@ pub(super) fn for_new_cluster(
     }
     writeln!(
         out,
-        "\nApplications, Redis clients and the console need a token:\n  sterna token create --name app --read --write"
+        "\nApplications, Redis clients and the console need a token:\n  sterna token create --name app --read --write-data"
     )?;
     mark_as_founded(folder, out)
 }

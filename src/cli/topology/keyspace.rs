@@ -139,7 +139,7 @@ struct Settings {
     /// reads without ConsistentRead
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<Consistency>,
-    /// For HTTP keyspaces: how long to keep values that lost to concurrent ones, such as 7d, or `none`
+    /// For HTTP keyspaces and tables: how long to keep values or items that lost to concurrent ones, such as 7d, or `none`
     #[arg(long, value_name = "TIME", value_parser = |text: &str| or_none(text, units::seconds))]
     keep_conflicts: Option<Value>,
     /// Its share of a full link between regions. Each level gets four times as much as the one below [default: normal]

@@ -15,6 +15,7 @@ import { badge, button, card, failure, heading, pending, prose, table } from "./
  * @typedef {Keyed & {IndexName: string, IndexStatus?: string, IndexSizeBytes: number}} Index
  * @typedef {Keyed & {TableStatus: string, TableSizeBytes: number, AttributeDefinitions: {AttributeName: string, AttributeType: string}[],
  *   GlobalSecondaryIndexes?: Index[], LocalSecondaryIndexes?: Index[]}} Table
+ * @typedef {{value: string, region: string, timestamp: string, winner_region: string}} Conflict `value` is the JSON of an item
  * @typedef {{keyspace: string, name: string, key: string}} Place `name` and `key` may be empty
  */
 
@@ -100,7 +101,28 @@ function tableCard(pages) {
     h("div.pager.costs", null, h("p.muted", { role: "status" }, status), button("Previous", turn(number - 1), { class: "small" }), button("Next", turn(number + 1), { class: "small" })),
     failure(action.error),
     description && items && h("div.items", null, itemTable(description, items)),
+    ...conflictSection(pages.lost),
   );
+}
+
+/** @param {LostItems} lost */
+function conflictSection(lost) {
+  const title = "Lost to a concurrent write";
+  const rows = lost.conflicts.map(({ value, region, timestamp, winner_region }) => {
+    const written = new Date(Number(timestamp) / 1000).toLocaleString();
+    return [cell(attributes(/** @type {Item} */ (JSON.parse(value))).join("\n")), region, written, winner_region];
+  });
+
+  return [
+    rows.length > 0 && [h("h3.padded", null, title), h("div.items.lost-items", null, table(title, ["Item", "Written in", "At", "Lost to"], rows))],
+    failure(lost.action.error),
+    !!lost.cursor && h("div.padded", null, button("Look for more lost items", !lost.action.isRunning && (() => lost.more()))),
+  ];
+}
+
+/** @param {string} text */
+function cell(text) {
+  return h("span.data", null, text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text);
 }
 
 /** @param {Table} description */
@@ -121,7 +143,6 @@ function indexTable(description) {
  */
 function itemTable({ KeySchema }, items) {
   const keys = KeySchema.map((it) => it.AttributeName);
-  const cell = (/** @type {string} */ text) => h("span.data", null, text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text);
   const rows = items.map((item) => [...keys.map((name) => asText(item[name])), attributes(item, keys).join("\n")].map(cell));
   return table("Items", [...["Partition key", "Sort key"].slice(0, keys.length), "Attributes"], rows);
 }
@@ -166,6 +187,30 @@ class TableList {
   }
 }
 
+class LostItems {
+  /** @type {Conflict[]} */
+  conflicts = [];
+  /** @type {string | null} */
+  cursor = null;
+  action = new Action();
+
+  /** @param {Place} place */
+  constructor(place) {
+    this.place = place;
+    void this.more();
+  }
+
+  more() {
+    return this.action.run(async () => {
+      // A zero byte ends the name of a table in stored keys.
+      const query = new URLSearchParams({ prefix: `${this.place.name}\0`, limit: `${PAGE_ITEMS}`, ...(this.cursor && { cursor: this.cursor }) });
+      const page = /** @type {{conflicts: Conflict[], next: string | null}} */ (await request(`/v1/conflicts/${this.place.keyspace}?${query}`));
+      this.conflicts.push(...page.conflicts);
+      this.cursor = page.next;
+    });
+  }
+}
+
 class ItemPages {
   /** @type {Table | undefined} */
   description;
@@ -180,6 +225,7 @@ class ItemPages {
   constructor(place) {
     this.place = place;
     this.address = tablesAddress(place);
+    this.lost = new LostItems(place);
     void this.show(0);
   }
 

@@ -10,7 +10,7 @@ import { badge, button, heading, pending, table } from "./widgets.js";
 /** @import { Context, Token } from "./types.js" */
 
 const COLUMNS = ["Token", "Permissions", "Keyspaces", "Key prefix", "Expires", ">Request limit", ">Traffic limit", ">Actions"];
-const PERMISSIONS = { read: "Read", write: "Write", "read,write": "Read and write", admin: "Administrator", "": "Status only" };
+const PERMISSIONS = { read: "Read", "read,write-data": "Read and write data", "write-data": "Write data", "read,write": "Read, write, flush and drop", write: "Write, flush and drop", admin: "Administrator", "": "Status only" };
 const LIFETIMES = { never: "Never", "1d": "In a day", "7d": "In a week", "30d": "In 30 days", "90d": "In 90 days", "365d": "In a year" };
 
 const keyspacesOf = (/** @type {Token | undefined} */ token) => (token?.keyspace ? [token.keyspace, ...(token.other_keyspaces ?? [])] : []);

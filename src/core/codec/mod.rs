@@ -4,6 +4,7 @@
 //! ([`memory_max`]).
 
 mod bounded;
+mod extended;
 
 use bytes::{BufMut, BytesMut};
 use postcard::Deserializer;
@@ -13,6 +14,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use bounded::{Bounded, Memory};
+
+pub(crate) use extended::ExtendedOption;
 
 /// Why a value could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -129,8 +129,20 @@ pub struct Access {
     pub prefix: Option<Bytes>,
     /// The batch may not read.
     pub is_write_only: bool,
-    /// The batch may not write.
-    pub is_read_only: bool,
+    /// What the batch may change.
+    pub writes: WriteAccess,
+}
+
+/// What a client may change. The first two are encoded like the flag of cluster version 8.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum WriteAccess {
+    /// Keys and items, and also tables and whole databases.
+    #[default]
+    All,
+    /// Nothing.
+    None,
+    /// Only keys and items that it names. Since cluster version 9.
+    Data,
 }
 
 /// Encodes the shared statements like a `Vec`.

@@ -1,9 +1,12 @@
 //! What a copier asks of partitions, and their answers. Each request may come late and twice.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::state::CacheState;
+use crate::tables::Shard;
 use crate::{Origin, Outcome, Record, RecordKey, State, VersionVector, Wall};
 
 /// A request to the leader of a parent or a child. It is answered like a linearizable read.
@@ -51,7 +54,7 @@ pub struct CopyPosition {
 }
 
 /// A position in the scan of a parent.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Scan {
     /// Before the first record.
     #[default]
@@ -62,6 +65,32 @@ pub enum Scan {
     Responses(Vec<u8>),
     /// After everything.
     Done,
+    /// Before all records, and after the definition of the table with this prefix. Since cluster version 9.
+    Definitions(Vec<u8>),
+}
+
+impl Scan {
+    fn rank(&self) -> (u8, &[u8]) {
+        match self {
+            Self::Start => (0, &[]),
+            Self::Definitions(after) => (1, after),
+            Self::Records(after) => (2, after),
+            Self::Responses(after) => (3, after),
+            Self::Done => (4, &[]),
+        }
+    }
+}
+
+impl Ord for Scan {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.rank().cmp(&other.rank())
+    }
+}
+
+impl PartialOrd for Scan {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// Rows of a parent, from one snapshot.
@@ -88,6 +117,7 @@ pub struct Page {
     /// The parent forgets the responses that had expired by then. Its journal does not say so.
     pub responses_until: Wall,
     /// Seals a child. Only a [complete](Self::is_complete) page has it.
+    #[serde(with = "with_shards")]
     pub inheritance: Option<Inheritance>,
 }
 
@@ -107,7 +137,7 @@ pub struct Response {
     pub until: Wall,
     /// The [place](crate::KeyspaceKind::place) of the written key. Unknown below cluster version 8.
     pub place: Option<u16>,
-    /// The stored value, without its checksum.
+    /// The stored value, without its checksum. Since cluster version 9, it is empty if the parent has deleted it.
     pub value: Bytes,
 }
 
@@ -120,6 +150,34 @@ pub struct Inheritance {
     pub cache: CacheState,
     /// Becomes [`Progress::ancestors`].
     pub ancestors: Vec<Origin>,
+    /// The shards of its streams. Since cluster version 9.
+    #[serde(skip)]
+    pub shards: Vec<Shard>,
+}
+
+/// Encodes an inheritance without shards as cluster version 8 does.
+mod with_shards {
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use super::{Inheritance, Shard};
+    use crate::codec::ExtendedOption;
+
+    pub(super) fn serialize<S: Serializer>(
+        inheritance: &Option<Inheritance>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        let shards = inheritance.as_ref().map(|it| &it.shards);
+        ExtendedOption::of(inheritance.as_ref(), shards.filter(|it| !it.is_empty())).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Inheritance>, D::Error> {
+        let (inheritance, shards) =
+            ExtendedOption::<Inheritance, Vec<Shard>>::deserialize(from)?.split();
+        let shards = shards.unwrap_or_default();
+        Ok(inheritance.map(|it| Inheritance { shards, ..it }))
+    }
 }
 
 /// How far a child is. It is stored with the child's rows.

@@ -3,9 +3,10 @@
 //! [`crate::state::ranges`] reads the store on both sides. Many requests are under way at once, so the round trips follow the depth of the
 //! search, and hardly its width. A comparison adopts no changes, so it may be given up at any time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::state::ranges::{Finding, OwnSummary, Scope, Summaries, Summary};
+use crate::tables::{Definition, ItemKey};
 use crate::{DigestNode, Duration, Record, RecordKey, RegionId, Time};
 
 use super::CompareRequest;
@@ -105,7 +106,16 @@ impl Comparison {
             }
         }
 
-        repairs.retain(|(_, record)| record.as_ref().is_none_or(&may_repair));
+        // An item waits with the definition of its table, which may begin a stream.
+        let must_wait = |(_, record): &mut (RecordKey, Option<Record>)| {
+            !record.as_ref().is_none_or(&may_repair)
+        };
+        let waiting = BTreeSet::from_iter(repairs.extract_if(.., must_wait).map(|(key, _)| key));
+        repairs.retain(|(key, _)| {
+            ItemKey::of_record(key)
+                .is_none_or(|(table, ..)| !waiting.contains(&Definition::key(table)))
+        });
+
         self.unapplied_repairs += usize::from(!repairs.is_empty());
         repairs
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::state::{ReplicationBatch, ScanBatch, ScannedSlices};
+use crate::tables::Definition;
 use crate::{Dot, Origin, Record, RecordKey, Token, VersionVector, codec};
 
 /// The most records that a stream remembers. They take about 30 bytes each.
@@ -120,7 +121,10 @@ pub(super) fn abridge_scanned(
 /// `None` if the record is too small to be worth it, or if its merge does more than store it.
 fn outline_of(key: &RecordKey, record: Option<&Record>, bytes_min: usize) -> Option<Record> {
     let record = record?;
-    if record.size() < bytes_min || key.element.is_about_life() {
+    if record.size() < bytes_min
+        || key.element.is_about_life()
+        || Definition::with_stream(key, Some(record)).is_some()
+    {
         return None;
     }
     record.outline()

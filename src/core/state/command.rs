@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::growth::Page;
 use crate::request::{Denied, Write, Written};
-use crate::{Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector, Watermark};
+use crate::{
+    Coverage, Origin, Record, RecordKey, RegionId, Timestamp, VersionVector, Wall, Watermark,
+};
 
 use super::{Inbound, StagingLimits};
 
@@ -95,6 +97,8 @@ pub enum Command {
     },
     /// The changes of another region are here up to its watermark. Since cluster version 9.
     Reach(Watermark),
+    /// The leader's clock, from which the streams of tables count how long they keep a record. Since cluster version 9.
+    NoteTime(Wall),
 }
 
 impl Command {
@@ -107,6 +111,7 @@ impl Command {
                 | Self::TruncateLog { .. }
                 | Self::Journal { .. }
                 | Self::Reach(_)
+                | Self::NoteTime(_)
         )
     }
 
@@ -151,6 +156,7 @@ impl Command {
             | Self::Incarnations(_)
             | Self::Raise { .. }
             | Self::Reach(_)
+            | Self::NoteTime(_)
             | Self::Empty { .. } => 0,
         }
     }

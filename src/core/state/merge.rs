@@ -10,6 +10,7 @@ use crate::digest::DIGEST_LEAVES;
 use crate::element::{KeyType, stored_leaf};
 use crate::record::{Conflict, Record, Siblings, Version, merge};
 use crate::store::{ColumnFamily, Span, Store, StoreError, continue_if};
+use crate::tables::{Definition, FillId, ItemKey};
 use crate::{
     Coverage, Dot, Element, Feature, KeyspaceKind, Origin, PartitionId, Read, RecordKey, RegionId,
     Wall, Watermark,
@@ -152,7 +153,9 @@ impl StateMachine {
             let is_dependency = matches!(key.element, Element::Floor | Element::Birth(_))
                 || key.element == Element::Expiry
                     && Feature::CausalExpiry.is_in(self.state.cluster_version);
-            let is_repeated = is_dependency && !is_last && !merged.has_changed;
+            let is_definition = self.partition.kind() == KeyspaceKind::Tables
+                && Definition::with_stream(key, theirs.as_ref()).is_some();
+            let is_repeated = (is_dependency && !is_last || is_definition) && !merged.has_changed;
             if !is_repeated {
                 keys.push(key.clone());
             } else if theirs.as_ref().is_some_and(has_change_of_page) {
@@ -538,7 +541,10 @@ impl StateMachine {
             loser: ours.clone(),
             expires: Wall(now.saturating_add(kept_micros)),
         };
-        let name = RecordKey::new(key.key.clone(), Element::Conflict(ours.dot));
+        // The items of a transaction share their dot, and may share their key.
+        let is_item = matches!(key.element, Element::TableItem(_));
+        let element = Element::Conflict(if is_item { dot } else { ours.dot });
+        let name = RecordKey::new(key.key.clone(), element);
         self.replace(&name, Some(&Record::Conflict(conflict)), Wall(0), store)?;
         let keys = vec![name];
         let entry = ChangeLogEntry { after, keys };
@@ -653,7 +659,8 @@ fn missing_clears(
 /// Collects records for another region.
 ///
 /// In a Redis keyspace, an element is preceded by the records that it depends on: the floor, the birth of a collection, the value
-/// that a sum adds to, and the expiry. They may be from changes that have not arrived.
+/// that a sum adds to, and the expiry. They may be from changes that have not arrived. An item is preceded by the
+/// definition of its table if that has a stream, or the receiver's stream could miss it.
 #[derive(Debug)]
 pub struct Outgoing {
     /// The records so far.
@@ -666,6 +673,8 @@ pub struct Outgoing {
     sends_expiries: bool,
     /// The dependencies that need not be added again.
     sent: BTreeSet<RecordKey>,
+    /// For each table so far: its definition and the record of that, if it has a stream and is not added yet.
+    definitions: BTreeMap<String, Option<(Definition, Record)>>,
 }
 
 impl Outgoing {
@@ -679,6 +688,7 @@ impl Outgoing {
                 && Feature::Floors.is_in(cluster_version),
             sends_expiries: Feature::CausalExpiry.is_in(cluster_version),
             sent: BTreeSet::new(),
+            definitions: BTreeMap::new(),
         }
     }
 
@@ -687,6 +697,7 @@ impl Outgoing {
         let came_with_field = key.element.field().is_some() && self.sent.contains(&key);
         self.add_dependencies(&key, store)?;
         let record = read_record(self.partition.records(), &key, store)?;
+        self.add_definition(&key, record.as_ref(), store)?;
         if record.is_none() || !came_with_field {
             self.push(key, record);
         }
@@ -705,8 +716,42 @@ impl Outgoing {
         };
 
         self.add_dependencies(&key, store)?;
+        self.add_definition(&key, Some(&record), store)?;
         let record = without_cleared(self.partition.records(), &key, Some(record), store)?;
         self.push(key, record);
+        Ok(())
+    }
+
+    fn add_definition(
+        &mut self,
+        key: &RecordKey,
+        record: Option<&Record>,
+        store: &(impl Read + ?Sized),
+    ) -> Result<(), StoreError> {
+        let Some((table, generation, _)) = ItemKey::of_record(key) else {
+            return Ok(());
+        };
+        if !self.definitions.contains_key(table) {
+            let name = Definition::key(table);
+            let stored = read_record(self.partition.records(), &name, store)?;
+            let definition = Definition::with_stream(&name, stored.as_ref());
+            self.definitions
+                .insert(table.to_owned(), definition.zip(stored));
+        }
+
+        // The definition of a restored table would stop the old one while its items are still on their way.
+        let is_needed = |(definition, _): &mut (Definition, Record)| {
+            let is_restored = FillId::of(table, generation).is_some()
+                && matches!(record, Some(Record::Latest(it)) if it.timestamp.micros < definition.created.0);
+            definition.table.version.generation == generation && !is_restored
+        };
+        if let Some((_, stored)) = self
+            .definitions
+            .get_mut(table)
+            .and_then(|it| it.take_if(is_needed))
+        {
+            self.push(Definition::key(table), Some(stored));
+        }
         Ok(())
     }
 

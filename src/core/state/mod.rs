@@ -223,6 +223,8 @@ pub struct StateMachine {
     written_bytes: u64,
     derivations: Derivations,
     has_transactions: bool,
+    /// Whether the current command copies rows of a parent.
+    is_importing: bool,
     journal: Journal,
     /// What one step of a table's rebuild or purge spends.
     rebuild_budget: usize,
@@ -256,6 +258,7 @@ impl StateMachine {
             swept: None,
             derivations: Derivations::default(),
             has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
+            is_importing: false,
             journal: Journal::load(partition, store)?,
             rebuild_budget: SWEEP_BUDGET,
             resets_max: SWEEP_BUDGET,
@@ -370,6 +373,7 @@ impl StateMachine {
                     }
                     let own = BTreeMap::from([(origin.region, origin.incarnation)]);
                     self.merge_incarnations(&own, store);
+                    self.roll_shards(store)?;
                 }
                 Reply::Done
             }
@@ -413,6 +417,10 @@ impl StateMachine {
             }
             Command::Reach(watermark) => {
                 self.reach(watermark);
+                Reply::Done
+            }
+            Command::NoteTime(now) => {
+                save(store, ColumnFamily::Meta, names::time(self.partition), now);
                 Reply::Done
             }
             Command::Sweep => {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::store::Span;
-use crate::tables::LocalKey;
+use crate::tables::{LocalKey, ShardId, StreamId};
 use crate::{Origin, PartitionId, Wall};
 
 const STATE: u8 = b'P';
@@ -260,6 +260,60 @@ pub(super) fn local(partition: PartitionId, key: &LocalKey) -> Vec<u8> {
 /// The start and the end of the redo log.
 pub(super) fn redo_extent(partition: PartitionId) -> Vec<u8> {
     [&tagged(LOCAL, partition)[..], b"r"].concat()
+}
+
+/// The start and the end of the log of large responses.
+pub(super) fn large_responses(partition: PartitionId) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"b"].concat()
+}
+
+/// The time of the last [`Command::NoteTime`](super::Command::NoteTime).
+pub(super) fn time(partition: PartitionId) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"w"].concat()
+}
+
+/// The prefix of the shards whose [`shard_suffix`] begins like this.
+pub(super) fn shards(partition: PartitionId, begin: &[u8]) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"s", begin].concat()
+}
+
+/// The prefix of the shards of a stream.
+pub(super) fn stream(partition: PartitionId, stream: &StreamId) -> Vec<u8> {
+    shards(partition, &stream_suffix(stream))
+}
+
+/// A [`Shard`](crate::tables::Shard).
+pub(super) fn shard(partition: PartitionId, stream: &StreamId, id: ShardId) -> Vec<u8> {
+    shards(partition, &shard_suffix(stream, id))
+}
+
+/// What identifies a shard in any partition.
+pub(super) fn shard_suffix(stream: &StreamId, id: ShardId) -> Vec<u8> {
+    let mut out = stream_suffix(stream);
+    out.extend(id.origin.region.0.to_be_bytes());
+    out.extend(id.origin.incarnation.to_be_bytes());
+    out.extend(id.index.to_be_bytes());
+    out
+}
+
+fn stream_suffix(stream: &StreamId) -> Vec<u8> {
+    [
+        stream.table.as_bytes(),
+        &[0],
+        &stream.created.0.to_be_bytes(),
+    ]
+    .concat()
+}
+
+/// An index entry: the [`shard`] with this name may be deleted at this time.
+pub(super) fn closed_shard(partition: PartitionId, at: Wall, shard: &[u8]) -> Vec<u8> {
+    [
+        &tagged(LOCAL, partition)[..],
+        b"c",
+        &at.0.to_be_bytes(),
+        shard,
+    ]
+    .concat()
 }
 
 /// The list of open transactions. A scan of their own rows would pass over all the deleted ones.

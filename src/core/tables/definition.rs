@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{Element, RecordKey, Timestamp, Wall, codec};
+use crate::codec::ExtendedOption;
+use crate::{Element, Record, RecordKey, Timestamp, Wall, codec};
+
+use super::item::attribute;
+use super::{FillRecord, StreamSpec};
 
 /// The format version of encoded definitions.
 const VERSION: u8 = 1;
@@ -94,6 +98,25 @@ impl Definition {
         RecordKey::new(Bytes::copy_from_slice(name.as_bytes()), Element::Value)
     }
 
+    /// The stream that takes the changes of the table.
+    pub fn enabled_stream(&self) -> Option<&StreamSpec> {
+        let is_table =
+            self.table.version.is_live() && !FillRecord::is_reserved(self.table.name.as_bytes());
+        self.schema
+            .stream
+            .as_deref()
+            .filter(|it| it.is_enabled && is_table)
+    }
+
+    /// The definition in a record, if that is one which enables a stream. It must precede the table's items in batches for other regions.
+    pub(crate) fn with_stream(key: &RecordKey, record: Option<&Record>) -> Option<Self> {
+        let (Element::Value, Record::Latest(version)) = (&key.element, record?) else {
+            return None;
+        };
+        let definition = Self::decode(version.value.as_ref()?).ok()?;
+        definition.enabled_stream().is_some().then_some(definition)
+    }
+
     /// The value of its record.
     pub fn encode(&self) -> Bytes {
         // Encoding our own types cannot fail.
@@ -107,12 +130,33 @@ impl Definition {
 }
 
 /// What a partition derives from each item of a table.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Schema {
     /// The secondary indexes. Those with equal keys share their rows.
     pub indexes: BTreeSet<IndexKey>,
     /// The attribute that says when an item expires, in seconds since 1970.
     pub expiry: Option<String>,
+    /// The latest stream. Since cluster version 9.
+    pub stream: Option<Box<StreamSpec>>,
+}
+
+impl Serialize for Schema {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let rest = ExtendedOption::of(self.expiry.as_ref(), self.stream.as_ref());
+        (&self.indexes, rest).serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Schema {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let (indexes, rest) = Deserialize::deserialize(from)?;
+        let (expiry, stream) = ExtendedOption::split(rest);
+        Ok(Self {
+            indexes,
+            expiry,
+            stream,
+        })
+    }
 }
 
 impl Schema {
@@ -164,17 +208,6 @@ impl KeyAttribute {
     pub fn accepts(&self, value: &[u8]) -> bool {
         let payload = value.strip_prefix(&[self.kind]);
         payload.is_some_and(|it| (1..=self.bytes_max.into()).contains(&it.len()))
-    }
-}
-
-/// Finds an attribute in an encoded item, which is a sequence of names and values, each after its length.
-fn attribute<'a>(mut item: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
-    loop {
-        let ((name, value), rest) = postcard::take_from_bytes::<(&[u8], &[u8])>(item).ok()?;
-        if name == wanted.as_bytes() {
-            return Some(value);
-        }
-        item = rest;
     }
 }
 

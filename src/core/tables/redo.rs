@@ -63,7 +63,7 @@ impl RedoTail {
 }
 
 impl RedoEntry {
-    /// Its approximate size, in bytes. All replicas truncate the log by it, so it is part of the format.
+    /// Its approximate size, in bytes. All replicas trim the log by it, so it is part of the format.
     pub(crate) fn size(&self) -> usize {
         let size = |(key, item): &ItemWrite| key.size() + item.as_ref().map_or(0, Bytes::len);
         ENTRY_BYTES + self.writes.iter().map(size).sum::<usize>()

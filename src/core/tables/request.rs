@@ -8,9 +8,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{KeyspaceId, Order, Origin, RecordKey, Span};
+use crate::{KeyspaceId, Order, Origin, RecordKey, Span, Wall};
 
-use super::{Definition, FillTask, IndexKey, ItemKey, ItemWrite, RedoQuery, RedoTail, TableRef};
+use super::{
+    Definition, FillTask, IndexKey, ItemKey, ItemWrite, RedoQuery, RedoTail, StreamData,
+    StreamRead, TableRef,
+};
 
 /// A read from one snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -39,6 +42,10 @@ pub enum TableRead {
     Versions(Vec<RecordKey>),
     /// Gets [`TableData::Redo`], which has no entries without a query. Since cluster version 9.
     Redo(Option<RedoQuery>),
+    /// Gets [`TableData::Rows`]. Unlike [`TableRead::Range`], it counts DynamoDB's sizes. Since cluster version 9.
+    Rows(RangeQuery, RowFormat),
+    /// Gets [`TableData::Stream`]. Since cluster version 9.
+    Stream(StreamRead),
 }
 
 /// Asks for items in the order of an index.
@@ -56,6 +63,38 @@ pub struct RangeQuery {
     pub limit: usize,
     /// The page is also full after this many bytes of items.
     pub bytes_max: usize,
+}
+
+/// What a partition sends of the items in a range.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RowFormat {
+    /// The attributes. `None` for all.
+    pub attributes: Option<Vec<String>>,
+    /// The answer ends before a larger item, because the client's page may not need it.
+    pub item_bytes_max: usize,
+}
+
+/// Items in the order of an index.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Rows {
+    /// Their positions, and the items.
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// What follows them.
+    pub rest: Rest,
+    /// The stored size of the whole items.
+    pub read_bytes: usize,
+}
+
+/// What follows some [`Rows`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Rest {
+    /// The range has no more.
+    #[default]
+    Nothing,
+    /// A limit has ended the answer.
+    Unknown,
+    /// The position and the size of an item above [`RowFormat::item_bytes_max`].
+    Withheld(Bytes, usize),
 }
 
 /// The answer to a [`TableRead`].
@@ -84,6 +123,10 @@ pub enum TableData {
     Redo(Option<RedoTail>),
     /// The partition lacks items of a restored table so far. Since cluster version 9.
     Incomplete,
+    /// Items in order. Since cluster version 9.
+    Rows(Rows),
+    /// Streams, shards or their records. Since cluster version 9.
+    Stream(StreamData),
 }
 
 /// The size of an index.
@@ -126,6 +169,28 @@ pub enum TableTask {
     FindOverdue,
     /// Decides about a fill. Since cluster version 9.
     Fill(FillTask),
+    /// Reserves a token for one request. Gets [`TableOutcome::TokenReused`] if another has it. Since cluster version 9.
+    ClaimToken(TokenClaim),
+    /// Takes back the claim of an attempt that has written nothing. Since cluster version 9.
+    ReleaseToken(TokenClaim),
+}
+
+/// An attempt's claim to a token that the application has chosen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TokenClaim {
+    /// The hash of the token.
+    pub token: u128,
+    /// The hash of the request.
+    pub request: u64,
+    /// Identifies the attempt.
+    pub attempt: u128,
+}
+
+impl TokenClaim {
+    /// Which of `count` partitions has the claims to the token.
+    pub fn partition(self, count: u16) -> u16 {
+        super::partition_of(&self.token.to_be_bytes(), count)
+    }
 }
 
 /// Identifies one attempt of a transaction over several partitions.
@@ -168,6 +233,8 @@ impl TableTask {
             Self::Decide(_, results) => results.iter().map(ActionResult::size).sum(),
             Self::TakeMandate(_)
             | Self::Fill(_)
+            | Self::ClaimToken(_)
+            | Self::ReleaseToken(_)
             | Self::Resign
             | Self::Commit(_)
             | Self::Abort(_)
@@ -196,8 +263,21 @@ pub struct Action {
     pub expressions: Bytes,
     /// Which items [`ActionResult::Done`] has.
     pub returns: Returns,
-    /// Whether [`ActionResult::ConditionFailed`] has the item.
-    pub returns_on_failure: bool,
+    /// What else the result has.
+    pub extras: Extras,
+}
+
+/// What the result of an [`Action`] has beside [`Action::returns`]. The first two are encoded like the flag of cluster version 8.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Extras {
+    /// Nothing.
+    None,
+    /// [`ActionResult::ConditionFailed`] has the item.
+    ItemOnFailure,
+    /// A success is [`ActionResult::Metered`]. Since cluster version 9.
+    Capacity,
+    /// Both. Since cluster version 9.
+    Both,
 }
 
 impl Action {
@@ -292,6 +372,8 @@ pub enum TableOutcome {
     FillEnded,
     /// A fill cannot replace the table, which is protected against deletion. Since cluster version 9.
     Protected,
+    /// The result of an earlier attempt without the large item that it has returned, and the hash of that. Since cluster version 9.
+    Abridged(ActionResult, u128),
 }
 
 /// The result of an [`Action`].
@@ -310,18 +392,44 @@ pub enum ActionResult {
     Invalid(String),
     /// A transaction has an intent on the item.
     Conflict,
+    /// Like [`ActionResult::Done`], with all that counts as capacity. Since cluster version 9.
+    Metered {
+        /// What [`Action::returns`] asks for.
+        attributes: Option<Bytes>,
+        /// The size of the item before or afterwards, whichever is larger.
+        bytes: usize,
+        /// For each row that it writes or deletes in a secondary index: the name of that, and the size.
+        index_rows: Vec<(String, usize)>,
+    },
 }
 
 impl ActionResult {
     /// Whether the action is possible.
     pub fn is_done(&self) -> bool {
-        matches!(self, Self::Done { .. })
+        matches!(self, Self::Done { .. } | Self::Metered { .. })
+    }
+
+    /// The item in it.
+    pub fn item_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            Self::Done {
+                attributes: item, ..
+            }
+            | Self::Metered {
+                attributes: item, ..
+            }
+            | Self::ConditionFailed(item) => item.as_mut(),
+            Self::Invalid(_) | Self::Conflict => None,
+        }
     }
 
     /// The size of the item in it, in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Done {
+                attributes: item, ..
+            }
+            | Self::Metered {
                 attributes: item, ..
             }
             | Self::ConditionFailed(item) => item.as_ref().map_or(0, Bytes::len),
@@ -345,6 +453,21 @@ pub enum Effect {
     Local(LocalKey, Option<Bytes>),
     /// Adds the items of this write to the redo log, with this [`RedoEntry::id`](super::RedoEntry::id). Since cluster version 9.
     Redo(Option<TransactionId>),
+    /// Like [`Effect::Remember`], but only while the partition has room for such responses. Since cluster version 9.
+    RememberLarge(u128, u16, Bytes),
+    /// Like [`Effect::Remember`], for a value that changes. Since cluster version 9.
+    Renew {
+        /// The idempotency key.
+        id: u128,
+        /// Its [`Idempotency::place`].
+        place: u16,
+        /// The value.
+        value: Bytes,
+        /// Until when it is kept.
+        until: Wall,
+        /// Until when the value was kept that it replaces.
+        replaces: Option<Wall>,
+    },
 }
 
 /// Names a row that the evaluator keeps in its region.
@@ -380,7 +503,8 @@ impl Effect {
             Self::Item(key, item) => key.size() + item.as_ref().map_or(0, Bytes::len),
             Self::Expire(key) => key.size(),
             Self::Define(definition) => definition.description.len(),
-            Self::Remember(_, _, response) => response.len(),
+            Self::Remember(_, _, response) | Self::RememberLarge(_, _, response) => response.len(),
+            Self::Renew { value, .. } => value.len(),
             Self::Redo(_) => 0,
             Self::Local(_, value) => value.as_ref().map_or(0, Bytes::len),
         }

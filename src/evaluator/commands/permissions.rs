@@ -1,7 +1,7 @@
 //! What a token allows. The table of commands decides it, for a command alone, in a transaction and in a script.
 
 use bytes::Bytes;
-use sterna_core::evaluation::Access;
+use sterna_core::evaluation::{Access, WriteAccess};
 
 use super::{Command, Effect, Keys, Reads};
 use crate::error::{Error, Result};
@@ -15,12 +15,19 @@ pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Resu
         name == "script" && matches!(ScriptUse::of(command), Some(ScriptUse::Flush));
     let changes_setting = name == "sterna.notify" && command.len() > 1;
     let affects_all = flushes_scripts || changes_setting;
-    if access.is_read_only && (found.has_effect() || affects_all) {
+
+    let lacks_write = match access.writes {
+        WriteAccess::All => false,
+        WriteAccess::Data => affects_all || found.has_effect() && found.keys == Keys::Keyspace,
+        WriteAccess::None => affects_all || found.has_effect(),
+    };
+    if lacks_write {
         return Err(Error::refused(format!(
             "NOPERM this token may not run '{name}': it needs the permission `write`"
         )));
     }
     let reads = || match found.reads {
+        _ if access.writes == WriteAccess::Data && returns_number(name, command) => true,
         Reads::Never => false,
         Reads::Always => true,
         Reads::If(has_option) => has_option(command),
@@ -43,6 +50,22 @@ pub(crate) fn check(access: &Access, found: &Command, command: &[Bytes]) -> Resu
         return Err(Error::refused("NOPERM this token may not use this channel"));
     }
     Ok(())
+}
+
+/// Whether a write replies with a stored number or stored bits. The permission `write` allows that without `read`.
+fn returns_number(name: &str, command: &[Bytes]) -> bool {
+    match name {
+        "incr" | "incrby" | "incrbyfloat" | "decr" | "decrby" | "hincrby" | "hincrbyfloat"
+        | "zincrby" | "setbit" | "bitfield" => true,
+        // The last two arguments are a score and a member.
+        "zadd" => command
+            .iter()
+            .skip(2)
+            .rev()
+            .skip(2)
+            .any(|it| it.eq_ignore_ascii_case(b"incr")),
+        _ => false,
+    }
 }
 
 /// Whether a `SET` replies with the old value. Its options follow the value.

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use sterna_core::evaluation::WriteAccess;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Statement, Task, TaskOutcome,
 };
@@ -145,7 +146,7 @@ fn evaluate_with(mut evaluator: Evaluator, round: EvalRound) -> (String, Evaluat
 
 /// Checks that a statement gets this error and changes nothing, and that its neighbours in a pipeline are done.
 fn check_refused(access: &Access, statement: Statement, error: &str) {
-    let mut statements = pipeline(if access.is_read_only {
+    let mut statements = pipeline(if access.writes == WriteAccess::None {
         "exists k:a|exists k:b"
     } else {
         "incr k:before|incr k:after"
@@ -162,7 +163,7 @@ fn check_refused(access: &Access, statement: Statement, error: &str) {
 /// Checks that a command is refused without an effect: alone, in a transaction, and in a script.
 fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
     check_refused(access, alone(command.clone()), error);
-    let mut queued = commands(if access.is_read_only {
+    let mut queued = commands(if access.writes == WriteAccess::None {
         "get k:a"
     } else {
         "incr k:first|publish k:c m"
@@ -170,7 +171,7 @@ fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
     queued.push(command.clone());
     let aborted = format!("EXECABORT Transaction discarded because of: {error}");
     check_refused(access, transaction(queued), &aborted);
-    let first = if access.is_read_only {
+    let first = if access.writes == WriteAccess::None {
         ""
     } else {
         "redis.call('incr','k:first')"
@@ -254,7 +255,7 @@ fn a_script_can_ask_which_keys_it_may_use() {
 #[test]
 fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
     let reader = Access {
-        is_read_only: true,
+        writes: WriteAccess::None,
         ..Access::default()
     };
     let writer = Access {
@@ -303,7 +304,7 @@ fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
 #[test]
 fn only_a_token_that_may_write_all_keys_changes_the_notifications() {
     let reader = Access {
-        is_read_only: true,
+        writes: WriteAccess::None,
         ..Access::default()
     };
     for access in [reader, with_prefix()] {
@@ -484,4 +485,30 @@ fn a_slow_pipeline_gives_other_partitions_their_turn() {
         (1..=200).contains(&replies.matches(":0|").count()),
         "{replies}"
     );
+}
+
+#[test]
+fn a_token_for_data_flushes_nothing_and_reads_only_if_it_may() {
+    let mut access = Access {
+        writes: WriteAccess::Data,
+        ..Access::default()
+    };
+    let returning = commands(
+        "bitfield k:a incrby u8 0 0|setbit k:a 0 1|incr k:new|hincrby k:h new 0|zadd k:z xx INCR 0 m",
+    );
+    for command in commands("flushdb|flushall async|script flush") {
+        check_refused_everywhere(&access, &command, "NOPERM");
+    }
+    for command in [returning.clone(), commands("dbsize|del k:a")].concat() {
+        check_allowed_everywhere(&access, &command);
+    }
+
+    access.is_write_only = true;
+    for command in returning {
+        let (reply, _) = evaluate(round(&access, vec![alone(command)]));
+        assert!(reply.starts_with("-NOPERM"), "{reply}");
+    }
+    for command in commands("set k:a v|zadd k:z 1 incr") {
+        assert!(acl_check(&access, &command));
+    }
 }

@@ -10,7 +10,7 @@ use sterna_wire::{Blob, Utc, json};
 use crate::api::{Listing, NodeHandle, RequestContext, region_name};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::Problem;
-use crate::placement::Topology;
+use crate::placement::{MergePolicy, Topology};
 
 use super::cursor;
 use super::list::ListParameters;
@@ -18,7 +18,7 @@ use super::list::ListParameters;
 /// Bytes of a conflict beside its key and value.
 const OVERHEAD_BYTES: usize = 64;
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct PageJson<'a> {
     conflicts: Vec<json::Conflict<&'a str>>,
     next: Option<String>,
@@ -32,20 +32,35 @@ pub(crate) async fn list<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     let topology = &http.api.topology;
     let parameters = ListParameters::parse(&http.api, uri, Listed::Conflicts, &request)?;
+
+    // The console asks for each table that it shows, and the search passes over all items.
+    let has_tables = request.keyspace.merge == MergePolicy::Tables;
+    if has_tables && request.keyspace.conflicts_kept.is_none() {
+        return Ok(http.json(&PageJson::default(), &request.session));
+    }
+
     let page = http.api.list(parameters.query, &request, |key, item| {
         let ListItem::Conflict(conflict) = item else {
             return None;
         };
         let value = conflict.loser.value.as_ref();
         let bytes = key.len() + value.map_or(0, Bytes::len) + OVERHEAD_BYTES;
-        Some((conflict_json(topology, key, conflict), bytes))
+        Some(((key, conflict), bytes))
     });
     let Listing {
-        items: conflicts,
+        mut items,
         next,
         session,
         permit: _permit,
     } = page.await?;
+    if has_tables {
+        items = Box::pin(http.api.show_lost_items(items, &request)).await?;
+    }
+
+    let conflicts = items
+        .into_iter()
+        .map(|(key, it)| conflict_json(topology, key, it))
+        .collect();
     let next = next.map(|next| cursor::encode(&next, request.keyspace.id));
     Ok(http.json(&PageJson { conflicts, next }, &session))
 }

@@ -42,6 +42,8 @@ pub(crate) async fn answer<N: NodeHandle>(
         Method::POST => {
             let allowed = [OptionHeader::Session, OptionHeader::IdempotencyKey];
             let request = key_request.context(&allowed)?;
+            request.caller.check_returning_write()?;
+
             let key = key_request.key()?;
             let idempotency_key = key_request.options.idempotency_key()?;
             let (AddJson { add }, _permit) = key_request.json(&request, body, BODY_LIMIT).await?;

@@ -15,24 +15,34 @@ static REQUEST: HeaderName = HeaderName::from_static("amz-sdk-request");
 /// Older SDKs send the number of earlier attempts first, as in `1/25/500`.
 static RETRY: HeaderName = HeaderName::from_static("amz-sdk-retry");
 static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+static IGNORED: HeaderName = HeaderName::from_static("sterna-ignored");
 static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 pub(super) fn operation(headers: &HeaderMap) -> Result<Operation, Error> {
-    match text(headers, &TARGET).and_then(|it| it.strip_prefix("DynamoDB_20120810.")) {
-        Some(name) => Operation::named(name),
-        None => Err(Error::new(
+    match text(headers, &TARGET).and_then(|it| it.split_once('.')) {
+        Some(("DynamoDB_20120810" | "DynamoDBStreams_20120810", name)) => Operation::named(name),
+        _ => Err(Error::new(
             ErrorKind::UnknownOperation,
-            "X-Amz-Target must be DynamoDB_20120810.OPERATION: streams and other services are not supported",
+            "X-Amz-Target must be DynamoDB_20120810.OPERATION or DynamoDBStreams_20120810.OPERATION: other services are not supported",
         )),
     }
 }
 
+/// The region for which a request is signed, or an empty text.
+pub(super) fn client_region(headers: &HeaderMap) -> &str {
+    credential(headers).nth(2).unwrap_or_default()
+}
+
+/// The access key id, the date, the region, and more.
+fn credential(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let authorization = text(headers, &header::AUTHORIZATION).unwrap_or_default();
+    let (_, scope) = authorization.split_once("Credential=").unwrap_or_default();
+    scope.split('/')
+}
+
 /// Finds an access token in the credentials. Signatures cannot be checked, because nodes store only the hashes of secrets.
 pub(crate) fn token(headers: &HeaderMap) -> Result<&str, api::Error> {
-    let authorization = text(headers, &header::AUTHORIZATION).unwrap_or_default();
-    let key_id = authorization
-        .split_once("Credential=")
-        .and_then(|(_, scope)| scope.split('/').next());
+    let key_id = credential(headers).next();
     // The environment may also give the client a session token of AWS.
     let mut candidates = text(headers, &SESSION_TOKEN).into_iter().chain(key_id);
     candidates.find(|it| it.starts_with("sterna.")).ok_or_else(|| {
@@ -73,6 +83,15 @@ pub(super) fn of_response(body: &[u8]) -> [(HeaderName, HeaderValue); 2] {
         (REQUEST_ID.clone(), fastrand::u64(..).into()),
         (CHECKSUM.clone(), checksum.sum().into()),
     ]
+}
+
+/// Names the parameters that had no effect, if there are any.
+pub(super) fn ignored(parameters: &[String]) -> Option<(HeaderName, HeaderValue)> {
+    const CHARS_MAX: usize = 500;
+
+    parameters.first()?;
+    let names = String::from_iter(parameters.join(", ").escape_default().take(CHARS_MAX));
+    Some((IGNORED.clone(), names.parse().ok()?))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {

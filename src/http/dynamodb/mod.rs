@@ -3,6 +3,7 @@
 //! It finds the keyspace of a call, limits its memory, and passes its JSON to [`sterna_tables::execute`]. Every error has DynamoDB's form,
 //! because SDKs decide by the type whether to retry.
 
+mod compression;
 mod headers;
 
 use axum::body::Body;
@@ -138,6 +139,18 @@ pub(super) async fn answer<N: NodeHandle>(
         "application/x-amz-json-1.0",
     );
     response.headers_mut().extend(headers);
+    if let Some((name, parameters)) = headers::ignored(&reply.ignored) {
+        // Tools that declare tables show no headers.
+        if summary.is_notable {
+            tracing::warn!(
+                table = summary.table,
+                ?parameters,
+                "these parameters have no effect in Sterna: see docs/reference/dynamodb.md"
+            );
+        }
+        response.headers_mut().insert(name, parameters);
+    }
+
     if is_too_long && reply.error == Some(ErrorKind::Validation) {
         *response.status_mut() = StatusCode::PAYLOAD_TOO_LARGE;
     } else if let Some(kind) = reply.error {
@@ -147,7 +160,7 @@ pub(super) async fn answer<N: NodeHandle>(
     (response, summary)
 }
 
-/// The keyspace in the path, or else the first one of the token, or else the default one.
+/// The keyspace in the path, or else the token's first one for tables, or else the default one.
 fn keyspace<'a, N: NodeHandle>(
     api: &'a Api<N>,
     caller: &Caller,
@@ -162,7 +175,7 @@ fn keyspace<'a, N: NodeHandle>(
     let name = match path.trim_end_matches('/') {
         "" => caller
             .token()
-            .and_then(|token| token.keyspace.as_deref())
+            .and_then(|token| token.tables_keyspace(&api.topology))
             .unwrap_or(DEFAULT_KEYSPACE),
         path => path
             .strip_prefix(PATH)
@@ -206,7 +219,7 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             RequestOptions::for_tables(),
         )?;
         let budget = api.budget_for(&request);
-        let body = read_body(body, &budget).await?;
+        let body = read_body(body, parts, &budget).await?;
         let _read = if operation.is_write() {
             // A write may return an item, and can only be throttled before it happens.
             budget.check(ITEM_BYTES_MAX)?;
@@ -223,6 +236,7 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             body: &body.bytes,
             access: &caller.command_access(),
             region: region_name(&api.topology, api.own_region),
+            client_region: headers::client_region(&parts.headers),
             caller: caller.name().unwrap_or_default(),
         };
         let (attempt, start) = (headers::attempt(&parts.headers, &call), Instant::now());
@@ -246,14 +260,20 @@ impl<N: NodeHandle> Endpoint<'_, N> {
 }
 
 /// Reads a body. Its permit also covers the encoded items and their task. Operations limit the memory for parsing themselves.
-async fn read_body(body: RequestBody, budget: &Budget) -> Result<BufferedBody, Error> {
-    let mut body = BODY_LIMIT.read(body, budget).await.map_err(|problem| {
+async fn read_body(
+    body: RequestBody,
+    parts: &Parts,
+    budget: &Budget,
+) -> Result<BufferedBody, Error> {
+    let body = BODY_LIMIT.read(body, budget).await.map_err(|problem| {
         let Code::Api(kind) = problem.code else {
             // The body was slow or cut off, which another attempt may not be.
             return Error::new(ErrorKind::ServiceUnavailable, problem.message);
         };
         api::Error::new(kind, problem.message).into()
     })?;
+
+    let mut body = compression::decompress(body, &parts.headers, budget).await?;
     if let Some(permit) = &mut body.permit {
         permit.merge(budget.reserve(2 * body.bytes.len())?);
     }
@@ -262,7 +282,10 @@ async fn read_body(body: RequestBody, budget: &Budget) -> Result<BufferedBody, E
 
 /// About the most bytes of items that a read fetches.
 fn read_bytes_max(operation: Operation, body: &[u8]) -> usize {
-    if matches!(operation, Operation::Query | Operation::Scan) {
+    if matches!(
+        operation,
+        Operation::Query | Operation::Scan | Operation::GetRecords
+    ) {
         return 1 << 20;
     }
     // Each key takes at least two JSON objects.
@@ -271,7 +294,10 @@ fn read_bytes_max(operation: Operation, body: &[u8]) -> usize {
 }
 
 fn op_label(operation: Operation) -> Op {
-    if matches!(operation, Operation::Query | Operation::Scan) {
+    if matches!(
+        operation,
+        Operation::Query | Operation::Scan | Operation::GetRecords
+    ) {
         Op::List
     } else if operation == Operation::DeleteItem {
         Op::Delete

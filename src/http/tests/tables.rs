@@ -287,3 +287,106 @@ async fn bodies_and_responses_count_for_the_memory_budget() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_token_for_data_finds_its_tables_and_drops_none_through_the_feed() {
+    let security = Some(Security {
+        is_controlled: true,
+        ..Security::default()
+    });
+    let server = start(Options {
+        security,
+        ..Options::default()
+    })
+    .await;
+    let application = AccessToken {
+        keyspace: Some("redis".to_owned()),
+        other_keyspaces: vec!["wide".to_owned(), "default".to_owned()],
+        ..token(&[Permission::WriteData])
+    };
+    add(&server, "app", application).await;
+    add(&server, "owner", token(&[Permission::Write])).await;
+    Sdk(&server, WIDE, &[("authorization", "Bearer sterna.owner.1")])
+        .create()
+        .await;
+
+    let headers = [("authorization", "Bearer sterna.app.1")];
+    for (path, body) in [
+        (
+            "/v1/changes/wide",
+            r#"{"items":[{"key":"orders","generation":1,"deleted":"table"}]}"#,
+        ),
+        (
+            "/v1/changes/wide?fill=a&step=begin",
+            r#"{"items":[{"key":"orders","definition":{}}]}"#,
+        ),
+        ("/v1/counter/default/a", r#"{"add":0}"#),
+    ] {
+        let reply = server
+            .client()
+            .await
+            .request("POST", path, &headers, body)
+            .await
+            .json();
+        assert!(
+            reply.to_string().contains("needs the permission"),
+            "{path}: {reply}"
+        );
+    }
+    assert_eq!(
+        Sdk(&server, "/", &headers)
+            .put("a", json!({"N": "1"}))
+            .await,
+        "ok"
+    );
+}
+
+#[tokio::test]
+async fn a_request_may_be_compressed_within_the_usual_limit() {
+    let server = start(Options::default()).await;
+    let gzip = |text: &str| {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut encoder, text.as_bytes()).unwrap();
+        encoder.finish().unwrap()
+    };
+
+    let headers = [
+        ("x-amz-target", "DynamoDBStreams_20120810.ListStreams"),
+        ("content-encoding", "gzip"),
+    ];
+    for (body, expected) in [
+        (gzip("{}"), "Streams"),
+        (b"{}".to_vec(), "Streams"),
+        (gzip("{}")[..14].to_vec(), "Cannot decompress"),
+        (
+            gzip(&" ".repeat(1 << 20)).repeat(100),
+            "decompressed request cannot exceed",
+        ),
+    ] {
+        let reply = server
+            .client()
+            .await
+            .request("POST", WIDE, &headers, body)
+            .await
+            .json();
+        assert!(reply.to_string().contains(expected), "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_response_names_the_parameters_that_had_no_effect() {
+    let server = start(Options::default()).await;
+    let sdk = Sdk(&server, WIDE, &[]);
+    sdk.create().await;
+
+    let response = sdk
+        .call(
+            "UpdateTable",
+            json!({"SSESpecification": {"Enabled": true}, "Colour\n": 1}),
+        )
+        .await;
+    assert_eq!(
+        response.header("sterna-ignored"),
+        Some(r"Colour\n, SSESpecification")
+    );
+}

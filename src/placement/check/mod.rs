@@ -316,11 +316,6 @@ fn check_tables(source: &Source<'_>, raw: &RawKeyspace) -> Result<(), TopologyEr
             at.span(),
             "`ttl_s` has no effect on tables: leave it out, and call UpdateTimeToLive for each table",
         )
-    } else if let Some(at) = &raw.conflicts_kept_s {
-        (
-            at.span(),
-            "tables do not keep items that lose to concurrent writes: leave `conflicts_kept_s` out",
-        )
     } else if let Some(at) = all_regions {
         (
             at.span(),

@@ -417,7 +417,6 @@ fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
         .with_version(CLUSTER_VERSION);
     for (name, options, why) in [
         ("tables", json!({"ttl_s": 60}), "UpdateTimeToLive"),
-        ("tables", json!({"conflicts_kept_s": 60}), "do not keep"),
         (
             "tables",
             json!({"consistency": "all_regions"}),

@@ -105,6 +105,10 @@ impl Coordinator<'_> {
                 .transpose()?;
             let next = change(table.map(|it| it.description))?
                 .to_definition(present.table.clone(), self.attempt.request);
+            // An existing stream proves the upgrade, even if this node has not heard of it yet.
+            if next.schema.stream.is_some() && present.schema.stream.is_none() {
+                self.require_streams()?;
+            }
             if !version.is_live() && self.partitions.may_be_stranded() {
                 let message = "Nothing happened: this node has only its topology file, and must reach all regions once, to learn \
                                whether the keyspace has grown. See `sterna status`";
@@ -193,6 +197,16 @@ impl Coordinator<'_> {
             table,
             counts: sums.unwrap_or_default(),
         })
+    }
+
+    /// The table with this name, if the own region knows one. It asks no other region.
+    pub async fn own_table(&self, name: &str) -> Result<Option<Table>, Error> {
+        let own = self.definition(OWN_CATALOG, name).await?;
+        own.table
+            .version
+            .is_live()
+            .then(|| Table::of(own))
+            .transpose()
     }
 
     /// The first names in a span of the tables that the own region knows.

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use sterna_core::KeyspaceKind;
 use sterna_core::tables::{
     Action, ActionResult, Idempotency, ItemKey, Returns, TableData, TableOutcome, TableRead,
-    TableRef, TableTask,
+    TableRef, TableTask, TokenClaim,
 };
+use sterna_core::{Feature, KeyspaceKind};
 
 use crate::{Error, ErrorKind};
 
+use super::transaction::timed_out;
 use super::{Attempt, Coordinator, Freshness, shares, until_known, wrong_answer};
 
 /// A batch reads about this many bytes of items at most.
@@ -54,6 +55,50 @@ impl Coordinator<'_> {
     /// Does one action, or all of a transaction or none. Retries have no further effect, except that they repeat a plain put or delete.
     /// `token` is [`Idempotency::token`].
     pub async fn write(
+        &self,
+        actions: Vec<Action>,
+        token: Option<(u128, u64)>,
+    ) -> Result<Vec<ActionResult>, Error> {
+        match token {
+            Some(token) if self.partitions.count() > 1 && self.supports(Feature::TokenClaims) => {
+                Box::pin(self.write_with_claim(actions, token)).await
+            }
+            _ => self.write_once(actions, token).await,
+        }
+    }
+
+    /// The partition of the first item remembers a token. Another request with that token may go elsewhere, so both claim it first.
+    async fn write_with_claim(
+        &self,
+        actions: Vec<Action>,
+        (token, request): (u128, u64),
+    ) -> Result<Vec<ActionResult>, Error> {
+        let attempt = self.partitions.unique_number();
+        let claim = TokenClaim {
+            token,
+            request,
+            attempt,
+        };
+        let keeper = (None, claim.partition(self.partitions.count()));
+
+        let result = match until_known(|_| self.send(keeper, TableTask::ClaimToken(claim))).await {
+            Ok(_) => self.write_once(actions, Some((token, request))).await,
+            Err(unknown) if unknown.kind == ErrorKind::InternalServerError => Err(timed_out()),
+            Err(refusal) => return Err(refusal),
+        };
+
+        // After a failure, the application may use the token for a corrected request.
+        let has_failed = match &result {
+            Ok(results) => !results.iter().all(ActionResult::is_done),
+            Err(error) => error.kind != ErrorKind::InternalServerError,
+        };
+        if has_failed {
+            drop(self.send(keeper, TableTask::ReleaseToken(claim)).await);
+        }
+        result
+    }
+
+    async fn write_once(
         &self,
         actions: Vec<Action>,
         token: Option<(u128, u64)>,

@@ -6,6 +6,7 @@ mod catalog;
 mod fill;
 mod items;
 mod range;
+mod streams;
 mod switch;
 mod transaction;
 
@@ -19,7 +20,7 @@ use sterna_core::tables::{
     Definition, FillId, ItemKey, TableData, TableOutcome, TableRead, TableRef, TableTask,
     partition_of,
 };
-use sterna_core::{Data, Operation, Outcome, RegionId, Unavailable};
+use sterna_core::{Data, Feature, Operation, Outcome, RegionId, Unavailable};
 
 use crate::evaluator::TABLES_MAX;
 use crate::{Error, ErrorKind, Table};
@@ -39,6 +40,14 @@ const RETRIES_MAX: usize = 2;
 pub trait Partitions: Sync {
     /// Their number.
     fn count(&self) -> u16;
+
+    /// The cluster version that the node knows.
+    fn cluster_version(&self) -> u16;
+
+    /// Where the keyspace is.
+    fn placement(&self) -> Placement {
+        Placement::default()
+    }
 
     /// The region that decides about definitions. In a strong keyspace, that is the own one.
     fn deciding_region(&self) -> Option<RegionId>;
@@ -69,6 +78,17 @@ pub trait Partitions: Sync {
 
     /// The error for a request that has failed. Only [`Outcome::Unknown`] and bugs are an [`ErrorKind::InternalServerError`].
     fn error(&self, outcome: &Outcome) -> Error;
+}
+
+/// What declarations of replicas are checked against.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Placement {
+    /// The name of the keyspace.
+    pub keyspace: String,
+    /// The names of its regions, without those that are leaving.
+    pub regions: Vec<String>,
+    /// Whether it is strong.
+    pub is_strong: bool,
 }
 
 /// The consistency of a request.
@@ -130,6 +150,15 @@ impl<'a> Coordinator<'a> {
             attempt,
             progress: Mutex::default(),
         }
+    }
+
+    pub(crate) fn partitions(&self) -> &dyn Partitions {
+        self.partitions
+    }
+
+    /// Whether the cluster version has a feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.partitions.cluster_version())
     }
 
     /// The table with this name, perhaps from the cache. After any error, the caller asks [`Coordinator::must_restart`].
@@ -314,6 +343,11 @@ impl<'a> Coordinator<'a> {
             TableOutcome::TokenReused => Error::new(
                 ErrorKind::IdempotentParameterMismatch,
                 "Another request has used this ClientRequestToken in the last ten minutes",
+            ),
+            // Any other type would say that nothing was written.
+            TableOutcome::Abridged(..) => Error::new(
+                ErrorKind::InternalServerError,
+                "An earlier attempt has done this write, but its large ReturnValues are no longer kept. Do not repeat it: read the item",
             ),
             TableOutcome::TooLarge(bytes) => Error::validation(format!(
                 "The size of the items that one request uses cannot exceed {bytes} bytes in this keyspace"

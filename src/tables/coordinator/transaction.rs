@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use sterna_core::tables::{
     Action, ActionResult, Idempotency, ItemKey, TableData, TableOutcome, TableRead, TableRef,
-    TableTask, Transaction, TransactionId,
+    TableTask, Transaction, TransactionId, item_size,
 };
 
 use crate::{Error, ErrorKind};
@@ -15,6 +15,8 @@ use super::{Coordinator, Freshness, shares, until_known, wrong_answer};
 
 /// The most bytes of items that a transaction reads or returns.
 const BYTES_MAX: usize = 4 << 20;
+/// Encoded items of this size exceed [`BYTES_MAX`], whatever their values.
+const ENCODED_BYTES_MAX: usize = 4 * BYTES_MAX + 1;
 /// How often a transaction reads its items before it reports a conflict.
 const READS_MAX: usize = 4;
 
@@ -79,12 +81,15 @@ impl Coordinator<'_> {
             self.get_from(
                 *partition,
                 keys.clone(),
-                BYTES_MAX + 1,
+                ENCODED_BYTES_MAX,
                 Freshness::Consistent,
             )
         });
         let items = in_order(shares, try_join_all(reads).await?);
-        check_size(items.iter().flatten().map(Bytes::len)).map(|()| items)
+
+        // Either size may be the smaller one, and earlier releases went by the encoded one.
+        let sizes = items.iter().flatten().map(|it| item_size(it).min(it.len()));
+        check_size(sizes).map(|()| items)
     }
 
     async fn versions(&self, shares: &KeyShares) -> Result<Vec<Option<u64>>, Error> {
@@ -263,7 +268,7 @@ fn check_size(sizes: impl Iterator<Item = usize>) -> Result<(), Error> {
     Ok(())
 }
 
-fn timed_out() -> Error {
+pub(super) fn timed_out() -> Error {
     Error::new(
         ErrorKind::ServiceUnavailable,
         "nothing happened: a partition of the transaction did not answer in time; try again",

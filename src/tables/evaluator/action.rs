@@ -2,40 +2,102 @@
 
 use bytes::Bytes;
 use sterna_core::StoreError;
-use sterna_core::tables::{Action, ActionKind, ActionResult, Effect, Returns, Schema};
+use sterna_core::tables::{
+    Action, ActionKind, ActionResult, Definition, Effect, Extras, Returns, Schema, item_size,
+    project,
+};
 
 use crate::table::check_attributes;
-use crate::{Error, Item, WriteExpressions};
+use crate::{Error, Item, Table, WriteExpressions};
 
 use super::overlay::Overlay;
 
 /// The result of an action, and its effect if it has one.
 pub(super) fn evaluate(
     action: &Action,
-    schema: &Schema,
+    definition: &Definition,
     view: &mut Overlay<'_>,
 ) -> Result<(ActionResult, Option<Effect>), StoreError> {
     let key = action.key.record(&action.table);
     if view.lock_holder(&key)?.is_some() {
         return Ok((ActionResult::Conflict, None));
     }
-    let is_blind = action.expressions.is_empty()
-        && action.returns == Returns::Nothing
-        && !matches!(action.kind, ActionKind::Update(_));
-    let old = if is_blind { None } else { view.item(&key)? };
-    Ok(match apply(action, schema, old.as_ref()) {
+
+    let is_metered = matches!(action.extras, Extras::Capacity | Extras::Both);
+    let returns_on_failure = matches!(action.extras, Extras::ItemOnFailure | Extras::Both);
+    let old = if is_blind(action) && !is_metered {
+        None
+    } else {
+        view.item(&key)?
+    };
+
+    Ok(match apply(action, &definition.schema, old.as_ref()) {
         Ok(Some(Applied { new, attributes })) => {
-            let bytes = old.iter().chain(&new).map(Bytes::len).max().unwrap_or(0);
-            let effect = (new.is_some() || action.kind == ActionKind::Delete)
-                .then_some(Effect::Item(key, new));
-            (ActionResult::Done { attributes, bytes }, effect)
+            let sizes = old.iter().chain(&new).map(|it| item_size(it));
+            let bytes = sizes.max().unwrap_or(0);
+            let is_change = new.is_some() || action.kind == ActionKind::Delete;
+
+            let result = if is_metered && is_change {
+                let index_rows = index_rows(definition, [old.as_ref(), new.as_ref()]);
+                ActionResult::Metered {
+                    attributes,
+                    bytes,
+                    index_rows,
+                }
+            } else {
+                ActionResult::Done { attributes, bytes }
+            };
+            (result, is_change.then_some(Effect::Item(key, new)))
         }
         Ok(None) => (
-            ActionResult::ConditionFailed(old.filter(|_| action.returns_on_failure)),
+            ActionResult::ConditionFailed(old.filter(|_| returns_on_failure)),
             None,
         ),
         Err(error) => (ActionResult::Invalid(error.message), None),
     })
+}
+
+/// Whether an action does the same whatever is stored.
+pub(super) fn is_blind(action: &Action) -> bool {
+    action.expressions.is_empty()
+        && action.returns == Returns::Nothing
+        && !matches!(action.kind, ActionKind::Update(_))
+}
+
+/// The rows that DynamoDB would write for a change in each secondary index, with their sizes.
+fn index_rows(definition: &Definition, items: [Option<&Bytes>; 2]) -> Vec<(String, usize)> {
+    let mut rows = Vec::new();
+    if definition.schema.indexes.is_empty() {
+        return rows;
+    }
+    let Ok(Table { description, .. }) = Table::of(definition.clone()) else {
+        return rows;
+    };
+
+    for index in &description.indexes {
+        let key = index.key.index_key();
+        let names = index.projected(&description.key);
+        let [old, new] = items.map(|item| {
+            let item = item?;
+            let row = names
+                .as_ref()
+                .map_or_else(|| item.clone(), |it| project(item, it));
+            Some((key.values(item)?, row))
+        });
+
+        let sizes = old
+            .iter()
+            .chain(&new)
+            .map(|(_, row)| (index.name.clone(), item_size(row)));
+        match (&old, &new) {
+            _ if old == new => {}
+            (Some((old_key, _)), Some((new_key, _))) if old_key == new_key => {
+                rows.extend(sizes.max());
+            }
+            _ => rows.extend(sizes),
+        }
+    }
+    rows
 }
 
 /// The item after an action, and what the client gets of it.

@@ -9,7 +9,7 @@ use sterna_core::state::tables;
 use sterna_core::tables::{
     Definition, Effect, FillRecord, LocalKey, TableOutcome, TableVersion, Ticket,
 };
-use sterna_core::{State, StoreError};
+use sterna_core::{State, StoreError, Wall};
 
 use super::overlay::{Overlay, encode};
 use super::{TABLES_MAX, fill};
@@ -84,7 +84,28 @@ pub(super) fn define(
     } else {
         round.time.now
     };
+    date_stream(&mut next, &present, round.time.now);
     adopt(next, view)
+}
+
+/// Gives a new stream the time that identifies it. An old one keeps its time, also when it is disabled.
+pub(super) fn date_stream(next: &mut Definition, present: &Definition, now: Wall) {
+    let is_same_table = next.table.version.generation == present.table.version.generation;
+    let last = present.schema.stream.as_ref();
+
+    match (&mut next.schema.stream, last) {
+        (Some(stream), Some(last)) if last.is_enabled && is_same_table => {
+            stream.created = last.created;
+        }
+        (Some(stream), _) => {
+            let earliest = last.map_or(0, |it| it.created.0 / 1_000 + 1);
+            stream.created = Wall(earliest.max(now.0 / 1_000) * 1_000);
+        }
+        (None, Some(last)) if is_same_table => {
+            next.schema.stream.insert(last.clone()).is_enabled = false;
+        }
+        (None, _) => {}
+    }
 }
 
 pub(super) fn drop_table(

@@ -162,6 +162,7 @@ fn switch(
     table.clone_into(&mut next.table.name);
     next.table.version.revision = 1;
     next.created = now;
+    catalog::date_stream(&mut next, &present, now);
     catalog::adopt(next, view)
 }
 

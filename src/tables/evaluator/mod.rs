@@ -4,6 +4,7 @@ mod action;
 mod catalog;
 mod fill;
 mod overlay;
+mod retry;
 mod transaction;
 mod write;
 
@@ -105,6 +106,8 @@ fn run(
         TableTask::Drop(wanted) => catalog::drop_table(wanted, round, view),
         TableTask::TakeMandate(ticket) => catalog::take_mandate(*ticket, round, view),
         TableTask::Fill(task) => fill::decide(task, round, view),
+        TableTask::ClaimToken(claim) => retry::claim(*claim, round, view),
+        TableTask::ReleaseToken(claim) => retry::release(*claim, round, view),
         TableTask::Resign => catalog::resign(view),
         TableTask::Prepare(transaction, actions) => {
             transaction::prepare(transaction, actions, round, view)

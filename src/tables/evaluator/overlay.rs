@@ -154,7 +154,13 @@ impl<'a> Overlay<'a> {
                 }
                 Effect::Local(key, value) => drop(locals.insert(key, (self.round, value))),
                 Effect::Redo(_) => {}
-                Effect::Remember(id, _, response) => {
+                Effect::Remember(id, _, response)
+                | Effect::RememberLarge(id, _, response)
+                | Effect::Renew {
+                    id,
+                    value: response,
+                    ..
+                } => {
                     drop(responses.insert(id, (self.round, response)));
                 }
             }

@@ -9,7 +9,8 @@ use sterna_core::tables::{
 use sterna_core::{StoreError, Wall};
 
 use super::overlay::{Overlay, decode_row, encode};
-use super::write::{are_done, evaluate, redo, remember, remembered};
+use super::retry::{remember, remembered};
+use super::write::{are_done, evaluate, redo};
 
 /// Leaders recover a transaction that is open for this long. Safety does not depend on it.
 const OVERDUE_MICROS: u64 = 5_000_000;

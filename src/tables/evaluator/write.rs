@@ -1,4 +1,4 @@
-//! Evaluates the actions of a write, and remembers its outcome for retries.
+//! Evaluates the actions of a write.
 
 use sterna_core::evaluation::EvalRound;
 use sterna_core::tables::{
@@ -6,7 +6,8 @@ use sterna_core::tables::{
 };
 use sterna_core::{Feature, StoreError};
 
-use super::overlay::{Overlay, encode};
+use super::overlay::Overlay;
+use super::retry::{abridge, remember, remembered, unabridge};
 use super::{action, fill};
 
 /// The most bytes that a task may read, or write and return. The items of a transaction may have 4 MB, and their encoding takes more.
@@ -22,7 +23,7 @@ pub(super) fn at_once(
     if let Some(idempotency) = idempotency
         && let Some(earlier) = remembered(idempotency, view)?
     {
-        return Ok(earlier);
+        return unabridge(idempotency, earlier, actions, view);
     }
     let (outcome, mut effects) = evaluate(actions, round, view)?;
 
@@ -32,7 +33,11 @@ pub(super) fn at_once(
         effects.extend(redo(None, round));
     }
 
-    effects.extend(idempotency.and_then(|it| remember(it, &outcome)));
+    if let Some(idempotency) = idempotency {
+        let mut kept = outcome.clone();
+        effects.extend(abridge(idempotency, &mut kept, round));
+        effects.extend(remember(idempotency, &kept));
+    }
     view.commit(effects);
     Ok(outcome)
 }
@@ -44,48 +49,6 @@ pub(super) fn redo(id: Option<TransactionId>, round: &EvalRound) -> Option<Effec
         .then_some(Effect::Redo(id))
 }
 
-/// The outcome of an earlier attempt.
-pub(super) fn remembered(
-    idempotency: Idempotency,
-    view: &Overlay<'_>,
-) -> Result<Option<TableOutcome>, StoreError> {
-    let (token, hash) = idempotency.token.unzip();
-    for id in [idempotency.request].into_iter().chain(token) {
-        if let Some((known, outcome)) = view.response::<(u64, _)>(id)? {
-            let is_same = known == hash.unwrap_or(0);
-            return Ok(Some(if is_same {
-                outcome
-            } else {
-                TableOutcome::TokenReused
-            }));
-        }
-    }
-    Ok(None)
-}
-
-/// The effect that keeps an outcome for other attempts, if they need it.
-pub(super) fn remember(idempotency: Idempotency, outcome: &TableOutcome) -> Option<Effect> {
-    let id = if matches!(outcome, TableOutcome::Written(results) | TableOutcome::Committed(_, results) if are_done(results))
-    {
-        idempotency.key()
-    } else if idempotency.is_retry
-        && matches!(
-            outcome,
-            TableOutcome::Written(_) | TableOutcome::TooLarge(_)
-        )
-    {
-        idempotency.request
-    } else {
-        return None;
-    };
-    let hash = idempotency.token.map_or(0, |(_, hash)| hash);
-    Some(Effect::Remember(
-        id,
-        idempotency.place,
-        encode(&(hash, outcome)),
-    ))
-}
-
 /// Evaluates actions. They have effects only if all are possible.
 pub(super) fn evaluate(
     actions: &[Action],
@@ -94,7 +57,7 @@ pub(super) fn evaluate(
 ) -> Result<(TableOutcome, Vec<Effect>), StoreError> {
     let (mut results, mut effects, mut bytes) = (Vec::new(), Vec::new(), 0);
     let bytes_max = TASK_BYTES_MAX.min(round.effects_bytes_max);
-    let read_before = view.read_bytes;
+    let mut read_bytes = 0;
     for action in actions {
         let definition = view.definition(&action.table.name)?;
         let is_hidden = action.table.version.revision == 0;
@@ -107,12 +70,19 @@ pub(super) fn evaluate(
         if let Some(refusal) = fill::write_refusal(&action.table, view)? {
             return Ok((refusal, Vec::new()));
         }
-        let (result, effect) = action::evaluate(action, &definition.schema, view)?;
+
+        let read_before = view.read_bytes;
+        let (result, effect) = action::evaluate(action, &definition, view)?;
+        // A write must not fail only because it asks for its capacity.
+        if !action::is_blind(action) {
+            read_bytes += view.read_bytes - read_before;
+        }
+
         if round.is_space_low && matches!(effect, Some(Effect::Item(_, Some(_)))) {
             return Ok((TableOutcome::DiskFull, Vec::new()));
         }
         bytes += result.size() + effect.as_ref().map_or(0, Effect::size);
-        if bytes > bytes_max || view.read_bytes - read_before > TASK_BYTES_MAX {
+        if bytes > bytes_max || read_bytes > TASK_BYTES_MAX {
             return Ok((TableOutcome::TooLarge(bytes_max), Vec::new()));
         }
         results.push(result);

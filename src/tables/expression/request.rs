@@ -9,8 +9,9 @@ use super::parser::{Parser, Rule};
 use super::placeholders::{NAMES, Placeholders, VALUES};
 use super::projection::Projection;
 use super::update::Update;
+use crate::Value;
 use crate::error::{Error, ErrorKind};
-use crate::parameters::{Object, get, string};
+use crate::parameters::{Json, Object, get, string};
 
 /// The name of an expression, and of the old parameter that it replaces.
 #[derive(Clone, Copy, PartialEq)]
@@ -137,6 +138,21 @@ impl WriteExpressions {
             return Bytes::new();
         }
         format!("{{{}}}", members.join(",")).into()
+    }
+
+    /// What the result of [`Self::source`] counts towards the size of a transaction: its texts, and its values by DynamoDB's rules.
+    pub fn size_of_source(source: &[u8]) -> usize {
+        let request: Object = serde_json::from_slice(source).unwrap_or_default();
+        let size =
+            |(name, json): (&String, &Json)| match json.as_object().filter(|_| name == VALUES) {
+                Some(values) => values
+                    .values()
+                    .flat_map(Value::from_json)
+                    .map(|it| it.size())
+                    .sum(),
+                None => json.to_string().len(),
+            };
+        request.iter().map(size).sum()
     }
 
     /// Parses the result of [`Self::source`].

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use sterna_core::tables::ActionResult;
 
 use crate::parameters::{Json, Object, string};
-use crate::{Error, Freshness, Index};
+use crate::{Error, Freshness, Index, Table};
 
 use super::input::{check_choice, optional};
 
@@ -17,8 +18,15 @@ pub(super) const TRANSACTION_FACTOR: f64 = 2.0;
 
 /// Adds up the units of a call, if the client has asked for them.
 pub(super) struct Capacity {
-    by_table: Option<BTreeMap<String, f64>>,
+    by_table: Option<BTreeMap<String, Units>>,
     is_detailed: bool,
+}
+
+#[derive(Default)]
+struct Units {
+    table: f64,
+    /// By [`Index::list_name`], and then by name.
+    indexes: BTreeMap<&'static str, BTreeMap<String, f64>>,
 }
 
 impl Capacity {
@@ -34,37 +42,75 @@ impl Capacity {
         })
     }
 
+    pub(super) fn is_wanted(&self) -> bool {
+        self.by_table.is_some()
+    }
+
     pub(super) fn add(&mut self, table: &str, units: f64) {
-        if let Some(by_table) = &mut self.by_table {
-            *by_table.entry(table.to_owned()).or_default() += units;
+        self.add_to(table, None, units);
+    }
+
+    /// Charges an index, or else the table itself.
+    pub(super) fn add_to(&mut self, table: &str, index: Option<&Index>, units: f64) {
+        let Some(by_table) = &mut self.by_table else {
+            return;
+        };
+        let sums = by_table.entry(table.to_owned()).or_default();
+
+        if let Some(index) = index {
+            let list = sums.indexes.entry(index.list_name()).or_default();
+            *list.entry(index.name.clone()).or_default() += units;
+        } else {
+            sums.table += units;
+        }
+    }
+
+    /// Charges a write. The factor of a transaction does not apply to indexes.
+    pub(super) fn add_write(&mut self, table: &Table, result: &ActionResult, factor: f64) {
+        let name = &table.reference().name;
+        if let ActionResult::Done { bytes, .. } | ActionResult::Metered { bytes, .. } = result {
+            self.add(name, write_units(*bytes) * factor);
+        }
+
+        if let ActionResult::Metered { index_rows, .. } = result {
+            for (index, bytes) in index_rows {
+                let index = table
+                    .description
+                    .indexes
+                    .iter()
+                    .find(|it| it.name == *index);
+                self.add_to(name, index, write_units(*bytes));
+            }
         }
     }
 
     /// The report of a batch or transaction.
     pub(super) fn of_tables(&self) -> Option<Vec<Json>> {
-        self.reports(None)
+        let tables = self.by_table.as_ref()?.iter();
+        Some(tables.map(|(name, sums)| self.report(name, sums)).collect())
     }
 
     pub(super) fn of_table(&self) -> Option<Json> {
         self.of_tables()?.pop()
     }
 
-    /// A report for each table. With an index, all units are charged to that.
-    pub(super) fn reports(&self, index: Option<&Index>) -> Option<Vec<Json>> {
-        let report = |(table, units): (&String, &f64)| {
-            let mut members = vec![("TableName", json!(table)), ("CapacityUnits", json!(units))];
-            if self.is_detailed {
-                members.push((
-                    "Table",
-                    json!({"CapacityUnits": index.map_or(*units, |_| 0.0)}),
-                ));
-                members.extend(
-                    index.map(|it| (it.list_name(), json!({&it.name: {"CapacityUnits": units}}))),
-                );
+    fn report(&self, table: &str, sums: &Units) -> Json {
+        let of_indexes: f64 = sums.indexes.values().flat_map(BTreeMap::values).sum();
+        let mut members = vec![
+            ("TableName", json!(table)),
+            ("CapacityUnits", json!(sums.table + of_indexes)),
+        ];
+
+        if self.is_detailed {
+            members.push(("Table", json!({"CapacityUnits": sums.table})));
+            for (list, indexes) in &sums.indexes {
+                let each = indexes
+                    .iter()
+                    .map(|(name, units)| (name, json!({"CapacityUnits": units})));
+                members.push((list, each.collect()));
             }
-            Json::from_iter(members)
-        };
-        Some(self.by_table.as_ref()?.iter().map(report).collect())
+        }
+        Json::from_iter(members)
     }
 }
 
@@ -76,7 +122,7 @@ pub(super) fn read_units(bytes: usize, freshness: Freshness) -> f64 {
     }
 }
 
-pub(super) fn write_units(bytes: usize) -> f64 {
+fn write_units(bytes: usize) -> f64 {
     bytes.div_ceil(WRITE_UNIT_BYTES).max(1) as f64
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sterna_core::evaluation::Access;
+use sterna_core::evaluation::{Access, WriteAccess};
 
 use crate::coordinator::not_found;
 use crate::parameters::{Object, string};
@@ -27,6 +27,8 @@ pub struct Call<'a> {
     pub access: &'a Access,
     /// The region to name in ARNs.
     pub region: &'a str,
+    /// The region for which the client has signed the request. It may be any text.
+    pub client_region: &'a str,
     /// Identifies the client. Different callers may use the same `ClientRequestToken`.
     pub caller: &'a str,
 }
@@ -38,6 +40,8 @@ pub(super) struct Context<'a> {
     pub(super) first_table: Option<String>,
     /// Replaces the response for the operation's error, unless the call begins again.
     pub(super) refusal: Option<Response>,
+    /// Becomes [`Response::ignored`].
+    pub(super) ignored: Vec<String>,
 }
 
 impl Context<'_> {
@@ -50,7 +54,12 @@ impl Context<'_> {
             operation,
             Operation::DescribeTable | Operation::DescribeTimeToLive
         );
-        if !access.is_read_only && (operation.is_write() || describes) {
+        if access.writes == WriteAccess::Data && operation.changes_table() {
+            Err(denied(
+                operation.name(),
+                "has the permission `write`, and not only `write-data`",
+            ))
+        } else if access.writes != WriteAccess::None && (operation.is_write() || describes) {
             Ok(())
         } else if operation.is_write() {
             Err(denied(operation.name(), "may write"))
@@ -89,6 +98,16 @@ impl Context<'_> {
             ));
         }
         Ok(name)
+    }
+
+    /// The region in the ARNs of streams. The Kinesis Client Library takes only those of AWS, so a client gets its own.
+    pub(super) fn stream_region(&self) -> &str {
+        let own = self.call.client_region;
+        let is_name = !own.is_empty()
+            && own
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || it == b'-');
+        if is_name { own } else { self.call.region }
     }
 
     /// The prefix of the tables that the client may use.

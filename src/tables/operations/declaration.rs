@@ -5,8 +5,30 @@ use crate::{Attribute, Description, Error, ErrorKind, Index, KeySchema, ScalarTy
 
 use super::input::{check_length, choice, missing, optional, required, strings, variant};
 use super::limits::{GLOBAL_INDEXES_MAX, check_attribute_name, check_unique};
-use super::operation::{NO_POLICIES, NO_REPLICAS, NO_STREAMS};
+use super::operation::NO_POLICIES;
+use super::replicas::Regions;
 use super::{settings, tags};
+
+/// The parameters of both operations that Sterna reads.
+const PARAMETERS: [&str; 17] = [
+    "AttributeDefinitions",
+    "BillingMode",
+    "DeletionProtectionEnabled",
+    "GlobalSecondaryIndexUpdates",
+    "GlobalSecondaryIndexes",
+    "KeySchema",
+    "LocalSecondaryIndexes",
+    "MultiRegionConsistency",
+    "OnDemandThroughput",
+    "ProvisionedThroughput",
+    "ReplicaUpdates",
+    "SSESpecification",
+    "StreamSpecification",
+    "TableClass",
+    "TableName",
+    "Tags",
+    "WarmThroughput",
+];
 
 #[derive(Clone, Copy)]
 enum IndexChange {
@@ -21,17 +43,21 @@ const INDEX_CHANGES: [(&str, IndexChange); 3] = [
     ("Delete", IndexChange::Delete),
 ];
 
-pub(super) fn create(request: &Object) -> Result<Description, Error> {
+pub(super) fn create(request: &Object, regions: &Regions) -> Result<Description, Error> {
     check_supported(request)?;
     let defined = required(request, "AttributeDefinitions", attributes)?;
     let mut table = Description {
         key: key(request, &defined)?,
         indexes: Vec::new(),
         time_to_live: None,
+        stream: None,
         tags: optional(request, "Tags", tags::parse)?.unwrap_or_default(),
         settings: Object::new(),
     };
     settings::update_table(&mut table, request)?;
+    update_stream(&mut table, request)?;
+    regions.update(&mut table, request)?;
+
     for (list, is_local) in [(Index::LOCAL_LIST, true), (Index::GLOBAL_LIST, false)] {
         let Some(entries) = optional(request, list, array)? else {
             continue;
@@ -56,7 +82,11 @@ pub(super) fn create(request: &Object) -> Result<Description, Error> {
     settings::check_billing(&table).map(|()| table)
 }
 
-pub(super) fn update(table: &mut Description, request: &Object) -> Result<(), Error> {
+pub(super) fn update(
+    table: &mut Description,
+    request: &Object,
+    regions: &Regions,
+) -> Result<(), Error> {
     check_supported(request)?;
     let mut given = request.iter().filter(|(_, json)| !json.is_null());
     if given.all(|(name, _)| name == "TableName" || name == "AttributeDefinitions") {
@@ -65,6 +95,9 @@ pub(super) fn update(table: &mut Description, request: &Object) -> Result<(), Er
         ));
     }
     settings::update_table(table, request)?;
+    update_stream(table, request)?;
+    regions.update(table, request)?;
+
     let mut defined = optional(request, "AttributeDefinitions", attributes)?.unwrap_or_default();
     defined.extend(table.key_attributes().cloned());
     for entry in optional(request, "GlobalSecondaryIndexUpdates", array)?.unwrap_or_default() {
@@ -106,20 +139,43 @@ fn change_index(
     Ok(())
 }
 
+/// The parameters of a request that Sterna does not know, or that ask for a protection which it does not give.
+pub(super) fn ignored(request: &Object) -> Vec<String> {
+    let given = request.iter().filter(|(_, json)| !json.is_null());
+    let unknown = given
+        .map(|(name, _)| name)
+        .filter(|name| !PARAMETERS.contains(&name.as_str()));
+
+    let mut ignored = Vec::from_iter(unknown.cloned());
+    ignored.extend(settings::encryption(request).map(|_| settings::ENCRYPTION.to_owned()));
+    ignored
+}
+
 fn check_supported(request: &Object) -> Result<(), Error> {
-    if let Some(stream) = optional(request, "StreamSpecification", object)?
-        && required(stream, "StreamEnabled", boolean)?
-    {
-        return Err(Error::validation(NO_STREAMS));
+    match get(request, "ResourcePolicy") {
+        Some(_) => Err(Error::validation(NO_POLICIES)),
+        None => Ok(()),
     }
-    for (name, advice) in [
-        ("ReplicaUpdates", NO_REPLICAS),
-        ("MultiRegionConsistency", NO_REPLICAS),
-        ("ResourcePolicy", NO_POLICIES),
-    ] {
-        if get(request, name).is_some() {
-            return Err(Error::validation(advice));
-        }
+}
+
+fn update_stream(table: &mut Description, request: &Object) -> Result<(), Error> {
+    let Some(specification) = optional(request, "StreamSpecification", object)? else {
+        return Ok(());
+    };
+    if !required(specification, "StreamEnabled", boolean)? {
+        table.stream = None;
+        return Ok(());
+    }
+
+    let views = ["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"];
+    let name = choice(specification, "StreamViewType", &views)?;
+    let view = serde_json::from_value(name.into())
+        .ok()
+        .ok_or_else(|| missing("StreamViewType"))?;
+    if table.stream.replace(view).is_some_and(|old| old != view) {
+        return Err(Error::validation(
+            "Table already has an enabled stream: disable it before you choose another StreamViewType",
+        ));
     }
     Ok(())
 }

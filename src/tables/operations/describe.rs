@@ -3,19 +3,24 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use sterna_core::tables::{IndexKey, TableRef};
+use sterna_core::Wall;
+use sterna_core::tables::{Definition, IndexKey, StreamId, TableRef};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::parameters::Json;
-use crate::{Index, KeySchema, Status};
+use crate::{Index, Status};
 
+use super::context::Context;
+use super::replicas::Regions;
 use super::settings;
+use super::streams::names;
 
-pub(super) fn table_description(status: &Status, region: &str) -> Json {
+pub(super) fn table_description(status: &Status, context: &Context<'_>) -> Json {
+    let region = context.call.region;
     let (table, TableRef { name, version }) = (&status.table.description, status.table.reference());
-    let arn = format!("arn:aws:dynamodb:{region}:000000000000:table/{name}");
+    let arn = table_arn(name, region);
     let created_micros = status.table.definition.created.0;
-    let created = json!((created_micros / 1_000) as f64 / 1e3);
+    let created = seconds(status.table.definition.created);
     let count = status.counts.get(&IndexKey::PRIMARY.id());
     let state = match count {
         _ if !version.is_live() => "DELETING",
@@ -39,12 +44,18 @@ pub(super) fn table_description(status: &Status, region: &str) -> Json {
     let definition = |(name, kind)| json!({"AttributeName": name, "AttributeType": kind});
     members.extend([
         ("CreationDateTime", created),
-        ("KeySchema", key_schema(&table.key)),
+        ("KeySchema", key_schema(&table.key.names())),
         (
             "AttributeDefinitions",
             types.into_iter().map(definition).collect(),
         ),
     ]);
+    members.extend(stream_members(
+        &status.table.definition,
+        context.stream_region(),
+    ));
+    members.extend(Regions::of(context).describe(table));
+
     let mut lists: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for index in &table.indexes {
         let list = lists.entry(index.list_name()).or_default();
@@ -67,7 +78,7 @@ fn index_description(index: &Index, status: &Status, table_arn: &str) -> Json {
             "IndexArn",
             format!("{table_arn}/index/{}", index.name).into(),
         ),
-        ("KeySchema", key_schema(&index.key)),
+        ("KeySchema", key_schema(&index.key.names())),
         ("Projection", projection),
         ("ItemCount", count.map_or(0, |it| it.items).into()),
         ("IndexSizeBytes", count.map_or(0, |it| it.bytes).into()),
@@ -80,9 +91,40 @@ fn index_description(index: &Index, status: &Status, table_arn: &str) -> Json {
     Json::from_iter(members)
 }
 
-fn key_schema(key: &KeySchema) -> Json {
-    let elements = key.attributes().zip(["HASH", "RANGE"]);
-    Json::from_iter(elements.map(|(it, role)| json!({"AttributeName": it.name, "KeyType": role})))
+pub(super) fn key_schema(names: &[String]) -> Json {
+    let elements = names.iter().zip(["HASH", "RANGE"]);
+    Json::from_iter(elements.map(|(name, role)| json!({"AttributeName": name, "KeyType": role})))
+}
+
+pub(super) fn table_arn(name: &str, region: &str) -> String {
+    format!("arn:aws:dynamodb:{region}:000000000000:table/{name}")
+}
+
+/// A time as DynamoDB writes it.
+pub(super) fn seconds(at: Wall) -> Json {
+    json!((at.0 / 1_000) as f64 / 1e3)
+}
+
+fn stream_members(definition: &Definition, region: &str) -> Vec<(&'static str, Json)> {
+    let Some(spec) = &definition.schema.stream else {
+        return Vec::new();
+    };
+    let stream = StreamId {
+        table: definition.table.name.clone(),
+        created: spec.created,
+    };
+
+    let mut members = vec![
+        ("LatestStreamArn", names::arn(&stream, region).into()),
+        ("LatestStreamLabel", names::label(&stream).into()),
+    ];
+    if spec.is_enabled {
+        members.push((
+            "StreamSpecification",
+            json!({"StreamEnabled": true, "StreamViewType": spec.view}),
+        ));
+    }
+    members
 }
 
 /// An id in the form of a UUID.

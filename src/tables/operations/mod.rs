@@ -11,8 +11,11 @@ mod input;
 mod limits;
 mod operation;
 mod range;
+mod recovery;
+mod replicas;
 mod response;
 mod settings;
+mod streams;
 mod tables;
 mod tags;
 #[cfg(test)]
@@ -40,6 +43,7 @@ pub async fn execute(coordinator: &Coordinator<'_>, call: Call<'_>) -> Response 
         call,
         first_table: None,
         refusal: None,
+        ignored: Vec::new(),
     };
     if let Err(denied) = context.check_operation() {
         return denied.into();
@@ -47,7 +51,10 @@ pub async fn execute(coordinator: &Coordinator<'_>, call: Call<'_>) -> Response 
     let response = loop {
         match start(&mut context).await {
             Ok(response) => break response,
-            Err(error) if coordinator.must_restart(&error).boxed().await => context.refusal = None,
+            Err(error) if coordinator.must_restart(&error).boxed().await => {
+                context.refusal = None;
+                context.ignored.clear();
+            }
             Err(mut error) => {
                 if context.call.operation.is_write() {
                     error = coordinator.write_error(error);
@@ -58,6 +65,7 @@ pub async fn execute(coordinator: &Coordinator<'_>, call: Call<'_>) -> Response 
     };
     Response {
         table: context.first_table,
+        ignored: context.ignored,
         ..response
     }
 }
@@ -85,6 +93,12 @@ fn start<'a>(context: &'a mut Context<'_>) -> BoxFuture<'a, Result<Response, Err
         Operation::TagResource => tags::add(context).boxed(),
         Operation::UntagResource => tags::remove(context).boxed(),
         Operation::ListTagsOfResource => tags::list(context).boxed(),
+        Operation::UpdateContinuousBackups => recovery::update(context).boxed(),
+        Operation::DescribeContinuousBackups => recovery::describe(context).boxed(),
+        Operation::ListStreams => streams::list(context).boxed(),
+        Operation::DescribeStream => streams::describe(context).boxed(),
+        Operation::GetShardIterator => streams::iterator(context).boxed(),
+        Operation::GetRecords => streams::records(context).boxed(),
         Operation::DescribeLimits => async { Ok(Response::of(&capacity::quotas())) }.boxed(),
     }
 }

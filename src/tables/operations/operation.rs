@@ -2,9 +2,6 @@
 
 use crate::{Error, ErrorKind};
 
-pub(super) const NO_STREAMS: &str = "Sterna does not support DynamoDB Streams: use its change feed";
-pub(super) const NO_REPLICAS: &str =
-    "Sterna does not support replicas of single tables: a table is in all regions of its keyspace";
 pub(super) const NO_POLICIES: &str =
     "Sterna does not support resource policies: use an access token with a prefix";
 
@@ -14,7 +11,10 @@ const ADVICE: [(&[&str], &str); 6] = [
         &["Execute"],
         "Sterna does not support PartiQL: use Query, Scan and the operations for items",
     ),
-    (&["Stream", "GetRecords", "GetShardIterator"], NO_STREAMS),
+    (
+        &["Kinesis"],
+        "enable the stream of the table, and read it with GetRecords",
+    ),
     (
         &["Backup", "Restore"],
         "use `sterna backup` and `sterna restore`",
@@ -23,7 +23,10 @@ const ADVICE: [(&[&str], &str); 6] = [
         &["Import", "Export"],
         "use `sterna import` and `sterna export`",
     ),
-    (&["GlobalTable", "Replica"], NO_REPLICAS),
+    (
+        &["GlobalTable", "Replica"],
+        "declare replicas with the ReplicaUpdates of UpdateTable",
+    ),
     (&["ResourcePolicy"], NO_POLICIES),
 ];
 
@@ -72,11 +75,23 @@ pub enum Operation {
     ListTagsOfResource,
     /// Returns quotas of capacity, which have no effect.
     DescribeLimits,
+    /// Stores the setting for point-in-time recovery.
+    UpdateContinuousBackups,
+    /// Returns that setting.
+    DescribeContinuousBackups,
+    /// Returns the streams of tables.
+    ListStreams,
+    /// Returns the shards of a stream.
+    DescribeStream,
+    /// Returns a position in a shard.
+    GetShardIterator,
+    /// Reads changes from a shard.
+    GetRecords,
 }
 
 impl Operation {
     /// All operations.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 27] = [
         Self::GetItem,
         Self::PutItem,
         Self::UpdateItem,
@@ -98,6 +113,12 @@ impl Operation {
         Self::UntagResource,
         Self::ListTagsOfResource,
         Self::DescribeLimits,
+        Self::UpdateContinuousBackups,
+        Self::DescribeContinuousBackups,
+        Self::ListStreams,
+        Self::DescribeStream,
+        Self::GetShardIterator,
+        Self::GetRecords,
     ];
 
     /// Finds an operation by DynamoDB's name for it.
@@ -142,6 +163,12 @@ impl Operation {
             Self::UntagResource => "UntagResource",
             Self::ListTagsOfResource => "ListTagsOfResource",
             Self::DescribeLimits => "DescribeLimits",
+            Self::UpdateContinuousBackups => "UpdateContinuousBackups",
+            Self::DescribeContinuousBackups => "DescribeContinuousBackups",
+            Self::ListStreams => "ListStreams",
+            Self::DescribeStream => "DescribeStream",
+            Self::GetShardIterator => "GetShardIterator",
+            Self::GetRecords => "GetRecords",
         }
     }
 
@@ -166,6 +193,7 @@ impl Operation {
                 | Self::UpdateTable
                 | Self::DeleteTable
                 | Self::UpdateTimeToLive
+                | Self::UpdateContinuousBackups
                 | Self::TagResource
                 | Self::UntagResource
         )

@@ -71,12 +71,17 @@ pub(super) async fn read(context: &mut Context<'_>, kind: ReadKind) -> Result<Re
     };
     let page = context
         .coordinator
-        .range(query, partition_key, freshness)
+        .range(query, view.attributes(select), partition_key, freshness)
         .await?;
     let (builder, bytes) = view.respond(&page, &expressions, select)?;
-    capacity.add(&table.reference().name, read_units(bytes, freshness));
-    let consumed = capacity.reports(view.index).and_then(|mut it| it.pop());
-    Ok(builder.with_optional("ConsumedCapacity", consumed).finish())
+    capacity.add_to(
+        &table.reference().name,
+        view.index,
+        read_units(bytes, freshness),
+    );
+    Ok(builder
+        .with_optional("ConsumedCapacity", capacity.of_table())
+        .finish())
 }
 
 impl<'a> View<'a> {
@@ -138,6 +143,18 @@ impl<'a> View<'a> {
             (Some("COUNT"), None) => Ok(Select::Count),
             (_, None) => Ok(Select::Projected),
         }
+    }
+
+    /// The attributes to read, unless the call needs whole items.
+    fn attributes(&self, select: Select<'_>) -> Option<Vec<String>> {
+        let is_projected = match select {
+            Select::All => false,
+            Select::Specific(projection) => {
+                projection.attributes().iter().all(|it| self.projects(it))
+            }
+            Select::Projected | Select::Count => true,
+        };
+        self.index.filter(|_| is_projected)?.projected(self.primary)
     }
 
     /// The positions to read, and the table's partition key if they all have the same.

@@ -18,14 +18,15 @@ pub struct Response {
     pub body: Vec<u8>,
     /// The first table that the call has named. It may not exist.
     pub table: Option<String>,
+    /// The parameters that were accepted, but do not do what they do in DynamoDB.
+    pub ignored: Vec<String>,
 }
 
 impl Response {
     pub(super) fn of(json: &Json) -> Self {
         Self {
-            error: None,
             body: json.to_string().into(),
-            table: None,
+            ..Self::default()
         }
     }
 }
@@ -44,9 +45,8 @@ impl Builder {
         let mut body = Vec::with_capacity(256);
         body.push(b'{');
         Self(Response {
-            error: None,
             body,
-            table: None,
+            ..Response::default()
         })
     }
 

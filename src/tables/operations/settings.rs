@@ -1,4 +1,4 @@
-//! Deletion protection, and the settings for billing. Those have no effect, but tools compare them with what they have declared.
+//! Deletion protection, and the settings for billing and encryption. Those have no effect, but tools compare them with what they have declared.
 
 use serde_json::json;
 
@@ -12,6 +12,7 @@ const TABLE_CLASS: &str = "TableClass";
 const PROTECTION: &str = "DeletionProtectionEnabled";
 const PROVISIONED: &str = "ProvisionedThroughput";
 const ON_DEMAND: &str = "OnDemandThroughput";
+pub(super) const ENCRYPTION: &str = "SSESpecification";
 const WARM: &str = "WarmThroughput";
 
 impl Description {
@@ -48,7 +49,19 @@ pub(super) fn update_table(table: &mut Description, request: &Object) -> Result<
             .extend(get(request, name).map(|json| (name.to_owned(), json.clone())));
     }
     table.settings.extend(throughput(request)?);
+
+    if get(request, ENCRYPTION).is_some() {
+        table.settings.remove(ENCRYPTION);
+        table
+            .settings
+            .extend(encryption(request).map(|it| (ENCRYPTION.to_owned(), it.clone())));
+    }
     Ok(())
+}
+
+/// The specification of encryption in a request or in stored settings, if it is enabled.
+pub(super) fn encryption(settings: &Object) -> Option<&Json> {
+    get(settings, ENCRYPTION).filter(|it| it.get("Enabled") == Some(&Json::Bool(true)))
 }
 
 /// The settings for throughput that a request has for a table or index.
@@ -103,6 +116,21 @@ pub(super) fn describe_table(table: &Description, created: &Json) -> Vec<(&'stat
     ]);
     let class = table.settings.get(TABLE_CLASS);
     members.extend(class.map(|it| ("TableClassSummary", json!({TABLE_CLASS: it}))));
+
+    if let Some(specification) = encryption(&table.settings) {
+        let kind = specification
+            .get("SSEType")
+            .cloned()
+            .unwrap_or(json!("KMS"));
+        let key = specification
+            .get("KMSMasterKeyId")
+            .map(|it| ("KMSMasterKeyArn", it.clone()));
+        let description = [("Status", json!("ENABLED")), ("SSEType", kind)];
+        members.push((
+            "SSEDescription",
+            description.into_iter().chain(key).collect(),
+        ));
+    }
     members
 }
 

@@ -15,6 +15,7 @@ use super::declaration;
 use super::describe::table_description;
 use super::input::{integer, optional, required};
 use super::limits::{check_attribute_name, check_table_name};
+use super::replicas::Regions;
 use super::response::{Builder, Response};
 
 /// The most names in a page of `ListTables`.
@@ -22,10 +23,9 @@ const NAMES_MAX: u32 = 100;
 
 pub(super) async fn create(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
-    let (name, description) = (
-        context.table_name(&request)?,
-        declaration::create(&request)?,
-    );
+    let name = context.table_name(&request)?;
+    let description = declaration::create(&request, &Regions::of(context))?;
+
     let change = |present: Option<Description>| match present {
         Some(_) => Err(Error::new(
             ErrorKind::ResourceInUse,
@@ -34,6 +34,8 @@ pub(super) async fn create(context: &mut Context<'_>) -> Result<Response, Error>
         None => Ok(description.clone()),
     };
     let table = context.coordinator.define(name, &change).await?;
+    context.ignored = declaration::ignored(&request);
+
     // The first indexes need no backfill.
     let indexes = table.definition.schema.indexes.iter().map(IndexKey::id);
     let counts = indexes
@@ -59,9 +61,12 @@ pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Erro
 pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
+    let regions = Regions::of(context);
     let table = context
-        .alter(name, &|it| declaration::update(it, &request))
+        .alter(name, &|it| declaration::update(it, &request, &regions))
         .await?;
+    context.ignored = declaration::ignored(&request);
+
     // The change has succeeded, even if a partition does not report its sizes.
     let counts = context
         .coordinator
@@ -149,5 +154,5 @@ pub(super) async fn describe_time_to_live(context: &mut Context<'_>) -> Result<R
 }
 
 fn respond(context: &Context<'_>, member: &str, status: &Status) -> Response {
-    Response::of(&json!({member: table_description(status, context.call.region)}))
+    Response::of(&json!({member: table_description(status, context)}))
 }

@@ -1,16 +1,18 @@
 //! `PutItem`, `UpdateItem`, `DeleteItem`, `BatchWriteItem` and `TransactWriteItems`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use sterna_core::tables::{Action, ActionKind, ActionResult, Returns};
+use sterna_core::Feature;
+use sterna_core::tables::{Action, ActionKind, ActionResult, Extras, Returns, item_size};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use crate::parameters::{Object, string};
-use crate::{Attribute, Error, ErrorKind, Item, WriteExpressions, WriteKind};
+use crate::{Attribute, Error, ErrorKind, Item, Table, WriteExpressions, WriteKind};
 
-use super::capacity::{Capacity, TRANSACTION_FACTOR, write_units};
+use super::capacity::{Capacity, TRANSACTION_FACTOR};
 use super::context::Context;
 use super::input::{
     TRANSACTION_ITEMS_MAX, check_distinct, check_length, choice, deserialize, parse, primary_key,
@@ -27,6 +29,7 @@ const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 const TOKEN_CHARS_MAX: usize = 36;
 /// Applications match this text.
 const CONDITION_FAILED: &str = "The conditional request failed";
+const METRICS: &str = "ReturnItemCollectionMetrics";
 const CONFLICT: &str = "Transaction is ongoing for the item";
 
 /// Stands for an action that did not cancel its transaction.
@@ -61,6 +64,14 @@ struct Writes<'a> {
     transact_items: Option<Vec<&'a RawValue>>,
     client_request_token: Option<String>,
     return_consumed_capacity: Option<String>,
+    return_item_collection_metrics: Option<&'a RawValue>,
+}
+
+impl Writes<'_> {
+    fn wants_metrics(&self) -> bool {
+        self.return_item_collection_metrics
+            .is_some_and(|it| it.get() == "\"SIZE\"")
+    }
 }
 
 /// What an action has contributed to the cancellation of its transaction.
@@ -80,15 +91,21 @@ pub(super) async fn item(context: &mut Context<'_>, verb: Verb) -> Result<Respon
         Capacity::of(&request)?,
         context.table_name(&request)?.to_owned(),
     );
-    choice(&request, "ReturnItemCollectionMetrics", &["SIZE", "NONE"])?;
-    let actions = vec![action(context, &name, verb, &request).await?];
+    if choice(&request, METRICS, &["SIZE", "NONE"])? == Some("SIZE") {
+        context.ignored.push(METRICS.to_owned());
+    }
+
+    let (action, table) = action(context, &name, verb, &request, &capacity).await?;
+    let actions = vec![action];
     drop(request);
     check_size(&actions)?;
     let mut results = context.coordinator.write(actions, None).await?;
     let unknown = || Error::new(ErrorKind::InternalServerError, "The write has no result");
-    let builder = match results.pop().ok_or_else(unknown)? {
-        ActionResult::Done { attributes, bytes } => {
-            capacity.add(&name, write_units(bytes));
+    let result = results.pop().ok_or_else(unknown)?;
+    capacity.add_write(&table, &result, 1.0);
+
+    let builder = match result {
+        ActionResult::Done { attributes, .. } | ActionResult::Metered { attributes, .. } => {
             let attributes = attributes.as_deref().map(decode).transpose()?;
             Builder::new()
                 .with_optional("Attributes", attributes.filter(|it| !it.is_empty()))
@@ -106,6 +123,9 @@ pub(super) async fn item(context: &mut Context<'_>, verb: Verb) -> Result<Respon
 
 pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> {
     let request: Writes<'_> = deserialize(context.call.body)?;
+    context
+        .ignored
+        .extend(request.wants_metrics().then(|| METRICS.to_owned()));
     drop(request.transact_items);
     let mut capacity = Capacity::new(request.return_consumed_capacity.as_deref())?;
     let tables = request.request_items.unwrap_or_default();
@@ -122,22 +142,22 @@ pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> 
         for entry in entries {
             let parsed = parse(entry.get().as_bytes())?;
             let (verb, write) = variant(&parsed, &BATCH_VERBS)?;
-            let action = action(context, name, verb, write).await?;
+            let (action, table) = action(context, name, verb, write, &capacity).await?;
             if !action.expressions.is_empty() || action.returns != Returns::Nothing {
                 return Err(Error::validation(
                     "A batch cannot have conditions or return values",
                 ));
             }
             actions.push(action);
-            origins.push((label, name, entry));
+            origins.push((label, table, entry));
         }
     }
     check_distinct(actions.iter().map(|it| (&it.table, &it.key)))?;
     let results = context.coordinator.write_batch(actions).await?;
     let mut unprocessed: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (index, (label, name, entry)) in origins.into_iter().enumerate() {
-        if let Some(ActionResult::Done { bytes, .. }) = results.get(&index) {
-            capacity.add(name, write_units(*bytes));
+    for (index, (label, table, entry)) in origins.into_iter().enumerate() {
+        if let Some(result) = results.get(&index).filter(|it| it.is_done()) {
+            capacity.add_write(&table, result, 1.0);
         } else {
             unprocessed.entry(label).or_default().push(entry);
         }
@@ -150,6 +170,9 @@ pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> 
 
 pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, Error> {
     let request: Writes<'_> = deserialize(context.call.body)?;
+    context
+        .ignored
+        .extend(request.wants_metrics().then(|| METRICS.to_owned()));
     drop(request.request_items);
     let mut capacity = Capacity::new(request.return_consumed_capacity.as_deref())?;
     let token = request
@@ -158,7 +181,7 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
         .transpose()?;
     let entries = request.transact_items.unwrap_or_default();
     check_length("TransactItems", entries.len(), 1..=TRANSACTION_ITEMS_MAX)?;
-    let (mut actions, mut names, mut hash) = (Vec::new(), Vec::new(), 0);
+    let (mut actions, mut tables, mut hash) = (Vec::new(), Vec::new(), 0);
     for entry in &entries {
         let entry = parse(entry.get().as_bytes())?;
         // Parsing has sorted the members, whose order may differ when a client repeats a transaction.
@@ -170,7 +193,7 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
             Verb::Put | Verb::Delete => {}
         }
         let name = context.table_name(write)?;
-        match action(context, name, verb, write).await {
+        let (action, table) = match action(context, name, verb, write, &capacity).await {
             Err(Error {
                 kind: ErrorKind::TransactionCanceled,
                 message,
@@ -180,9 +203,10 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
                 context.refusal = Some(cancellation(&results)?);
                 return Err(Error::validation(message));
             }
-            action => actions.push(action?),
-        }
-        names.push(name.to_owned());
+            checked => checked?,
+        };
+        actions.push(action);
+        tables.push(table);
     }
     check_distinct(actions.iter().map(|it| (&it.table, &it.key)))?;
     check_size(&actions)?;
@@ -190,11 +214,11 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
         .coordinator
         .write(actions, token.map(|id| (id, hash)))
         .await?;
-    for (name, result) in names.iter().zip(&results) {
-        let ActionResult::Done { bytes, .. } = result else {
+    for (table, result) in tables.iter().zip(&results) {
+        if !result.is_done() {
             return cancellation(&results);
-        };
-        capacity.add(name, write_units(*bytes) * TRANSACTION_FACTOR);
+        }
+        capacity.add_write(table, result, TRANSACTION_FACTOR);
     }
     Ok(Builder::new()
         .with_optional("ConsumedCapacity", capacity.of_tables())
@@ -207,7 +231,8 @@ async fn action(
     name: &str,
     verb: Verb,
     request: &Object,
-) -> Result<Action, Error> {
+    capacity: &Capacity,
+) -> Result<(Action, Arc<Table>), Error> {
     let item = required(
         request,
         if verb == Verb::Put { "Item" } else { "Key" },
@@ -259,14 +284,23 @@ async fn action(
         Verb::Delete => ActionKind::Delete,
         Verb::Check => ActionKind::Check,
     };
-    Ok(Action {
+    let is_metered = capacity.is_wanted() && context.coordinator.supports(Feature::TableSizes);
+    let extras = match (on_failure == Some("ALL_OLD"), is_metered) {
+        (false, false) => Extras::None,
+        (true, false) => Extras::ItemOnFailure,
+        (false, true) => Extras::Capacity,
+        (true, true) => Extras::Both,
+    };
+
+    let action = Action {
         table: table.reference().clone(),
         key,
         kind,
         expressions,
         returns,
-        returns_on_failure: on_failure == Some("ALL_OLD"),
-    })
+        extras,
+    };
+    Ok((action, table))
 }
 
 fn returns(request: &Object, verb: Verb) -> Result<Returns, Error> {
@@ -285,13 +319,25 @@ fn returns(request: &Object, verb: Verb) -> Result<Returns, Error> {
 }
 
 fn check_size(actions: &[Action]) -> Result<(), Error> {
-    let size = |action: &Action| match &action.kind {
+    let encoded = |action: &Action| match &action.kind {
         // The item includes its key.
         ActionKind::Put(item) | ActionKind::Update(item) => item.len() + action.expressions.len(),
         ActionKind::Delete | ActionKind::Check => action.size(),
     };
+    let as_in_dynamodb = |action: &Action| {
+        let item = match &action.kind {
+            ActionKind::Put(item) | ActionKind::Update(item) => item_size(item),
+            ActionKind::Delete | ActionKind::Check => {
+                action.key.partition.len() + action.key.sort.len()
+            }
+        };
+        item + WriteExpressions::size_of_source(&action.expressions)
+    };
 
-    if actions.iter().map(size).sum::<usize>() > TRANSACTION_BYTES_MAX {
+    // The first size is cheap to know, and nearly always the larger one.
+    if actions.iter().map(encoded).sum::<usize>() > TRANSACTION_BYTES_MAX
+        && actions.iter().map(as_in_dynamodb).sum::<usize>() > TRANSACTION_BYTES_MAX
+    {
         return Err(Error::validation(
             "The size of the items and expressions in this request cannot exceed 4 MB",
         ));
@@ -314,7 +360,7 @@ pub(super) fn cancellation(results: &[ActionResult]) -> Result<Response, Error> 
     let mut reasons = Vec::new();
     for result in results {
         let (code, message, item) = match result {
-            ActionResult::Done { .. } => ("None", None, None),
+            ActionResult::Done { .. } | ActionResult::Metered { .. } => ("None", None, None),
             ActionResult::ConditionFailed(item) => (
                 "ConditionalCheckFailed",
                 Some(CONDITION_FAILED),

@@ -157,3 +157,21 @@ fn damaged_bytes_never_panic() {
         }
     }
 }
+
+#[test]
+fn the_core_finds_the_same_size_in_an_encoded_item() {
+    let mut item = Item::from_json(&all_types()).unwrap();
+    for digits in ["0", "1", "-1", "12", "-12", "123", "1234"] {
+        for exponent in [-130, -3, -2, -1, 0, 1, 2, 121] {
+            item.insert(
+                "n".into(),
+                Value::Number(number(&format!("{digits}e{exponent}"))),
+            );
+            assert_eq!(
+                sterna_core::tables::item_size(&item.encode()),
+                item.size(),
+                "{digits}e{exponent}"
+            );
+        }
+    }
+}

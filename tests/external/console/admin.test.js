@@ -215,7 +215,7 @@ describe("a node with TLS and tokens", () => {
     await show(page, "Tokens");
     await press("New token");
     await field("Name").fill("shop");
-    await field("Permissions").selectOption("Read and write");
+    await field("Permissions").selectOption("Read and write data");
     await field("default").check();
     await field("redis").check();
     await field("Key prefix").fill("shop:");

@@ -9,7 +9,7 @@ import { dev, secure, until } from "./cluster.js";
 const KEY = `<script>alert(1)</script>"><img src=x onerror=alert(2)>`;
 const VALUE = `"><img src=x onerror=alert(3)><script>alert(4)</script>`;
 const SIBLINGS = `[[keyspace]]\nname = "siblings"\nmerge = "siblings"\nreplication = 1\n`;
-const TABLES = `[[keyspace]]\nname = "tables"\nmerge = "tables"\n`;
+const TABLES = `[[keyspace]]\nname = "tables"\nmerge = "tables"\nconflicts_kept_s = 600\n`;
 
 let browser, cluster, page, errors;
 
@@ -284,9 +284,9 @@ describe("a development cluster", () => {
     await sees("There is no keyspace dropped that you may read.");
   });
 
-  scenario("a table shows its indexes, pages of items, and the items of one partition key", async () => {
-    const call = async (operation, body) => {
-      const response = await fetch(cluster.url, { method: "POST", headers: { "X-Amz-Target": `DynamoDB_20120810.${operation}` }, body: JSON.stringify({ TableName: "orders", ...body }) });
+  scenario("a table shows its indexes, pages of items, the items of one partition key, and those that lost", async () => {
+    const call = async (operation, body, url = cluster.url) => {
+      const response = await fetch(url, { method: "POST", headers: { "X-Amz-Target": `DynamoDB_20120810.${operation}` }, body: JSON.stringify({ TableName: "orders", ...body }) });
       assert.ok(response.ok, await response.text());
     };
     const key = (AttributeName) => [{ AttributeName, KeyType: "HASH" }];
@@ -305,6 +305,16 @@ describe("a development cluster", () => {
     await page.getByLabel("Partition key").fill(KEY);
     await press("Search");
     for (const text of ["Page 1: 1 item", JSON.stringify(KEY), "total: 12345678901234567890.5"]) await sees(text);
+
+    const [us, eu] = Object.values(cluster.urls);
+    await call("DescribeTable", {}, eu);
+    await cluster.run("link", "cut", "eu-west", "--endpoint", us);
+    await call("PutItem", { Item: { id: { S: "<b>" } } }, us);
+    await call("DeleteItem", { Key: { id: { S: "<b>" } } }, eu);
+    await cluster.run("link", "heal", "--endpoint", us);
+    await until("the conflict is kept", async () => (await (await fetch(`${us}/v1/conflicts/tables`)).json()).conflicts.length > 0);
+    await press("Search");
+    await sees('id: "<b>"', page.locator(".lost-items"));
     await isAccessible();
   });
 

@@ -1,5 +1,6 @@
-//! What restores and imports share for tables.
+//! What restores, imports and exports share for tables.
 
+pub(crate) mod scan;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,9 @@ use sterna_wire::json::Status;
 
 use super::feed::find_keyspace;
 use super::sender::Row;
+
+/// The keyspace in which clients of DynamoDB have their tables by default.
+pub(crate) const DEFAULT_KEYSPACE: &str = "tables";
 
 pub(crate) fn has_tables(status: &Status, keyspace: &str) -> bool {
     find_keyspace(status, keyspace).is_ok_and(|keyspace| keyspace.merge == "tables")

@@ -700,7 +700,24 @@ async fn each_file_of_dynamodb_is_read_or_refused_with_its_cause() {
     }
     for (text, exit, message) in [
         ("$ion_1_0 {Item:{id:\"a\"}}".to_owned(), None, "Amazon Ion"),
-        ("id,n\na,7\n".to_owned(), None, "is not JSON"),
+        ("name,n\na,7\n".to_owned(), None, "partition key"),
+        ("id,m\na,7\n".to_owned(), None, "sort key"),
+        ("id,n,V\na,7,x\n".to_owned(), None, "rename the column `V`"),
+        (
+            "id;n\na;2.000\n".to_owned(),
+            Some(Exit::Negative),
+            "--decimal",
+        ),
+        (
+            "id,n,,\na,7,x,\n".to_owned(),
+            Some(Exit::Negative),
+            "without a name",
+        ),
+        (
+            "id;n\na;7,5\n".to_owned(),
+            Some(Exit::Negative),
+            "line 2: column `n` has \"7,5\", which can be read in two ways",
+        ),
         (
             lines(&[with(scan.clone(), "NextToken", "x")]),
             Some(Exit::Negative),
@@ -779,4 +796,109 @@ async fn an_export_is_compared_with_its_manifests() {
     setup
         .expect(None, "import @export", "give --table NAME")
         .await;
+}
+
+#[tokio::test]
+async fn csv_is_read_as_people_save_it_and_an_export_comes_back() {
+    let setup = Setup::new().await;
+    let expected = json!([{"id": {"S": "007"}, "n": {"N": "7"}, "paid": {"BOOL": true}, "price": {"N": "1.5"}}]);
+    let check_and_delete = async |file: &str| {
+        assert_eq!(
+            setup.call("Scan", json!({})).await["Items"],
+            expected,
+            "{file}"
+        );
+        setup
+            .succeed("export @out.json -k wide --table orders", "1 ")
+            .await;
+        setup.write(&[delete("007")]).await;
+    };
+
+    for (file, text) in [
+        ("plain.csv", "id,n,paid,price,note\n007,7,true,1.5,\n"),
+        (
+            "excel.csv",
+            "\u{feff}\"id\";n;paid;price\r\n\"007\";7;TRUE;1.50\r\n;;;\r\n",
+        ),
+        ("separator.csv", "sep=;\nid;n;paid;price\n007;7;1;1.5"),
+        ("typed.txt", "n, id, paid, price,,\n7, 007, true, 1.5,,\n"),
+        ("tabs.tsv", "id\tn\tpaid\tprice\n007\t7\tt\t1.5\n"),
+        (
+            "packed.csv.gz",
+            "n,id,paid,price\n7.0,007,false,9\n7,007,true,1.5\n",
+        ),
+    ] {
+        setup.file(file, text);
+        setup
+            .succeed(
+                &format!("import @{file} -k wide --table orders --types paid=BOOL,price=N"),
+                " 0 errors",
+            )
+            .await;
+        check_and_delete(file).await;
+    }
+
+    let exported = fs::read_to_string(setup.dir.path().join("out.json")).unwrap();
+    assert_eq!(
+        exported.trim_end(),
+        json!({"Item": expected[0]}).to_string()
+    );
+    setup
+        .succeed("import @out.json -k wide --table orders", " 0 errors")
+        .await;
+    check_and_delete("out.json").await;
+    setup
+        .expect(
+            None,
+            "import @plain.csv -k wide --table orders --types cost=N",
+            "`cost`",
+        )
+        .await;
+}
+
+#[tokio::test]
+async fn an_export_of_a_table_has_all_its_pages() {
+    let setup = Setup::new().await;
+    for id in 0..12 {
+        setup
+            .write(&[with(
+                put(&id.to_string(), 1),
+                "item.text.S",
+                "x".repeat(200_000),
+            )])
+            .await;
+    }
+
+    setup
+        .succeed("export @out.json -k wide --table orders", "12 ")
+        .await;
+    setup
+        .expect(None, "export @out.json -k wide --table other", "not found")
+        .await;
+    assert_eq!(
+        fs::read_to_string(setup.dir.path().join("out.json"))
+            .unwrap()
+            .lines()
+            .count(),
+        12
+    );
+}
+
+#[tokio::test]
+async fn numbers_in_csv_follow_the_given_decimal_separator() {
+    let setup = Setup::new().await;
+    for (decimal, good, bad) in [("comma", "1.234,5", "1.5"), ("point", "1,234.5", "1,5")] {
+        setup.file("a.csv", &format!("id;n\na;{good}\nb;{bad}\n"));
+        setup
+            .expect(
+                Some(Exit::Negative),
+                &format!("import @a.csv -k wide --table orders --decimal {decimal}"),
+                "line 3",
+            )
+            .await;
+        assert_eq!(
+            setup.call("Scan", json!({})).await["Items"],
+            json!([{"id": {"S": "a"}, "n": {"N": "1234.5"}}])
+        );
+    }
 }

@@ -112,6 +112,8 @@ pub(super) struct Replica {
     queries: Queries,
     /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
     raised_to: Timestamp,
+    /// The last [`Command::NoteTime`] that this replica has proposed in this term.
+    time_noted: Wall,
     /// The last [step](crate::state::Step) that this replica has proposed.
     last_step: Position,
     /// The last cluster version that this replica has proposed, and in which term.
@@ -156,6 +158,7 @@ impl Replica {
             watermarks: WatermarkExchange::default(),
             queries: Queries::new(partition),
             raised_to: Timestamp::ZERO,
+            time_noted: Wall(0),
             last_step: Position::default(),
             proposed_version: None,
             has_rejected: false,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::state::tables::{definition, fill_revision, keys_after};
 use crate::store::StoreError;
 use crate::tables::{Definition, FillId, FillRecord, ItemKey};
-use crate::{KeyspaceKind, Read, RecordKey};
+use crate::{Element, KeyspaceKind, Read, RecordKey};
 
 use super::{ITEM_BYTES, Oversize, Page};
 
@@ -18,7 +18,7 @@ use super::{ITEM_BYTES, Oversize, Page};
 const SMALL_TABLES_MAX: usize = 64;
 
 impl<S: Read> Page<'_, S> {
-    /// Adds the definition of an item's table. Returns whether to leave the item out. Of other records, only those of fills are.
+    /// Adds the definition of an item's table. Returns whether to leave the item out. Of other records, only conflicts and those of fills are.
     pub(super) fn skips_item(&mut self, key: &RecordKey) -> Result<bool, StoreError> {
         // A scan reports a switch that is ahead of its items, so that the node does not pass on a part of the table.
         if let Some(fill) = self.switched_fill(key) {
@@ -47,7 +47,7 @@ impl<S: Read> Page<'_, S> {
         if self.partition.kind() != KeyspaceKind::Tables {
             return Ok(false);
         }
-        if FillRecord::is_reserved(&key.key) {
+        if FillRecord::is_reserved(&key.key) || matches!(key.element, Element::Conflict(_)) {
             return Ok(true);
         }
 

@@ -2,13 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use crate::growth::{CopyPosition, Inheritance, Page, PageQuery, Response, Scan};
 use crate::state::index::names_in;
 use crate::state::merge::partition_span;
+use crate::state::tables::all_shards;
 use crate::state::{load_record, names, scan_records};
-use crate::store::{ColumnFamily, StoreError, continue_if, decode_value, load, without_checksum};
-use crate::tables::{Definition, ItemKey};
-use crate::{Element, PartitionId, Read, Record, RecordKey, State, Token, Wall};
+use crate::store::{
+    ColumnFamily, Span, StoreError, continue_if, decode_value, load, without_checksum,
+};
+use crate::tables::{Definition, ItemKey, split_key};
+use crate::{
+    Element, Feature, KeyspaceKind, PartitionId, Read, Record, RecordKey, State, Token, Wall,
+};
 
 use super::{Journal, RowKey, progress};
 
@@ -49,9 +56,15 @@ pub(super) fn page(
         store,
         page,
         bytes: 0,
+        sends_deletions: Feature::BoundedResponses.is_in(state.cluster_version),
         share_bytes,
     };
+    // Definitions come before their items, so that children need not build the indexes afterwards.
+    let scans_definitions = partition.kind() == KeyspaceKind::Tables
+        && Feature::DefinitionsFirst.is_in(state.cluster_version);
     let scan = match &from.scan {
+        Scan::Start if scans_definitions => reader.scan_definitions(partitions, &[])?,
+        Scan::Definitions(after) => reader.scan_definitions(partitions, after)?,
         Scan::Start => reader.scan_records(partitions, &[])?,
         Scan::Records(after) => reader.scan_records(partitions, after)?,
         Scan::Responses(after) => reader.scan_responses(after)?,
@@ -60,7 +73,14 @@ pub(super) fn page(
     // A large record fills a page by itself.
     reader.bytes = reader.bytes.saturating_sub(share_bytes);
     let journal = Some(reader.add_changes(after)?);
-    reader.add_definitions()?;
+    if !scans_definitions {
+        reader.add_definitions()?;
+    }
+    reader
+        .page
+        .records
+        .sort_by_key(|(key, _)| matches!(key.element, Element::TableItem(_)));
+
     let mut page = Page {
         from,
         to: CopyPosition { journal, scan },
@@ -71,9 +91,12 @@ pub(super) fn page(
         ancestors.extend(state.origin);
         page.inheritance = Some(Inheritance {
             ancestors,
+            shards: all_shards(partition, store)?,
             cache: state.cache.clone(),
             state,
         });
+    } else if let Scan::Definitions(_) = page.to.scan {
+        page.percent = 0;
     } else if let Scan::Records(name) = &page.to.scan
         && let Some(last) = RecordKey::of_stored(name)
     {
@@ -88,6 +111,8 @@ struct Reader<'a, S> {
     page: Page,
     bytes: usize,
     share_bytes: usize,
+    /// Whether children learn of responses that are gone. Otherwise their streams would exceed their limits.
+    sends_deletions: bool,
 }
 
 impl<S: Read> Reader<'_, S> {
@@ -118,6 +143,23 @@ impl<S: Read> Reader<'_, S> {
         let record = load_record(self.partition.records(), &key, self.store)?;
         self.add_record(key, record);
         Ok(())
+    }
+
+    fn scan_definitions(&mut self, partitions: u16, after: &[u8]) -> Result<Scan, StoreError> {
+        let all = Span::prefix(&names::table(self.partition, &[]));
+        let rest = all.after(&names::table(self.partition, after));
+        let limit = self.share_bytes.div_ceil(ROW_BYTES);
+
+        for row in names_in(ColumnFamily::Meta, &rest, limit, self.store)? {
+            let prefix = names::table_of(&row);
+            if let Some((name, ..)) = split_key(prefix) {
+                self.add_current(Definition::key(name))?;
+            }
+            if self.bytes >= self.share_bytes {
+                return Ok(Scan::Definitions(prefix.to_vec()));
+            }
+        }
+        self.scan_records(partitions, &[])
     }
 
     fn scan_records(&mut self, partitions: u16, after: &[u8]) -> Result<Scan, StoreError> {
@@ -175,11 +217,18 @@ impl<S: Read> Reader<'_, S> {
                 place,
                 value,
             });
+        } else if self.sends_deletions {
+            self.page.responses.push(Response {
+                id,
+                until,
+                place: None,
+                value: Bytes::new(),
+            });
         }
         Ok(())
     }
 
-    /// Puts the definitions of tables before their items, so that children need not build the indexes afterwards.
+    /// At cluster version 8, each page repeats the definitions of its tables.
     fn add_definitions(&mut self) -> Result<(), StoreError> {
         let tables = self
             .page
@@ -189,9 +238,6 @@ impl<S: Read> Reader<'_, S> {
         for key in Vec::from_iter(BTreeSet::from_iter(tables).into_iter().map(Definition::key)) {
             self.add_current(key)?;
         }
-        self.page
-            .records
-            .sort_by_key(|(key, _)| matches!(key.element, Element::TableItem(_)));
         Ok(())
     }
 }

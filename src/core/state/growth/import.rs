@@ -43,7 +43,12 @@ impl StateMachine {
         if !progress.accepts(page) {
             return Ok(());
         }
-        self.import_rows(page, store)?;
+
+        self.is_importing = true;
+        let imported = self.import_rows(page, store);
+        self.is_importing = false;
+        imported?;
+
         (progress.origin, progress.as_of, progress.percent) =
             (page.origin, page.as_of, page.percent);
         progress.position.journal = progress.position.journal.max(page.to.journal);
@@ -56,6 +61,7 @@ impl StateMachine {
             progress.catch_up(page);
             if let Some(inheritance) = &page.inheritance {
                 self.inherit(inheritance.clone());
+                self.inherit_shards(&inheritance.shards, page.read_at, store)?;
                 progress.ancestors.clone_from(&inheritance.ancestors);
                 progress.sealed = page.stage;
             }
@@ -85,6 +91,15 @@ impl StateMachine {
         }
         self.sweep_responses(page.responses_until, usize::MAX, store)?;
         for response in &page.responses {
+            if response.value.is_empty() {
+                // Its key may have a later response by now.
+                let entry = names::idempotency_expires(self.partition, response.until, response.id);
+                if store.get(ColumnFamily::Meta, &entry)?.is_some() {
+                    self.forget(response.id, response.until, store);
+                }
+                continue;
+            }
+
             self.index_response(response.until, response.id, response.place, store);
             let name = names::idempotency(self.partition, response.id);
             let stored = with_checksum(ColumnFamily::Meta, &name, &response.value);

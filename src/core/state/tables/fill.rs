@@ -56,6 +56,7 @@ impl StateMachine {
             // Hidden items do not expire. The rebuild that adds their deadlines after the switch leaves the indexes complete.
             derivation.change_schema(Schema {
                 expiry: None,
+                stream: None,
                 ..state.schema.clone()
             });
         }

@@ -5,11 +5,14 @@
 //!
 //! The items of a dropped table need no tombstones: its definition is in the same partition, and keeps them from being merged again.
 
+mod bounded_log;
 mod fill;
 mod read;
 mod rebuild;
 mod redo;
+mod responses;
 mod rows;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -32,9 +35,10 @@ pub use fill::may_have_lost_items;
 pub(super) use fill::{fill_revision, keys_after};
 pub use read::{definition, item, local, open_transactions, read, response, table_count};
 pub(super) use rows::RowAudit;
+pub(super) use stream::all_shards;
 
 /// How long the response to a write is kept for its retries, in microseconds. DynamoDB keeps it as long.
-const RESPONSE_MICROS: u64 = 600_000_000;
+pub const RESPONSE_MICROS: u64 = 600_000_000;
 
 /// The derivations that the current command has used, by the prefixes of their tables.
 #[derive(Clone, Debug, Default)]
@@ -77,6 +81,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
+        let kept_until = Wall(change.timestamp.micros.saturating_add(RESPONSE_MICROS));
         let (key, record) = match effect {
             Effect::Item(key, item) => {
                 let replaced = match self.load(key, store)? {
@@ -107,14 +112,23 @@ impl StateMachine {
                 )
             }
             Effect::Remember(id, place, response) => {
-                let until = Wall(change.timestamp.micros.saturating_add(RESPONSE_MICROS));
-                self.index_response(until, *id, Some(*place), store);
-                save(
-                    store,
-                    ColumnFamily::Meta,
-                    names::idempotency(self.partition, *id),
-                    response,
-                );
+                self.remember(*id, response, kept_until, *place, store);
+                return Ok(());
+            }
+            Effect::RememberLarge(id, place, response) => {
+                return self.remember_large(*id, response, kept_until, *place, store);
+            }
+            Effect::Renew {
+                id,
+                place,
+                value,
+                until,
+                replaces,
+            } => {
+                if let Some(earlier) = replaces {
+                    self.forget(*id, *earlier, store);
+                }
+                self.remember(*id, value, *until, *place, store);
                 return Ok(());
             }
             // `append_redo` follows when all effects are applied.
@@ -206,6 +220,14 @@ impl StateMachine {
         let [old, new] = versions
             .map(|it| it.map_or_else(Vec::new, |it| location.rows(self.partition, schema, it)));
         derivation.recount(&old, &new);
+
+        // Neither a purge nor the copy of a growth changes what clients see.
+        let is_visible = !derivation.is_dropped() && !self.is_importing;
+        let stream = derivation.schema.stream.as_ref();
+        if let Some(spec) = stream.filter(|it| it.is_enabled && is_visible).cloned() {
+            self.append_to_stream(&spec, key, [before.as_ref(), after], store)?;
+        }
+
         self.replace_rows(&old, &new, store);
         Ok(())
     }

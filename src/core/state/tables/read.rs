@@ -9,16 +9,20 @@ use crate::state::read::etag_of;
 use crate::state::{State, entries, load_record, names};
 use crate::store::{ColumnFamily, Span, StoreError, continue_if, load};
 use crate::tables::{
-    Definition, IndexKey, ItemKey, LocalKey, RangeQuery, TableData, TableRead, TableRef,
-    TableVersion, TransactionId, primary_key, split_key, table_prefix,
+    Definition, IndexKey, ItemKey, LocalKey, RangeQuery, Rest, RowFormat, Rows, TableData,
+    TableRead, TableRef, TableVersion, TransactionId, item_size, primary_key, project, split_key,
+    table_prefix,
 };
 use crate::{Order, PartitionId, Read, RecordKey, Timestamp, Wall};
 
 use super::fill::{is_as_restored, lacks_items};
-use super::live;
 use super::rebuild::Catalog;
 use super::redo::tail;
 use super::rows::{Derivation, Location};
+use super::{live, stream};
+
+/// An answer ends after this many bytes of stored items, however little of them it has. Other reads wait meanwhile.
+const READ_BYTES_MAX: usize = 16 << 20;
 
 /// Answers a read.
 pub fn read(
@@ -33,17 +37,27 @@ pub fn read(
         TableRead::Redo(query) => {
             return tail(partition, query.as_ref(), store).map(TableData::Redo);
         }
+        TableRead::Stream(read) => {
+            return stream::answer(partition, read, store).map(TableData::Stream);
+        }
         TableRead::Definition(name) => name,
-        TableRead::Range(query) => match derivation(partition, &query.table, store)? {
-            Some(_) if lacks_items(partition, &query.table, store)? => {
-                return Ok(TableData::Incomplete);
+        TableRead::Range(query) | TableRead::Rows(query, _) => {
+            match derivation(partition, &query.table, store)? {
+                Some(_) if lacks_items(partition, &query.table, store)? => {
+                    return Ok(TableData::Incomplete);
+                }
+                Some(found) if found.is_complete(&query.index) => {
+                    if let TableRead::Rows(_, format) = read {
+                        return rows(partition, query, format, store).map(TableData::Rows);
+                    }
+                    return page(partition, query, store);
+                }
+                // The items have come here before their schema. No client has asked for this index, so none expects a backfill.
+                Some(_) if is_as_restored(&query.table) => return Ok(TableData::Incomplete),
+                Some(_) => return Ok(TableData::Backfilling),
+                None => &query.table.name,
             }
-            Some(found) if found.is_complete(&query.index) => return page(partition, query, store),
-            // The items have come here before their schema. No client has asked for this index, so none expects a backfill.
-            Some(_) if is_as_restored(&query.table) => return Ok(TableData::Incomplete),
-            Some(_) => return Ok(TableData::Backfilling),
-            None => &query.table.name,
-        },
+        }
         TableRead::Counts(table) => match derivation(partition, table, store)? {
             Some(found) => return Ok(counts(&found)),
             None => &table.name,
@@ -172,6 +186,45 @@ fn versions(
         .map(TableData::Versions)
 }
 
+fn rows(
+    partition: PartitionId,
+    query: &RangeQuery,
+    format: &RowFormat,
+    store: &dyn Read,
+) -> Result<Rows, StoreError> {
+    let prefix = table_prefix(&query.table).into();
+    let range = (&query.index, &query.span, query.order);
+
+    let mut answer = Rows::default();
+    let mut bytes = 0;
+    scan_index(partition, &prefix, range, store, &mut |position, found| {
+        let position = Bytes::copy_from_slice(position);
+        answer.read_bytes += found.item.len();
+        let item = match &format.attributes {
+            Some(names) => project(&found.item, names),
+            None => found.item,
+        };
+
+        let size = item_size(&item);
+        if size > format.item_bytes_max {
+            answer.rest = Rest::Withheld(position, size);
+            return ControlFlow::Break(());
+        }
+
+        bytes += size;
+        answer.rows.push((position, item));
+        if answer.rows.len() >= query.limit
+            || bytes >= query.bytes_max
+            || answer.read_bytes >= READ_BYTES_MAX
+        {
+            answer.rest = Rest::Unknown;
+        }
+        continue_if(answer.rest == Rest::Nothing)
+    })?;
+    Ok(answer)
+}
+
+/// Answers the range query of cluster version 8.
 fn page(
     partition: PartitionId,
     query: &RangeQuery,

@@ -46,7 +46,8 @@ impl Catalog {
 
 impl Rebuild {
     fn between(old: Schema, new: &Schema) -> Option<Self> {
-        (old != *new).then(|| Self {
+        let has_other_rows = old.indexes != new.indexes || old.expiry != new.expiry;
+        has_other_rows.then(|| Self {
             old,
             new: new.clone(),
             cursor: Vec::new(),
@@ -72,6 +73,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         self.follow_fill(&definition, store)?;
+        self.follow_stream(&definition, store)?;
 
         let Definition { table, schema, .. } = definition;
         let (partition, own) = (self.partition, Bytes::from(table_prefix(&table)));

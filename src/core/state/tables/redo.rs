@@ -1,13 +1,11 @@
-//! Stores and reads the [redo log](crate::tables::RedoEntry). Its entries are stored as responses, so sweeps delete them in the same way.
-
-use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
+//! Stores and reads the [redo log](crate::tables::RedoEntry).
 
 use crate::state::{State, StateMachine, names};
-use crate::store::{ColumnFamily, Store, StoreError, load, save};
+use crate::store::{ColumnFamily, Store, StoreError, save};
 use crate::tables::{Effect, LocalKey, RedoEntry, RedoPosition, RedoQuery, RedoTail};
 use crate::{Dot, Feature, KeyspaceKind, PartitionId, Read, Timestamp, Wall};
 
+use super::bounded_log::{BoundedLog, Entry};
 use super::{local, open_transactions};
 
 /// How long an entry is kept, in microseconds. A reader needs it for one page of the feed, and begins the page again if it is gone.
@@ -17,25 +15,10 @@ const TAIL_BYTES_MAX: usize = 64 << 20;
 /// The most bytes in a partition's log. That is more than in an answer, which leaves out the writes that its reader has.
 const LOG_BYTES_MAX: u64 = 128 << 20;
 
-/// A place between two entries: how many entries and bytes the log has ever had before it.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Offset {
-    number: u64,
-    bytes: u64,
-}
-
-/// The bounds of the log. Sweeps do not move its start, so the first entries may be gone.
-#[derive(Default, Serialize, Deserialize)]
-struct Extent {
-    start: Offset,
-    end: Offset,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredEntry {
-    offset: Offset,
-    until: Wall,
-    entry: RedoEntry,
+impl Entry for RedoEntry {
+    fn bytes(&self) -> usize {
+        self.size()
+    }
 }
 
 impl StateMachine {
@@ -53,65 +36,17 @@ impl StateMachine {
         };
         let writes = Vec::from_iter(effects.iter().filter_map(Effect::item_write));
 
-        let mut extent = load_extent(self.partition, store)?;
-        let offset = extent.end;
-
         // Without a place, a growth would copy the entry to all children. None of them reads it.
         let first = writes.first();
         let place = first.map_or(0, |(item, _)| KeyspaceKind::Tables.place(&item.key));
-        let key = entry_key(self.partition, offset.number);
         let until = Wall(timestamp.micros.saturating_add(KEPT_MICROS));
-        self.index_response(until, key, Some(place), store);
 
-        let name = names::idempotency(self.partition, key);
-        let entry = RedoEntry { id, dot, writes };
-        extent.end.number += 1;
-        extent.end.bytes += entry.size() as u64;
-        save(
-            store,
-            ColumnFamily::Meta,
-            name,
-            &StoredEntry {
-                offset,
-                until,
-                entry,
-            },
-        );
+        let name = names::redo_extent(self.partition);
+        let mut log = BoundedLog::open(self.partition, &name, store)?;
+        log.append(RedoEntry { id, dot, writes }, until, place, self, store);
+        log.trim(LOG_BYTES_MAX, self, store)?;
 
-        self.truncate_redo(&mut extent, store)?;
-        save(
-            store,
-            ColumnFamily::Meta,
-            names::redo_extent(self.partition),
-            &extent,
-        );
-        Ok(())
-    }
-
-    /// Deletes the oldest entries before their time, until the log is within its limit.
-    fn truncate_redo(
-        &mut self,
-        extent: &mut Extent,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        while extent.end.bytes - extent.start.bytes > LOG_BYTES_MAX {
-            let Some(oldest) = load_entry(self.partition, extent.start.number, store)? else {
-                extent.start = first_unswept(self.partition, extent, store)?;
-                continue;
-            };
-
-            let key = entry_key(self.partition, extent.start.number);
-            let expiry = names::idempotency_expires(self.partition, oldest.until, key);
-            self.garbage.responses.remove(expiry, store);
-            store.set(
-                ColumnFamily::Meta,
-                names::idempotency(self.partition, key),
-                None,
-            );
-
-            extent.start.number += 1;
-            extent.start.bytes += oldest.entry.size() as u64;
-        }
+        save(store, ColumnFamily::Meta, name, &log.extent);
         Ok(())
     }
 }
@@ -123,9 +58,10 @@ pub(super) fn tail(
     store: &dyn Read,
 ) -> Result<Option<RedoTail>, StoreError> {
     let state = State::load(partition, store)?;
+    let log = BoundedLog::<RedoEntry>::open(partition, &names::redo_extent(partition), store)?;
     let end = RedoPosition {
         origin: state.origin,
-        number: load_extent(partition, store)?.end.number,
+        number: log.extent.end.number,
     };
     let from = query.map_or(end, |query| query.from);
     if !Feature::RedoLog.is_in(state.cluster_version)
@@ -147,7 +83,7 @@ pub(super) fn tail(
 
     let mut bytes = tail.size();
     for number in from.number..end.number {
-        let Some(StoredEntry { mut entry, .. }) = load_entry(partition, number, store)? else {
+        let Some(mut entry) = log.get(number, store)? else {
             return Ok(None);
         };
         if let Some((query, dot)) = query.zip(entry.dot)
@@ -163,41 +99,4 @@ pub(super) fn tail(
         tail.entries.push(entry);
     }
     Ok((bytes <= TAIL_BYTES_MAX).then_some(tail))
-}
-
-/// Finds the oldest entry by bisection, because sweeps may have deleted very many.
-fn first_unswept(
-    partition: PartitionId,
-    extent: &Extent,
-    store: &dyn Read,
-) -> Result<Offset, StoreError> {
-    let mut low = extent.start.number;
-    let mut first = extent.end;
-    while low < first.number {
-        let middle = low.midpoint(first.number);
-        match load_entry(partition, middle, store)? {
-            Some(found) => first = found.offset,
-            None => low = middle + 1,
-        }
-    }
-    Ok(first)
-}
-
-fn load_extent(partition: PartitionId, store: &dyn Read) -> Result<Extent, StoreError> {
-    let stored = load(store, ColumnFamily::Meta, &names::redo_extent(partition))?;
-    Ok(stored.unwrap_or_default())
-}
-
-fn load_entry(
-    partition: PartitionId,
-    number: u64,
-    store: &dyn Read,
-) -> Result<Option<StoredEntry>, StoreError> {
-    let name = names::idempotency(partition, entry_key(partition, number));
-    load(store, ColumnFamily::Meta, &name)
-}
-
-/// The idempotency key of an entry. It depends on the partition, so that a child does not take its parent's entries for its own.
-fn entry_key(partition: PartitionId, number: u64) -> u128 {
-    xxh3_128(&names::redo_extent(partition)).wrapping_add(number.into())
 }

@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 use sterna_consensus::Position;
 
 use crate::growth::{GrowthData, GrowthRequest, PageQuery};
-use crate::state::{audit, growth, names, read_record};
+use crate::state::{Outgoing, audit, growth, names, read_record};
 use crate::tables::{
     ActionResult, Definition, Effect, FillId, FillRecord, FillTask, IndexKey, ItemKey,
-    KeyAttribute, RangeQuery, RedoPosition, RedoQuery, Schema, TableData, TableOutcome, TableRead,
-    TableRef, TableTask, TableVersion, TransactionId,
+    KeyAttribute, RangeQuery, RedoPosition, RedoQuery, Schema, StreamSpec, StreamView, TableData,
+    TableOutcome, TableRead, TableRef, TableTask, TableVersion, TransactionId,
 };
 use crate::{
     ColumnFamily, Command, KeyspaceId, Memory, Order, Origin, PartitionId, Read as _, RecordKey,
@@ -109,6 +109,7 @@ fn definition(revision: u32) -> Definition {
     let schema = Schema {
         indexes: [index].into(),
         expiry: Some("t".to_owned()),
+        stream: None,
     };
     Definition {
         table: TableRef {
@@ -546,4 +547,207 @@ fn a_grown_partition_forgets_its_ancestors_when_it_is_recovered() {
         let progress = growth::progress(PARTITION, &replica.store).unwrap();
         assert_eq!(progress.ancestors.len(), ancestors);
     }
+}
+
+fn define_stream() -> Command {
+    let mut definition = definition(1);
+    definition.schema.stream = Some(Box::new(StreamSpec {
+        created: Wall(NOW),
+        is_enabled: true,
+        view: StreamView::NewAndOldImages,
+        key_names: vec!["p".to_owned(), "s".to_owned()],
+        bytes_max: 250,
+    }));
+    write(vec![Effect::Define(definition)])
+}
+
+#[test]
+fn streams_and_large_responses_have_their_recorded_bytes() {
+    let log = [
+        Command::Raise { cluster_version: 9 },
+        define_stream(),
+        put_items(2),
+        Command::NoteTime(Wall(NOW + 1_000)),
+        write(vec![Effect::Expire(key(0))]),
+        write(vec![Effect::RememberLarge(1, 5, ITEM.into())]),
+        define(TableVersion::DROPPING),
+    ];
+    let text = transcript(log, b"EINT");
+    assert!(
+        text == include_str!("../../../../tests/fixtures/level-9-streams.txt"),
+        "the bytes are now:\n{text}"
+    );
+}
+
+impl Replica {
+    /// Merges some items, with all that is sent with them.
+    fn receive_items(&mut self, other: &Self, count: u8) {
+        let mut outgoing = Outgoing::new(PARTITION, 9);
+        for number in 0..count {
+            outgoing.read(key(number), &other.store).unwrap();
+        }
+
+        let mut sender = other.machine.state().coverage.clone();
+        sender
+            .incarnations
+            .extend(&self.machine.state().coverage.incarnations);
+        self.apply(&Command::Repair {
+            records: outgoing.records,
+            sender,
+            rules: Rules {
+                conflicts_kept_s: 60,
+                ..Rules::default()
+            },
+        });
+    }
+}
+
+#[test]
+fn an_item_that_arrives_first_and_a_week_late_is_in_the_stream_for_a_day() {
+    const HOUR: u64 = 3_600_000_000;
+    let mut sender = Replica::new(1);
+    sender.apply(&define_stream());
+    sender.apply(&put_items(1));
+
+    let arrival = NOW + 7 * 24 * HOUR;
+    let mut receiver = Replica::new(2);
+    receiver.apply(&Command::NoteTime(Wall(arrival)));
+    receiver.receive_items(&sender, 1);
+
+    for (hours, records) in [(24, 1), (25, 0)] {
+        receiver.apply(&Command::Write {
+            clock: Timestamp::at(Wall(arrival + hours * HOUR)),
+            rules: Rules::default(),
+            writes: Vec::new(),
+        });
+        receiver.apply(&Command::Sweep);
+        assert_eq!(
+            receiver.rows(b"I").len() - receiver.rows(b"").len(),
+            records
+        );
+    }
+}
+
+#[test]
+fn each_item_of_a_transaction_that_loses_is_kept() {
+    let [mut loser, mut winner] = [1, 2].map(Replica::new);
+    loser.apply(&put_items(3));
+    winner.apply(&put_items(3));
+    loser.receive_items(&winner, 3);
+
+    let keys = loser
+        .rows(b"")
+        .into_keys()
+        .filter_map(|it| RecordKey::of_stored(&it));
+    assert_eq!(
+        keys.filter(|it| matches!(it.element, crate::Element::Conflict(_)))
+            .count(),
+        3
+    );
+}
+
+#[test]
+fn a_growth_copies_definitions_first_and_not_with_each_page() {
+    let [mut parent, mut child] = [1, 1].map(Replica::new);
+    parent.apply(&Command::Raise { cluster_version: 9 });
+    for number in 0..10 {
+        let mut definition = definition(2);
+        definition.table.name = number.to_string();
+        let key = |it| ItemKey {
+            partition: vec![b'B', it].into(),
+            sort: Bytes::new(),
+        };
+        let items =
+            (0..20).map(|it| Effect::Item(key(it).record(&definition.table), Some(ITEM.into())));
+        parent.apply(&write(
+            [Effect::Define(definition.clone())]
+                .into_iter()
+                .chain(items)
+                .collect(),
+        ));
+    }
+    parent.apply(&Command::Journal {
+        epoch: 1,
+        after: Some(0),
+    });
+
+    let mut are_definitions = Vec::new();
+    while growth::progress(PARTITION, &child.store).unwrap().sealed == 0 {
+        let import = parent.page_for(&child);
+        child.apply(&import);
+        if let Command::Import(page) = import {
+            are_definitions.extend(
+                page.records
+                    .iter()
+                    .map(|(key, _)| ItemKey::of_record(key).is_none()),
+            );
+        }
+    }
+
+    assert_eq!(are_definitions[..10], [true; 10]);
+    // The scan of all records meets each definition once more.
+    assert_eq!(are_definitions.len(), 10 * 2 + 200);
+    assert_eq!(child.rows(b"ADTUX"), parent.rows(b"ADTUX"));
+}
+
+#[test]
+fn a_child_loses_the_records_that_its_parent_trims() {
+    let [mut parent, mut child] = [1, 1].map(Replica::new);
+    let journal = Command::Journal {
+        epoch: 1,
+        after: Some(0),
+    };
+    for command in [
+        Command::Raise { cluster_version: 9 },
+        define_stream(),
+        journal,
+    ] {
+        parent.apply(&command);
+    }
+
+    for count in 1..10 {
+        parent.apply(&put_items(count));
+        for _ in 0..10 {
+            let mut import = parent.page_for(&child);
+            if let Command::Import(page) = &mut import {
+                page.inheritance = None;
+            }
+            child.apply(&import);
+        }
+        assert_eq!(child.rows(b"EI"), parent.rows(b"EI"));
+    }
+}
+
+/// Otherwise the feed would take each batch for the switch to a restored table, and never be current.
+#[test]
+fn a_definition_that_only_precedes_items_is_not_logged_again() {
+    let [mut sender, mut receiver] = [1, 2].map(Replica::new);
+    let origin = sender.machine.state().origin.unwrap();
+    sender.apply(&Command::Incarnations([(RegionId(2), 1)].into()));
+
+    for (after, command) in (0..).zip([define_stream(), put_items(1)]) {
+        sender.apply(&command);
+        let query = crate::state::PageQuery {
+            origin,
+            after,
+            bytes_max: 1 << 20,
+        };
+        let page = sender
+            .machine
+            .state()
+            .page(PARTITION, query, &sender.store)
+            .unwrap()
+            .unwrap();
+        receiver.apply(&Command::Merge {
+            page,
+            rules: Rules::default(),
+        });
+    }
+
+    let logged = |it: &Replica| {
+        it.store
+            .get(ColumnFamily::Logs, &names::change(PARTITION, origin, 2))
+            .unwrap()
+    };
+    assert_eq!(logged(&receiver), logged(&sender));
 }

@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 use sterna_core::Operation;
 use sterna_core::evaluation::Task;
-use sterna_core::tables::{Action, ActionKind, FillId, FillTask, Returns, TableTask};
+use sterna_core::tables::{Action, ActionKind, Extras, FillId, FillTask, Returns, TableTask};
 
 use crate::{
     Attempt, Coordinator, Description, Error, ErrorKind, Freshness, Item, Partitions as _,
@@ -58,7 +58,7 @@ fn write(keyspace: &Keyspace, restore: u128, count: usize) -> Result<(), ErrorKi
                 kind: ActionKind::Put(item.encode()),
                 expressions: "".into(),
                 returns: Returns::Nothing,
-                returns_on_failure: false,
+                extras: Extras::None,
             }
         });
         assert_eq!(coordinator.write_batch(puts.collect()).await?.len(), count);
@@ -315,4 +315,23 @@ fn a_partition_that_has_lost_data_during_a_fill_does_not_seal_it() {
 
     begin(&keyspace, SECOND).unwrap();
     assert_eq!(switch(&keyspace, SECOND), Ok(()));
+}
+
+#[test]
+fn a_restored_table_begins_a_new_stream() {
+    let mut keyspace = Keyspace::new(2);
+    let enable = "UpdateTable {$T, 'StreamSpecification':{'StreamEnabled':true, 'StreamViewType':'KEYS_ONLY'}}";
+    let old = keyspace.answer(enable)["TableDescription"]["LatestStreamArn"].take();
+
+    step(&keyspace, 77, async |it| {
+        it.begin_fill("tab", &it.table("tab").await?.description)
+            .await?;
+        it.switch_to_fill("tab").await
+    })
+    .unwrap();
+
+    let new = keyspace.answer("DescribeTable {$T}")["Table"]["LatestStreamArn"].take();
+    keyspace.run(&format!("ListStreams {{}} => {{'Streams':[{{'StreamArn':{old}}}, {{'StreamArn':{new}}}]}};
+        DescribeStream {{'StreamArn':{old}}} => {{'StreamDescription':{{'StreamStatus':'DISABLED'}}}};
+        DescribeStream {{'StreamArn':{new}}} => {{'StreamDescription':{{'StreamStatus':'ENABLED'}}}}"));
 }

@@ -192,8 +192,8 @@ fn commit_at_the_primary_only(keyspace: &mut Keyspace) -> String {
         "TransactWriteItems {{'ClientRequestToken':'t', 'TransactItems':[{{'Update':{{$ADD}}}}, {{'Put':{{$T, 'Item':{{{}}}}}}}]}}",
         SECONDARY[0]
     );
-    // Both prepares and the decision arrive, and then nothing.
-    let faults = [[Fault::None; 3], [Fault::Refused; 3]].concat();
+    // The claim, both prepares and the decision arrive, and then nothing.
+    let faults = [&[Fault::None; 4][..], &[Fault::Refused; 3]].concat();
     keyspace.faults.lock().unwrap().extend(faults);
     keyspace.run(&format!("{write} => InternalServerError committed"));
     write
@@ -334,4 +334,29 @@ fn a_transaction_takes_4_mib_in_which_each_key_counts_once() {
             "TransactWriteItems {{'TransactItems':[{puts}]}} => {expected}"
         ));
     }
+}
+
+#[test]
+fn a_token_is_taken_in_all_partitions_once_its_transaction_succeeds() {
+    let transaction = |key, function| {
+        format!(
+        "TransactWriteItems {{'ClientRequestToken':'t', 'TransactItems':[{{'Put':{{$T, 'Item':{{'p':{{'S':'{key}'}}, 's':{{'N':'1'}}}},
+            'ConditionExpression':'{function}(p)'}}}}]}}")
+    };
+    let mut keyspace = Keyspace::new(16);
+    keyspace.run(&(transaction(99, "attribute_exists") + " => TransactionCanceled"));
+
+    keyspace.wait_minutes(9);
+    keyspace.run(&transaction(0, "attribute_not_exists"));
+
+    // By now, the claim of the failed transaction would have expired.
+    keyspace.wait_minutes(2);
+    for key in 1..20 {
+        keyspace.sweep();
+        keyspace
+            .run(&(transaction(key, "attribute_not_exists") + " => IdempotentParameterMismatch"));
+    }
+
+    keyspace.run(&transaction(0, "attribute_not_exists"));
+    keyspace.run("Scan {$T} => {'Count':1}");
 }

@@ -20,8 +20,8 @@ use sterna_core::{
 
 use crate::parameters::Json;
 use crate::{
-    Attempt, Call, Coordinator, Error, ErrorKind, Evaluator, Freshness, Partitions, TableCache,
-    execute,
+    Attempt, Call, Coordinator, Error, ErrorKind, Evaluator, Freshness, Partitions, Placement,
+    TableCache, execute,
 };
 
 const NOW: Wall = Wall(1_800_000_000_000_000);
@@ -73,6 +73,11 @@ pub(super) struct Keyspace {
     pub(super) cache: TableCache,
     pub(super) access: Access,
     pub(super) caller: &'static str,
+    pub(super) client_region: &'static str,
+    /// The cluster version that the node knows, unless that is the newest.
+    pub(super) known_version: Option<u16>,
+    /// The size of what partitions have answered to reads.
+    pub(super) answered_bytes: AtomicU64,
     /// The id of the last call.
     pub(super) request: u128,
     pub(super) is_retry: bool,
@@ -126,6 +131,7 @@ impl Keyspace {
                 body: body.as_bytes(),
                 access: &self.access,
                 region: "us",
+                client_region: self.client_region,
                 caller: self.caller,
             };
             let future = execute(&coordinator, call);
@@ -162,8 +168,12 @@ impl Keyspace {
     }
 
     pub(super) fn wait_hours(&self, hours: u64) {
+        self.wait_minutes(60 * hours);
+    }
+
+    pub(super) fn wait_minutes(&self, minutes: u64) {
         for partition in &self.partitions {
-            partition.lock().unwrap().now.0 += hours * 3_600_000_000;
+            partition.lock().unwrap().now.0 += minutes * 60_000_000;
         }
     }
 
@@ -188,6 +198,26 @@ impl Keyspace {
             read.unwrap();
         }
         count
+    }
+
+    /// Puts an item with these attributes, and a string of this length.
+    pub(super) fn put_large(&mut self, attributes: &str, bytes: usize) {
+        let text = "x".repeat(bytes);
+        self.run(&format!(
+            "PutItem {{$T, 'Item':{{{attributes}, 'v':{{'S':'{text}'}}}}}}"
+        ));
+    }
+
+    /// The size of the responses and the records of streams in the first partition.
+    pub(super) fn response_bytes(&self) -> usize {
+        let mut bytes = 0;
+        let store = &self.partitions[0].lock().unwrap().store;
+        let read = store.range(ColumnFamily::Meta, &Span::prefix(b"I"), &mut |_, value| {
+            bytes += value.len();
+            ControlFlow::Continue(())
+        });
+        read.unwrap();
+        bytes
     }
 
     /// Lets the partitions build their indexes.
@@ -224,6 +254,18 @@ impl Partitions for Keyspace {
         self.partitions.len().try_into().unwrap()
     }
 
+    fn cluster_version(&self) -> u16 {
+        self.known_version.unwrap_or(CLUSTER_VERSION)
+    }
+
+    fn placement(&self) -> Placement {
+        Placement {
+            keyspace: "shop".to_owned(),
+            regions: vec!["us".to_owned(), "eu".to_owned()],
+            is_strong: false,
+        }
+    }
+
     fn deciding_region(&self) -> Option<RegionId> {
         None
     }
@@ -254,6 +296,9 @@ impl Partitions for Keyspace {
             (false, Operation::Task(_, task)) => partition.evaluate(*task),
             (false, Operation::TableRead(_, read)) => {
                 let data = tables::read(partition.id, &read, &partition.store).unwrap();
+                let bytes = sterna_core::codec::encode(1, &data).unwrap().len();
+                self.answered_bytes
+                    .fetch_add(bytes as u64, Ordering::Relaxed);
                 Outcome::Read(Data::Table(data.into()), Observation::default())
             }
             _ => Outcome::Unavailable(Unavailable::NoLeader),

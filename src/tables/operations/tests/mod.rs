@@ -3,4 +3,6 @@
 mod fills;
 mod items;
 mod keyspace;
+mod sizes;
+mod streams;
 mod tables;

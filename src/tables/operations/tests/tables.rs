@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 use sterna_core::Operation;
-use sterna_core::evaluation::Task;
+use sterna_core::evaluation::{Task, WriteAccess};
 use sterna_core::tables::{Definition, TableTask};
 
 use crate::{Attempt, Coordinator, Freshness, Partitions as _};
@@ -53,10 +53,11 @@ fn a_description_has_a_size_limit() {
 #[test]
 fn refusals_say_what_to_use_instead() {
     Keyspace::new(1).run("ExecuteStatement {} => UnknownOperation PartiQL Query;
-        DescribeContinuousBackups {} => UnknownOperation `sterna backup`;
-        CreateTable {$NEW, $BILLING, 'StreamSpecification':{'StreamEnabled':true}} => Validation feed;
+        CreateBackup {} => UnknownOperation `sterna backup`;
+        CreateTable {$NEW, $BILLING, 'StreamSpecification':{'StreamEnabled':true}} => Validation StreamViewType;
         CreateTable {$NEW, $BILLING, 'GlobalSecondaryIndexes':[{'IndexName':'two', 'KeySchema':[$HASH, $HASH]}]} => multi-attribute;
-        UpdateTable {$T, 'ReplicaUpdates':[]} => Validation keyspace;
+        UpdateTable {$T, 'ReplicaUpdates':[{'Create':{'RegionName':'ap'}}]} => Validation `sterna keyspace set shop --regions us,eu,ap`;
+        UpdateTable {$T, 'ReplicaUpdates':[{'Create':{'RegionName':'eu'}}], 'MultiRegionConsistency':'STRONG'} => Validation --strong;
         ListTables {} => {'TableNames':['tab']}");
 }
 
@@ -113,7 +114,9 @@ fn reads_and_writes_need_their_privileges() {
         UpdateItem {$ADD, 'ReturnValues':'ALL_OLD'} => AccessDenied;
         DeleteItem {$T, 'Key':{$1}, 'Expected':{'n':{'Exists':false}}} => AccessDenied;
         TransactWriteItems {'TransactItems':[{'Update':{$ADD, 'ConditionExpression':'n = s'}}]} => AccessDenied");
-    (keyspace.access.is_write_only, keyspace.access.is_read_only) = (false, true);
+
+    keyspace.access.is_write_only = false;
+    keyspace.access.writes = WriteAccess::None;
     keyspace.run("Scan {$T}; UpdateItem {$ADD} => AccessDenied; DeleteTable {$T} => AccessDenied");
 }
 
@@ -161,4 +164,42 @@ fn a_full_disk_allows_only_what_frees_space() {
     keyspace.fill_disk();
     keyspace.run(&format!("{ADD_INDEX} => ServiceUnavailable"));
     keyspace.run("PutItem {$T, 'Item':{$1}} => ServiceUnavailable; DeleteItem {$T, 'Key':{$1}}; DeleteTable {$T}");
+}
+
+#[test]
+fn a_token_for_data_changes_no_table() {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.access.writes = WriteAccess::Data;
+    keyspace.run("UpdateItem {$ADD}; DeleteItem {$T, 'Key':{$1}}; DescribeTable {$T};
+        UpdateTable {$T, 'DeletionProtectionEnabled':false} => AccessDenied;
+        UpdateTimeToLive {$T, 'TimeToLiveSpecification':{'AttributeName':'n', 'Enabled':true}} => AccessDenied;
+        UpdateContinuousBackups {$T} => AccessDenied;
+        CreateTable {$NEW, $BILLING} => AccessDenied;
+        DeleteTable {$T} => AccessDenied");
+}
+
+#[test]
+fn a_table_shows_its_declared_replicas_each_with_its_own_recovery() {
+    let recovery = |status| {
+        format!(
+            "DescribeContinuousBackups {{$T}} => {{'ContinuousBackupsDescription':{{'PointInTimeRecoveryDescription':{{'PointInTimeRecoveryStatus':'{status}'}}}}}}"
+        )
+    };
+    let mut keyspace = Keyspace::new(1);
+    keyspace.run("DescribeTable {$T} => {'Table':{'Replicas':null, 'SSEDescription':null}};
+        UpdateContinuousBackups {$T, 'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':true}};
+        UpdateTable {$T, 'SSESpecification':{'Enabled':true, 'KMSMasterKeyId':'k'}} => {'TableDescription':{'SSEDescription':{'KMSMasterKeyArn':'k'}}};
+        UpdateTable {$T, 'ReplicaUpdates':[{'Create':{'RegionName':'us'}}]} => Validation already;
+        UpdateTable {$T, 'ReplicaUpdates':[{'Create':{'RegionName':'eu-1'}}]}
+            => {'TableDescription':{'Replicas':[{'RegionName':'eu-1', 'ReplicaStatus':'ACTIVE', 'Settings':null}]}}");
+
+    keyspace.client_region = "eu-1";
+    keyspace.run("DescribeTable {$T} => {'Table':{'Replicas':[{'RegionName':'us'}]}};
+        UpdateContinuousBackups {$T, 'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':false}}");
+    keyspace.run(&recovery("DISABLED"));
+
+    keyspace.client_region = "";
+    keyspace.run(&recovery("ENABLED"));
+    keyspace.run("UpdateTable {$T, 'ReplicaUpdates':[{'Delete':{'RegionName':'eu-1'}}], 'SSESpecification':{'Enabled':false}}
+        => {'TableDescription':{'Replicas':null, 'SSEDescription':null}}");
 }

@@ -109,6 +109,9 @@ impl Simulation {
         if !partitions_of(&self.layout, TABLES).is_empty() && self.rng.bool() {
             return self.call_tables(id, self.clients.must_succeed);
         }
+        if self.tables.are_alone {
+            return Ok(());
+        }
         let key = self.rng.choice(keys()).unwrap_or_default();
         self.clients.last_request += 1;
         let request_id = RequestId(self.clients.last_request);

@@ -67,6 +67,9 @@ struct Arguments {
     /// Give all seeds tables.
     #[arg(long)]
     tables: bool,
+    /// Run only tables and their streams, with expiry, on at most five nodes. Half of the seeds grow. This is several times as fast.
+    #[arg(long, conflicts_with_all = ["strong", "connections"])]
+    streams: bool,
     /// Let a keyspace grow in all seeds.
     #[arg(long)]
     growth: bool,
@@ -118,6 +121,7 @@ fn main() -> ExitCode {
         partitions,
         connections,
         tables,
+        streams,
         growth,
         expiry,
         rates,
@@ -161,7 +165,11 @@ fn main() -> ExitCode {
     let (mut failed, mut all) = (0, BTreeMap::new());
     let mut recorded = record.then(BTreeMap::new);
     for seed in from..from + seeds {
-        let mut drawn = Seed::draw(seed);
+        let mut drawn = if streams {
+            Seed::for_streams(seed)
+        } else {
+            Seed::draw(seed)
+        };
         drawn.is_strong |= strong;
         drawn.has_own_partitions |= partitions;
         drawn.has_connections |= connections;

@@ -245,13 +245,13 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "tables: a successful write is remembered",
-        "../tables/evaluator/write.rs",
-        "if are_done(results))",
+        "../tables/evaluator/retry.rs",
+        "if results.iter().all(ActionResult::is_done))",
         "if results.is_empty())",
     ),
     rule(
         "tables: the failure of a retry is final",
-        "../tables/evaluator/write.rs",
+        "../tables/evaluator/retry.rs",
         "else if idempotency.is_retry",
         "else if false",
     ),

@@ -3,6 +3,8 @@
 use fastrand::Rng;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 
+use crate::layout::TABLES;
+
 /// The cluster versions at which earlier releases have left clusters.
 const RELEASED_VERSIONS: [u16; 5] = [1, 4, 6, 7, 8];
 /// The first cluster version that has all kinds of keyspaces, and true replies to connections.
@@ -18,6 +20,8 @@ pub(crate) struct Seed {
     pub(crate) has_own_partitions: bool,
     pub(crate) has_connections: bool,
     pub(crate) has_tables: bool,
+    /// The cluster is small, and has no other keyspace and no backups.
+    pub(crate) has_only_tables: bool,
     /// Some keys of connections and items of tables expire, and a table is dropped again and again.
     pub(crate) has_expiry: bool,
     pub(crate) grows: bool,
@@ -43,12 +47,28 @@ impl Seed {
             has_own_partitions: one_in(4),
             has_connections: one_in(2),
             has_tables: one_in(5),
+            has_only_tables: false,
             has_expiry: one_in(2),
             grows: one_in(5),
             growing: None,
             has_rates: one_in(3),
             lowest_version: if one_in(2) { CLUSTER_VERSION } else { released },
             has_short_logs: one_in(2),
+        }
+    }
+
+    /// A short run for the streams of tables, with expiry. Half of these grow.
+    pub(crate) fn for_streams(number: u64) -> Self {
+        Self {
+            is_strong: false,
+            has_connections: false,
+            has_tables: true,
+            has_only_tables: true,
+            has_expiry: true,
+            grows: number.is_multiple_of(2),
+            growing: Some(TABLES),
+            lowest_version: CLUSTER_VERSION,
+            ..Self::draw(number)
         }
     }
 

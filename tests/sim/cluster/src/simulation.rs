@@ -26,7 +26,7 @@ use crate::clients::Clients;
 use crate::connections::Connections;
 use crate::faults::{Faults, LONGEST};
 use crate::growth::Growths;
-use crate::layout::{QUEUES, TASKS, draw_layout, partitions, partitions_of};
+use crate::layout::{QUEUES, TABLES, TASKS, draw_layout, partitions, partitions_of};
 use crate::links::{Envelope, Lane, LinkState, Links, Shape};
 use crate::machine::{Machine, Process, Transfer};
 use crate::regions::RegionChanges;
@@ -171,6 +171,7 @@ pub(crate) fn run_seed(
         simulation.check_expiry()?;
     }
     simulation.check_feeds()?;
+    simulation.check_streams()?;
     simulation.wait_for_true_claims()?;
     simulation.run_scenario()?;
     *recorded = simulation.recorded;
@@ -180,10 +181,12 @@ pub(crate) fn run_seed(
 impl Simulation {
     fn new(seed: Seed, is_traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed.number);
-        let mut layout = Layout {
-            cluster_version: seed.first_version(),
-            ..draw_layout(&mut rng, seed.has_own_partitions)
-        };
+        let mut layout = draw_layout(&mut rng, seed.has_own_partitions);
+        while seed.has_only_tables && !(2..=5).contains(&layout.nodes.len()) {
+            layout = draw_layout(&mut rng, seed.has_own_partitions);
+        }
+        layout.cluster_version = seed.first_version();
+
         if seed.has_connections {
             let placed = layout.keyspaces.get(&TASKS).cloned();
             layout
@@ -193,10 +196,14 @@ impl Simulation {
         if seed.has_tables {
             tables::add_keyspace(&mut layout, &mut rng);
         }
+        if seed.has_only_tables {
+            layout.keyspaces.retain(|id, _| *id == TABLES);
+        }
         let strong = seed.is_strong.then(|| Strong::draw(&mut layout, &mut rng));
         let mut simulation = Self::with_layout(layout, rng);
         simulation.strong = strong;
         simulation.is_traced = is_traced;
+        simulation.tables.are_alone = seed.has_only_tables;
         simulation.has_expiry = seed.has_expiry;
         simulation.has_short_logs = seed.has_short_logs;
         simulation.is_tiny = simulation.rng.bool();
@@ -822,7 +829,11 @@ impl Simulation {
             let is_strong = self.layout.is_strong(done.partition.keyspace);
             let group = if is_strong { RegionId::ALL } else { region };
             let key = (group, done.partition, done.state.last_applied.index);
-            let hash = done.root ^ tables::hash_rows(done.partition, &self.machine(id)?.disk)?;
+            let mut hash = done.root;
+            // Records of streams stay, so a short run finds a difference at a later entry, too.
+            if !self.tables.are_alone || key.2.is_multiple_of(16) {
+                hash ^= tables::hash_rows(done.partition, &self.machine(id)?.disk)?;
+            }
             if hash != *self.states.entry(key).or_insert(hash) {
                 return Err(format!(
                     "{} differs from the other replicas at {key:?}",
@@ -1163,6 +1174,9 @@ impl Simulation {
                 self.check_queues()?;
                 self.check_tables()?;
                 self.growths.check_seals()?;
+                if self.tables.are_alone {
+                    return Ok(());
+                }
                 return self.check_history();
             }
         }

@@ -116,6 +116,18 @@ fn strong_tables_close_during_transactions() {
     });
 }
 
+#[test]
+fn streams_with_expiries_go_on_in_child_shards() {
+    holds_with(
+        &[
+            "child shards",
+            "expiries in streams",
+            "followed stream records",
+        ],
+        Seed::for_streams,
+    );
+}
+
 /// That once aborted every growth.
 #[test]
 fn a_cache_closes_above_its_limit() {

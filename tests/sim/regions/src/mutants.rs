@@ -337,7 +337,7 @@ const RULES: &[Rule] = &[
     rule(
         "tables: a page does not pass a short answer",
         "tables/coordinator/range.rs",
-        "it.rows.is_empty() && it.rest.is_some()",
+        "sources.iter().any(Source::is_used_up)",
         "page.items.is_empty()",
     ),
     rule(

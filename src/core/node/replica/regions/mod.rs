@@ -25,7 +25,7 @@ use crate::replicate::{
 };
 use crate::request::{Operation, Outcome, Unavailable, WhenBehind};
 use crate::state::{Command, Reply, State};
-use crate::{Feature, NodeId, RegionId, Time, Timestamp, VersionVector};
+use crate::{Feature, KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use super::Replica;
 use super::queries::QueryPurpose;
@@ -97,6 +97,7 @@ impl Replica {
         self.region_leaders.clear();
         self.update_readiness(clocks.time, context);
         self.raised_to = Timestamp::ZERO;
+        self.time_noted = Wall(0);
     }
 
     /// A new node has learned the cluster version. If its region began alone, the regions that it reaches now may have data.
@@ -257,8 +258,25 @@ impl Replica {
         self.run_effects(effects, step);
     }
 
+    /// Tells a partition of tables the time, so that streams keep the next merged changes for a whole day, however old these are.
+    fn note_time(&mut self, now: Wall) {
+        const EVERY_MICROS: u64 = 60_000_000;
+
+        if self.partition.kind() == KeyspaceKind::Tables
+            && Feature::TableStreams.is_in(self.applied.state.cluster_version)
+            && now.0.abs_diff(self.time_noted.0) >= EVERY_MICROS
+            && self.propose(&Command::NoteTime(now)).is_some()
+        {
+            self.time_noted = now;
+        }
+    }
+
     fn run_effects(&mut self, effects: Vec<Effect>, step: &mut StepContext<'_>) {
         for effect in effects {
+            if matches!(&effect, Effect::Propose(command) if command.is_merge()) {
+                self.note_time(step.clocks.wall);
+            }
+
             match effect {
                 Effect::Send(region, message) => self.send_to_region(region, message, step),
                 Effect::Propose(merge @ (Command::Merge { .. } | Command::Receive { .. })) => {

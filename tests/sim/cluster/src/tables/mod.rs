@@ -3,6 +3,7 @@
 
 mod backup;
 mod feed;
+mod streams;
 mod work;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,8 @@ struct Client {
 
 #[derive(Default)]
 pub(crate) struct Tables {
+    /// See [`Seed::has_only_tables`](crate::seed::Seed::has_only_tables).
+    pub(crate) are_alone: bool,
     clients: BTreeMap<u64, Client>,
     /// The running coordinators, by node, call and attempt.
     attempts: BTreeMap<(NodeId, u64, u8), (KeyspaceId, Call<Answer>)>,
@@ -52,6 +55,7 @@ pub(crate) struct Tables {
     ledger: Ledger,
     /// The expiry of each acknowledged session, by its call.
     sessions: BTreeMap<u64, u64>,
+    seen: streams::Seen,
     readers: BTreeMap<PartitionId, Reader>,
     feed_requests: BTreeMap<RequestId, PartitionId>,
 }
@@ -99,6 +103,9 @@ pub(crate) fn add_keyspace(layout: &mut Layout, rng: &mut Rng) {
         keyspace.replicas = indexes
             .zip(keyspace.replicas.values().cloned().cycle())
             .collect();
+        if Feature::TableConflicts.is_in(layout.cluster_version) {
+            keyspace.rules.conflicts_kept_s = rng.u32(..5);
+        }
         layout.keyspaces.insert(TABLES, keyspace);
     }
 }
@@ -141,8 +148,13 @@ impl Simulation {
         let layout = &self.machine(node)?.layout;
         let has_redo_logs =
             Feature::RedoLog.is_in(layout.cluster_version) && partition_count(layout, TABLES) > 1;
-        if has_redo_logs && self.rng.u8(..4) == 0 {
-            self.begin_backup(node)?;
+        if has_redo_logs && !self.tables.are_alone && self.rng.u8(..4) == 0 {
+            self.begin_beside(node, Work::Backup)?;
+        }
+        match self.rng.u8(..6) {
+            0 | 1 => self.begin_beside(node, Work::Contest)?,
+            2 => self.begin_beside(node, Work::Follow(self.tables.seen.clone()))?,
+            _ => {}
         }
 
         let (group, (id, keyspace)) = (self.group_of(self.region_of(node)), self.tables_at(node)?);
@@ -194,8 +206,8 @@ impl Simulation {
         self.drive_tables(node)
     }
 
-    /// Gives a node a backup, beside the calls of other clients. It has only one attempt.
-    fn begin_backup(&mut self, node: NodeId) -> SimResult {
+    /// Gives a node work beside the calls of other clients. It has only one attempt.
+    fn begin_beside(&mut self, node: NodeId, work: Work) -> SimResult {
         let group = self.group_of(self.region_of(node));
         let (id, keyspace) = self.tables_at(node)?;
         self.tables.last_call += 1;
@@ -203,7 +215,7 @@ impl Simulation {
 
         let client = Client {
             group,
-            work: Work::Backup,
+            work: work.clone(),
             began: self.now,
             attempts: ATTEMPTS_MAX,
             must_succeed: false,
@@ -215,7 +227,7 @@ impl Simulation {
             is_retry: false,
         };
         let call = Call::with_partitions(keyspace, attempt, async move |it, partitions| {
-            Work::Backup.run(it, partitions, group, number).await
+            work.run(it, partitions, group, number).await
         });
         self.tables
             .attempts
@@ -283,6 +295,7 @@ impl Simulation {
         let machine = self.machines.get(&node).ok_or("no machine")?;
         let process = machine.process.as_ref().ok_or("no process")?;
         let keyspace = Keyspace {
+            cluster_version: machine.layout.cluster_version,
             cache: process.table_cache.clone(),
             count: partition_count(&machine.layout, TABLES),
             deciding_region: Some(DECIDING_REGION).filter(is_other),
@@ -376,6 +389,8 @@ impl Simulation {
                 checked.map_err(|why| format!("in a backup, {why}"))?;
                 "backups of tables"
             }
+            Ok(_) if matches!(client.work, Work::Follow(_)) => "reads of streams",
+            Ok(_) if matches!(client.work, Work::Contest) => "contested writes",
             Ok(Answer::Done) if is_backup => "abandoned backups",
             Ok(Answer::Accounts(accounts)) => {
                 ledger.check(client.group, client.began, &accounts)?;

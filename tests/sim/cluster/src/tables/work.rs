@@ -1,4 +1,5 @@
-//! What clients of tables ask for. Beside the accounts, they use a table whose items expire, and one that they drop again and again.
+//! What clients of tables ask for. Beside the accounts, they use a table whose items expire, one that they drop again and again, and one
+//! whose items all regions write.
 
 use fastrand::Rng;
 use sterna_core::RegionId;
@@ -8,15 +9,17 @@ use sterna_core::tables::{ActionKind, ActionResult};
 use sterna_tables::{Coordinator, Error, ErrorKind, Item, Partitions};
 use sterna_test_support::bank::{self, Answer};
 use sterna_test_support::history::SimResult;
-use sterna_test_support::tables::{action, description, key, number};
+use sterna_test_support::tables::{action, description, key, number, stream_view};
 
 use crate::layout::{TABLES, partitions_of};
 use crate::simulation::{SECOND, Simulation};
 
 use super::backup::back_up;
+use super::streams::Seen;
 
-const SESSIONS: &str = "sessions";
-const SCRATCH: &str = "scratch";
+pub(super) const CONTESTED: &str = "contested";
+pub(super) const SESSIONS: &str = "sessions";
+pub(super) const SCRATCH: &str = "scratch";
 const EXPIRY_ATTRIBUTE: &str = "t";
 /// A time that no clock of a run reaches, in seconds.
 const DISTANT: u64 = 100_000_000;
@@ -28,6 +31,10 @@ pub(super) enum Work {
     PutSession(u64),
     PutScratch,
     DropScratch,
+    /// Puts or deletes one of a few items.
+    Contest,
+    /// Reads on in a stream.
+    Follow(Seen),
     /// Reads all accounts from the change feed.
     Backup,
 }
@@ -53,9 +60,22 @@ impl Work {
     ) -> Result<Answer, Error> {
         match self {
             Self::Bank(work) => work.run(coordinator, group, call).await,
-            Self::PutSession(expiry) => put(coordinator, SESSIONS, call, *expiry).await,
+            Self::PutSession(expiry) => put(coordinator, SESSIONS, call, Some(*expiry)).await,
+            Self::Contest => {
+                put(
+                    coordinator,
+                    CONTESTED,
+                    call % 7,
+                    (!call.is_multiple_of(4)).then_some(DISTANT + call),
+                )
+                .await
+            }
+            Self::Follow(seen) if stream_view(coordinator).is_some() => {
+                seen.read_on(coordinator, call).await
+            }
+            Self::Follow(_) => Ok(Answer::Done),
             Self::Backup => back_up(partitions, group).await,
-            Self::PutScratch => put(coordinator, SCRATCH, call, DISTANT).await,
+            Self::PutScratch => put(coordinator, SCRATCH, call, Some(DISTANT)).await,
             Self::DropScratch => {
                 coordinator.drop_table(SCRATCH, |_| Ok(())).await?;
                 Ok(Answer::Done)
@@ -73,26 +93,34 @@ impl Work {
     }
 }
 
-/// Creates the table instead, if there is none.
+/// Without an expiry, it deletes the item. Creates the table instead, if there is none.
 async fn put(
     coordinator: &Coordinator<'_>,
     name: &str,
     call: u64,
-    expiry: u64,
+    expiry: Option<u64>,
 ) -> Result<Answer, Error> {
     let table = match coordinator.table(name).await {
         Err(error) if error.kind == ErrorKind::ResourceNotFound => {
             let mut expiring = description();
             expiring.time_to_live = Some(EXPIRY_ATTRIBUTE.to_owned());
-            coordinator.define(name, &|_| Ok(expiring.clone())).await?;
+            expiring.stream = stream_view(coordinator);
+            coordinator
+                .define(name, &|present| {
+                    Ok(present.unwrap_or_else(|| expiring.clone()))
+                })
+                .await?;
             return Ok(Answer::Done);
         }
         found => found?,
     };
 
     let mut item = key_of(call);
-    item.insert(EXPIRY_ATTRIBUTE.to_owned(), number(expiry));
-    let put = action(&table, &item, ActionKind::Put(item.encode()), String::new())?;
+    let kind = expiry.map_or(ActionKind::Delete, |expiry| {
+        item.insert(EXPIRY_ATTRIBUTE.to_owned(), number(expiry));
+        ActionKind::Put(item.encode())
+    });
+    let put = action(&table, &item, kind, String::new())?;
     match coordinator.write(vec![put], None).await?.as_slice() {
         [ActionResult::Done { .. }] => Ok(Answer::Booked),
         results => Err(Error::validation(format!("a put ends with {results:?}"))),

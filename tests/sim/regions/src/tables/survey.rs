@@ -196,7 +196,7 @@ impl Question {
         loop {
             let partition_key = local.map(|(value, _)| number(value).encode().into());
             let page = coordinator
-                .range(query.clone(), partition_key, Freshness::Default)
+                .range(query.clone(), None, partition_key, Freshness::Default)
                 .await?;
             items.extend(page.items.iter().filter_map(|item| Item::decode(item)));
             let Some((encoded, last)) =

@@ -1,0 +1,88 @@
+//! Keeps what retries need. The large items that writes have returned are kept only while there is room.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::Wall;
+use crate::state::{RowKey, StateMachine, names};
+use crate::store::{ColumnFamily, Store, StoreError, save};
+
+use super::bounded_log::{BoundedLog, Entry};
+
+/// The most bytes of large responses in a partition.
+const LARGE_BYTES_MAX: u64 = 32 << 20;
+
+/// Stands for a large response in the log that limits them.
+#[derive(Serialize, Deserialize)]
+struct LargeResponse {
+    id: u128,
+    until: Wall,
+    bytes: usize,
+}
+
+impl Entry for LargeResponse {
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl StateMachine {
+    /// Stores a value under an idempotency key.
+    pub(super) fn remember(
+        &mut self,
+        id: u128,
+        value: &impl Serialize,
+        until: Wall,
+        place: u16,
+        store: &mut impl Store,
+    ) {
+        self.index_response(until, id, Some(place), store);
+        save(
+            store,
+            ColumnFamily::Meta,
+            names::idempotency(self.partition, id),
+            value,
+        );
+    }
+
+    /// Deletes such a value before its time.
+    pub(in crate::state) fn forget(&mut self, id: u128, until: Wall, store: &mut impl Store) {
+        let expiry = names::idempotency_expires(self.partition, until, id);
+        self.garbage.responses.remove(expiry, store);
+        store.set(
+            ColumnFamily::Meta,
+            names::idempotency(self.partition, id),
+            None,
+        );
+        self.add_to_journal(|| RowKey::Response(until, id), store);
+    }
+
+    /// Like [`StateMachine::remember`], but the oldest large responses make room.
+    pub(super) fn remember_large(
+        &mut self,
+        id: u128,
+        value: &Bytes,
+        until: Wall,
+        place: u16,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        self.remember(id, value, until, place, store);
+
+        let name = names::large_responses(self.partition);
+        let mut log = BoundedLog::open(self.partition, &name, store)?;
+        let bytes = value.len();
+        log.append(
+            LargeResponse { id, until, bytes },
+            until,
+            place,
+            self,
+            store,
+        );
+        for oldest in log.trim(LARGE_BYTES_MAX, self, store)? {
+            self.forget(oldest.id, oldest.until, store);
+        }
+
+        save(store, ColumnFamily::Meta, name, &log.extent);
+        Ok(())
+    }
+}
