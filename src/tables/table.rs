@@ -22,6 +22,9 @@ const STREAM_LIMIT_TAG: &str = "sterna:stream-mib";
 /// The limit without that tag.
 const STREAM_MIB: u32 = 1_024;
 
+/// With the value `true`, this tag lets retries lose their large items. Without it they get them for ten minutes, as in every release.
+const BOUNDED_REPLIES_TAG: &str = "sterna:bounded-replies";
+
 /// One version of a table.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Table {
@@ -87,6 +90,13 @@ impl Description {
     pub(crate) fn key_attributes(&self) -> impl Iterator<Item = &Attribute> {
         let indexes = self.indexes.iter().flat_map(|it| it.key.attributes());
         self.key.attributes().chain(indexes)
+    }
+
+    /// Whether large returned items are kept for retries only while there is room.
+    pub(crate) fn has_bounded_replies(&self) -> bool {
+        self.tags
+            .get(BOUNDED_REPLIES_TAG)
+            .is_some_and(|it| it == "true")
     }
 
     /// The limit of each shard of the table's stream, in MiB.

@@ -4,13 +4,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::evaluation::EvalRound;
 use sterna_core::state::tables::RESPONSE_MICROS;
-use sterna_core::tables::{Action, ActionResult, Effect, Idempotency, TableOutcome, TokenClaim};
+use sterna_core::tables::{
+    Action, ActionResult, Definition, Effect, Idempotency, TableOutcome, TokenClaim,
+};
 use sterna_core::{Feature, PartitionId, StoreError, Wall};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::Table;
+
 use super::overlay::{Overlay, encode};
 
-/// A returned item above this size is kept only while there is room.
+/// A returned item above this size may be kept only while there is room.
 const SMALL_ITEM_BYTES_MAX: usize = 16 << 10;
 /// With this many attempts, a claim stays until it expires.
 const ATTEMPTS_MAX: usize = 32;
@@ -71,6 +75,7 @@ pub(super) fn remember(idempotency: Idempotency, outcome: &TableOutcome) -> Opti
 pub(super) fn abridge(
     idempotency: Idempotency,
     outcome: &mut TableOutcome,
+    definition: &Definition,
     round: &EvalRound,
 ) -> Option<Effect> {
     let TableOutcome::Written(results) = outcome else {
@@ -82,6 +87,7 @@ pub(super) fn abridge(
     if !result.is_done()
         || result.size() <= SMALL_ITEM_BYTES_MAX
         || !Feature::BoundedResponses.is_in(round.cluster_version)
+        || !Table::of(definition.clone()).is_ok_and(|it| it.description.has_bounded_replies())
     {
         return None;
     }

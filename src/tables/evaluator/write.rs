@@ -35,7 +35,10 @@ pub(super) fn at_once(
 
     if let Some(idempotency) = idempotency {
         let mut kept = outcome.clone();
-        effects.extend(abridge(idempotency, &mut kept, round));
+        if let [action] = actions {
+            let definition = view.definition(&action.table.name)?;
+            effects.extend(abridge(idempotency, &mut kept, &definition, round));
+        }
         effects.extend(remember(idempotency, &kept));
     }
     view.commit(effects);

@@ -117,6 +117,7 @@ fn large_replies_take_bounded_space_and_their_retries_count_once() {
     const UPDATE: &str = "UpdateItem {$ADD, 'ReturnValues':'ALL_NEW'}";
     const OTHER: &str = "UpdateItem {$T, 'Key':{$2}, 'AttributeUpdates':{'n':{'Action':'ADD', 'Value':{'N':'1'}}}, 'ReturnValues':'ALL_NEW'}";
     let mut keyspace = Keyspace::new(1);
+    keyspace.run("TagResource {'ResourceArn':$ARN, 'Tags':[{'Key':'sterna:bounded-replies','Value':'true'}]}");
     keyspace.put_large("$1", 300_000);
     keyspace.put_large("$2", 300_000);
 
@@ -151,4 +152,20 @@ fn a_batch_that_asks_for_its_capacity_deletes_items_of_any_size() {
 
     let script = "BatchWriteItem {'RequestItems':{'tab':[@]}, 'ReturnConsumedCapacity':'TOTAL'} => {'ConsumedCapacity':[{'CapacityUnits':9775.0}]}";
     keyspace.run(&script.replace('@', &deletes.join(",")));
+}
+
+#[test]
+fn without_the_tag_a_late_retry_gets_its_large_item() {
+    const UPDATE: &str = "UpdateItem {$ADD, 'ReturnValues':'ALL_NEW'}";
+    let mut keyspace = Keyspace::new(1);
+    keyspace.put_large("$1", 300_000);
+
+    let first = keyspace.request;
+    for _ in 0..130 {
+        keyspace.run(UPDATE);
+    }
+
+    keyspace.request = first;
+    keyspace.is_retry = true;
+    assert_eq!(keyspace.answer(UPDATE)["Attributes"]["n"]["N"], "1");
 }
