@@ -85,7 +85,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
         convert: impl Fn(Bytes, ListItem) -> Option<(T, usize)>,
     ) -> Result<Listing<T>, Error> {
-        // Only HTTP keyspaces are divided by the tokens that a plain cursor is checked against.
+        // A plain cursor must lie in its partition's token range, and only HTTP keyspaces have such ranges.
         let is_plain = query.is_plain() && !request.keyspace.partition(0).is_evaluated();
         let is_other_cursor = match &query.cursor.after {
             Some(After::Record(_)) => !is_plain,

@@ -334,7 +334,7 @@ fn check_size(actions: &[Action]) -> Result<(), Error> {
         item + WriteExpressions::size_of_source(&action.expressions)
     };
 
-    // The first size is cheap to know, and nearly always the larger one.
+    // Either size may be within the limit. The encoded one comes first, because it needs no parsing.
     if actions.iter().map(encoded).sum::<usize>() > TRANSACTION_BYTES_MAX
         && actions.iter().map(as_in_dynamodb).sum::<usize>() > TRANSACTION_BYTES_MAX
     {

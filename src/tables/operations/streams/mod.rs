@@ -137,7 +137,7 @@ pub(super) async fn iterator(context: &mut Context<'_>) -> Result<Response, Erro
     } else if kind == "LATEST" {
         position.next = Some(end);
     } else if oldest.first == 0 {
-        // This reader expects the whole shard. Once a shard loses records, its horizon moves too quickly to be fixed.
+        // Nothing is trimmed yet, so the reader gets all records or an error. Otherwise it begins at the oldest one that GetRecords finds.
         position.next = Some(0);
     }
 
