@@ -10,6 +10,7 @@ use sterna_client::internal::keyspace_path;
 use sterna_command::current_topology::{CurrentTopology, current};
 use sterna_command::{CommandError, Result};
 use sterna_placement::{KeyspaceOptions, Topology, keyspace_options};
+use sterna_transfer::backoff::repeat_if_failed;
 use sterna_transfer::feed::find_keyspace;
 use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep};
@@ -168,29 +169,34 @@ impl Rebuild<'_> {
     }
 
     async fn apply(&self, step: &Step<'_>, out: &mut dyn Write) -> Result<()> {
-        let client = self.client;
         let path = keyspace_path("keyspaces", step.name);
         let mut options = step.wanted.clone();
 
         if step.needs_drop() {
-            client.delete_json::<CurrentTopology>(&path).await?;
+            let delete = || self.client.delete_json::<CurrentTopology>(&path);
+            repeat_if_failed(self.patience, delete).await?;
         } else if let Some(present) = step.present {
             for option in present.keys().filter(|it| *it != "default") {
                 options.entry(option).or_insert(Value::Null);
             }
-            client
-                .post_json::<CurrentTopology>(&path, &json!(options))
-                .await?;
+            self.post(&path, &options).await?;
             return Ok(writeln!(out, "changed keyspace {}", step.name)?);
         }
 
         options.insert("name".to_owned(), json!(step.name));
         // Otherwise the cluster would choose a number.
         options.entry("partitions").or_insert(Value::Null);
-        client
-            .post_json::<CurrentTopology>("/v1/keyspaces", &json!(options))
-            .await?;
+        self.post("/v1/keyspaces", &options).await?;
         Ok(writeln!(out, "created keyspace {}", step.name)?)
+    }
+
+    /// Waits for the region that decides, which may be busy with the elections of the keyspaces before this one.
+    async fn post(&self, path: &str, options: &KeyspaceOptions) -> Result<()> {
+        let body = json!(options);
+        let post = || self.client.post_json::<CurrentTopology>(path, &body);
+
+        repeat_if_failed(self.patience, post).await?;
+        Ok(())
     }
 
     async fn await_completion(&self) -> Result<()> {

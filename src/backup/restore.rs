@@ -309,7 +309,9 @@ impl RestoreArgs {
 
         // Tokens come last, so that no application sees a part of the data.
         if let Some(tokens) = tokens {
-            errors.extend(restore_tokens::restore(&client, &status, tokens, out).await?);
+            let refused =
+                restore_tokens::restore(&client, &status, tokens, self.patience, out).await?;
+            errors.extend(refused);
         }
         for reason in errors.iter().take(PRINTED_MAX) {
             writeln!(out, "  not restored: {reason}")?;

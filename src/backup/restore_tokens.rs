@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use sterna_client::{Client, Outcome};
 use sterna_command::Result;
 use sterna_placement::AccessToken;
+use sterna_transfer::backoff::repeat_if_failed;
 use sterna_wire::json::Status;
 
 use super::catalog::Manifest;
@@ -70,6 +72,7 @@ pub(super) async fn restore(
     client: &Client,
     status: &Status,
     saved: BTreeMap<String, AccessToken>,
+    patience: Duration,
     out: &mut dyn Write,
 ) -> Result<Vec<String>> {
     let present = tokens(client).await?;
@@ -89,7 +92,8 @@ pub(super) async fn restore(
         token.other_keyspaces.retain(|it| exists(it));
 
         let body = json!({"name": name, "token": token});
-        match client.post_json::<Value>("/v1/tokens", &body).await {
+        let create = || client.post_json::<Value>("/v1/tokens", &body);
+        match repeat_if_failed(patience, create).await {
             Ok(_) => writeln!(out, "created token {name}")?,
             Err(error) if error.outcome() == Outcome::Refused => {
                 errors.push(format!("token {name}: {error}"));

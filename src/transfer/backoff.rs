@@ -52,6 +52,20 @@ impl Backoff {
     }
 }
 
+/// Repeats a request while it fails without an effect, for up to `patience`. It is for requests that must not run twice.
+pub async fn repeat_if_failed<T, Reply: Future<Output = Result<T, Error>>>(
+    patience: Duration,
+    request: impl Fn() -> Reply,
+) -> Result<T, Error> {
+    let mut backoff = Backoff::new(patience);
+    loop {
+        match request().await {
+            Err(error) if error.outcome() == Outcome::Failed => backoff.pause(error).await?,
+            result => return result,
+        }
+    }
+}
+
 /// Tells the user why the command makes no progress, unless that was done a short while ago.
 pub fn explain_wait(error: &Error) {
     let mut last = EXPLAINED_AT.lock().unwrap_or_else(PoisonError::into_inner);

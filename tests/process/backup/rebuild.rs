@@ -100,6 +100,30 @@ async fn one_command_brings_back_keyspaces_data_and_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rebuild_waits_for_the_region_that_decides() {
+    let mut cluster = ProcessCluster::launch(&topology("shop", &[("us", 1), ("eu", 1)])).await;
+    for line in [
+        "keyspace create orders",
+        "put order tea -k orders",
+        "backup backups",
+        "keyspace drop orders --yes",
+    ] {
+        cluster.succeed("eu-1", line);
+    }
+
+    cluster.kill(&["us-1"]);
+    let rebuild = cluster.command("eu-1", "restore backups --rebuild --replace");
+    cluster.spawn("rebuild", rebuild);
+    cluster
+        .wait_for_log("rebuild", "decides about changes")
+        .await;
+    cluster.rejoin(&["us-1"]).await;
+
+    assert!(cluster.ended("rebuild").await.success());
+    assert_has(&cluster.succeed("us-1", "get order -k orders"), &["tea"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
     let more = "[[keyspace]]\nname = \"orders\"\nmerge = \"lww\"\nregions = [\"eu\"]\n";
     let mut cluster =
