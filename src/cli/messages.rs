@@ -1,5 +1,6 @@
 //! Prepares errors and log lines for the error stream: hides passwords and tokens, and escapes control characters on a terminal.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::{env, fmt};
 
@@ -10,18 +11,12 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
-/// Errors may repeat these variables of the environment, like arguments.
-const URL_VARIABLES: [&str; 4] = [
-    "STERNA_ENDPOINT",
-    "AWS_ENDPOINT",
-    "AWS_ENDPOINT_URL",
-    "AWS_ENDPOINT_URL_S3",
-];
+/// Sterna and its library for object storage read the variables of the environment that begin with these.
+const VARIABLE_PREFIXES: [&str; 5] = ["STERNA_", "AWS_", "AZURE_", "GOOGLE_", "IDENTITY_"];
 
 /// A message as the error stream may show it.
 pub(super) fn clean(message: &str) -> String {
-    let urls = URL_VARIABLES.into_iter().filter_map(env::var_os);
-    let inputs = env::args_os().chain(urls);
+    let inputs = env::args_os().chain(variable_values());
     let text = inputs.fold(message.to_owned(), |text, argument| {
         hide_password(text, &argument.to_string_lossy())
     });
@@ -31,6 +26,15 @@ pub(super) fn clean(message: &str) -> String {
     } else {
         text
     }
+}
+
+/// The values of the variables that the program reads. Errors may repeat them, like arguments.
+fn variable_values() -> impl Iterator<Item = OsString> {
+    env::vars_os().filter_map(|(name, value)| {
+        let name = name.to_string_lossy();
+        let is_read = VARIABLE_PREFIXES.iter().any(|it| name.starts_with(it));
+        is_read.then_some(value)
+    })
 }
 
 /// Whether an error can repeat all arguments of the process as they are.

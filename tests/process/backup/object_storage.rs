@@ -1,4 +1,4 @@
-//! Requests to a server for S3 that answers with errors.
+//! Requests to a server for object storage that answers with errors.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -70,4 +70,38 @@ async fn errors_of_the_storage_are_retried_and_never_count_as_damage() {
         &cluster.log("follower"),
         &["403", "check that the bucket exists"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_hide_the_password_in_the_address_of_the_storage() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://ada:sesame@{}", listener.local_addr().unwrap());
+    let router = Router::new().fallback(StatusCode::FORBIDDEN);
+    let mut server = JoinSet::new();
+    server.spawn(axum::serve(listener, router).into_future());
+
+    let credentials = [
+        ("AWS_ACCESS_KEY_ID", "dummy"),
+        ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "dummy"),
+        ("AZURE_STORAGE_ACCOUNT_KEY", "ZHVtbXk="),
+    ];
+    for (variable, path) in [
+        ("AWS_ENDPOINT", "s3://bucket/shop"),
+        ("AWS_ENDPOINT_URL", "s3://bucket/shop"),
+        ("AWS_ENDPOINT_URL_S3", "s3://bucket/shop"),
+        ("AZURE_STORAGE_ENDPOINT", "az://bucket/shop"),
+    ] {
+        let mut command = sterna();
+        command.args(["backup", "list", path]);
+        command
+            .env_clear()
+            .envs(credentials)
+            .env(variable, &endpoint);
+
+        let error = expect_exit(2, &mut command);
+
+        assert_has(&error, &["403"]);
+        assert!(!error.contains("sesame"), "{variable}: {error}");
+    }
 }
