@@ -17,6 +17,9 @@ const NO_TIME: &str = "jitter loss count stddev mdev";
 
 /// The round trips of a file. `regions` tells a header from a faulty first line.
 pub(super) fn parse(text: &str, regions: &[&str]) -> Result<Vec<RoundTrip>, String> {
+    // Excel on a Mac may end lines with CR alone.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+
     let mut separator = None;
     let mut header = Vec::new();
     let mut found = Vec::new();
@@ -151,6 +154,7 @@ mod tests {
             "# pings\nfrom,to,rtt_ms\nus-1,eu-1,70.5\n",
             "\u{feff}US-1;EU-1;70,5\r\n;;\r\n",
             "\"us-1\"\t\"eu-1\"\t70.5ms",
+            "from,to,rtt\rus-1,eu-1,70.5\r",
             "region1,region2,p50\nus-1,eu-1,70.5",
             "Ping in 2026\nus-1,eu-1,70.5,",
             "us-1,eu-1,\"70,5\",by day; calm",
@@ -172,6 +176,7 @@ mod tests {
             ("a,b,1\na,b,70,5", "line 2 may have a decimal comma"),
             ("from,to,ms\na,b,70,5ms", "line 2 may have a decimal comma"),
             ("from,to,ms\nus,eu,timeout", "line 2 must have"),
+            ("from,to,ms\r\nus,eu,", "line 2 must have"),
             ("us-1,eu-1,unknown", "line 1 must have"),
             ("from,to,min_ms,max_ms\na,b,1,2", "several columns"),
         ] {
