@@ -195,6 +195,33 @@ pub(super) fn request(region: Option<RegionId>, operation: Operation) -> Request
     }
 }
 
+/// The newest topology according to its home region. `read` asks a region for what it stores.
+async fn newest_revision<Reply>(
+    known: &Revision,
+    read: impl Fn(RegionId) -> Reply,
+) -> Result<(Revision, Option<Etag>), TopologyChangeError>
+where
+    Reply: Future<Output = Result<Option<(Revision, Option<Etag>)>, TopologyChangeError>>,
+{
+    let mut home = known.home();
+    let mut asked = Vec::new();
+
+    loop {
+        asked.push(home);
+        match read(home).await? {
+            None => return Ok((known.clone(), None)),
+            // The home has moved.
+            Some((revision, _)) if !asked.contains(&revision.home()) => home = revision.home(),
+            // Until a forced change has reached the new home, two regions may name each other.
+            Some((revision, _)) if revision.home() != home || revision.epoch < known.epoch => {
+                let home = revision.home;
+                return Err(TopologyChangeError::Unreachable { home });
+            }
+            Some(found) => return Ok(found),
+        }
+    }
+}
+
 impl Handle {
     /// Reads the stored topology, in a region or from the nearest replica. `None` if it was never changed.
     pub(super) async fn read_revision(
@@ -224,28 +251,6 @@ impl Handle {
         Ok(Some((revision, value.etag)))
     }
 
-    /// The newest topology according to its home region.
-    async fn newest_revision(&self) -> Result<(Revision, Option<Etag>), TopologyChangeError> {
-        let known = self.revision();
-        let mut home = known.home();
-        let mut asked = Vec::new();
-
-        loop {
-            asked.push(home);
-            match self.read_revision(Some(home)).await? {
-                None => return Ok((Revision::clone(&known), None)),
-                // The home has moved.
-                Some((revision, _)) if !asked.contains(&revision.home()) => home = revision.home(),
-                // Until a forced change has reached the new home, two regions may name each other.
-                Some((revision, _)) if revision.home() != home || revision.epoch < known.epoch => {
-                    let home = revision.home;
-                    return Err(TopologyChangeError::Unreachable { home });
-                }
-                Some(found) => return Ok(found),
-            }
-        }
-    }
-
     /// What a change builds on.
     async fn base_of(
         &self,
@@ -264,7 +269,8 @@ impl Handle {
             return self.forced_base(&next).await;
         }
 
-        let (revision, etag) = self.newest_revision().await?;
+        let read = |region| self.read_revision(Some(region));
+        let (revision, etag) = newest_revision(&self.revision(), read).await?;
         self.check_origin(&revision)?;
         if self.may_lack_changes(&revision.home) {
             return Err(TopologyChangeError::HomeIsNew {
@@ -565,7 +571,40 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_home_that_has_moved_decides_only_when_it_knows_that() {
+        let old =
+            Revision::first("local.toml", include_str!("../../../regions/local.toml")).unwrap();
+        let forced = Revision {
+            epoch: Revision::FORCED_EPOCHS,
+            home: "eu-west".to_owned(),
+            ..old.clone()
+        };
+
+        for (at_new_home, wanted) in [(&old, None), (&forced, Some(forced.epoch))] {
+            let reads = Cell::new(0);
+            let read = |region| {
+                reads.update(|count| count + 1);
+                assert!(reads.get() <= 2, "a region was asked again");
+
+                let stored = if region == old.home() {
+                    &forced
+                } else {
+                    at_new_home
+                };
+                ready(Ok(Some((stored.clone(), None))))
+            };
+
+            let found = newest_revision(&old, read).await;
+
+            assert_eq!(found.ok().map(|(revision, _)| revision.epoch), wanted);
+        }
+    }
 
     #[test]
     fn nodes_that_are_away_or_old_hold_up_the_version() {
