@@ -181,9 +181,9 @@ fn read_shards(
 ) -> SimResult<Vec<(Shard, Vec<StreamRecord>)>> {
     let mut all = Vec::new();
     for (partition, disk) in replicas {
-        let read = |what| tables::read(*partition, &TableRead::Stream(what), *disk);
+        let list = TableRead::Stream(StreamRead::Shards(stream.clone()));
         let Ok(TableData::Stream(StreamData::Shards(shards))) =
-            read(StreamRead::Shards(stream.clone()))
+            tables::read(*partition, &list, *disk)
         else {
             return Err(format!("{partition} lists no shards"));
         };
@@ -192,22 +192,39 @@ fn read_shards(
         }
 
         for shard in shards {
-            let start = ShardPosition {
-                stream: stream.clone(),
-                shard: shard.id,
-                next: Some(0),
-            };
-            let Ok(TableData::Stream(StreamData::Records(Some(page)))) =
-                read(StreamRead::Records(start, usize::MAX))
-            else {
-                return Err(format!("{shard:?} lacks records"));
-            };
-            all.push((shard, page.records));
+            let records = read_records(&shard, *partition, disk)?;
+            all.push((shard, records));
         }
     }
 
     all.sort_by_key(|(shard, _)| shard.id);
     Ok(all)
+}
+
+/// All records of a shard. A page has at most 1 MB.
+fn read_records(
+    shard: &Shard,
+    partition: PartitionId,
+    disk: &Disk,
+) -> SimResult<Vec<StreamRecord>> {
+    let mut records = Vec::new();
+
+    while (records.len() as u64) < shard.extent.end.number {
+        let position = ShardPosition {
+            stream: shard.stream.clone(),
+            shard: shard.id,
+            next: Some(records.len() as u64),
+        };
+        let read = TableRead::Stream(StreamRead::Records(position, usize::MAX));
+
+        match tables::read(partition, &read, disk) {
+            Ok(TableData::Stream(StreamData::Records(Some(page)))) if !page.records.is_empty() => {
+                records.extend(page.records);
+            }
+            _ => return Err(format!("{shard:?} lacks record {}", records.len())),
+        }
+    }
+    Ok(records)
 }
 
 fn read_items(table: &str, replicas: &Replicas<'_>) -> SimResult<BTreeMap<ItemKey, Bytes>> {
