@@ -471,7 +471,11 @@ impl StateMachine {
                 (theirs, merging.sender),
             )
         };
-        let merged = without_cleared(keyspace, key, merged, store)?;
+        let mut merged = without_cleared(keyspace, key, merged, store)?;
+        if let (Element::Expiry, Some(Record::Latest(expiry))) = (&key.element, &mut merged) {
+            self.undo_early_sweep(expiry);
+        }
+
         let collect = |record: Option<Record>| {
             let record = record?;
             if matches!(record, Record::Clear(_)) || key.element == Element::Floor {

@@ -150,6 +150,18 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Takes back what a sweep of cluster version 6 or below has done to an expiry whose change has arrived only in part.
+    ///
+    /// If that change is lost for good, no other region sweeps the expiry and none collects it, so the copies would differ forever.
+    pub(in crate::state) fn undo_early_sweep(&self, expiry: &mut Version) {
+        // At lower cluster versions, replicas with an earlier release must reach the same result.
+        if Feature::CausalExpiry.is_in(self.state.cluster_version)
+            && !self.state.coverage.applied.covers(expiry.dot)
+        {
+            expiry.expires = None;
+        }
+    }
+
     /// Applies an update by the rules of cluster version 7.
     pub(in crate::state) fn update_key_v7(
         &mut self,

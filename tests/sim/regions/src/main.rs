@@ -125,6 +125,11 @@ mod tests {
     }
 
     #[test]
+    fn regions_agree_on_a_swept_expiry_whose_change_is_lost() {
+        assert_eq!(simulation::run_seed(99_526_309, Output::Nothing), Ok(()));
+    }
+
+    #[test]
     fn fixed_seeds_hold() {
         // In 304,118, a region needs 90 seconds to catch up. In 93,000,229, a staged batch waits for one of the old protocol. In the
         // last, a torn partition is offered a member that a later clear has removed.
