@@ -190,7 +190,7 @@ impl Rebuild<'_> {
         Ok(writeln!(out, "created keyspace {}", step.name)?)
     }
 
-    /// Waits for the region that decides, which may be busy with the elections of the keyspaces before this one.
+    /// Creates or changes a keyspace. It retries, because the home region may be busy electing leaders for other new keyspaces.
     async fn post(&self, path: &str, options: &KeyspaceOptions) -> Result<()> {
         let body = json!(options);
         let post = || self.client.post_json::<CurrentTopology>(path, &body);

@@ -52,7 +52,7 @@ impl Backoff {
     }
 }
 
-/// Repeats a request while it fails without an effect, for up to `patience`. It is for requests that must not run twice.
+/// Retries a request for up to `patience`, but never after an unknown outcome. So the request need not be idempotent.
 pub async fn repeat_if_failed<T, Reply: Future<Output = Result<T, Error>>>(
     patience: Duration,
     request: impl Fn() -> Reply,

@@ -150,7 +150,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Takes back what a sweep of cluster version 6 or below has done to an expiry whose change has arrived only in part.
+    /// Up to cluster version 6, a sweep marks an expiry by setting `expires`. This clears the mark if the change that wrote the
+    /// expiry has arrived only in part.
     ///
     /// If that change is lost for good, no other region sweeps the expiry and none collects it, so the copies would differ forever.
     pub(in crate::state) fn undo_early_sweep(&self, expiry: &mut Version) {
