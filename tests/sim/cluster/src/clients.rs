@@ -1,10 +1,10 @@
 //! Simulated clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sterna_core::evaluation::Task;
-use sterna_core::node::{Input, RequestId};
+use sterna_core::node::{Input, Message, RequestId};
 use sterna_core::{
     Condition, Consistency, Data, Denied, Duration, Element, Etag, Feature, FeedAnswer,
     FeedPosition, FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome,
@@ -38,6 +38,8 @@ pub(crate) struct Clients {
     pub(crate) is_overtime: bool,
     /// The last version of each key that clients have seen in a region.
     states: BTreeMap<(RegionId, Bytes), (Etag, Version)>,
+    /// See [`tasks::torn_pair`].
+    torn_pairs: BTreeSet<u16>,
     history: History,
 }
 
@@ -50,6 +52,7 @@ impl Clients {
             must_succeed: false,
             is_overtime: false,
             states: BTreeMap::new(),
+            torn_pairs: BTreeSet::new(),
             history: History::default(),
         }
     }
@@ -297,6 +300,18 @@ impl Simulation {
         Ok(())
     }
 
+    /// Notes a repair after which clients may see a part of a transaction. Guarantee W1 holds only from cluster version 9.
+    pub(crate) fn note_torn_pair(&mut self, message: &Message) {
+        if Feature::Streaming.is_in(self.layout.cluster_version) {
+            return;
+        }
+
+        if let Some(number) = tasks::torn_pair(message, self.final_count(TASKS)) {
+            self.clients.torn_pairs.insert(number);
+            self.count("repairs of half a transaction");
+        }
+    }
+
     fn check_outcome(&mut self, id: NodeId, pending: &Pending, outcome: &Outcome) -> SimResult {
         let operation = &pending.request.operation;
         self.trace(|| format!("{} answers {operation:?}: {outcome:?}", id.0));
@@ -308,6 +323,7 @@ impl Simulation {
         let count = self.final_count(TASKS);
         let history = &mut self.clients.history;
         let number = tasks::partition(operation);
+        let may_differ = self.clients.torn_pairs.contains(&number) && !pending.must_succeed;
         let name = match (operation, outcome) {
             // A cache this small has room for one write at a time. If each eviction crosses regions, it falls behind its clients.
             _ if pending.request.keyspace == CACHE => {
@@ -366,7 +382,7 @@ impl Simulation {
                 "not evaluated"
             }
             (batch @ (Operation::Evaluate(_) | Operation::Task(..)), Outcome::Evaluated(reply)) => {
-                let value = tasks::value(reply)?;
+                let value = tasks::value(reply, may_differ)?;
                 history.on_add(span, &tasks::name(number), tasks::delta(batch), Some(value))?;
                 if number == 0 {
                     "evaluated"
@@ -451,7 +467,7 @@ impl Simulation {
                 Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
             ) => {
                 let keys = tasks::keys(number, count);
-                let value = tasks::fed_value(page, &keys)?;
+                let value = tasks::fed_value(page, &keys, may_differ)?;
                 history.on_add(span, &tasks::name(number), 0, Some(value))?;
                 "read"
             }

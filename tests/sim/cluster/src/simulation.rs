@@ -668,6 +668,8 @@ impl Simulation {
             ));
         }
 
+        self.note_torn_pair(&message);
+
         let envelope = Envelope {
             from,
             to,

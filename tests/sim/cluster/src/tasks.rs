@@ -1,9 +1,13 @@
 //! Command batches that add to two keys, or read both, as a transaction or a script. Whoever reads them must always find equal values, also
 //! in other regions. Each partition has two such keys.
+//!
+//! The one exception is the anti-entropy of cluster versions below 9, which repairs record by record: see [`torn_pair`].
 
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
+use sterna_core::node::Message;
+use sterna_core::replicate::{DigestData, DigestResponse, RegionMessage};
 use sterna_core::{FeedPage, Operation, Slot, VisibleValue};
 use sterna_wire::resp::encode_all;
 
@@ -94,30 +98,59 @@ pub(crate) fn text(outcome: &TaskOutcome) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The value that both keys had.
-pub(crate) fn value(reply: &TaskOutcome) -> Result<i128, String> {
+/// The number of the partition whose one key this message repairs without the other. Only cluster versions below 9 send such messages.
+pub(crate) fn torn_pair(message: &Message, count: u16) -> Option<u16> {
+    let Message::Region { message, .. } = message else {
+        return None;
+    };
+    let RegionMessage::DigestResponse(DigestResponse {
+        found: DigestData::Records(records),
+        ..
+    }) = &**message
+    else {
+        return None;
+    };
+
+    let is_repaired = |key: &String| records.iter().any(|(record, _)| record.key == key);
+    (0..count).find(|number| {
+        let [left, right] = keys(*number, count);
+        is_repaired(&left) != is_repaired(&right)
+    })
+}
+
+/// The value of the left key. Unless they `may_differ`, the right key must have had the same.
+pub(crate) fn value(reply: &TaskOutcome, may_differ: bool) -> Result<i128, String> {
     let text = text(reply);
     let mut numbers = text
         .lines()
         .filter_map(|line| line.strip_prefix(':')?.parse::<i128>().ok());
     match (numbers.next(), numbers.next()) {
-        (Some(left), Some(right)) if left == right => Ok(left),
+        (Some(left), Some(right)) if left == right || may_differ => Ok(left),
         _ => Err(format!("a program has found different values: {text:?}")),
     }
 }
 
-/// The value that both keys have in the change feed. It must have no keys of other partitions.
-pub(crate) fn fed_value(page: &FeedPage, keys: &[String; 2]) -> Result<i128, String> {
+/// Like [`value`], for the change feed. It must have no keys of other partitions.
+pub(crate) fn fed_value(
+    page: &FeedPage,
+    keys: &[String; 2],
+    may_differ: bool,
+) -> Result<i128, String> {
     let is_own = |found: &Bytes| keys.iter().any(|key| key == found);
     if let Some((record, _)) = page.items.iter().find(|(record, _)| !is_own(&record.key)) {
         return Err(format!("the feed of {keys:?} has {record:?}"));
     }
-    match page.items.as_slice() {
-        [] => Ok(0),
-        [(_, left @ VisibleValue::Object { added, .. }), (_, right)] if left == right => {
-            Ok(added.unwrap_or(0))
-        }
-        items => Err(format!("the feed has different values: {items:?}")),
+
+    let items = page.items.as_slice();
+    let is_whole = items.is_empty() || matches!(items, [(_, one), (_, other)] if one == other);
+    if !is_whole && !may_differ {
+        return Err(format!("the feed has different values: {items:?}"));
+    }
+
+    match items.iter().find(|(record, _)| record.key == keys[0]) {
+        None => Ok(0),
+        Some((_, VisibleValue::Object { added, .. })) => Ok(added.unwrap_or(0)),
+        Some(item) => Err(format!("the feed has {item:?} instead of a number")),
     }
 }
 
