@@ -300,12 +300,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Notes a repair after which clients may see a part of a transaction. Guarantee W1 holds only from cluster version 9.
+    /// Notes a repair after which clients may see a part of a transaction.
     pub(crate) fn note_torn_pair(&mut self, message: &Message) {
-        if Feature::Streaming.is_in(self.layout.cluster_version) {
-            return;
-        }
-
         if let Some(number) = tasks::torn_pair(message, self.final_count(TASKS)) {
             self.clients.torn_pairs.insert(number);
             self.count("repairs of half a transaction");
@@ -323,7 +319,12 @@ impl Simulation {
         let count = self.final_count(TASKS);
         let history = &mut self.clients.history;
         let number = tasks::partition(operation);
-        let may_differ = self.clients.torn_pairs.contains(&number) && !pending.must_succeed;
+
+        // The exception ends with the upgrade, so that it cannot hide a fault in guarantee W1.
+        let may_differ = self.clients.torn_pairs.contains(&number)
+            && !pending.must_succeed
+            && !Feature::Streaming.is_in(self.layout.cluster_version);
+
         let name = match (operation, outcome) {
             // A cache this small has room for one write at a time. If each eviction crosses regions, it falls behind its clients.
             _ if pending.request.keyspace == CACHE => {

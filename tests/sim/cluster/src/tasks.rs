@@ -1,7 +1,7 @@
 //! Command batches that add to two keys, or read both, as a transaction or a script. Whoever reads them must always find equal values, also
 //! in other regions. Each partition has two such keys.
 //!
-//! The one exception is the anti-entropy of cluster versions below 9, which repairs record by record: see [`torn_pair`].
+//! The simulator makes one exception, for the anti-entropy of cluster versions below 9, which repairs record by record.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -98,7 +98,7 @@ pub(crate) fn text(outcome: &TaskOutcome) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The number of the partition whose one key this message repairs without the other. Only cluster versions below 9 send such messages.
+/// If this message of the older anti-entropy repairs only one key of a pair, returns the number of their partition.
 pub(crate) fn torn_pair(message: &Message, count: u16) -> Option<u16> {
     let Message::Region { message, .. } = message else {
         return None;
