@@ -908,6 +908,11 @@ impl Simulation {
             let returned = std::mem::take(&mut machine.lost);
             self.states
                 .retain(|(of, partition, _), _| *of != region || returned.contains(partition));
+
+            // A new partition would take the temporary disks of the other nodes as members, and lose its majority with them.
+            if partitions(&self.layout).any(|partition| !returned.contains(&partition)) {
+                self.stop_nodes_on_temporary_disks(region)?;
+            }
         }
         let config = self.node_config(id)?;
         let machine = self.machine(id)?;
@@ -1122,6 +1127,19 @@ impl Simulation {
         self.tables.on_process_ended(id);
         self.growths.on_process_ended(id);
         self.on_lost_client(id)
+    }
+
+    /// Stops all of them before the first node starts with its old store, as `docs/recovery.md` tells the operator to.
+    fn stop_nodes_on_temporary_disks(&mut self, region: RegionId) -> SimResult {
+        for node in self.nodes() {
+            let machine = self.machine(node)?;
+            if machine.region == region && machine.set_aside.is_some() && machine.process.is_some()
+            {
+                self.crash(node)?;
+                self.start_after(node, SECOND);
+            }
+        }
+        Ok(())
     }
 
     fn tick(&mut self, id: NodeId) -> SimResult {
