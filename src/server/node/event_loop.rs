@@ -483,7 +483,7 @@ fn clock_warning(topology: &Topology, me: NodeId, found: &ClockDifferences) -> O
     });
     let others = found.others.iter().map(|(region, millis)| {
         format!(
-            "the clocks of region {} are {} those of region {here}: set those that are wrong. If they are right, a machine is overloaded",
+            "the clocks of region {} are {} those of region {here}: set those that are wrong. If all are right, a machine is overloaded",
             name(*region),
             by(*millis)
         )
