@@ -20,6 +20,8 @@ pub enum ErrorKind {
     Serialization,
     /// The table does not exist.
     ResourceNotFound,
+    /// The table does not exist, and the operation is about its backups.
+    TableNotFound,
     /// The table exists already, or is being changed.
     ResourceInUse,
     /// There are too many tables or indexes.
@@ -87,6 +89,7 @@ impl ErrorKind {
             Self::Validation => "ValidationException",
             Self::Serialization => "SerializationException",
             Self::ResourceNotFound => "ResourceNotFoundException",
+            Self::TableNotFound => "TableNotFoundException",
             Self::ResourceInUse => "ResourceInUseException",
             Self::LimitExceeded => "LimitExceededException",
             Self::ConditionalCheckFailed => "ConditionalCheckFailedException",
@@ -110,6 +113,7 @@ impl ErrorKind {
             Self::Validation
             | Self::Serialization
             | Self::ResourceNotFound
+            | Self::TableNotFound
             | Self::ResourceInUse
             | Self::LimitExceeded
             | Self::ConditionalCheckFailed

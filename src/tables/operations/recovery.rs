@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::parameters::{boolean, object};
-use crate::{Description, Error};
+use crate::{Description, Error, ErrorKind};
 
 use super::context::Context;
 use super::input::{integer, required};
@@ -26,7 +26,7 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
         regions.set(table, DAYS, is_enabled.then(|| days.into()));
         Ok(())
     };
-    let table = context.alter(name, &edit).await?;
+    let table = context.alter(name, &edit).await.map_err(backup_error)?;
 
     if is_enabled {
         context
@@ -39,8 +39,20 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
 pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
-    let status = context.coordinator.status(name).await?;
+    let status = context
+        .coordinator
+        .status(name)
+        .await
+        .map_err(backup_error)?;
     Ok(respond(&Regions::of(context), &status.table.description))
+}
+
+/// DynamoDB reports a missing table with another type in its operations on backups, and SDKs expect only that type here.
+fn backup_error(mut error: Error) -> Error {
+    if error.kind == ErrorKind::ResourceNotFound {
+        error.kind = ErrorKind::TableNotFound;
+    }
+    error
 }
 
 /// It names no restorable times, because a node does not know which backups exist.

@@ -308,7 +308,7 @@ pub(in crate::api) fn api_error(mut error: Error) -> api::Error {
         ErrorKind::InternalServerError => api::ErrorKind::UnknownOutcome,
         ErrorKind::ConditionalCheckFailed => api::ErrorKind::ConditionFailed,
         ErrorKind::AccessDenied | ErrorKind::UnrecognizedClient => api::ErrorKind::Forbidden,
-        ErrorKind::ResourceNotFound => {
+        ErrorKind::ResourceNotFound | ErrorKind::TableNotFound => {
             error.message += ": create the table first, or write the record with its definition";
             api::ErrorKind::Unsupported
         }

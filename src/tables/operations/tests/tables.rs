@@ -203,3 +203,9 @@ fn a_table_shows_its_declared_replicas_each_with_its_own_recovery() {
     keyspace.run("UpdateTable {$T, 'ReplicaUpdates':[{'Delete':{'RegionName':'eu-1'}}], 'SSESpecification':{'Enabled':false}}
         => {'TableDescription':{'Replicas':null, 'SSEDescription':null}}");
 }
+
+#[test]
+fn the_recovery_of_a_missing_table_gets_table_not_found() {
+    Keyspace::new(1).run("DescribeContinuousBackups {'TableName':'missing'} => TableNotFound;
+        UpdateContinuousBackups {'TableName':'missing', 'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':true}} => TableNotFound");
+}
