@@ -8,9 +8,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt as _;
 use quinn::{Connection, ConnectionError};
 use sterna_placement::membership::Member;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -28,6 +29,8 @@ use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
 const DIAL_AFTER: Duration = Duration::from_millis(500);
 /// Once the peer has answered a handshake, a silent connection has this long to answer, too. It covers delayed and lost packets.
 const REPLACE_AFTER: Duration = Duration::from_millis(150);
+/// An accepted connection waits this long for a dialed one that would replace it.
+const OPENING_WAIT_MAX: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A shorter-lived connection does not end an outage.
@@ -42,6 +45,8 @@ pub(super) struct Connector {
     pub(super) events: EventSender,
     /// All new connections with the peer, dialed and accepted ones.
     pub(super) connections: mpsc::Sender<PeerConnection>,
+    /// Has a receiver for each dialed connection whose lanes are being opened.
+    pub(super) opening: watch::Sender<()>,
     pub(super) tasks: TaskTracker,
 }
 
@@ -70,7 +75,7 @@ impl Connector {
                 None => tokio::select! {
                     biased;
                     () = peer.stop.cancelled() => return,
-                    Some(established) = connections.recv() => established,
+                    Some(established) = connections.recv() => self.prefer_dialed(established, &mut connections).await,
                     () = self.dial(&mut backoff, &mut outage) => continue,
                 },
             };
@@ -96,6 +101,28 @@ impl Connector {
                 }
             }
         }
+    }
+
+    /// If both nodes have dialed, the smaller one waits for its own connection, and sends nothing on the other. Otherwise the
+    /// replacement would lose the answers to forwarded writes.
+    async fn prefer_dialed(
+        &self,
+        first: PeerConnection,
+        connections: &mut mpsc::Receiver<PeerConnection>,
+    ) -> PeerConnection {
+        let origin = self.origin(&first);
+        if origin.is_from_smaller || !self.is_smaller() {
+            return first;
+        }
+
+        _ = tokio::time::timeout(OPENING_WAIT_MAX, self.opening.closed()).await;
+        let arrived = self.replacement(&origin, connections).now_or_never();
+        let Some(dialed) = arrived.flatten() else {
+            return first;
+        };
+
+        first.close();
+        dialed
     }
 
     /// Waits for a connection that replaces the current one, and closes all others.
@@ -199,7 +226,9 @@ impl Connector {
         began_at: Instant,
     ) -> Result<(), AttemptError> {
         let this = Arc::clone(self);
+        let guard = self.opening.subscribe();
         let opening = self.tasks.spawn(async move {
+            let _guard = guard;
             let stop = &this.dialer.peer.stop;
             let opened = stop.run_until_cancelled(this.open(connection, began_at));
             opened.await.unwrap_or(Ok(()))

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use arc_swap::ArcSwap;
 use quinn::{AsyncUdpSocket, Endpoint, ServerConfig, TokioRuntime};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -186,6 +186,7 @@ impl Network {
             greeter: Arc::clone(&self.greeter),
             events: self.events.clone(),
             connections,
+            opening: watch::Sender::new(()),
             tasks: self.tasks.clone(),
         };
         self.tasks.spawn(Arc::new(connector).run(receiver));

@@ -65,6 +65,16 @@ async fn connects(rtt: Duration, second_is_first_by: Duration) -> [u64; 2] {
     before
 }
 
+/// Writes that are forwarded on a connection get an unknown outcome when another connection replaces it.
+#[tokio::test(start_paused = true)]
+async fn the_smaller_node_uses_no_connection_that_its_own_will_replace() {
+    let rtt = Duration::from_millis(100);
+    for earlier_ms in (400..800).step_by(20) {
+        let [smaller, _] = connects(rtt, Duration::from_millis(earlier_ms)).await;
+        assert_eq!(smaller, 1, "the larger node began {earlier_ms} ms earlier");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn nodes_that_both_connect_keep_one_connection() {
     let mut pairs = Vec::new();
