@@ -103,8 +103,8 @@ impl Connector {
         }
     }
 
-    /// If both nodes have dialed, the smaller one waits for its own connection, and sends nothing on the other. Otherwise the
-    /// replacement would lose the answers to forwarded writes.
+    /// If both nodes have dialed, the node with the smaller id waits for the connection that it has dialed. If it used the accepted
+    /// connection meanwhile, the replacement would lose the answers to forwarded writes.
     async fn prefer_dialed(
         &self,
         first: PeerConnection,
