@@ -29,8 +29,8 @@ use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
 const DIAL_AFTER: Duration = Duration::from_millis(500);
 /// Once the peer has answered a handshake, a silent connection has this long to answer, too. It covers delayed and lost packets.
 const REPLACE_AFTER: Duration = Duration::from_millis(150);
-/// An accepted connection waits this long for a dialed one that would replace it.
-const OPENING_WAIT_MAX: Duration = Duration::from_millis(500);
+/// An accepted connection waits for a dialed one that would replace it: for the two round trips that open it, and this much longer.
+const OPENING_MARGIN: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A shorter-lived connection does not end an outage.
@@ -115,7 +115,9 @@ impl Connector {
             return first;
         }
 
-        _ = tokio::time::timeout(OPENING_WAIT_MAX, self.opening.closed()).await;
+        let wait_max = first.connection.rtt() * 2 + OPENING_MARGIN;
+        _ = tokio::time::timeout(wait_max, self.opening.closed()).await;
+
         let arrived = self.replacement(&origin, connections).now_or_never();
         let Some(dialed) = arrived.flatten() else {
             return first;

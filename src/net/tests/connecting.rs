@@ -68,10 +68,15 @@ async fn connects(rtt: Duration, second_is_first_by: Duration) -> [u64; 2] {
 /// Writes that are forwarded on a connection get an unknown outcome when another connection replaces it.
 #[tokio::test(start_paused = true)]
 async fn the_smaller_node_uses_no_connection_that_its_own_will_replace() {
-    let rtt = Duration::from_millis(100);
-    for earlier_ms in (400..800).step_by(20) {
-        let [smaller, _] = connects(rtt, Duration::from_millis(earlier_ms)).await;
-        assert_eq!(smaller, 1, "the larger node began {earlier_ms} ms earlier");
+    for rtt in [100, 300, 700].map(Duration::from_millis) {
+        for step in 0..20 {
+            let earlier = Duration::from_millis(400) + rtt * step / 5;
+            let [smaller, _] = connects(rtt, earlier).await;
+            assert_eq!(
+                smaller, 1,
+                "the larger node began {earlier:?} earlier, with a round trip of {rtt:?}"
+            );
+        }
     }
 }
 
