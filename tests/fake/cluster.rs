@@ -114,9 +114,14 @@ impl Fake {
         lock(&self.state)
     }
 
+    /// The host and port of the first node.
+    pub fn address(&self) -> String {
+        self.state().nodes[0].address.clone()
+    }
+
     /// The option that sends a command to the first node.
     pub fn endpoint_option(&self) -> String {
-        format!("--endpoint=http://{}", self.state().nodes[0].address)
+        format!("--endpoint=http://{}", self.address())
     }
 
     /// Makes a node refuse new connections.
@@ -423,6 +428,8 @@ async fn serve(
     state.headers.push(head.headers.clone());
     let json = || serde_json::from_slice::<Value>(&body).unwrap();
     let mut response = match (&head.method, &text[..]) {
+        (&Method::GET, ["metrics"]) => respond(200, "sterna_conflicts_total 2\n"),
+        (&Method::POST, ["v1", "dev", "links", _, _]) => ok(&json()),
         (&Method::GET, ["v1", "status"]) => ok(&state.status(&node)),
         (&Method::GET, ["v1", "regions"]) => ok(&state.replication(&node)),
         (&Method::GET, ["v1", "digests"]) => ok(&state.digests(&node)),

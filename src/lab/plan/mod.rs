@@ -43,7 +43,7 @@ const NAME_BYTES_MAX: usize = 50;
 /// Starts three nodes for each region on this machine, and measures each consistency level, sessions that move, the replication lag,
 /// and each choice of a leader. Round trips are those measured between regions of AWS, or else estimated from the distance.
 ///
-/// If requests fail, the exit code is 1.
+/// If failed requests are left out of the waits, or the traffic cannot be measured, the exit code is 1.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   sterna lab plan us-east-1 eu-west-1 ap-southeast-1

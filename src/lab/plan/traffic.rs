@@ -28,6 +28,7 @@ const KEYS_MIN: usize = 8;
 const KEYS_MAX: usize = 256;
 const CONCURRENCY: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(10);
+const ATTEMPTS_MAX: usize = 5;
 const METRIC: &str = "sterna_ip_sent_bytes_total{peer=\"";
 
 /// A load, and the prices of its traffic.
@@ -135,11 +136,11 @@ impl TrafficArgs {
     ) -> Result<Traffic> {
         let client = &client.clone().with_timeout(Some(TIMEOUT));
         let nodes = Vec::from_iter(topology.nodes().map(|node| client.at(&node.http)));
-        self.fill(client).await?;
+        self.fill(client, time).await?;
 
         // The nodes go on talking about the last writes for some seconds.
         sleep(time).await;
-        let (idle, _) = watch(client, topology, time, async { Ok(()) }).await?;
+        let (idle, _) = retry(time, || watch(client, topology, time, async { Ok(()) })).await?;
 
         let rate_max =
             REQUESTS_MAX.min(BYTES_MAX / self.value_size as f64) / topology.regions.len() as f64;
@@ -150,8 +151,10 @@ impl TrafficArgs {
             let rate = rate_max.min(wanted_rate.into());
             let due = (0..).map(|number| f64::from(number) / rate);
             let due = Vec::from_iter(due.take_while(|second| *second < time.as_secs_f64()));
-            let (busy, took) =
-                watch(client, topology, time, self.send(request, &nodes, &due)).await?;
+
+            // The whole phase is repeated, because the traffic of a failed request is unknown.
+            let phase = || watch(client, topology, time, self.send(request, &nodes, &due));
+            let (busy, took) = retry(time, phase).await?;
 
             // A busy machine may have taken longer than planned.
             let real_rate = due.len() as f64 / took.as_secs_f64();
@@ -185,9 +188,11 @@ impl TrafficArgs {
         (DATA_BYTES / self.value_size).clamp(KEYS_MIN, KEYS_MAX)
     }
 
-    async fn fill(self, client: &Client) -> Result<()> {
-        let everywhere = client.clone().with_consistency(Some(AllRegions));
-        let writes = stream::iter(0..self.keys()).map(|key| self.put(&everywhere, key));
+    async fn fill(self, client: &Client, pause: Duration) -> Result<()> {
+        let everywhere = &client.clone().with_consistency(Some(AllRegions));
+        let write = |key| retry(pause, move || self.put(everywhere, key));
+
+        let writes = stream::iter(0..self.keys()).map(write);
         writes.buffer_unordered(CONCURRENCY).try_collect().await
     }
 
@@ -216,6 +221,21 @@ impl TrafficArgs {
         });
         requests.buffer_unordered(CONCURRENCY).try_collect().await
     }
+}
+
+/// Repeats a step that fails, as some do on a busy machine. The pause lets the traffic of the failed attempt end.
+async fn retry<T, Step: Future<Output = Result<T>>>(
+    pause: Duration,
+    step: impl Fn() -> Step,
+) -> Result<T> {
+    for _ in 1..ATTEMPTS_MAX {
+        if let Ok(value) = step().await {
+            return Ok(value);
+        }
+        sleep(pause).await;
+    }
+
+    step().await
 }
 
 /// The bytes a second during a load, and how long that took: at least `time`.
@@ -290,7 +310,54 @@ impl Traffic {
 
 #[cfg(test)]
 mod tests {
+    use sterna_test_fake::Fake;
+
     use super::*;
+
+    /// Measures a node that fails the first write of the keys, and then this many writes of the load.
+    async fn measure(failures: usize) -> Result<Traffic> {
+        let fake = Fake::start(&[("eu", 1)]).await;
+        let address = fake.address();
+        let text = format!(
+            r#"cluster = "fake"
+            partitions = 1
+            keyspace = [{{ name = "default", merge = "lww" }}]
+            [[region]]
+            name = "eu"
+            node = [{{ id = "eu-1", zone = "a", http = "{address}", peer = "127.0.0.1:1" }}]"#
+        );
+        let topology = Topology::parse("the test", &text).unwrap();
+        let client = Client::new(&address).unwrap();
+
+        fake.state().faults.push_back("overloaded");
+        let disturb = async {
+            while fake.values(DEFAULT_KEYSPACE).len() < KEYS_MIN {
+                tokio::task::yield_now().await;
+            }
+            fake.state().faults = vec!["unknown_outcome"; failures].into();
+            Ok(())
+        };
+
+        // Each attempt sends one write.
+        let load = TrafficArgs {
+            writes: 1,
+            reads: 0,
+            value_size: DATA_BYTES / KEYS_MIN,
+            region_price: 0.0,
+            zone_price: 0.0,
+        };
+        let measured = load.measure(&client, &topology, Duration::from_millis(1));
+        let (traffic, ()) = tokio::try_join!(measured, disturb)?;
+        Ok(traffic)
+    }
+
+    #[tokio::test]
+    async fn a_load_that_fails_is_measured_again_a_few_times() {
+        measure(ATTEMPTS_MAX - 1).await.unwrap();
+
+        let error = measure(ATTEMPTS_MAX).await.unwrap_err();
+        assert!(error.to_string().contains("unknown_outcome"), "{error}");
+    }
 
     #[test]
     fn only_the_traffic_of_the_load_is_scaled() {
