@@ -40,6 +40,7 @@ pub(super) async fn run(
     let mut sampler = Sampler::new(&topology, client.clone(), processes.data());
     let mut events = Vec::new();
     let mut round_trips = Vec::new();
+    let mut missed = Vec::new();
     let bar = ProgressBar::new(experiment.warmup_s + experiment.duration_s);
     if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} s  {msg}") {
         bar.set_style(style);
@@ -56,7 +57,7 @@ pub(super) async fn run(
                     second: began.elapsed().as_secs_f64(),
                     what,
                 });
-                apply_action(&event.action, &mut processes, &client).await?;
+                apply_action(&event.action, &mut processes, &client, &mut missed).await?;
             }
             processes.check_joins()?;
             let running = processes.running.iter();
@@ -104,7 +105,7 @@ pub(super) async fn run(
         links: sampler.links,
         nodes: sampler.nodes,
         round_trips,
-        conflicts: conflicts(&topology, &client).await,
+        conflicts: conflicts(&running_nodes(&processes, &client), &mut missed).await,
         written_bytes: 0,
         trends: Vec::new(),
         stages: sampler.stages,
@@ -128,10 +129,16 @@ pub(super) async fn run(
         results.trends = trends::trends(&results, experiment.duration_s);
     }
     results.warnings = warnings(&results);
+    results.warnings.extend(missed);
     Ok(results)
 }
 
-async fn apply_action(action: &Action, processes: &mut Processes, client: &Client) -> Result<()> {
+async fn apply_action(
+    action: &Action,
+    processes: &mut Processes,
+    client: &Client,
+    warnings: &mut Vec<String>,
+) -> Result<()> {
     match action {
         Action::Kill(name) => {
             for node in nodes_named(&processes.topology, name)? {
@@ -146,21 +153,44 @@ async fn apply_action(action: &Action, processes: &mut Processes, client: &Clien
         // The plans of the loads have their rates.
         Action::Rate(_) => {}
         Action::Cut(_) | Action::Heal(_) | Action::Link(_) => {
-            let Some((a, b, change)) = action.link_change() else {
-                return Err(CommandError::usage(format!("{action}: name two regions")));
-            };
-            let a = segment(a.as_bytes());
-            let b = if b == "*" {
-                b.to_owned()
-            } else {
-                segment(b.as_bytes())
-            };
-            let path = format!("/v1/dev/links/{a}/{b}");
-            // Each node emulates its side of the link. A node may be down.
-            for node in processes.topology.nodes() {
-                let client = client.at(&node.http);
-                _ = client.post_json::<Value>(&path, &change).await;
-            }
+            change_link(action, &running_nodes(processes, client), warnings).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The name and a client of each node that should answer.
+fn running_nodes<'a>(processes: &'a Processes, client: &Client) -> Vec<(&'a str, Client)> {
+    let nodes = processes.topology.nodes();
+    let running = nodes.filter(|node| processes.running.contains_key(&node.name));
+    running
+        .map(|node| (node.name.as_str(), client.at(&node.http)))
+        .collect()
+}
+
+/// Tells all nodes, because each emulates its side of a link.
+async fn change_link(
+    action: &Action,
+    nodes: &[(&str, Client)],
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    let Some((a, b, change)) = action.link_change() else {
+        return Err(CommandError::usage(format!("{action}: name two regions")));
+    };
+
+    let a = segment(a.as_bytes());
+    let b = if b == "*" {
+        b.to_owned()
+    } else {
+        segment(b.as_bytes())
+    };
+    let path = format!("/v1/dev/links/{a}/{b}");
+
+    for (node, client) in nodes {
+        if let Err(error) = client.post_json::<Value>(&path, &change).await {
+            warnings.push(format!(
+                "Node {node} did not confirm the event `{action}`: {error}"
+            ));
         }
     }
     Ok(())
@@ -176,15 +206,20 @@ fn start_nodes(processes: &mut Processes, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The conflicts that all nodes have counted.
-async fn conflicts(topology: &sterna_placement::Topology, client: &Client) -> u64 {
+/// The conflicts that these nodes have counted.
+async fn conflicts(nodes: &[(&str, Client)], warnings: &mut Vec<String>) -> u64 {
     let mut sum = 0;
-    for node in topology.nodes() {
-        let text = client
-            .at(&node.http)
-            .get_text("/metrics")
-            .await
-            .unwrap_or_default();
+    for (node, client) in nodes {
+        let text = match client.get_text("/metrics").await {
+            Ok(text) => text,
+            Err(error) => {
+                warnings.push(format!(
+                    "The conflicts of node {node} are left out: {error}"
+                ));
+                continue;
+            }
+        };
+
         let lines = text
             .lines()
             .filter(|line| line.starts_with("sterna_conflicts_total"));
@@ -214,4 +249,30 @@ fn warnings(results: &Results) -> Vec<String> {
         }
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use sterna_test_fake::{Fake, assert_contains};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_does_not_answer_is_named() {
+        let silent = Fake::start(&[("eu", 1)]).await;
+        let healthy = Fake::start(&[("us", 1)]).await;
+        silent.stop("eu-1");
+
+        let client = |fake: &Fake| Client::new(&fake.address()).unwrap();
+        let nodes = [("eu-1", client(&silent)), ("us-1", client(&healthy))];
+        let cut = Action::Cut(vec!["eu".to_owned()]);
+
+        let mut warnings = Vec::new();
+        change_link(&cut, &nodes, &mut warnings).await.unwrap();
+        assert_eq!(conflicts(&nodes, &mut warnings).await, 2);
+
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert_contains(&warnings[0], "eu-1 did not confirm the event `cut eu`");
+        assert_contains(&warnings[1], "conflicts of node eu-1 are left out");
+    }
 }
