@@ -40,7 +40,7 @@ pub(super) async fn run(
     let mut sampler = Sampler::new(&topology, client.clone(), processes.data());
     let mut events = Vec::new();
     let mut round_trips = Vec::new();
-    let mut missed = Vec::new();
+    let mut node_warnings = Vec::new();
     let bar = ProgressBar::new(experiment.warmup_s + experiment.duration_s);
     if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} s  {msg}") {
         bar.set_style(style);
@@ -57,7 +57,7 @@ pub(super) async fn run(
                     second: began.elapsed().as_secs_f64(),
                     what,
                 });
-                apply_action(&event.action, &mut processes, &client, &mut missed).await?;
+                apply_action(&event.action, &mut processes, &client, &mut node_warnings).await?;
             }
             processes.check_joins()?;
             let running = processes.running.iter();
@@ -105,7 +105,7 @@ pub(super) async fn run(
         links: sampler.links,
         nodes: sampler.nodes,
         round_trips,
-        conflicts: conflicts(&running_nodes(&processes, &client), &mut missed).await,
+        conflicts: conflicts(&running_nodes(&processes, &client), &mut node_warnings).await,
         written_bytes: 0,
         trends: Vec::new(),
         stages: sampler.stages,
@@ -129,7 +129,7 @@ pub(super) async fn run(
         results.trends = trends::trends(&results, experiment.duration_s);
     }
     results.warnings = warnings(&results);
-    results.warnings.extend(missed);
+    results.warnings.extend(node_warnings);
     Ok(results)
 }
 
@@ -168,7 +168,7 @@ fn running_nodes<'a>(processes: &'a Processes, client: &Client) -> Vec<(&'a str,
         .collect()
 }
 
-/// Tells all nodes, because each emulates its side of a link.
+/// Sends the change of a link to all nodes, because each emulates its own side.
 async fn change_link(
     action: &Action,
     nodes: &[(&str, Client)],
@@ -179,11 +179,7 @@ async fn change_link(
     };
 
     let a = segment(a.as_bytes());
-    let b = if b == "*" {
-        b.to_owned()
-    } else {
-        segment(b.as_bytes())
-    };
+    let b = segment(b.as_bytes());
     let path = format!("/v1/dev/links/{a}/{b}");
 
     for (node, client) in nodes {

@@ -29,7 +29,7 @@ use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
 const DIAL_AFTER: Duration = Duration::from_millis(500);
 /// Once the peer has answered a handshake, a silent connection has this long to answer, too. It covers delayed and lost packets.
 const REPLACE_AFTER: Duration = Duration::from_millis(150);
-/// An accepted connection waits for a dialed one that would replace it: for the two round trips that open it, and this much longer.
+/// A dialed connection is expected to open within two round trips and this margin.
 const OPENING_MARGIN: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
