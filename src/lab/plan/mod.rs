@@ -43,7 +43,8 @@ const NAME_BYTES_MAX: usize = 50;
 /// Starts three nodes for each region on this machine, and measures each consistency level, sessions that move, the replication lag,
 /// and each choice of a leader. Round trips are those measured between regions of AWS, or else estimated from the distance.
 ///
-/// If failed requests are left out of the waits, or the traffic cannot be measured, the exit code is 1.
+/// The exit code is 1 if a request fails while latency is measured. If you give an option for the traffic, it is also 1 if the traffic
+/// cannot be measured.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   sterna lab plan us-east-1 eu-west-1 ap-southeast-1
@@ -60,7 +61,7 @@ pub(super) struct PlanArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
     #[command(flatten)]
-    traffic: TrafficArgs,
+    traffic: Option<TrafficArgs>,
 }
 
 fn region_name(text: &str) -> Result<String, String> {
@@ -100,10 +101,8 @@ impl PlanArgs {
         // Only now, so that its load does not make the machine look busy.
         let time = Duration::from_secs((self.seconds / TRAFFIC_DIVISOR).max(1));
         writeln!(out, "measuring the traffic")?;
-        let traffic = self
-            .traffic
-            .measure(&client, &processes.topology, time)
-            .await;
+        let load = self.traffic.unwrap_or_default();
+        let traffic = load.measure(&client, &processes.topology, time).await;
 
         let mut warnings = machine.warnings();
         if let Err(error) = &traffic {
@@ -135,7 +134,14 @@ impl PlanArgs {
             writeln!(out, "warning: {warning}")?;
         }
         writeln!(out, "\nopen {}", page.display())?;
-        Ok(Exit::success_if(errors.is_empty() && traffic.is_some()))
+
+        let is_complete = traffic.is_some() || !self.requires_traffic();
+        Ok(Exit::success_if(errors.is_empty() && is_complete))
+    }
+
+    /// Earlier releases measure no traffic, so it must not fail their command lines.
+    fn requires_traffic(&self) -> bool {
+        self.traffic.is_some()
     }
 
     fn network(&self) -> Result<Network<'_>> {

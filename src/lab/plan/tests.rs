@@ -94,3 +94,19 @@ fn any_allowed_number_of_regions_makes_a_topology() {
         assert_eq!(topology.nodes().count(), 3 * count);
     }
 }
+
+#[test]
+fn only_an_option_for_the_traffic_requires_it() {
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        plan: super::PlanArgs,
+    }
+    let parse = |line: &str| Command::parse_from(line.split(' ')).plan;
+
+    assert!(!parse("plan london paris --seconds 5").requires_traffic());
+    assert!(parse("plan london paris --writes 100").requires_traffic());
+    assert!(parse("plan london paris --zone-price 0").requires_traffic());
+}

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use clap::Args;
+use clap::Parser;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use sterna_client::Client;
@@ -32,7 +32,7 @@ const ATTEMPTS_MAX: usize = 5;
 const METRIC: &str = "sterna_ip_sent_bytes_total{peer=\"";
 
 /// A load, and the prices of its traffic.
-#[derive(Args, Clone, Copy, Debug, Serialize)]
+#[derive(Parser, Clone, Copy, Debug, Serialize)]
 #[command(next_help_heading = "Traffic of a month")]
 pub(super) struct TrafficArgs {
     /// Writes a second, in all regions together
@@ -50,6 +50,12 @@ pub(super) struct TrafficArgs {
     /// The price of a GB between two zones. If both ends are charged, give the sum
     #[arg(long, default_value_t = 0.02, value_parser = price, value_name = "PRICE")]
     zone_price: f64,
+}
+
+impl Default for TrafficArgs {
+    fn default() -> Self {
+        Self::parse_from(["plan"])
+    }
 }
 
 fn value_size(text: &str) -> Result<usize, String> {
