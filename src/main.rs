@@ -1,6 +1,7 @@
-//! The `sterna` binary: its allocator and its version. `sterna::cli` has the commands.
+//! The `sterna` binary: its allocator, its version, and what a panic does. `sterna::cli` has the commands.
 
-use std::process::ExitCode;
+use std::panic;
+use std::process::{self, ExitCode};
 use std::sync::LazyLock;
 
 #[global_allocator]
@@ -21,5 +22,16 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 });
 
 fn main() -> ExitCode {
+    abort_on_panic();
     sterna::cli::main(&VERSION)
+}
+
+/// A node must not go on without one of its threads. `panic = "abort"` cannot see to that in the builds that tests share, because
+/// tests need unwinding.
+fn abort_on_panic() {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        report(info);
+        process::abort();
+    }));
 }

@@ -139,7 +139,7 @@ def compare(figures: Figures, columns: list[str], path: Path) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the `sterna` that `cargo test` has built")
+    parser.add_argument("binary", type=Path, help="the `sterna` that `cargo test-all` has built")
     parser.add_argument("--instructions", action="store_true", help="count instructions instead, of a build with the profile `dist`")
     parser.add_argument("--update", action="store_true", help="replace the committed figures by those of this run")
     options = parser.parse_args()

@@ -7,7 +7,7 @@ import random
 import socket
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from io import BufferedRWPair
@@ -61,6 +61,9 @@ class Connection:
         replies = self.call([write.read for write in writes]) or [b""] * len(writes)
         return [reply >= write.version for reply, write in zip(replies, writes, strict=True)]
 
+    def shows_all(self, writes: Sequence[Write]) -> bool:
+        return all(self.shows(writes))
+
 
 def exchange(stream: BufferedRWPair, commands: Sequence[Command]) -> list[bytes]:
     for command in commands:
@@ -89,6 +92,7 @@ class Writer:
         self.prefix = next(VERSIONS)
         self.new_keys = itertools.count()
         self.writes: list[Write] = []
+        self.make_value: Callable[[int], bytes] = random.randbytes
 
     def write(self, keys: Iterable[int], size: int) -> None:
         names = (b"%d:%d" % (self.prefix, key) for key in keys)
@@ -136,7 +140,7 @@ class Writer:
     def _write_batch(self, names: list[bytes], size: int) -> None:
         version = next(VERSIONS).to_bytes(VERSION_BYTES)
         verb = (b"HSET", self.hash_key) if self.hash_key else (b"SET",)
-        commands = [(*verb, name, version + random.randbytes(size - VERSION_BYTES)) for name in names]
+        commands = [(*verb, name, version + self.make_value(size - VERSION_BYTES)) for name in names]
         require("a write is acknowledged", lambda: self.cluster.closed.is_set() or self.connection.call(commands))
 
         for name in names:

@@ -1,5 +1,6 @@
 """The rows of the benchmark. Unless a row says otherwise, region a writes, and region b has to catch up."""
 
+import functools
 import itertools
 import json
 import math
@@ -13,6 +14,7 @@ from pathlib import Path
 
 from clients import POLL_S, Connection, Watcher, Writer, outlast_log, quiet_bytes
 from cluster import RTT_MS, Cluster, require, wait
+from relay import ENDS
 
 
 @dataclass
@@ -137,6 +139,47 @@ def same_record(options: Options) -> Figures:
         cluster.heal()
         yield Figure("visible after, s", wait(watcher.has_all, options.limit_s))
         yield Figure("sent, MB", (quiet_bytes(cluster, options.limit_s) - before) / 1e6, at_most=1)
+
+
+def rewritten(options: Options) -> Figures:
+    """1,000 Mbit/s; 60,000 values of 500 bytes are each written four times in a cut; then a million"""
+    for count in (60_000, 1_000_000):
+        with Cluster(options.binary, options.nodes) as cluster:
+            cluster.relay.shape(rtt_ms=20, mbit=1000)
+            writer = Writer(cluster)
+            cluster.cut()
+            for _ in range(4):
+                writer.writes.clear()
+                writer.write(range(math.ceil(count * options.scale)), 500)
+
+            before = reconnect(cluster)
+            reader = Connection(cluster, "b", "data")
+            yield Figure(f"{count} keys: visible after, s", wait(functools.partial(reader.shows_all, writer.writes[-1:]), options.limit_s))
+
+            sent = quiet_bytes(cluster, options.limit_s) - before
+            yield Figure(f"{count} keys: bytes sent for one", sent / writer.written_bytes(), at_most=1.2)
+
+
+def busy_value(options: Options) -> Figures:
+    """10 Mbit/s; twice a second, one byte changes in a string of 6 MB; then in one of four, which do not fit into one batch"""
+    for count in (1, 4):
+        with Cluster(options.binary, options.nodes) as cluster:
+            connection = Connection(cluster, "a", "data")
+            keys = [b"busy:%d" % number for number in range(count)]
+            for key in keys:
+                require("a write is acknowledged", functools.partial(connection.call, [(b"SET", key, random.randbytes(6_000_000))]))
+            cluster.run("verify --wait 10m")
+
+            cluster.relay.shape(mbit=10)
+            writer = Writer(cluster)
+            watcher = Watcher(writer)
+            copy_s = count * 6 * 8 / 10
+            with writer.steady(mbit=0.016, size=100):
+                for key in itertools.islice(itertools.cycle(keys), math.ceil(20 * copy_s * options.scale)):
+                    require("a write is acknowledged", functools.partial(connection.call, [(b"SETRANGE", key, b"7", random.randbytes(1))]))
+                    time.sleep(0.5)
+
+            yield Figure(f"{count} busy: longest lag of other keys, s", watcher.peak_lag_s(), at_most=5 * copy_s)
 
 
 def new_region(options: Options) -> Figures:
@@ -312,6 +355,53 @@ def true_lag(options: Options) -> Figures:
         yield Figure(f"worst factor ({shown:.1f} s shown, {real:.1f} s real)", factor, at_most=1.5)
 
 
+def strong_snapshot(options: Options) -> Figures:
+    """10 Mbit/s; a strong replica needs a snapshot of 6 MB when another region fails; alone, then beside a backlog of low priority"""
+    alone = strong_outage_s(options, backlog_bytes=0)
+    yield Figure("alone: no strong write for, s", alone)
+    yield Figure("beside 40 MB: no strong write for, s", strong_outage_s(options, 40e6 * options.scale), at_most=2 * alone)
+
+
+def compressible(options: Options) -> Figures:
+    """10 Mbit/s; a keyspace of low priority imports 15 MB of random values; alone, then after 100 MB of zeros"""
+    alone = urgent_lag_s(options, zero_bytes=0)
+    yield Figure("alone: longest lag at high priority, s", alone)
+    yield Figure("after zeros: longest lag at high priority, s", urgent_lag_s(options, 100e6 * options.scale), at_most=2 * alone)
+
+
+def reordering(options: Options) -> Figures:
+    """50 Mbit/s and round trips of 40 ms; 5 MB in order, then with up to 5 ms more or less for each datagram"""
+    times = []
+    for jitter_ms in (0, 5):
+        with Cluster(options.binary, options.nodes) as cluster:
+            writer = Writer(cluster)
+            watcher = Watcher(writer)
+            cluster.cut()
+            cluster.relay.shape(mbit=50, rtt_ms=40, jitter_ms=jitter_ms)
+            writer.fill(5e6 * options.scale)
+
+            reconnect(cluster)
+            times.append(wait(watcher.has_all, options.limit_s))
+
+    yield Figure("in order: visible after, s", times[0])
+    yield Figure("reordered: visible after, s", times[1], at_most=2 * times[0])
+
+
+def nat(options: Options) -> Figures:
+    """both regions write; a NAT gives the dialing end of each connection a new port, then the accepting end, three times"""
+    with Cluster(options.binary, options.nodes) as cluster:
+        writers = [Writer(cluster, region) for region in "ab"]
+        watchers = [Watcher(writers[0], "b"), Watcher(writers[1], "a")]
+        with writers[0].steady(mbit=0.016, size=100), writers[1].steady(mbit=0.016, size=100):
+            yield Figure("longest lag before, s", max(usual_lag_s(watcher) for watcher in watchers))
+
+            for end in ENDS * math.ceil(3 * options.scale):
+                cluster.relay.rebind(end)
+                time.sleep(3)
+                wait(lambda: all(watcher.is_level() for watcher in watchers), options.limit_s)
+                yield Figure(f"{end} end: longest lag, s", max(watcher.peak_lag_s() for watcher in watchers), at_most=1.5)
+
+
 def large(options: Options) -> Figures:
     """--gigabytes reach a new region on an unshaped link while clients write; a sender and a receiver are killed on the way"""
     with Cluster(options.binary, options.nodes, absent="b", partitions=4, has_short_log=True) as cluster:
@@ -463,6 +553,58 @@ def strong_pipeline(options: Options) -> Figures:
         yield Figure("its time in round trips", statistics.median(times[4:]) * 1000 / RTT_MS, at_most=5)
 
 
+def strong_outage_s(options: Options, backlog_bytes: float) -> float:
+    """The seconds without a strong write, from when b returns with a stale replica and c fails."""
+    with Cluster(options.binary, 1, regions="abc", keyspaces=("data", "strong")) as cluster:
+        cluster.run("keyspace set data --priority low")
+        cluster.relay.shape("a", "c", rtt_ms=0)  # only to fill c quickly
+        writer = Writer(cluster, keyspace="strong")
+        writer.write([0], 100)
+        require("a leads", lambda: any(cluster.metric("a", 'sterna_raft_groups_led{scope="cluster"')))
+
+        cluster.cut()
+        writer.fill(6e6 * options.scale)
+
+        # A Raft log keeps 16 MiB. Of a pipeline, it may get only the last value.
+        writer.make_value = bytes
+        for _ in range(20):
+            writer.write([0], 1_000_000)
+        Writer(cluster).fill(backlog_bytes)
+
+        cluster.relay.shape("b", mbit=10)
+        reconnect(cluster)
+        cluster.region("c")[0].stop(signal.SIGKILL)
+        seconds = wait(lambda: writer.connection.call([(b"SET", b"k", b"v")]), options.limit_s)
+
+        if "fetches a snapshot" not in (cluster.folder / "b-1.log").read_text():
+            raise RuntimeError("the replica has not fetched a snapshot")
+        return seconds
+
+
+def urgent_lag_s(options: Options, zero_bytes: float) -> float:
+    """The longest lag at high priority, while another keyspace catches up with zeros and then with random values."""
+    with Cluster(options.binary, options.nodes, keyspaces=("data", "other")) as cluster:
+        cluster.run("keyspace set data --priority low")
+        cluster.run("keyspace set other --priority high")
+        cluster.relay.shape(mbit=10)
+
+        importer = Writer(cluster)
+        imported = Watcher(importer)
+        cluster.cut()
+        importer.make_value = bytes
+        importer.fill(zero_bytes)
+        importer.make_value = random.randbytes
+        importer.fill(15e6 * options.scale)
+
+        urgent = Writer(cluster, keyspace="other")
+        watcher = Watcher(urgent)
+        reconnect(cluster)
+        with urgent.steady(mbit=0.016, size=100):
+            seconds = wait(imported.has_all, options.limit_s)
+        wait(watcher.has_all, options.limit_s)
+        return watcher.peak_lag_s() if math.isfinite(seconds) else math.inf
+
+
 def order() -> bytes:
     """About 1 KiB of JSON, in which all ids and numbers are random."""
     items = [
@@ -528,6 +670,7 @@ Row = Callable[[Options], Figures]
 USUAL: list[Row] = [
     collapse, large_value, stuck_repair, slow_region, noisy_keyspace, same_record,
     new_region, busy_repair, digests, loss, path_change, true_lag,
+    strong_snapshot, compressible, reordering, nat, busy_value,
 ]
 WITH_OLD: list[Row] = [upgrade, healthy]
-ALL: list[Row] = [*USUAL, reveal, large, bill, small_change, strong_pipeline, *WITH_OLD]
+ALL: list[Row] = [*USUAL, rewritten, reveal, large, bill, small_change, strong_pipeline, *WITH_OLD]

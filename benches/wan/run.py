@@ -37,7 +37,7 @@ def parse_arguments() -> tuple[list[str], Options]:
     rows = "\n".join(f"  {name:16}{row.__doc__}" for name, row in ROWS.items())
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"rows:\n{rows}", formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", metavar="BINARY", type=program, help="a release build of sterna")
-    parser.add_argument("rows", metavar="ROW", nargs="*", default=[], help="default: all but reveal, large, bill, upgrade and healthy")
+    parser.add_argument("rows", metavar="ROW", nargs="*", default=[], help="default: those before rewritten")
     parser.add_argument("--old", type=program, help="an earlier release, for the rows upgrade and healthy")
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1, help="nodes in each region (default: 1)")
     parser.add_argument("--limit", type=positive, default=220, help="seconds to wait for a catch-up, or a tenth of `large` (default: 220)")

@@ -450,6 +450,20 @@ tests:
               summary: The continuous backup is more than five minutes behind.
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/backup.md#a-follower-is-behind
 
+  - name: a partition is stalled, and then goes on
+    interval: 1m
+    input_series:
+      - {series: 'sterna_replication_stalled_seconds{from="us",to="eu",partition="redis/0",cause="clock"}', values: _ 30 90 stale}
+    alert_rule_test:
+      - {alertname: SternaReplicationStalled, eval_time: 4m}
+      - alertname: SternaReplicationStalled
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {from: us, to: eu, partition: redis/0, cause: clock, severity: critical}
+            exp_annotations:
+              summary: "Replication from us to eu makes no progress in redis/0. Cause: clock."
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-is-stalled
+
   - name: writes outrun a link, unlike one that is cut, drains a burst, or has more in flight
     interval: 1m
     input_series:

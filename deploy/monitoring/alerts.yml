@@ -158,6 +158,14 @@ groups:
           summary: "{{ $labels.to }} is more than 30 seconds behind {{ $labels.from }}."
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-region-is-cut-off
 
+      - alert: SternaReplicationStalled
+        # A node reports a partition only after 30 seconds without progress.
+        expr: max by (sterna_cluster, from, to, partition, cause) (sterna_replication_stalled_seconds) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Replication from {{ $labels.from }} to {{ $labels.to }} makes no progress in {{ $labels.partition }}. Cause: {{ $labels.cause }}."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-is-stalled
+
       - alert: SternaReplicationLags
         expr: >-
           max by (sterna_cluster, from, to) (sterna_replication_lag_seconds) > 5

@@ -99,6 +99,13 @@ impl Evaluator {
         cache.map(|cache| Box::new(cache) as _).collect()
     }
 
+    /// Whether a stored key is in memory, at least in part.
+    pub fn has_cached(&self, partition: PartitionId, key: &[u8]) -> bool {
+        self.caches
+            .get(&partition)
+            .is_some_and(|it| it.contains(key))
+    }
+
     /// The memory that the cached keys take.
     pub fn cached_bytes(&self) -> usize {
         self.caches.values().map(ObjectCache::bytes).sum()

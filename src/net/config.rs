@@ -2,7 +2,7 @@
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use sterna_core::node::Message;
+use sterna_core::node::{Message, TransportReport};
 use sterna_core::{CLUSTER_VERSION, Duration, NodeId};
 
 use super::lane::Lane;
@@ -91,6 +91,13 @@ pub enum NetEvent {
     Disconnected {
         /// The peer.
         peer: NodeId,
+    },
+    /// Compression has made room in the window of a link, which should not stay unused until [`crate::Network::take_reports`].
+    Report {
+        /// The peer.
+        peer: NodeId,
+        /// What the connection has done since its last report.
+        report: TransportReport,
     },
     /// Messages of one lane, in the order in which they were sent.
     Messages {

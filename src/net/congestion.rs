@@ -12,11 +12,17 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
 /// The window of a new connection, in bytes.
 pub(super) const INITIAL_WINDOW: u32 = 256 << 10;
+/// A packet that others have overtaken is lost when it is late by this share of a round trip. With QUIC's usual eighth, 5 ms of jitter
+/// on a path of 40 ms look like 30 % loss. More would delay the repair of true losses.
+pub(super) const REORDERING_SHARE: f32 = 3.0 / 8.0;
+/// Where many packets are overtaken, some are later even than that. So each excuses this much of a lost one.
+const LATE_PER_OVERTAKEN: f64 = 0.25;
 /// The unit in which this module counts, in bytes: about one full packet.
 const PACKET_BYTES: f64 = 1452.0;
 /// The smallest window, in packets. With fewer, only timeouts would detect a loss.
@@ -74,13 +80,22 @@ impl ControllerFactory for RemoteCongestion {
             tolerated_rtt: Duration::ZERO,
             latest_rtt: Duration::ZERO,
             acknowledged_at: now,
+            acknowledged_upto: now,
             measured_from: now,
             round: Round::default(),
             recent_sent: 0.0,
+            recent_delivered: 0.0,
             recent_unqueued: 0.0,
             loss: LossModel::default(),
         })
     }
+}
+
+/// When the peer last acknowledged a packet, which quinn tells only the controller. `None` if the connection has another controller.
+pub(super) fn acknowledged_at(connection: &Connection) -> Option<tokio::time::Instant> {
+    let state = connection.congestion_state().into_any();
+    let controller = state.downcast_ref::<RemoteController>()?;
+    Some(controller.acknowledged_at.into())
 }
 
 /// The state of one connection. All amounts are in packets.
@@ -101,11 +116,15 @@ struct RemoteController {
     tolerated_rtt: Duration,
     latest_rtt: Duration,
     acknowledged_at: Instant,
+    /// When the latest of the acknowledged packets was sent.
+    acknowledged_upto: Instant,
     /// Packets that were sent earlier are ignored, because they precede the last backoff or outage.
     measured_from: Instant,
     round: Round,
     /// The most packets in a recent round. A single round may be short, because the sender paused or acknowledgements were lost.
     recent_sent: f64,
+    /// The same without the lost ones.
+    recent_delivered: f64,
     /// The most packets that the path has recently held outside of queues. The last round alone would understate it if the
     /// acknowledgements wait behind the peer's data, and one direction of a link would starve the other.
     recent_unqueued: f64,
@@ -129,6 +148,8 @@ struct Round {
     began_at: Option<Instant>,
     rtt_min: Option<Duration>,
     delivered: f64,
+    /// The part of `delivered` that later packets have overtaken.
+    overtaken: f64,
     lost: f64,
     /// The part of `lost` whose neighbours met no queue.
     lost_without_queue: f64,
@@ -139,6 +160,20 @@ struct Round {
 impl Round {
     fn sent(&self) -> f64 {
         self.delivered + self.lost
+    }
+
+    /// Counts those packets as delivered that were probably only late. quinn does not tell when a lost one arrives after all.
+    fn without_false_losses(mut self) -> Self {
+        // These leave too many gaps, even if they are only late.
+        if self.lost > LOST_MAX {
+            return self;
+        }
+
+        let late = self.lost.min(self.overtaken * LATE_PER_OVERTAKEN);
+        self.delivered += late;
+        self.lost -= late;
+        self.lost_without_queue = self.lost_without_queue.min(self.lost);
+        self
     }
 }
 
@@ -195,8 +230,9 @@ impl LossModel {
 
 impl RemoteController {
     fn end_round(&mut self, now: Instant) {
-        let round = std::mem::take(&mut self.round);
+        let round = std::mem::take(&mut self.round).without_false_losses();
         self.recent_sent = round.sent().max(self.recent_sent * RECENT_DECAY);
+        self.recent_delivered = round.delivered.max(self.recent_delivered * RECENT_DECAY);
         let unqueued = self.window.min(round.sent()) * self.unqueued_share(&round);
         self.recent_unqueued = unqueued.max(self.recent_unqueued * UNQUEUED_DECAY);
 
@@ -278,9 +314,16 @@ impl RemoteController {
         });
         backoff.count += 1;
 
+        // The round in which losses show may be short, because the sender already waits for their repair.
+        let delivered = if backoff.count == 1 && !self.has_queue(round) {
+            self.recent_delivered
+        } else {
+            round.delivered
+        };
+
         // The delivery rate times the base round-trip time, plus room for the packets that will be lost at random.
         let unqueued_share = self.unqueued_share(round);
-        let capacity = round.delivered * unqueued_share / (1.0 - self.loss.random_share());
+        let capacity = delivered * unqueued_share / (1.0 - self.loss.random_share());
 
         let plateau = self.window.min(self.recent_sent) * unqueued_share;
         let share = if self.has_queue(round) {
@@ -359,6 +402,7 @@ impl Controller for RemoteController {
             self.round = Round::default();
         }
         self.acknowledged_at = now;
+        self.acknowledged_upto = self.acknowledged_upto.max(sent);
 
         let rtt = now - sent;
         self.base_rtt = self.base_rtt.min(rtt);
@@ -375,13 +419,24 @@ impl Controller for RemoteController {
         if self.round.began_at.is_some_and(|began_at| sent >= began_at) {
             self.end_round(now);
         }
-        if sent < self.measured_from {
+
+        // Losses show later than deliveries. A round that began at once would miss some, and understate the random loss.
+        let wait = if self.backoff.is_some() && self.round.began_at.is_none() {
+            estimator.get().mul_f32(REORDERING_SHARE)
+        } else {
+            Duration::ZERO
+        };
+        if sent < self.measured_from + wait {
             return;
         }
 
         self.round.began_at.get_or_insert(now);
         self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |min| min.min(rtt)));
         self.round.delivered += packets(bytes);
+        if sent < self.acknowledged_upto {
+            self.round.overtaken += packets(bytes);
+        }
+
         if !app_limited && self.may_grow() {
             self.window += self.growth() * packets(bytes) / self.window;
         }
@@ -451,4 +506,33 @@ impl Controller for RemoteController {
 
 fn packets(bytes: u64) -> f64 {
     bytes as f64 / PACKET_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reordering_excuses_a_few_losses_but_not_many() {
+        for (overtaken, lost, backs_off) in
+            [(0.0, 8.0, true), (40.0, 8.0, false), (40.0, 20.0, true)]
+        {
+            let now = tokio::time::Instant::now().into_std();
+            let built = Arc::new(RemoteCongestion).build(now, 1200).into_any();
+            let mut controller = built.downcast::<RemoteController>().unwrap();
+            controller.round = Round {
+                delivered: 100.0,
+                overtaken,
+                lost,
+                ..Round::default()
+            };
+
+            controller.end_round(now);
+            assert_eq!(
+                controller.backoff.is_some(),
+                backs_off,
+                "{overtaken} overtaken, {lost} lost"
+            );
+        }
+    }
 }

@@ -29,6 +29,8 @@ const CHUNKS_MAX: usize = 32;
 const EVENT_BYTES_FULL: usize = 256 << 10;
 /// The size that one permit of [`EventSender`] stands for.
 const PERMIT_BYTES: usize = 1 << 10;
+/// When compression has saved this many bytes of changes, that is reported at once. Small writes cause no event.
+const REPORT_SAVED_BYTES: u64 = 16 << 10;
 
 /// Delivers events to the event loop, and limits the memory of received messages.
 #[derive(Clone, Debug)]
@@ -54,6 +56,21 @@ impl EventSender {
     async fn send(&self, event: NetEvent) -> Result<(), PeerError> {
         let sent = self.events.send(event).await;
         sent.map_err(|_closed| PeerError::ReceiverClosed)
+    }
+
+    /// Counts what compression has saved. If the queue of events is full, a later report includes it.
+    fn report_saved(&self, peer: &Peer, bytes: usize) {
+        let saved_bytes = &peer.counters.saved_bytes;
+        add(saved_bytes, bytes);
+
+        if saved_bytes.load(Ordering::Relaxed) >= REPORT_SAVED_BYTES
+            && let Ok(slot) = self.events.try_reserve()
+        {
+            slot.send(NetEvent::Report {
+                peer: peer.node,
+                report: peer.take_report(),
+            });
+        }
     }
 
     async fn deliver(
@@ -261,7 +278,8 @@ impl PeerConnection {
         tasks.spawn(self.greetings.keep_up());
         let cluster_version = common_version(&self.connection);
         let writers = self.senders.into_iter().map(|(lane, stream)| {
-            Box::pin(write_lane(Arc::clone(peer), lane, stream, cluster_version))
+            let (peer, events) = (Arc::clone(peer), events.clone());
+            Box::pin(write_lane(peer, events, lane, stream, cluster_version))
         });
         // In one task, so that messages on several lanes share datagrams.
         let first_ended = select_all(writers);
@@ -328,6 +346,7 @@ fn on_task_ended(connection: &Connection, result: Result<(), PeerError>) -> Conn
 /// stops, only the lane `Requests` is flushed, so that the peer gets its responses.
 async fn write_lane(
     peer: Arc<Peer>,
+    events: EventSender,
     lane: Lane,
     mut stream: SendStream,
     cluster_version: u16,
@@ -347,11 +366,8 @@ async fn write_lane(
         if peer.is_compressed.load(Ordering::Relaxed) {
             let plain_bytes = frames.len();
             frames = compress(frames, &mut compressor)?;
-            if lane == Lane::Changes {
-                add(
-                    &peer.counters.saved_bytes,
-                    plain_bytes.saturating_sub(frames.len()),
-                );
+            if lane == Lane::Changes && peer.is_remote {
+                events.report_saved(&peer, plain_bytes.saturating_sub(frames.len()));
             }
         }
         add(&peer.counters.sent_bytes, frames.len());

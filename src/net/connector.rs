@@ -29,6 +29,8 @@ use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
 const DIAL_AFTER: Duration = Duration::from_millis(500);
 /// Once the peer has answered a handshake, a silent connection has this long to answer, too. It covers delayed and lost packets.
 const REPLACE_AFTER: Duration = Duration::from_millis(150);
+/// It also gets this multiple of the time that the handshake has waited in queues, because an overloaded link drops many packets in a row.
+const REPLACE_AFTER_QUEUE_DELAYS: u32 = 4;
 /// A dialed connection is expected to open within two round trips and this margin.
 const OPENING_MARGIN: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -152,15 +154,20 @@ impl Connector {
             return std::future::pending().await;
         }
 
+        // When many connections begin at once on a narrow link, one may lose all its packets for a while.
+        tokio::time::sleep(STABLE_AFTER).await;
+
         let keep_alive = Distance::Remote.keep_alive(self.dialer.config.idle_timeout);
         loop {
-            let silence = Silence::wait_for(&current, keep_alive).await;
+            let Some(silence) = Silence::wait_for(&current, keep_alive).await else {
+                return std::future::pending().await;
+            };
 
             let began_at = Instant::now();
             let dialed = tokio::select! {
                 biased;
                 () = silence.ping_until_ended() => None,
-                dialed = self.dial_back(silence.answer_timeout()) => dialed,
+                dialed = self.dial_back(&current, silence.answer_timeout()) => dialed,
             };
             if let Some(connection) = dialed
                 && silence.lasts()
@@ -174,10 +181,12 @@ impl Connector {
     }
 
     /// Without an answer within `timeout`, the link is cut. The current connection may survive that, and then loses no message.
-    async fn dial_back(&self, timeout: Duration) -> Option<Connection> {
-        let dialed = tokio::time::timeout(timeout, self.dialer.connect()).await;
+    async fn dial_back(&self, current: &Connection, timeout: Duration) -> Option<Connection> {
+        let dialed = tokio::time::timeout(timeout, self.dialer.connect_urgently()).await;
         let connection = dialed.ok()?.ok()?;
-        tokio::time::sleep(REPLACE_AFTER).await;
+
+        let queue_delay = connection.rtt().saturating_sub(current.min_rtt());
+        tokio::time::sleep(REPLACE_AFTER + queue_delay * REPLACE_AFTER_QUEUE_DELAYS).await;
         Some(connection)
     }
 

@@ -18,6 +18,8 @@ use super::transport::{Distance, transport};
 
 /// If an address does not answer within this time, the next one is tried as well. Longer than most round trips.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(400);
+/// The same if there is no time to wait for an answer. The pause lets one handshake end first, so that the others are cancelled.
+const URGENT_NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(10);
 /// QUIC doubles the pauses between its first packets. With a further handshake after this time, one leaves about every second.
 const NEXT_HANDSHAKE_AFTER: Duration = Duration::from_secs(2);
 /// Addresses of one name that are tried.
@@ -71,6 +73,15 @@ impl DialError {
 impl Dialer {
     /// Connects to the address that answers first. The address of the last connection gets a head start.
     pub(super) async fn connect(&self) -> Result<Connection, DialError> {
+        self.connect_to_any(NEXT_ADDRESS_AFTER).await
+    }
+
+    /// Tries all addresses nearly at once. That of the last connection may belong to a NAT, which lets no other connection in there.
+    pub(super) async fn connect_urgently(&self) -> Result<Connection, DialError> {
+        self.connect_to_any(URGENT_NEXT_ADDRESS_AFTER).await
+    }
+
+    async fn connect_to_any(&self, pause: Duration) -> Result<Connection, DialError> {
         let last = *self.peer.last_address.borrow();
         let mut names = self.peer.addresses.borrow().clone();
         if let Some(last) = last {
@@ -78,15 +89,21 @@ impl Dialer {
             names.retain(|name| *name != last);
             names.insert(0, last);
         }
-        first_success(names.into_iter().map(|name| self.connect_to_name(name))).await
+
+        let attempts = names.into_iter().map(|it| self.connect_to_name(it, pause));
+        first_success(attempts, pause).await
     }
 
-    async fn connect_to_name(&self, name: String) -> Result<Connection, DialError> {
+    async fn connect_to_name(
+        &self,
+        name: String,
+        pause: Duration,
+    ) -> Result<Connection, DialError> {
         let found = look_up(&name, self.config.handshake_timeout).await;
         let addresses = found
             .map_err(|error| DialError::Name { name, error })?
             .into_iter();
-        first_success(addresses.map(|address| self.connect_to_address(address))).await
+        first_success(addresses.map(|it| self.connect_to_address(it)), pause).await
     }
 
     async fn connect_to_address(&self, address: SocketAddr) -> Result<Connection, DialError> {
@@ -118,12 +135,13 @@ pub(super) async fn look_up(name: &str, timeout: Duration) -> io::Result<Vec<Soc
     Ok(addresses.take(ADDRESSES_MAX).collect())
 }
 
-/// Starts the attempts [`NEXT_ADDRESS_AFTER`] apart, and cancels the others when one succeeds.
+/// Starts the attempts `pause` apart, and cancels the others when one succeeds.
 async fn first_success<T>(
     attempts: impl Iterator<Item = impl Future<Output = Result<T, DialError>>>,
+    pause: Duration,
 ) -> Result<T, DialError> {
     let attempts = attempts.zip(0..).map(|(attempt, before)| async move {
-        tokio::time::sleep(NEXT_ADDRESS_AFTER * before).await;
+        tokio::time::sleep(pause * before).await;
         attempt.await
     });
     let mut attempts: FuturesUnordered<_> = attempts.collect();

@@ -23,6 +23,10 @@ const EARLIER_FRAME_BYTES_MAX: usize = 20 << 20;
 const FRAME_BYTES_FULL: usize = 32 << 10;
 /// The highest offset in a frame at which a receiver accepts a message. Senders stop at [`FRAME_BYTES_FULL`].
 const LAST_MESSAGE_AT_MAX: usize = 2 * FRAME_BYTES_FULL;
+/// Commands and replies may consist of tiny elements, and cannot be divided. One byte of them takes up to this many in memory.
+const LIST_MEMORY_FACTOR: usize = 64;
+/// Enough for the longest of them: a reply of five million nulls.
+const LIST_MEMORY_MAX: usize = 256 << 20;
 const HEADER_BYTES: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
@@ -86,8 +90,8 @@ impl FrameBuffer {
             }
         };
         let body = self.bytes.len();
-        let encoded = codec::encode_into(MESSAGE_VERSION, message, &mut self.bytes);
-        let fits = if encoded.is_err() || self.bytes.len() - body > self.message_bytes_max() {
+        codec::encode_into(MESSAGE_VERSION, message, &mut self.bytes);
+        let fits = if self.bytes.len() - body > self.message_bytes_max() {
             Err(DropReason::TooLong)
         } else if before > 0 && self.bytes.len() > bytes_max {
             Err(DropReason::QueueFull)
@@ -166,6 +170,7 @@ pub(super) fn compress(mut frames: Bytes, compressor: &mut Compressor) -> std::i
 pub(super) struct FrameReader {
     bytes: BytesMut,
     zstd: Decompressor,
+    lane: Lane,
 }
 
 impl FrameReader {
@@ -173,6 +178,7 @@ impl FrameReader {
         Ok(Self {
             bytes: BytesMut::new(),
             zstd: Decompressor::new(lane)?,
+            lane,
         })
     }
 
@@ -202,10 +208,11 @@ impl FrameReader {
         let Some(payload) = rest.get(..length) else {
             return Ok(None);
         };
+        let lane = self.lane;
         let read = match encoding {
-            Encoding::Plain => read_messages(payload, messages)?,
-            Encoding::Alone => read_messages(&self.zstd.alone(payload)?, messages)?,
-            Encoding::Streamed => read_messages(self.zstd.streamed(payload)?, messages)?,
+            Encoding::Plain => read_messages(payload, lane, messages)?,
+            Encoding::Alone => read_messages(&self.zstd.alone(payload)?, lane, messages)?,
+            Encoding::Streamed => read_messages(self.zstd.streamed(payload)?, lane, messages)?,
         };
         self.bytes.advance(HEADER_BYTES + length);
         Ok(Some(read))
@@ -213,11 +220,15 @@ impl FrameReader {
 }
 
 /// Decodes all messages of a frame. Returns their size in memory or the length of the frame, whichever is larger.
-fn read_messages(payload: &[u8], messages: &mut Vec<Message>) -> Result<usize, FrameError> {
+fn read_messages(
+    payload: &[u8],
+    lane: Lane,
+    messages: &mut Vec<Message>,
+) -> Result<usize, FrameError> {
     if payload.is_empty() {
         return Err(FrameError::Empty);
     }
-    let limit = codec::memory_max(payload.len());
+    let limit = memory_max(payload.len(), lane);
     let mut memory = limit;
     let mut rest = payload;
     while !rest.is_empty() {
@@ -232,12 +243,28 @@ fn read_messages(payload: &[u8], messages: &mut Vec<Message>) -> Result<usize, F
     Ok(payload.len().max(limit - memory))
 }
 
+/// The most memory that the messages of a frame may take.
+fn memory_max(bytes: usize, lane: Lane) -> usize {
+    let for_lists = if lane == Lane::Requests {
+        bytes
+            .saturating_mul(LIST_MEMORY_FACTOR)
+            .min(LIST_MEMORY_MAX)
+    } else {
+        0
+    };
+    codec::memory_max(bytes) + for_lists
+}
+
 fn to_usize(length: u32) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
 mod tests {
+    use sterna_core::Outcome;
+    use sterna_core::evaluation::{Reply, TaskOutcome};
+    use sterna_core::node::Answer;
+
     use crate::tests::harness::{large, small};
 
     use super::*;
@@ -351,7 +378,7 @@ mod tests {
 
     #[test]
     fn many_tiny_messages_are_no_bomb() {
-        let one = codec::encode(MESSAGE_VERSION, &small(1)).unwrap();
+        let one = codec::encode(MESSAGE_VERSION, &small(1));
         let payload = one.repeat(FRAME_BYTES_MAX / one.len());
         let (error, spent) = refused(&payload);
         assert!(matches!(error, FrameError::TooManyMessages), "{error}");
@@ -371,7 +398,7 @@ mod tests {
             items,
             end: None,
         };
-        let payload = codec::encode(MESSAGE_VERSION, &message).unwrap();
+        let payload = codec::encode(MESSAGE_VERSION, &message);
         let (error, spent) = refused(&payload);
         assert!(
             matches!(error, FrameError::Message(CodingError::Memory)),
@@ -380,6 +407,19 @@ mod tests {
         // A list takes up to three times its length while it grows.
         let limit = 4 * codec::memory_max(payload.len());
         assert!(spent < u64::try_from(limit).unwrap(), "{spent} bytes");
+    }
+
+    #[test]
+    fn the_longest_reply_is_decoded() {
+        let nulls = vec![Reply::Null; (14 << 20) / Reply::SIZE_MIN];
+        let outcome = Outcome::Evaluated(TaskOutcome::Replies(vec![Reply::Array(nulls)]));
+        let answer = Box::new(Answer::Done(outcome));
+        let message = Message::Response { id: 1, answer };
+
+        let payload = codec::encode(MESSAGE_VERSION, &message);
+        let mut messages = Vec::new();
+        read_messages(&payload, Lane::of(&message), &mut messages).unwrap();
+        assert!(messages == [message]);
     }
 
     #[test]

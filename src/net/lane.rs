@@ -51,12 +51,12 @@ impl Lane {
         }
     }
 
-    /// The priority of the lane's stream. Published messages, feedback and changes have equal priority, so none starves another.
+    /// The priority of the lane's stream. The lanes from feedback on take turns packet by packet, so none starves another: a backlog may
+    /// last for hours, and so may the snapshot that a strong keyspace needs for its quorum.
     pub(super) fn priority(self) -> i32 {
-        let like = if matches!(self, Self::Published | Self::Feedback) {
-            Self::Changes
-        } else {
-            self
+        let like = match self {
+            Self::Control | Self::Consensus | Self::Requests => self,
+            Self::Feedback | Self::Changes | Self::Published | Self::Bulk => Self::Changes,
         };
         -(like as i32)
     }

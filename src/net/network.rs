@@ -257,7 +257,7 @@ impl Network {
         peer.is_some_and(|peer| peer.send(lane, message))
     }
 
-    /// What the connections to other regions have done since the last call.
+    /// What the connections to other regions have done since their last reports.
     pub fn take_reports(&self) -> Vec<(NodeId, TransportReport)> {
         let peers = self.peers.load();
         let remote = peers.present.values().filter(|peer| peer.is_remote);

@@ -1,43 +1,52 @@
 //! Notices that a connection between regions has fallen silent, well before its idle timeout.
+//!
+//! Only acknowledgements count. If a NAT gives this node's packets a new port, the peer drops them, but its own packets may still
+//! arrive at the forwarded port.
 
 use quinn::{Connection, VarInt};
 use sterna_core::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::congestion::acknowledged_at;
 use super::transport::Distance;
 
-/// How often the connection is checked in each keep-alive interval. quinn has no event for a received packet.
-const CHECKS_PER_KEEP_ALIVE: u32 = 5;
+/// How often a silent connection is checked. quinn has no event for an acknowledgement.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Covers a delayed acknowledgement and late timers.
+const MARGIN: Duration = Duration::from_millis(50);
 /// The least time to wait for an answer. It covers delayed acknowledgements and a busy peer.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// The pause between pings. There are several, because the link may lose some.
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A time in which nothing arrives on a connection.
+/// A time in which the peer acknowledges nothing.
 #[derive(Debug)]
 pub(super) struct Silence<'a> {
     connection: &'a Connection,
-    keep_alive: Duration,
+    /// The time of the last acknowledgement.
     since: Instant,
-    /// The datagrams that had arrived before.
-    received: u64,
 }
 
 impl<'a> Silence<'a> {
-    /// Waits until the answer to a keep-alive is overdue.
-    pub(super) async fn wait_for(connection: &'a Connection, keep_alive: Duration) -> Self {
+    /// Pings an idle connection, and waits until an answer is overdue. `None` if the connection is not set up for another region.
+    pub(super) async fn wait_for(connection: &'a Connection, keep_alive: Duration) -> Option<Self> {
         loop {
-            let silence = Self {
-                connection,
-                keep_alive,
-                since: Instant::now(),
-                received: connection.stats().udp_rx.datagrams,
-            };
-            while silence.lasts() {
-                if silence.since.elapsed() >= keep_alive + silence.answer_timeout() {
-                    return silence;
-                }
-                sleep(keep_alive / CHECKS_PER_KEEP_ALIVE).await;
+            let since = acknowledged_at(connection)?;
+            let silence = Self { connection, since };
+            let answer_time = connection.rtt() + MARGIN;
+
+            // The ping arrives just before the peer would send a keep-alive, and so takes its place.
+            sleep_until(since + keep_alive.saturating_sub(answer_time)).await;
+            if !silence.lasts() {
+                continue;
+            }
+            silence.ping();
+            sleep(answer_time).await;
+
+            // That ping or its answer may have been lost.
+            _ = timeout(connection.rtt(), silence.ping_until_ended()).await;
+            if silence.lasts() {
+                return Some(silence);
             }
         }
     }
@@ -47,7 +56,7 @@ impl<'a> Silence<'a> {
         (2 * self.connection.rtt()).max(ANSWER_TIMEOUT_MIN)
     }
 
-    /// Pings the peer until something arrives. After a cut, a healthy connection would stay silent until one of its timers expires.
+    /// Pings the peer until it answers. After a cut, a healthy connection would stay silent until one of its timers expires.
     pub(super) async fn ping_until_ended(&self) {
         while self.lasts() {
             self.ping();
@@ -63,15 +72,15 @@ impl<'a> Silence<'a> {
         }
     }
 
-    /// Whether still nothing has arrived.
+    /// Whether the peer has still not answered.
     pub(super) fn lasts(&self) -> bool {
-        self.connection.stats().udp_rx.datagrams == self.received
+        acknowledged_at(self.connection) == Some(self.since)
     }
 
-    /// Waits until something arrives.
+    /// Waits until the peer answers.
     pub(super) async fn ended(self) {
         while self.lasts() {
-            sleep(self.keep_alive / CHECKS_PER_KEEP_ALIVE).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }

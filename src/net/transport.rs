@@ -15,7 +15,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use sterna_core::Duration;
 
 use super::Identity;
-use super::congestion::{INITIAL_WINDOW, RemoteCongestion};
+use super::congestion::{INITIAL_WINDOW, REORDERING_SHARE, RemoteCongestion};
 use super::lane::Lane;
 
 /// The flow control window of a lane within a region, in bytes.
@@ -33,6 +33,9 @@ const REGION_DATAGRAM_MAX: u16 = 6500;
 const KEEP_ALIVES_PER_IDLE: u32 = 3;
 /// The same between regions, where keep-alives also reveal that a NAT has changed a port.
 const REMOTE_KEEP_ALIVES_PER_IDLE: u32 = 6;
+/// Between regions, a packet is lost when so many have overtaken it, because quinn would drop it on arrival. QUIC's usual three are
+/// less than a millisecond on a fast link.
+const REORDERING_PACKETS: u32 = 128;
 
 /// Close codes. The other side logs the reason that is sent with them.
 pub(super) const CLOSE_STOPPING: VarInt = VarInt::from_u32(0);
@@ -121,6 +124,8 @@ pub(super) fn transport(distance: Distance, idle_timeout: Duration) -> Transport
             config
                 .initial_rtt(Duration::from_millis(150))
                 .mtu_discovery_config(Some(discovery))
+                .packet_threshold(REORDERING_PACKETS)
+                .time_threshold(1.0 + REORDERING_SHARE)
                 .congestion_controller_factory(Arc::new(RemoteCongestion));
         }
     }

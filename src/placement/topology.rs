@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use sterna_core::growth::Growth;
+use sterna_core::node::METADATA;
 use sterna_core::{
     Capacity, Consistency, Duration, FIRST_CLUSTER_VERSION, Feature, KeyspaceId, KeyspaceKind,
     Limits, NodeId, PartitionId, Priority, RegionId,
@@ -406,6 +407,16 @@ impl Topology {
     pub fn region_name(&self, region: RegionId) -> Option<&str> {
         let name = self.region(region).map(|region| region.name.as_str());
         name.or((region == RegionId::ALL).then_some(ALL_REGIONS))
+    }
+
+    /// A partition as people name it, such as `orders/3`.
+    pub fn partition_name(&self, partition: PartitionId) -> String {
+        let keyspace = match self.keyspace(partition.keyspace) {
+            Some(keyspace) => &keyspace.name,
+            None if partition.keyspace == METADATA => "(topology)",
+            None => "?",
+        };
+        format!("{keyspace}/{}", partition.number())
     }
 
     /// All nodes of all regions, in the order of the file.

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fjall::Slice;
 use flume::RecvTimeoutError;
 use sterna_core::node::{Input, SyncId};
 use sterna_core::{ColumnFamily, Order, Span};
@@ -16,18 +15,16 @@ use super::identity::StoreIdent;
 use super::snapshot::Snapshot;
 use super::store::StoreState;
 
-/// How often readers get the tables that the engine has written or merged meanwhile.
+/// How often readers get the tables that were merged meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// How long a checkpoint waits for the readers of an old write buffer.
 const READERS_WAIT: Duration = Duration::from_millis(10);
-/// No value has this name.
-const UNUSED_NAME: &[u8] = &[0];
 
 /// The requests that wait for a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     pub(super) syncs: Vec<SyncId>,
-    /// Requests that also flush all memtables. They are answered when the flush has begun.
+    /// Requests that also flush all memtables. They are answered when that is done.
     pub(super) flushes: Vec<flume::Sender<()>>,
 }
 
@@ -63,7 +60,11 @@ impl CheckpointThread {
                     // The writer does not wait for its final checkpoint.
                     _ = self.done.send(());
                 }
-                Err(RecvTimeoutError::Timeout) => self.publish(),
+                Err(RecvTimeoutError::Timeout) => match self.engine.refresh() {
+                    Ok(true) => self.publish(),
+                    Ok(false) => {}
+                    Err(error) => return self.shared.fail(&error),
+                },
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
@@ -81,14 +82,9 @@ impl CheckpointThread {
         }
         drop(last_buffer);
 
-        let (all, is_flush) = (Span::prefix(&[]), !waiters.flushes.is_empty());
+        let all = Span::prefix(&[]);
         let changes = ColumnFamily::ALL.into_iter().flat_map(|space| {
-            // The engine needs a change in each column family to notice that it is flushed. Then it deletes the journals and tables
-            // that nobody needs any more.
-            let any = is_flush.then(|| (Slice::from(UNUSED_NAME), None));
-            let changes = buffer
-                .range(u64::MAX, space, &all, Order::Ascending)
-                .chain(any);
+            let changes = buffer.range(u64::MAX, space, &all, Order::Ascending);
             changes.map(move |change| (space, change))
         });
         self.identity.number += 1;
@@ -98,8 +94,10 @@ impl CheckpointThread {
         if !waiters.syncs.is_empty() {
             self.shared.send(Input::StoreSynced(waiters.syncs));
         }
-        if is_flush {
+
+        if self.engine.is_flush_due() || !waiters.flushes.is_empty() {
             self.engine.flush()?;
+            self.publish();
         }
         for done in waiters.flushes {
             // Its receiver waits, unless the store is being closed.

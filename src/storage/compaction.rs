@@ -1,24 +1,26 @@
 //! Reclaims the disk space of deleted and overwritten values.
 //!
-//! The engine removes them when later writes reach the same tables. An idle node or a full disk has no such writes. So a thread regularly
-//! estimates the garbage, and compacts the tables if that is worthwhile.
+//! Merges remove them when later writes reach the same tables. An idle node or a full disk has no such writes, and tombstones are too
+//! small to make a merge due. So a thread regularly estimates the garbage, and drains a column family if that is worthwhile.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
-use fjall::compaction::Leveled;
-use fjall::{AbstractTree as _, Keyspace};
-use lsm_tree::compaction::{CompactionStrategy, PullDown};
 use sterna_core::Duration;
 use tokio::time::Instant;
 
 use super::Error;
+use super::drain::{Drain, garbage_bytes};
 use super::engine::Tables;
-use super::error::engine_error;
 use super::file::free_bytes;
+use super::merger::Merger;
+use super::pacing::table_numbers;
 use super::scrub::Scrub;
+use super::shape::{LAST_LEVEL, Shape};
 use super::store::StoreState;
 use super::writer::{LogRequest, WriteRequest};
 
@@ -26,167 +28,43 @@ use super::writer::{LogRequest, WriteRequest};
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// A node that has written fewer bytes since the last check is idle.
 const IDLE_BYTES: u64 = 1 << 20;
-/// After a compaction, the thread pauses for this multiple of its duration.
+/// After a drain, the thread pauses for this multiple of its duration, up to a limit.
 const PAUSE_FACTOR: u32 = 5;
-/// Limit of consecutive merges of one column family.
-const MERGES_MAX: usize = 64;
-/// Two levels that are larger together are merged only when the disk is nearly full. Meanwhile the engine cannot merge new tables,
-/// and if there are too many, writes wait.
-const LEVELS_BYTES_MAX: u64 = 1 << 30;
-/// Obsolete table files that may stay on the disk, in bytes.
-const OLD_BYTES_MAX: u64 = 1 << 20;
-/// The engine's last level.
-const LAST_LEVEL: u8 = 6;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A busy node drains a column family only if deletions would free at least so many tables.
+const DELETED_TABLES_MIN: u64 = 4;
 /// Merging must leave this much free space.
 const FREE_BYTES_MIN: u64 = 32 << 20;
+/// How long a step waits for the space of the tables that the last one has merged.
+const DELETIONS_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Held while a node merges tables.
-static MERGING: Mutex<()> = Mutex::new(());
-/// How often to poll whether another node of this process has released [`MERGING`].
-const TURN_PAUSE: Duration = Duration::from_millis(50);
-/// How often to poll whether a flush is done.
-const FLUSH_PAUSE: Duration = Duration::from_millis(10);
+/// Held while a node drains its tables.
+static DRAINING: Mutex<()> = Mutex::new(());
+/// How often to poll for a turn, a flush or free space.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug)]
-struct FreeSpace {
-    free: u64,
-    is_low: bool,
+/// Why a column family is drained.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Occasion {
+    LowDisk,
+    Deletions,
+    Idle,
 }
 
-/// What the tables of a column family contain. An entry outside the last level may replace or delete one that is there.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Usage {
-    new_entries: u64,
-    new_bytes: u64,
-    deletions: u64,
-    last_entries: u64,
-    last_bytes: u64,
-}
-
-impl Usage {
-    fn of(keyspace: &Keyspace) -> Self {
-        let mut usage = Self::default();
-        let version = keyspace.tree.current_version();
-        for (level, tables) in (0u8..).zip(version.iter_levels()) {
-            for table in tables.iter().flat_map(|run| run.iter()) {
-                let found = &table.metadata;
-                usage.deletions += found.tombstone_count;
-                if level == LAST_LEVEL {
-                    usage.last_entries += found.item_count;
-                    usage.last_bytes += found.file_size;
-                } else {
-                    usage.new_entries += found.item_count;
-                    usage.new_bytes += found.file_size;
-                }
-            }
-        }
-        // Count all entries of the memtable as deletions: the true number is known only after a flush.
-        let memtable = keyspace.tree.active_memtable();
-        usage.deletions += memtable.len() as u64;
-        usage.new_entries += memtable.len() as u64;
-        usage.new_bytes += memtable.size();
-        usage
-    }
-
-    /// The bytes of this many entries of the last level.
-    fn last_bytes_of(&self, entries: u64) -> u64 {
-        let entries = u128::from(entries.min(self.last_entries));
-        let bytes = u128::from(self.last_bytes) * entries / u128::from(self.last_entries.max(1));
-        u64::try_from(bytes).unwrap_or(u64::MAX)
-    }
-
-    /// How many entries of the last level may be garbage.
-    fn changes(&self) -> u64 {
-        self.new_entries.max(self.deletions)
-    }
-
-    /// Whether a merge may free much space, and fits on the disk. Ignores the `left` changes of the last merge, unless space is low.
-    fn is_worth_merging(&self, left: u64, disk: FreeSpace) -> bool {
-        let (bytes_min, share) = if disk.is_low {
-            (1 << 20, 64)
-        } else {
-            (16 << 20, 4)
+impl Occasion {
+    /// The least garbage that is worth a drain.
+    fn garbage_min(self, shape: &Shape, table_bytes: u64) -> u64 {
+        let share = match self {
+            Self::LowDisk => 64,
+            Self::Deletions | Self::Idle => 4,
         };
-        let all = self.new_bytes + self.last_bytes;
-        let changes = if disk.is_low {
-            self.changes()
-        } else {
-            self.changes().saturating_sub(left)
-        };
-        let garbage = self.new_bytes + self.last_bytes_of(changes);
-        garbage >= bytes_min.max(all / share) && self.fits(disk)
-    }
-
-    /// Whether the disk has space for the merged tables.
-    fn fits(&self, disk: FreeSpace) -> bool {
-        let all = self.new_bytes + self.last_bytes;
-        let merged = all - self.last_bytes_of(self.deletions);
-        merged + FREE_BYTES_MIN <= disk.free
+        shape.all_bytes().max(table_bytes) / share
     }
 }
 
-impl Tables {
-    /// Everything before this sequence number is the same for all snapshots in use.
-    fn watermark(&self) -> u64 {
-        self.database
-            .supervisor
-            .snapshot_tracker
-            .get_seqno_safe_to_gc()
-    }
-
-    fn bytes(&self) -> u64 {
-        self.keyspaces.iter().map(Keyspace::disk_space).sum()
-    }
-
-    /// Whether obsolete table files take much space. The engine deletes them at the first flush after no snapshot uses them.
-    fn has_old_files(&self) -> bool {
-        let directory = |keyspace: &Keyspace| fs::read_dir(keyspace.path().join("tables"));
-        let files = self.keyspaces.iter().flat_map(directory).flatten();
-        let bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-        let current = self.bytes();
-        bytes.sum::<u64>() > current + current / 16 + OLD_BYTES_MAX
-    }
-
-    /// Takes a step towards merging all tables of a column family into the last level. The engine can write and merge other tables
-    /// meanwhile. Returns whether anything has changed.
-    fn merge_step(&self, keyspace: &Keyspace, disk: FreeSpace) -> Result<bool, Error> {
-        let tree = &keyspace.tree;
-        let version = tree.current_version();
-        let merge = |strategy: Arc<dyn CompactionStrategy>| {
-            let result = tree.compact(strategy, self.watermark());
-            result.map_err(|cause| engine_error("merge tables")(cause.into()))?;
-            // Without a change, the engine itself is merging these tables.
-            Ok(tree.current_version().id() != version.id())
-        };
-        // The engine's own strategy merges in small steps, but not everything.
-        if merge(Arc::new(Leveled::default().with_l0_threshold(1)))? {
-            return Ok(true);
-        }
-        let bytes = |level: u8| match version.level(level.into()) {
-            Some(tables) => tables.size(),
-            None => 0,
-        };
-        let mut tables = version.iter_levels().flat_map(|tables| tables.iter());
-        let has_deletions =
-            tables.any(|run| run.iter().any(|table| table.metadata.tombstone_count > 0));
-        let level = match (1..LAST_LEVEL).find(|level| bytes(*level) > 0) {
-            Some(upper) => upper,
-            // Tombstones stay in the last level if they were merged while an old snapshot was in use.
-            None if has_deletions => LAST_LEVEL - 1,
-            None => return Ok(false),
-        };
-        if !disk.is_low && bytes(level) + bytes(level + 1) > LEVELS_BYTES_MAX {
-            return Ok(false);
-        }
-        merge(Arc::new(PullDown(level, level + 1)))
-    }
-}
-
-/// Checks the tables regularly, and compacts them.
+/// Checks the tables regularly, and drains them.
 pub(super) struct CompactionThread {
     pub(super) tables: Tables,
-    /// For each column family, the changes that the last merge has left because there was too much to merge.
-    pub(super) left: [u64; 3],
     pub(super) writer: flume::Sender<WriteRequest>,
     pub(super) log: flume::Sender<LogRequest>,
     pub(super) scrub: Arc<Scrub>,
@@ -195,116 +73,169 @@ pub(super) struct CompactionThread {
 
 impl CompactionThread {
     /// Runs until the scrub is stopped.
-    pub(super) fn run(mut self) {
+    pub(super) fn run(self) {
         self.shared.watch_thread();
-        let (mut pause, mut written) = (CHECK_EVERY, 0);
+        let mut pause = CHECK_EVERY;
+        let mut written = 0;
+
         while self.scrub.wait(pause).is_continue() {
-            let before = std::mem::replace(&mut written, self.shared.counters.bytes.load(Relaxed));
+            let before = std::mem::replace(&mut written, self.written_bytes());
             let is_idle = written - before < IDLE_BYTES;
-            if is_idle {
+            if is_idle || self.is_disk_low() {
                 // Fails only if the thread has ended, and then the store is being closed.
                 _ = self.log.send(LogRequest::Trim);
             }
+
             let started = Instant::now();
             match self.reclaim(is_idle) {
-                Ok(ControlFlow::Continue(())) => {}
-                Ok(ControlFlow::Break(())) => return,
+                Ok(()) => {}
                 // The directory may be gone already.
-                Err(_) if self.scrub.wait(Duration::ZERO).is_break() => return,
+                Err(_) if self.scrub.check_stopped().is_break() => return,
                 Err(error) => return self.shared.fail(&error),
             }
-            pause = CHECK_EVERY.max(started.elapsed() * PAUSE_FACTOR);
+            pause = (started.elapsed() * PAUSE_FACTOR).clamp(CHECK_EVERY, PAUSE_MAX);
         }
     }
 
-    /// Merges the column families that are worth it.
-    fn reclaim(&mut self, is_idle: bool) -> Result<ControlFlow<()>, Error> {
-        // The snapshots of idle transfers would pin all old data.
+    /// Drains the column families that are worth it.
+    fn reclaim(&self, is_idle: bool) -> Result<(), Error> {
+        // These snapshots would keep old tables.
         self.shared.end_idle_transfers();
-        let disk = self.disk();
-        let may_merge = is_idle || disk.is_low;
-        let is_due = |(keyspace, left): (&Keyspace, &mut u64)| {
-            Usage::of(keyspace).is_worth_merging(*left, disk)
+        self.shared.pins.release(self.written_bytes());
+
+        let mergers = &self.tables.mergers;
+        let occasions = mergers.each_ref().map(|it| self.occasion(it, is_idle));
+        let has_old_journals =
+            (is_idle || self.is_disk_low()) && self.tables.database.journal_count() > 1;
+        let is_due = has_old_journals || occasions.iter().any(Option::is_some);
+        if !is_due || self.flush().is_break() {
+            return Ok(());
+        }
+
+        for (merger, occasion) in mergers.iter().zip(occasions) {
+            if let Some(occasion) = occasion
+                && let ControlFlow::Continue(_turn) = self.take_turn()
+            {
+                self.drain(merger, occasion)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn occasion(&self, merger: &Merger, is_idle: bool) -> Option<Occasion> {
+        let shape = merger.tree.shape();
+        let table_bytes = merger.table_bytes(&shape);
+
+        let tombstones = shape.sum(0..=LAST_LEVEL - 1, |table| table.tombstones);
+        let deleted_min = Occasion::Deletions
+            .garbage_min(&shape, table_bytes)
+            .max(DELETED_TABLES_MIN * table_bytes);
+        let occasion = if self.is_disk_low() {
+            Occasion::LowDisk
+        } else if shape.bytes_of_old_rows(tombstones) >= deleted_min {
+            Occasion::Deletions
+        } else if is_idle {
+            Occasion::Idle
+        } else {
+            return None;
         };
-        let mut keyspaces = self.tables.keyspaces.iter().zip(&mut self.left);
-        let needs_merge = may_merge && keyspaces.any(is_due);
-        let has_old_journals = may_merge && self.tables.database.journal_count() > 1;
-        let has_old_files = may_merge && self.tables.has_old_files();
-        if !needs_merge && !has_old_journals && !has_old_files {
-            return Ok(ControlFlow::Continue(()));
+
+        (garbage_bytes(merger) >= occasion.garbage_min(&shape, table_bytes)).then_some(occasion)
+    }
+
+    fn drain(&self, merger: &Merger, occasion: Occasion) -> Result<(), Error> {
+        let shape = merger.tree.shape();
+        let table_bytes = merger.table_bytes(&shape);
+
+        if occasion == Occasion::LowDisk {
+            self.shared.pins.release(u64::MAX);
         }
-        let before = self.tables.database.seqno();
-        if self.flush().is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
-        // Merging while an older snapshot is in use would free nothing.
-        if !needs_merge || self.tables.watermark() < before {
-            return Ok(ControlFlow::Continue(()));
-        }
-        // The nodes of a development cluster share a disk. They take turns, so that only one needs space for a copy.
-        let _turn = loop {
-            match MERGING.try_lock() {
-                Ok(turn) => break turn,
-                Err(TryLockError::Poisoned(turn)) => break turn.into_inner(),
-                Err(TryLockError::WouldBlock) if self.scrub.wait(TURN_PAUSE).is_break() => {
-                    return Ok(ControlFlow::Break(()));
-                }
-                Err(TryLockError::WouldBlock) => {}
-            }
+
+        let busy_at = self.written_bytes() + table_bytes;
+        let is_over = Cell::new(false);
+        let may_write = |bytes| {
+            let is_busy = occasion == Occasion::Idle && self.written_bytes() > busy_at;
+            is_over.set(is_over.get() || is_busy || !self.await_deletions(merger, table_bytes));
+            !is_over.get() && bytes + FREE_BYTES_MIN <= self.free_bytes()
         };
-        let bytes_before = self.tables.bytes();
-        let mut all_left = self.left;
-        for (keyspace, left) in self.tables.keyspaces.iter().zip(&mut all_left) {
-            if !Usage::of(keyspace).is_worth_merging(*left, self.disk()) {
-                continue;
-            }
-            if self.merge(keyspace)?.is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
-            *left = Usage::of(keyspace).changes();
-        }
-        self.left = all_left;
-        let bytes = self.tables.bytes();
+
+        let drain = Drain {
+            merger,
+            may_write: &may_write,
+        };
+        drain.run(occasion.garbage_min(&shape, table_bytes) / 4)?;
+
+        let bytes_before = shape.all_bytes();
+        let bytes = merger.tree.shape().all_bytes();
         tracing::info!(bytes_before, bytes, "merged tables to free disk space");
-        Ok(self.flush())
+        Ok(())
     }
 
-    fn disk(&self) -> FreeSpace {
-        let free = free_bytes(&self.shared.data_dir).unwrap_or(u64::MAX);
-        let is_low = free < self.shared.limits.disk_low_bytes;
-        FreeSpace { free, is_low }
-    }
+    /// Waits until the merged tables are nearly gone, and returns whether they are. Under an old snapshot, each step would cost space.
+    fn await_deletions(&self, merger: &Merger, table_bytes: u64) -> bool {
+        self.shared.end_idle_transfers();
+        let deadline = Instant::now() + DELETIONS_WAIT_MAX;
 
-    /// Merges the tables of a column family. Merged files stay until a flush, so each step may need space for another copy.
-    fn merge(&self, keyspace: &Keyspace) -> Result<ControlFlow<()>, Error> {
-        for _ in 0..MERGES_MAX {
-            if self.tables.has_old_files() && self.flush().is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
-            let disk = self.disk();
-            let has_changed =
-                Usage::of(keyspace).fits(disk) && self.tables.merge_step(keyspace, disk)?;
-            if !has_changed || self.scrub.wait(Duration::ZERO).is_break() {
-                break;
+        while merged_bytes(merger) > table_bytes / 2 {
+            if Instant::now() > deadline || self.scrub.wait(POLL_PAUSE).is_break() {
+                return false;
             }
         }
-        Ok(ControlFlow::Continue(()))
+        true
     }
 
-    /// Asks the writer to flush all memtables, and waits for their tables. This also deletes obsolete tables that no snapshot uses.
+    /// The nodes of a development cluster share a disk. They take turns, so that only one needs room for a step.
+    fn take_turn(&self) -> ControlFlow<(), MutexGuard<'static, ()>> {
+        loop {
+            match DRAINING.try_lock() {
+                Ok(turn) => return ControlFlow::Continue(turn),
+                Err(TryLockError::Poisoned(turn)) => {
+                    return ControlFlow::Continue(turn.into_inner());
+                }
+                Err(TryLockError::WouldBlock) => self.scrub.wait(POLL_PAUSE)?,
+            }
+        }
+    }
+
+    /// Asks the writer to flush all memtables, and waits for their tables.
     fn flush(&self) -> ControlFlow<()> {
         let (done, flushed) = flume::unbounded();
         _ = self.writer.send(WriteRequest::Flush(done));
+
         // A writer that has ended leaves the request in its queue.
         while flushed.try_recv().is_err() {
-            self.scrub.wait(FLUSH_PAUSE)?;
-        }
-        let trees = self.tables.keyspaces.iter().map(|keyspace| &keyspace.tree);
-        while trees.clone().any(|tree| tree.sealed_memtable_count() > 0) {
-            self.scrub.wait(FLUSH_PAUSE)?;
+            self.scrub.wait(POLL_PAUSE)?;
         }
         ControlFlow::Continue(())
     }
+
+    fn written_bytes(&self) -> u64 {
+        self.shared.counters.bytes.load(Relaxed)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        free_bytes(&self.shared.data_dir).unwrap_or(u64::MAX)
+    }
+
+    fn is_disk_low(&self) -> bool {
+        self.free_bytes() < self.shared.limits.disk_low_bytes
+    }
+}
+
+/// The size of the tables that are merged but not deleted yet, and of those that are being written.
+pub(super) fn merged_bytes(merger: &Merger) -> u64 {
+    let shape = merger.tree.shape();
+    let current: BTreeSet<u64> = shape
+        .levels
+        .iter()
+        .flatten()
+        .map(|table| table.number)
+        .collect();
+
+    let tables = merger.tree.keyspace.path().join("tables");
+    let others = table_numbers(&tables).filter(|number| !current.contains(number));
+    let files = others.flat_map(|number| fs::metadata(tables.join(number.to_string())));
+    files.map(|file| file.len()).sum()
 }
 
 #[cfg(test)]
@@ -318,32 +249,34 @@ mod tests {
 
     use super::super::store::{Store, WhenDamaged};
     use super::*;
+    use crate::shape::TableShape;
     use crate::tests::{options, partition, start, wait_until};
 
     const PARTITION: PartitionId = partition(0);
 
     #[test]
-    fn tables_are_merged_if_that_frees_much() {
-        let usage = Usage {
-            new_entries: 30,
-            new_bytes: 1 << 20,
-            deletions: 30,
-            last_entries: 100,
-            last_bytes: 100 << 20,
+    fn tables_are_drained_if_that_may_free_much() {
+        let table = |mebibytes: u64, rows, tombstones| TableShape {
+            number: 0,
+            first: "a".into(),
+            last: "z".into(),
+            bytes: mebibytes << 20,
+            rows,
+            tombstones,
         };
-        let few = Usage {
-            new_entries: 10,
-            deletions: 10,
-            ..usage
+        let mut levels = vec![Vec::new(); 7];
+        levels[5].push(table(0, 32, 32));
+        levels[6].push(table(128, 128, 0));
+        let shape = Shape {
+            levels,
+            top_runs: 0,
         };
-        let disk = |free, is_low| FreeSpace { free, is_low };
-        assert!(usage.is_worth_merging(0, disk(1 << 30, false)));
-        assert!(!few.is_worth_merging(0, disk(1 << 30, false)));
-        assert!(!usage.is_worth_merging(20, disk(1 << 30, false)));
-        assert!(few.is_worth_merging(0, disk(150 << 20, true)));
-        // The 90 remaining ones do not fit on the disk a second time.
-        assert!(!few.is_worth_merging(0, disk(100 << 20, true)));
-        assert!(!Usage::default().is_worth_merging(0, disk(1 << 30, true)));
+
+        assert_eq!(shape.bytes_of_old_rows(32), 32 << 20);
+        assert_eq!(shape.merged_bytes(5..=6), 96 << 20);
+        assert_eq!(shape.cheapest_part(5), Some(128 << 20));
+        assert_eq!(Occasion::Idle.garbage_min(&shape, 64 << 20), 32 << 20);
+        assert_eq!(Occasion::LowDisk.garbage_min(&shape, 64 << 20), 2 << 20);
     }
 
     fn disk_usage(path: &Path) -> io::Result<u64> {
@@ -374,7 +307,6 @@ mod tests {
         let (writer, _unread) = flume::unbounded();
         let thread = CompactionThread {
             tables,
-            left: [0; 3],
             writer,
             log: flume::unbounded().0,
             scrub: Arc::default(),

@@ -6,79 +6,61 @@
 //! - A new database is created in a temporary directory and then renamed: fjall cannot open a half-created one.
 
 use std::fs;
-use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use fjall::config::PartitioningPolicy;
-use fjall::{
-    AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _,
-};
-use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use sterna_core::ColumnFamily;
 
 use super::buffer::Change;
-use super::damage::{COMMIT, DataState};
+use super::damage::COMMIT;
+use super::disposal::Disposal;
+use super::engine_snapshot::{EngineSnapshot, of_family};
 use super::error::{engine_error, file_error};
 use super::file::{self, STORE};
 use super::gaps::{self, Gaps};
+use super::lock::lock;
+use super::lsm::{self, Tree, View};
+use super::merger::Merger;
 use super::name_filter::NameFilter;
-use super::pacing::MergePacer;
+use super::pacing::Pace;
 use super::row_cache::RowCache;
+use super::table_reads::TableReads;
 use super::tail::{Tail, TailFile};
 use super::{CacheSize, Error, journal, release};
 
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
 /// the process's limit of open files: see `src/cli/serve/file_limit.rs`.
 const OPEN_TABLES_MAX: usize = 32;
-/// Threads for flushes and compactions. With two or more, one spins while the others are busy with compactions.
+/// The engine's threads. Their only duty is to replace and delete journals.
 const WORKERS: usize = 1;
-/// The engine's own limit for memtables is this multiple of ours, so it is never reached. Beyond it, each commit asks the worker to rotate
-/// the memtable. During a compaction these requests could fill the worker's queue, and block it forever.
-const ENGINE_LIMIT_FACTOR: u64 = 16;
-/// Total journal size in bytes at which idle memtables are flushed too. Journals may still grow larger.
-const JOURNAL_BYTES: u64 = 192 << 20;
-/// A database with more bytes of records gets no [`NameFilter`], because reading them after a start would keep the disk busy for long.
-const FILTERED_BYTES_MAX: u64 = 1 << 30;
+/// The engine's own limit for a memtable, which ours keeps it from reaching. Beyond it, each commit asks the worker to rotate the memtable.
+/// These requests could fill the worker's queue, and block it forever.
+const ENGINE_MEMTABLE_BYTES: u64 = 256 << 20;
+/// No value has this name.
+const UNUSED_NAME: &[u8] = &[0];
 /// The version of the engine's files.
 const ENGINE_VERSION: u8 = 3;
 /// The names of the column families.
 const FAMILIES: [&str; 3] = ["records", "logs", "meta"];
 
 pub(super) struct Engine {
-    database: Database,
-    keyspaces: Keyspaces,
+    tables: Tables,
+    /// The state after the last commit.
+    newest: Mutex<EngineSnapshot>,
+    /// The memtables are flushed when they have this size together.
+    memtable_bytes: u64,
     tail: TailFile,
-    gaps: Gaps,
-    rows: RowCache,
-    names: Arc<NameFilter>,
 }
 
 /// The engine's tables.
+#[derive(Clone)]
 pub(super) struct Tables {
     pub(super) database: Database,
-    pub(super) keyspaces: [Keyspace; 3],
-}
-
-#[derive(Clone)]
-struct Keyspaces {
-    records: Keyspace,
-    logs: Keyspace,
-    meta: Keyspace,
-}
-
-impl Keyspaces {
-    fn all(&self) -> [&Keyspace; 3] {
-        [&self.records, &self.logs, &self.meta]
-    }
-
-    fn get(&self, space: ColumnFamily) -> &Keyspace {
-        match space {
-            ColumnFamily::Records => &self.records,
-            ColumnFamily::Logs => &self.logs,
-            ColumnFamily::Meta => &self.meta,
-        }
-    }
+    /// One for each column family.
+    pub(super) mergers: [Arc<Merger>; 3],
+    pub(super) disposal: Disposal,
 }
 
 impl Engine {
@@ -94,14 +76,28 @@ impl Engine {
         check_version(&path)?;
         check_families(&path)?;
         journal::check(&path)?;
-        let (database, keyspaces) = open(&path, cache)?;
-        Ok(Self {
-            database,
-            keyspaces,
-            tail,
+        let tables = open_and_update(&path, cache)?;
+
+        let view = |merger: &Merger| {
+            View::of(&merger.tree)
+                .map(Arc::new)
+                .map_err(engine_error(COMMIT))
+        };
+        let [records, logs, meta] = &tables.mergers;
+        let newest = EngineSnapshot {
+            views: [view(records)?, view(logs)?, view(meta)?],
+            before: tables.database.seqno(),
             gaps: Gaps::default(),
             rows: RowCache::new(cache.row_cache_bytes()),
             names: Arc::new(NameFilter::new(cache.name_filter_bytes())),
+            table_reads: Arc::new(TableReads::new(cache.row_cache_bytes())),
+        };
+
+        Ok(Self {
+            tables,
+            newest: Mutex::new(newest),
+            memtable_bytes: cache.buffer_bytes(),
+            tail,
         })
     }
 
@@ -111,57 +107,110 @@ impl Engine {
         changes: impl IntoIterator<Item = (ColumnFamily, Change)>,
         tail: Tail,
     ) -> Result<(), Error> {
-        // fdatasync also syncs the metadata that is needed to read the data, such as the length.
-        let mut batch = self
-            .database
-            .batch()
-            .durability(Some(PersistMode::SyncData));
-        self.gaps.begin_version();
-        self.rows.begin_version();
+        let Tables {
+            database, mergers, ..
+        } = &self.tables;
+        let mut newest = lock(&self.newest);
+        newest.gaps.begin_version();
+        newest.rows.begin_version();
 
+        // fdatasync also syncs the metadata that is needed to read the data, such as the length.
+        let mut batch = database.batch().durability(Some(PersistMode::SyncData));
         for (space, (name, value)) in changes {
-            self.rows.forget(space, &name);
+            newest.rows.forget(space, &name);
             if space == ColumnFamily::Records && value.is_some() {
-                self.names.add(&name);
+                newest.names.add(&name);
             }
             if space == gaps::SPACE && value.is_some() {
-                self.gaps.note_put(&name);
+                newest.gaps.note_put(&name);
             }
-            let keyspace = self.keyspaces.get(space);
+
+            let keyspace = &of_family(mergers, space).tree.keyspace;
             match value {
                 Some(value) => batch.insert(keyspace, name, value),
                 None => batch.remove(keyspace, name),
             }
         }
+
+        // The engine deletes a journal when each column family has a later row in a table. Merges may have dropped all such rows.
+        if database.journal_count() > 1 {
+            for merger in mergers {
+                batch.remove(&merger.tree.keyspace, UNUSED_NAME);
+            }
+        }
         batch.commit().map_err(engine_error(COMMIT))?;
+
         // Write the tail before a memtable is flushed. Otherwise damage of the journal would go unnoticed, and some column families would
         // have later batches than others.
         if let Err(error) = self.tail.write(tail) {
             tracing::warn!(%error, "cannot write the file `tail`");
         }
-        for space in ColumnFamily::ALL {
-            let keyspace = self.keyspaces.get(space);
-            if keyspace.tree.active_memtable().size() > memtable_bytes(space) {
-                keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
-            }
+
+        newest.before = database.seqno();
+        newest.gaps = newest.gaps.newest();
+        newest.rows = newest.rows.newest();
+        drop(newest);
+        self.refresh().map(drop)
+    }
+
+    pub(super) fn is_flush_due(&self) -> bool {
+        let sizes = self
+            .tables
+            .mergers
+            .iter()
+            .map(|it| it.tree.memtable_bytes());
+        sizes.sum::<u64>() >= self.memtable_bytes
+    }
+
+    /// Writes all memtables to tables, so that no column family needs the journal any more. Must not be called during a commit.
+    pub(super) fn flush(&self) -> Result<(), Error> {
+        let mergers = &self.tables.mergers;
+        let mut changed: Vec<_> = mergers
+            .iter()
+            .filter(|it| it.tree.memtable_rows() > 0)
+            .collect();
+
+        // The engine's worker gets the smallest tree, because the next journal waits while it merges there.
+        changed.sort_by_cached_key(|it| it.tree.keyspace.disk_space() + it.tree.memtable_bytes());
+        let Some((smallest, others)) = changed.split_first() else {
+            return Ok(());
+        };
+
+        for merger in others {
+            merger
+                .tree
+                .flush(merger.pace.pacer())
+                .map_err(engine_error(COMMIT))?;
+        }
+        smallest
+            .tree
+            .flush_with_journal()
+            .map_err(engine_error(COMMIT))?;
+        self.refresh()?;
+
+        for merger in mergers {
+            merger.on_flush();
         }
         Ok(())
     }
 
-    /// Rotates all memtables that are not empty. The engine flushes them in the background.
-    pub(super) fn flush(&self) -> Result<(), Error> {
-        for keyspace in self.keyspaces.all() {
-            keyspace.rotate_memtable().map_err(engine_error(COMMIT))?;
+    /// Lets the next snapshot read the tables that were written meanwhile. Returns whether there are any.
+    pub(super) fn refresh(&self) -> Result<bool, Error> {
+        let mut newest = lock(&self.newest);
+        let mut has_changed = false;
+
+        for (view, merger) in newest.views.iter_mut().zip(&self.tables.mergers) {
+            if !view.is_current(&merger.tree) {
+                *view = Arc::new(View::of(&merger.tree).map_err(engine_error(COMMIT))?);
+                has_changed = true;
+            }
         }
-        Ok(())
+        Ok(has_changed)
     }
 
     /// The tables, for merging.
     pub(super) fn tables(&self) -> Tables {
-        Tables {
-            database: self.database.clone(),
-            keyspaces: self.keyspaces.all().map(Keyspace::clone),
-        }
+        self.tables.clone()
     }
 
     /// The last batch that was synced before the database was opened.
@@ -169,23 +218,9 @@ impl Engine {
         self.tail.at_open
     }
 
-    /// The state after the last commit. Must not be called during a commit.
+    /// The state after the last commit.
     pub(super) fn snapshot(&self) -> EngineSnapshot {
-        EngineSnapshot {
-            snapshot: self.database.snapshot(),
-            keyspaces: self.keyspaces.clone(),
-            gaps: self.gaps.newest(),
-            rows: self.rows.newest(),
-            names: Arc::clone(&self.names),
-        }
-    }
-}
-
-/// The size of a full memtable in bytes. Up to five of each may be alive when the disk is slower than the writes.
-fn memtable_bytes(space: ColumnFamily) -> u64 {
-    match space {
-        ColumnFamily::Records => 16 << 20,
-        ColumnFamily::Logs | ColumnFamily::Meta => 8 << 20,
+        lock(&self.newest).clone()
     }
 }
 
@@ -203,9 +238,9 @@ fn check_families(store: &Path) -> Result<(), Error> {
 }
 
 /// Where the engine keeps the tables of a column family. It numbers the families as they are created.
-pub(super) fn tables_directory(store: &Path, family: &str) -> Option<PathBuf> {
-    let number = 1 + FAMILIES.iter().position(|name| *name == family)?;
-    Some(store.join(format!("keyspaces/{number}/tables")))
+pub(super) fn tables_directory(store: &Path, space: ColumnFamily) -> PathBuf {
+    let number = of_family(&[1, 2, 3], space);
+    store.join(format!("keyspaces/{number}/tables"))
 }
 
 /// Creates an empty database in a temporary directory, and renames it when it is complete.
@@ -242,15 +277,35 @@ fn check_version(path: &Path) -> Result<(), Error> {
     })
 }
 
-fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
-    let store = path.to_owned();
+/// Opens the database, and gives it the settings of a new one.
+fn open_and_update(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
+    let tables = open(path, cache)?;
+    if tables
+        .mergers
+        .iter()
+        .all(|it| lsm::has_partitioned_indexes(&it.tree.keyspace))
+    {
+        return Ok(tables);
+    }
+
+    drop(tables);
+    lsm::partition_indexes(path, FAMILIES.len() as u64).map_err(engine_error(COMMIT))?;
+    open(path, cache)
+}
+
+fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
+    let paces = ColumnFamily::ALL.map(|space| Pace::new(tables_directory(path, space)));
+    let filters = paces.clone();
+
     let database = Database::builder(path)
         .with_compaction_filter_factories(Arc::new(move |family| {
-            Some(Arc::new(MergePacer::new(tables_directory(&store, family)?)))
+            let index = FAMILIES.iter().position(|name| *name == family)?;
+            Some(Arc::new(filters.get(index)?.clone()))
         }))
         .cache_size(cache.block_cache_bytes())
         .max_cached_files(Some(OPEN_TABLES_MAX))
-        .max_journaling_size(JOURNAL_BYTES)
+        // Beyond this, the engine would flush by itself.
+        .max_journaling_size(u64::MAX)
         .worker_threads(WORKERS)
         .open()
         .map_err(|cause| {
@@ -273,134 +328,45 @@ fn open(path: &Path, cache: CacheSize) -> Result<(Database, Keyspaces), Error> {
             ),
         });
     }
-    let keyspace = |name, space| {
-        let limit = memtable_bytes(space) * ENGINE_LIMIT_FACTOR;
-        database
-            .keyspace(name, || {
-                // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of level 0 stay in memory.
-                let in_parts = PartitioningPolicy::new([false, true]);
-                KeyspaceCreateOptions::default()
-                    .max_memtable_size(limit)
-                    .index_block_partitioning_policy(in_parts.clone())
-                    .filter_block_partitioning_policy(in_parts)
-            })
-            .map_err(engine_error("open a keyspace of the database"))
+
+    let disposal = Disposal::new();
+    let merger = |space| -> Result<_, Error> {
+        let tree = Tree {
+            keyspace: open_family(&database, space)?,
+            disposal: disposal.clone(),
+        };
+        Ok(Arc::new(Merger::new(
+            space,
+            tree,
+            of_family(&paces, space).clone(),
+            cache,
+        )))
     };
-    let [records, logs, meta] = FAMILIES;
-    let keyspaces = Keyspaces {
-        records: keyspace(records, ColumnFamily::Records)?,
-        logs: keyspace(logs, ColumnFamily::Logs)?,
-        meta: keyspace(meta, ColumnFamily::Meta)?,
+    let mergers = [
+        merger(ColumnFamily::Records)?,
+        merger(ColumnFamily::Logs)?,
+        merger(ColumnFamily::Meta)?,
+    ];
+
+    Ok(Tables {
+        database,
+        mergers,
+        disposal,
+    })
+}
+
+fn open_family(database: &Database, space: ColumnFamily) -> Result<Keyspace, Error> {
+    let options = || {
+        // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of level 0 stay in memory.
+        let in_parts = PartitioningPolicy::new([false, true]);
+        KeyspaceCreateOptions::default()
+            .max_memtable_size(ENGINE_MEMTABLE_BYTES)
+            .index_block_partitioning_policy(in_parts.clone())
+            .filter_block_partitioning_policy(in_parts)
     };
-    Ok((database, keyspaces))
-}
 
-/// A fixed state of the database.
-pub(super) struct EngineSnapshot {
-    snapshot: fjall::Snapshot,
-    keyspaces: Keyspaces,
-    gaps: Gaps,
-    /// Only [short reads](super::short_read) use it.
-    pub(super) rows: RowCache,
-    names: Arc<NameFilter>,
-}
-
-impl EngineSnapshot {
-    /// Adds all names to the [`NameFilter`], and begins to use it. No older snapshot may be read afterwards. Stops when `go_on` breaks.
-    pub(super) fn complete_filter(&self, go_on: impl Fn() -> ControlFlow<()>) {
-        let records = &self.keyspaces.records;
-        if records.approximate_len() > self.names.capacity()
-            || records.disk_space() > FILTERED_BYTES_MAX
-        {
-            return;
-        }
-
-        for row in self.snapshot.iter(records) {
-            match row.key() {
-                Ok(name) if go_on().is_continue() => self.names.add(&name),
-                // Whoever needs the row, or the scrub, will report the damage.
-                Ok(_) | Err(_) => return,
-            }
-        }
-        self.names.mark_complete();
-    }
-
-    /// The size of all tables in bytes.
-    pub(super) fn disk_space(&self) -> u64 {
-        self.keyspaces.all().map(Keyspace::disk_space).iter().sum()
-    }
-
-    /// The size of the tables that lie within a span, and that of all tables that overlap it.
-    pub(super) fn table_bytes(&self, space: ColumnFamily, span: &Span) -> Range<u64> {
-        let version = self.keyspaces.get(space).tree.current_version();
-        let runs = version.iter_levels().flat_map(|level| level.iter());
-
-        let mut bytes = 0..0;
-        for table in runs.flat_map(|run| run.iter()) {
-            let keys = &table.metadata.key_range;
-            if span.contains(keys.min()) && span.contains(keys.max()) {
-                bytes.start += table.metadata.file_size;
-            }
-            if keys.overlaps_with_bounds(&span.bounds()) {
-                bytes.end += table.metadata.file_size;
-            }
-        }
-        bytes
-    }
-
-    /// The size of the active memtables in bytes. On disk, only the journal has their rows.
-    pub(super) fn unflushed_bytes(&self) -> u64 {
-        let keyspaces = self.keyspaces.all().into_iter();
-        keyspaces.map(|it| it.tree.active_memtable().size()).sum()
-    }
-}
-
-impl Read for EngineSnapshot {
-    fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        if space == ColumnFamily::Records && self.names.excludes(name) {
-            return Ok(None);
-        }
-
-        let found = self.snapshot.get(self.keyspaces.get(space), name);
-        let found = found.map_err(unreadable(space, name))?;
-        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
-    }
-
-    fn scan(
-        &self,
-        space: ColumnFamily,
-        span: &Span,
-        order: Order,
-        visit: Visit<'_>,
-    ) -> Result<(), StoreError> {
-        self.gaps.scan((space, span, order), visit, |span, visit| {
-            if span.is_empty() {
-                return Ok(());
-            }
-            let keyspace = self.keyspaces.get(space);
-            for entry in order.arrange(self.snapshot.range::<&[u8], _>(keyspace, span.bounds())) {
-                let (name, value) = entry.into_inner().map_err(unreadable(space, &span.from))?;
-                // Copied: the engine's slice would keep a whole block in memory.
-                if visit(&name, &Bytes::copy_from_slice(&value)).is_break() {
-                    break;
-                }
-            }
-            Ok(())
-        })
-    }
-}
-
-fn unreadable(space: ColumnFamily, name: &[u8]) -> impl FnOnce(fjall::Error) -> StoreError {
-    move |cause| {
-        let text = cause.to_string();
-        tracing::error!(error = text, "the database cannot be read");
-        let action = "read the database";
-        match (Error::Engine { action, cause }).data_state() {
-            DataState::Damaged => StoreError::Damaged {
-                space,
-                name: name.to_vec(),
-            },
-            DataState::Suspect | DataState::Intact => StoreError::Unreadable(text),
-        }
-    }
+    let name: &&str = of_family(&FAMILIES, space);
+    database
+        .keyspace(name, options)
+        .map_err(engine_error("open a keyspace of the database"))
 }

@@ -13,6 +13,7 @@ use sterna_core::{KeyspaceKind, PartitionId, StoreError, Time};
 use sterna_evaluator::{Evaluator, Garbage, Sizes};
 use tokio::time::Instant;
 
+use super::cold_tasks::ColdTasks;
 use super::lock::lock;
 use super::store::StoreState;
 use super::{CacheSize, Cores};
@@ -155,12 +156,14 @@ impl EvaluatorThread {
         &mut self,
         number: u64,
         partition: PartitionId,
-        round: EvalRound,
+        mut round: EvalRound,
     ) -> Result<(), StoreError> {
+        let mut cold = ColdTasks::take(partition, &mut round, &self.evaluator, &self.shared);
+
         let (evaluator, snapshot) = (&mut self.evaluator, self.shared.snapshots.load());
         evaluator.limit_cache(self.budget.limit(self.counted_bytes));
         let before = evaluator.expired_keys() + self.tables.expired_items();
-        let outcome = if partition.kind() == KeyspaceKind::Tables {
+        let mut outcome = if partition.kind() == KeyspaceKind::Tables {
             self.tables.evaluate(partition, number, round, &*snapshot)?
         } else {
             evaluator.evaluate(partition, number, round, &*snapshot)?
@@ -171,8 +174,11 @@ impl EvaluatorThread {
             .expired_keys
             .fetch_add(expired, Relaxed);
         self.shared.counters.rounds.fetch_add(1, Relaxed);
+
+        cold.defer(&mut outcome);
         self.shared
             .send(Input::Evaluated(number, partition, outcome));
+        cold.prefetch(&self.shared);
         Ok(())
     }
 }

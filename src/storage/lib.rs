@@ -8,10 +8,16 @@
 
 mod buffer;
 mod checkpoint;
+mod cold_tasks;
 mod compaction;
 mod cores;
 mod damage;
+mod debt;
+mod disposal;
+mod drain;
 mod engine;
+mod engine_snapshot;
+mod eraser;
 mod error;
 mod evaluate;
 pub mod file;
@@ -20,23 +26,30 @@ mod identity;
 mod journal;
 mod lock;
 mod lost;
+mod lsm;
 mod memory;
+mod merger;
 mod name_filter;
 mod name_map;
 mod open;
 mod pacing;
 mod pins;
+mod prefetch;
 mod reader;
 mod recover;
 mod release;
 mod row_cache;
 mod scrub;
+mod shape;
 mod short_read;
+#[cfg(test)]
+mod size_tests;
 mod snapshot;
 mod staged;
 mod stagers;
 mod store;
 mod supervise;
+mod table_reads;
 mod tail;
 #[cfg(test)]
 mod tests;

@@ -34,7 +34,7 @@ pub(super) fn read(data: &Path) -> Result<BTreeSet<PartitionId>, Error> {
                 "it is damaged. If other nodes have this node's data, remove the file",
             ),
         })?;
-    codec::decode(VERSION, encoded).map_err(|cause| Error::Newer {
+    codec::decode_stored(VERSION, encoded).map_err(|cause| Error::Newer {
         what: format!("the file `{NAME}` was written by a later release of Sterna: {cause}"),
     })
 }
@@ -76,12 +76,10 @@ fn write(data: &Path, lost: &BTreeSet<PartitionId>) -> Result<(), Error> {
     if lost.is_empty() {
         return remove(data);
     }
-    let written = codec::encode(VERSION, lost)
-        .map_err(io::Error::other)
-        .and_then(|encoded| {
-            let sum = xxh3_64(&encoded).to_be_bytes();
-            file::replace(data, NAME, &[&sum, encoded.as_slice()].concat())
-        });
+
+    let encoded = codec::encode(VERSION, lost);
+    let sum = xxh3_64(&encoded).to_be_bytes();
+    let written = file::replace(data, NAME, &[&sum, encoded.as_slice()].concat());
     written.map_err(file_error("write", &data.join(NAME)))
 }
 

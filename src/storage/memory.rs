@@ -2,6 +2,10 @@
 
 /// A larger write buffer would only make checkpoints and restarts slower.
 const BUFFER_BYTES_MAX: u64 = 64 << 20;
+/// The size of a table, unless the store is very large.
+const TABLE_BYTES: u64 = 64 << 20;
+/// At a smaller scale, a table would have only a few blocks.
+const SCALE_MAX: u64 = 4_096;
 /// A larger row cache would hold up the event loop while one of its tables grows.
 const ROW_CACHE_BYTES_MAX: u64 = 64 << 20;
 
@@ -9,13 +13,21 @@ const ROW_CACHE_BYTES_MAX: u64 = 64 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheSize {
     mebibytes: u32,
+    /// Divides the sizes of buffers, tables and levels. It is 1 except in tests.
+    scale: u64,
 }
 
 impl CacheSize {
     /// The default for a process.
-    pub const DEFAULT: Self = Self { mebibytes: 256 };
+    pub const DEFAULT: Self = Self {
+        mebibytes: 256,
+        scale: 1,
+    };
     /// The minimum. With less, the filters of the tables would not fit into the block cache.
-    pub const MIN: Self = Self { mebibytes: 64 };
+    pub const MIN: Self = Self {
+        mebibytes: 64,
+        scale: 1,
+    };
 
     /// The share of each of several nodes in one process.
     #[must_use]
@@ -23,16 +35,38 @@ impl CacheSize {
         let part = self.mebibytes / u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
         Self {
             mebibytes: part.max(Self::MIN.mebibytes),
+            ..self
         }
     }
 
-    /// The size of a full write buffer.
+    /// Applies the variable `STERNA_TEST_STORE_SCALE`; see `docs/internals/testing.md`.
+    #[must_use]
+    pub fn with_test_scale(self) -> Self {
+        let scale = std::env::var("STERNA_TEST_STORE_SCALE").ok();
+        self.scaled_down(scale.and_then(|it| it.parse().ok()).unwrap_or(1))
+    }
+
+    /// Gives a store the shape of one that is `scale` times as large.
+    pub(super) fn scaled_down(self, scale: u64) -> Self {
+        let scale = scale.clamp(1, SCALE_MAX);
+        Self { scale, ..self }
+    }
+
+    /// The size of a full write buffer, and that of all memtables when they are flushed.
     pub(super) fn buffer_bytes(self) -> u64 {
+        self.unscaled_buffer_bytes() / self.scale
+    }
+
+    fn unscaled_buffer_bytes(self) -> u64 {
         (self.bytes() / 4).min(BUFFER_BYTES_MAX)
     }
 
+    pub(super) fn table_bytes(self) -> u64 {
+        TABLE_BYTES / self.scale
+    }
+
     pub(super) fn block_cache_bytes(self) -> u64 {
-        self.bytes() - 2 * self.buffer_bytes() - self.row_cache_bytes()
+        self.bytes() - 2 * self.unscaled_buffer_bytes() - self.row_cache_bytes()
     }
 
     /// The size of the Bloom filter, in addition to the caches.
@@ -63,9 +97,10 @@ impl std::str::FromStr for CacheSize {
                 .map(|bytes: u64| u32::try_from(bytes >> 20).unwrap_or(0))
         };
         match text.parse().or_else(with_unit) {
-            Ok(mebibytes) if (Self::MIN.mebibytes..=1 << 20).contains(&mebibytes) => {
-                Ok(Self { mebibytes })
-            }
+            Ok(mebibytes) if (Self::MIN.mebibytes..=1 << 20).contains(&mebibytes) => Ok(Self {
+                mebibytes,
+                scale: 1,
+            }),
             Ok(_) | Err(_) => Err(format!(
                 "give a number of MiB from {} to 1048576, or a size such as 2GiB",
                 Self::MIN

@@ -8,7 +8,8 @@ use sterna_consensus::Saved;
 use sterna_core::node::DiskId;
 use sterna_core::{ColumnFamily, Disk, NodeId, Order, PartitionId, Read, Span, StoreError, Visit};
 
-use super::engine::{Engine, EngineSnapshot};
+use super::engine::Engine;
+use super::engine_snapshot::EngineSnapshot;
 use super::file::STORE;
 use super::identity::{IDENTITY, StoreIdent};
 use super::wal::{FILE_BYTES_FULL, Wal};

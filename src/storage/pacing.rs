@@ -1,65 +1,145 @@
-//! Keeps merges of tables out of the way of the write-ahead log.
+//! Keeps flushes and merges out of the way of the write-ahead log.
 //!
 //! The engine writes a table of 64 MiB into the page cache, and then syncs it. A sync of the log, and with it every client, would wait
-//! until the disk has written all that. So a merge syncs its table after each step. The engine has no option for this, but calls a
-//! compaction filter for each row.
+//! until the disk has written all that. So a growing table is synced after each step. For merges, the engine has no option for this, but
+//! calls a compaction filter for each row.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
 
 use fjall::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
+use tokio::time::Instant;
+
+use super::supervise::ENGINE_THREAD;
 
 /// The rows of a step, before compression. A disk of 125 MB/s takes 17 ms for them.
 const STEP_BYTES: usize = 2 << 20;
+/// A merge that has time pauses after each step for as long as that has taken, up to this limit.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// A compaction filter that keeps all rows.
+/// Controls the merges of a column family.
 #[derive(Clone)]
-pub(super) struct MergePacer {
-    /// The directory with the tables of the column family.
+pub(super) struct Pace {
+    /// The directory with its tables.
     tables: PathBuf,
-    unsynced_bytes: usize,
+    has_time: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-impl MergePacer {
+impl Pace {
     pub(super) fn new(tables: PathBuf) -> Self {
         Self {
             tables,
+            has_time: Arc::default(),
+            is_stopped: Arc::default(),
+        }
+    }
+
+    pub(super) fn set_has_time(&self, has_time: bool) {
+        self.has_time.store(has_time, Relaxed);
+    }
+
+    /// Makes our merges fail at their next step. The next start deletes what they have written.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Relaxed)
+    }
+
+    /// A pacer for the tables that are begun from now on.
+    pub(super) fn pacer(&self) -> Pacer {
+        Pacer {
+            tables: self.tables.clone(),
+            last_old_table: table_numbers(&self.tables).max(),
+            synced_lengths: BTreeMap::new(),
             unsynced_bytes: 0,
         }
     }
 }
 
-impl Factory for MergePacer {
+impl Factory for Pace {
     fn name(&self) -> &'static str {
         "pacer"
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(self.clone())
+        Box::new(PacedMerge {
+            pace: self.clone(),
+            pacer: self.pacer(),
+            step_began: Instant::now(),
+        })
     }
 }
 
-impl CompactionFilter for MergePacer {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        self.unsynced_bytes += item.key().len() + item.value()?.len();
+/// Syncs growing tables. The engine does not say which of them belongs to which flush or merge.
+pub(super) struct Pacer {
+    tables: PathBuf,
+    last_old_table: Option<u64>,
+    synced_lengths: BTreeMap<u64, u64>,
+    unsynced_bytes: usize,
+}
 
-        if self.unsynced_bytes >= STEP_BYTES {
-            self.unsynced_bytes = 0;
+impl Pacer {
+    /// Returns whether a step has ended.
+    pub(super) fn on_row(&mut self, bytes: usize) -> io::Result<bool> {
+        self.unsynced_bytes += bytes;
+        if self.unsynced_bytes < STEP_BYTES {
+            return Ok(false);
+        }
+        self.unsynced_bytes = 0;
+
+        for number in table_numbers(&self.tables).filter(|it| Some(*it) > self.last_old_table) {
+            let path = self.tables.join(number.to_string());
 
             // Pacing may be left out, for example without a free file descriptor. But the system may report a failed write only once.
-            if let Ok(table) = newest_table(&self.tables) {
+            if let Ok(found) = path.metadata()
+                && self.synced_lengths.insert(number, found.len()) != Some(found.len())
+                && let Ok(table) = File::open(path)
+            {
                 table.sync_data()?;
             }
         }
+        Ok(true)
+    }
+}
+
+/// A compaction filter that keeps all rows.
+struct PacedMerge {
+    pace: Pace,
+    pacer: Pacer,
+    step_began: Instant,
+}
+
+impl CompactionFilter for PacedMerge {
+    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        let has_step_ended = self.pacer.on_row(item.key().len() + item.value()?.len())?;
+
+        // The journal waits for the engine's worker, and an error there would fail the last checkpoint.
+        if !has_step_ended || thread::current().name() == Some(ENGINE_THREAD) {
+            return Ok(Verdict::Keep);
+        }
+
+        if self.pace.is_stopped() {
+            return Err(io::Error::other("the store is being closed").into());
+        }
+        if self.pace.has_time.load(Relaxed) {
+            thread::park_timeout(self.step_began.elapsed().min(PAUSE_MAX));
+        }
+
+        self.step_began = Instant::now();
         Ok(Verdict::Keep)
     }
 }
 
-/// The table that is being written. If two are being written, only the newer one is paced.
-fn newest_table(tables: &Path) -> io::Result<File> {
-    let names = fs::read_dir(tables)?.flatten().map(|it| it.file_name());
-    let numbers = names.filter_map(|name| name.to_str()?.parse::<u64>().ok());
-    let newest = numbers.max().ok_or(io::ErrorKind::NotFound)?;
-    File::open(tables.join(newest.to_string()))
+pub(super) fn table_numbers(tables: &Path) -> impl Iterator<Item = u64> + use<> {
+    let files = fs::read_dir(tables).into_iter().flatten().flatten();
+    files.filter_map(|file| file.file_name().to_str()?.parse().ok())
 }

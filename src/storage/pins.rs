@@ -6,8 +6,10 @@ use sterna_core::Pinned;
 
 use super::lock::lock;
 
-/// A snapshot keeps write buffers and memtables alive. It is revoked when this many bytes have been written after it.
-const WRITTEN_BYTES_MAX: u64 = 128 << 20;
+/// A snapshot keeps its write buffers and memtables alive. Those that are taken within this many written bytes share most of them.
+const GENERATION_BYTES: u64 = 128 << 20;
+/// It also keeps its tables on the disk. It is revoked when this many bytes have been written after it.
+const WRITTEN_BYTES_MAX: u64 = 4 << 30;
 
 /// The pinned snapshots, each with the bytes that had been written before it.
 #[derive(Default)]
@@ -18,11 +20,20 @@ impl Pins {
         lock(&self.0).push((snapshot, written_bytes));
     }
 
-    /// Frees the snapshots that are unused or too old.
+    /// Frees the snapshots that are unused or too old, and all between the oldest generation and the newest.
+    ///
+    /// The oldest stays, because large values that keep changing may outrun a link. Then a backlog ends only if its snapshot lasts.
     pub(super) fn release(&self, written_bytes: u64) {
+        let mut oldest = None;
         let is_over = |(snapshot, before): &mut (Pinned, u64)| {
-            !snapshot.is_shared() || written_bytes > *before + WRITTEN_BYTES_MAX
+            if !snapshot.is_shared() || written_bytes > *before + WRITTEN_BYTES_MAX {
+                return true;
+            }
+
+            let is_oldest = *before <= *oldest.get_or_insert(*before) + GENERATION_BYTES;
+            !is_oldest && written_bytes > *before + GENERATION_BYTES
         };
+
         for (snapshot, _) in lock(&self.0).extract_if(.., is_over) {
             snapshot.revoke();
         }
@@ -34,6 +45,22 @@ mod tests {
     use sterna_core::Memory;
 
     use super::*;
+
+    #[test]
+    fn only_the_oldest_and_the_newest_generation_stay() {
+        let pins = Pins::default();
+        let snapshots = [0, 1, 2, 3, 4].map(|generation| {
+            let snapshot = Pinned::new(Memory::default());
+            pins.add(snapshot.clone(), generation * GENERATION_BYTES);
+            snapshot
+        });
+
+        pins.release(5 * GENERATION_BYTES);
+        assert_eq!(
+            snapshots.map(|it| it.get().is_some()),
+            [true, true, false, false, true]
+        );
+    }
 
     #[test]
     fn a_snapshot_goes_when_it_is_unused_or_too_much_is_written() {

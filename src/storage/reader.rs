@@ -1,9 +1,11 @@
 //! The threads that answer queries.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use sterna_core::node::{self, Input, Query, QueryAnswer};
 use sterna_core::replicate::StreamRead;
+use sterna_core::state::Prefetch;
 use sterna_core::{NodeId, PartitionId};
 
 use super::short_read::{Caching, InMemory};
@@ -58,6 +60,30 @@ impl StoreState {
         self.counters.queries.fetch_add(1, Relaxed);
         self.counters.memory_queries.fetch_add(1, Relaxed);
         Some(answer)
+    }
+
+    /// Answers the queries for single values and items on the threads that wait for the disk. Returns the others.
+    pub(super) fn answer_in_pool(
+        self: &Arc<Self>,
+        queries: Vec<(u64, PartitionId, Query)>,
+    ) -> Vec<(u64, PartitionId, Query)> {
+        let mut others = Vec::new();
+
+        for (number, partition, query) in queries {
+            let items = query.named_items().into_iter();
+            let items: Vec<_> = items.map(|key| Prefetch { partition, key }).collect();
+
+            if query.is_short() {
+                self.read_in_pool(move |shared| shared.answer(vec![(number, partition, query)]));
+            } else if items.is_empty() {
+                others.push((number, partition, query));
+            } else {
+                self.prefetch(&items, move |shared| {
+                    shared.answer(vec![(number, partition, query)]);
+                });
+            }
+        }
+        others
     }
 
     fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) {

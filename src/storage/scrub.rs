@@ -1,17 +1,27 @@
 //! The scrub: reads all data regularly and slowly, to find damage while other replicas still have the data.
+//!
+//! Each step reads a new snapshot, because an old one keeps tables on the disk. The file `scrub` in the store has the position.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use sterna_core::Duration;
-use sterna_core::state::audit;
+use sterna_core::state::{AuditCursor, audit_step};
+use sterna_core::{Duration, PartitionId, codec};
 
+use super::Error;
+use super::error::file_error;
+use super::file::{self, STORE};
 use super::lock::lock;
 use super::store::StoreState;
 
 /// Pauses per second, which keep the scrub below its rate limit.
 const PAUSES: u32 = 20;
+const POSITION_FILE: &str = "scrub";
+const POSITION_VERSION: u8 = 1;
+
+/// Where the next step begins. Partitions are read in the order of their ids.
+type Position = (PartitionId, AuditCursor);
 
 /// Controls the scrub thread and counts its work.
 #[derive(Debug, Default)]
@@ -100,48 +110,123 @@ impl Scrub {
         }
     }
 
-    /// Runs until it is stopped.
-    pub(super) fn run(&self, shared: &StoreState) {
+    /// Runs until it is stopped. A step reads about `step_bytes`.
+    pub(super) fn run(&self, shared: &StoreState, step_bytes: u64) {
         shared.watch_thread();
         let every = shared.limits.scrub_every;
+        let mut unfinished = load_position(shared);
+
         // A random start, so that the nodes do not all scrub at the same time.
         let mut pause = every.mul_f64(fastrand::f64());
-        while self.wait_for(pause, true).is_continue() {
+        while unfinished.is_some() || self.wait_for(pause, true).is_continue() {
             self.is_running.store(true, Relaxed);
-            if self.pass(shared).is_break() {
+            if self
+                .pass(shared, unfinished.take().as_ref(), step_bytes)
+                .is_break()
+            {
                 return;
             }
+
+            save_position(shared, None);
             self.is_running.store(false, Relaxed);
             self.passes.fetch_add(1, Relaxed);
             pause = every;
         }
     }
 
-    fn pass(&self, shared: &StoreState) -> ControlFlow<()> {
+    fn pass(
+        &self,
+        shared: &StoreState,
+        from: Option<&Position>,
+        step_bytes: u64,
+    ) -> ControlFlow<()> {
         self.partitions_done.store(0, Relaxed);
-        let bytes_max = (shared.limits.scrub_bytes_per_second / u64::from(PAUSES)).max(1);
-        let mut read = 0;
-        for &partition in shared.own_partitions.load_full().iter() {
-            let mut flow = ControlFlow::Continue(());
-            let snapshot = shared.snapshots.load();
-            let result = audit(partition, shared.partitions, &*snapshot, &mut |bytes| {
-                self.bytes.fetch_add(bytes as u64, Relaxed);
-                read += bytes as u64;
-                if read >= bytes_max {
-                    let pauses = u32::try_from(read / bytes_max).unwrap_or(u32::MAX);
-                    read %= bytes_max;
-                    flow = self.wait(Duration::from_secs(1) * pauses / PAUSES);
+        let mut partitions = shared.own_partitions.load().to_vec();
+        partitions.sort_unstable();
+        let mut saved_at = self.bytes.load(Relaxed);
+
+        for partition in partitions {
+            let mut next = match from {
+                Some((first, _)) if partition < *first => None,
+                Some((first, cursor)) if partition == *first => Some(cursor.clone()),
+                Some(_) | None => Some(AuditCursor::START),
+            };
+
+            while let Some(cursor) = next {
+                let position = (partition, cursor);
+                let bytes = self.bytes.load(Relaxed);
+                if bytes >= saved_at + step_bytes {
+                    save_position(shared, Some(&position));
+                    saved_at = bytes;
                 }
-                flow
-            });
-            if let Err(error) = result {
-                tracing::error!(%error, %partition, "the scrub cannot verify the data");
-                shared.fail(&error.into());
-                return ControlFlow::Break(());
+
+                next = self.step(shared, &position, step_bytes)?;
             }
-            flow?;
             self.partitions_done.fetch_add(1, Relaxed);
         }
         ControlFlow::Continue(())
+    }
+
+    /// Returns where the next step of the same partition begins.
+    fn step(
+        &self,
+        shared: &StoreState,
+        (partition, cursor): &Position,
+        step_bytes: u64,
+    ) -> ControlFlow<(), Option<AuditCursor>> {
+        let bytes_per_pause = (shared.limits.scrub_bytes_per_second / u64::from(PAUSES)).max(1);
+        let on_bytes = &mut |bytes| {
+            let before = self.bytes.fetch_add(bytes as u64, Relaxed);
+            match (before % bytes_per_pause + bytes as u64) / bytes_per_pause {
+                0 => ControlFlow::Continue(()),
+                pauses => self.wait(Duration::from_secs(pauses) / PAUSES),
+            }
+        };
+
+        let snapshot = shared.snapshots.load();
+        match audit_step(
+            *partition,
+            shared.partitions,
+            cursor,
+            step_bytes,
+            &*snapshot,
+            on_bytes,
+        ) {
+            Ok(next) => self.check_stopped().map_continue(|()| next),
+            Err(error) => {
+                tracing::error!(%error, %partition, "the scrub cannot verify the data");
+                shared.fail(&error.into());
+                ControlFlow::Break(())
+            }
+        }
+    }
+}
+
+fn load_position(shared: &StoreState) -> Option<Position> {
+    let content = file::read(&shared.data_dir.join(STORE), POSITION_FILE).transpose()?;
+    let position = content
+        .map_err(|error| error.to_string())
+        .and_then(|content| {
+            codec::decode(POSITION_VERSION, &content).map_err(|error| error.to_string())
+        });
+
+    position
+        .inspect_err(|error| tracing::warn!(error, "cannot read where the last scrub has stopped"))
+        .ok()
+}
+
+/// Without the file, a restart only forgets the scrub. So a full disk does not stop it.
+fn save_position(shared: &StoreState, position: Option<&Position>) {
+    let store = shared.data_dir.join(STORE);
+    let result: Result<(), Error> = match position {
+        Some(position) => {
+            let content = codec::encode(POSITION_VERSION, position);
+            file::replace(&store, POSITION_FILE, &content).map_err(file_error("write to", &store))
+        }
+        None => file::remove(&store, POSITION_FILE),
+    };
+
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot store the position of the scrub");
     }
 }

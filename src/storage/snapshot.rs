@@ -8,7 +8,7 @@ use bytes::Bytes;
 use sterna_core::{ColumnFamily, Order, Pinned, Read, Span, StoreError, Visit, overlay};
 
 use super::buffer::{Busy, WriteBuffer};
-use super::engine::EngineSnapshot;
+use super::engine_snapshot::EngineSnapshot;
 use super::gaps::{self, Gaps};
 use super::lock::lock;
 use super::staged::Batch;

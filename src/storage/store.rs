@@ -18,16 +18,22 @@ use tokio::time::Instant;
 use super::checkpoint::{CheckpointThread, Waiters};
 use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
+use super::debt::Debt;
+use super::disposal::Disposal;
+use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::file::STORE;
 use super::lock::lock;
+use super::merger::Merger;
 use super::open::StoreFiles;
 use super::pins::Pins;
+use super::prefetch::Prefetcher;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
 use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
 use super::supervise::watch_thread;
+use super::table_reads::TableReads;
 use super::transfer::SnapshotTransfer;
 use super::watchdog::{COMPACTION_THREAD, Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
@@ -39,8 +45,6 @@ const READERS: usize = 2;
 const SHORT_QUERIES_MAX: usize = 16;
 /// The stack size of each thread. Lua nests up to 200 calls with large frames. Only the used pages take memory.
 const STACK_BYTES: usize = 32 << 20;
-/// How long closing waits for a merge of tables.
-const MERGE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Called with the reason when the disk or the engine has failed. In production it is [`abort`], which does not return.
 pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
@@ -114,6 +118,10 @@ pub struct StoreStats {
     pub expired_keys: u64,
     /// The size of the database's tables, plus the uncompressed size of the rows that are in no table yet.
     pub bytes: u64,
+    /// The size of the tables that wait to be merged.
+    pub merge_debt_bytes: u64,
+    /// The bytes a second to which that debt slows the writes, if it does.
+    pub write_limit: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -127,6 +135,8 @@ pub(super) struct Counters {
     pub(super) memory_queries: AtomicU64,
     pub(super) rounds: AtomicU64,
     pub(super) expired_keys: AtomicU64,
+    /// Tasks that have waited for their rows.
+    pub(super) deferred_tasks: AtomicU64,
 }
 
 /// The state that all threads share.
@@ -140,6 +150,9 @@ pub(super) struct StoreState {
     events: Sender<Input>,
     pub(super) transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
     pub(super) pins: Pins,
+    mergers: [Arc<Merger>; 3],
+    pub(super) table_reads: Arc<TableReads>,
+    pub(super) prefetcher: Prefetcher,
     pub(super) data_dir: PathBuf,
     on_failure: OnFailure,
     pub(super) limits: Limits,
@@ -154,8 +167,7 @@ pub struct Store {
     requests: flume::Sender<ReadRequest>,
     pub(super) evaluators: Evaluators,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// Closed when the compaction thread ends.
-    compaction_ended: flume::Receiver<()>,
+    disposal: Disposal,
 }
 
 impl std::fmt::Debug for Store {
@@ -199,7 +211,11 @@ impl Store {
         applier: Applier,
         events: Sender<Input>,
     ) -> Result<Self, Error> {
+        let tables = files.engine.tables();
         let shared = Arc::new(StoreState {
+            mergers: tables.mergers.clone(),
+            table_reads: Arc::clone(&files.snapshot.table_reads),
+            prefetcher: Prefetcher::new(),
             snapshots: SnapshotPublisher::new(files.snapshot),
             partitions: options.partitions,
             own_partitions: ArcSwap::from_pointee(options.own_partitions),
@@ -220,8 +236,7 @@ impl Store {
         let (log, log_receiver) = flume::unbounded();
         let scrub = Arc::new(Scrub::default());
         let compaction = CompactionThread {
-            tables: files.engine.tables(),
-            left: [0; 3],
+            tables: tables.clone(),
             writer: work.clone(),
             log: log.clone(),
             scrub: Arc::clone(&scrub),
@@ -232,7 +247,23 @@ impl Store {
             let run = stagers.add_thread(Arc::clone(&shared));
             threads.push(spawn("sterna-stage", data, run)?);
         }
+
+        let (eraser, erasures) = flume::unbounded();
+        let eraser_thread = EraserThread {
+            writer: work.clone(),
+            buffer_bytes: options.cache.buffer_bytes(),
+            shared: Arc::clone(&shared),
+        };
+        threads.push(spawn("sterna-erase", data, move || {
+            eraser_thread.run(&erasures);
+        })?);
+
+        let disposal = tables.disposal.clone();
+        threads.push(spawn("sterna-dispose", data, move || disposal.run())?);
+
         let writer = WriterThread {
+            eraser,
+            erasing: BTreeMap::new(),
             applier,
             stagers,
             buffer_bytes: options.cache.buffer_bytes(),
@@ -260,7 +291,11 @@ impl Store {
             log_thread.run(&log_receiver);
         })?);
         threads.push(spawn("sterna-checkpoint", data, move || {
+            let mergers = checkpoint_thread.shared.mergers.clone();
             checkpoint_thread.run(&checkpoint_receiver);
+
+            // Until now, a checkpoint may have waited for them.
+            mergers.iter().for_each(|merger| merger.stop());
         })?);
         for _ in 0..READERS {
             let (shared, receiver) = (Arc::clone(&shared), request_receiver.clone());
@@ -273,18 +308,25 @@ impl Store {
             let run = evaluators.add_thread(Arc::clone(&shared));
             threads.push(spawn("sterna-evaluate", data, run)?);
         }
-        let (running, compaction_ended) = flume::unbounded();
-        spawn(COMPACTION_THREAD, data, move || {
-            compaction.run();
-            drop(running);
-        })?;
+
+        for merger in tables.mergers {
+            let shared = Arc::clone(&shared);
+            threads.push(spawn(COMPACTION_THREAD, data, move || {
+                shared.watch_thread();
+                if let Err(error) = merger.run() {
+                    shared.fail(&error);
+                }
+            })?);
+        }
+        threads.push(spawn(COMPACTION_THREAD, data, move || compaction.run())?);
+
         let (scrubber, scrubbed) = (Arc::clone(&scrub), Arc::clone(&shared));
         threads.push(spawn("sterna-scrub", data, move || {
             first_database.complete_filter(|| scrubber.check_stopped());
             // This snapshot would keep old tables on the disk.
             drop(first_database);
 
-            scrubber.run(&scrubbed);
+            scrubber.run(&scrubbed, options.cache.table_bytes());
         })?);
         Ok(Self {
             shared,
@@ -294,7 +336,7 @@ impl Store {
             requests,
             evaluators,
             threads: Mutex::new(threads),
-            compaction_ended,
+            disposal: tables.disposal,
         })
     }
 
@@ -317,6 +359,10 @@ impl Store {
 
     /// Queues queries about partitions. Each answer carries the number of its query.
     pub fn query(&self, mut queries: Vec<(u64, PartitionId, Query)>) {
+        if self.shared.is_cold() {
+            queries = self.shared.answer_in_pool(queries);
+        }
+
         while !queries.is_empty() {
             let next = queries.iter().take(SHORT_QUERIES_MAX);
             let short = next.take_while(|(_, _, query)| query.is_short()).count();
@@ -368,7 +414,10 @@ impl Store {
     /// Counters.
     pub fn stats(&self) -> StoreStats {
         let (counters, snapshot) = (&self.shared.counters, self.shared.snapshots.load());
+        let debt = self.shared.merge_debt();
         StoreStats {
+            merge_debt_bytes: debt.bytes,
+            write_limit: debt.write_limit(),
             commits: counters.commits.load(Relaxed),
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
@@ -446,8 +495,6 @@ impl Store {
             // The panic hook has reported a panic.
             _ = thread.join();
         }
-        // A merge cannot be interrupted, but the process may end before it.
-        _ = self.compaction_ended.recv_timeout(MERGE_WAIT_MAX);
     }
 
     fn stop_threads(&self) {
@@ -455,6 +502,8 @@ impl Store {
         _ = self.work.send(WriteRequest::Stop);
         _ = self.log.send(LogRequest::Stop);
         self.evaluators.stop();
+        self.disposal.stop();
+        lock(&self.threads).extend(self.shared.prefetcher.stop());
         for _ in 0..READERS {
             _ = self.requests.send(ReadRequest::Stop);
         }
@@ -487,6 +536,11 @@ impl StoreState {
     pub(super) fn send(&self, event: Input) {
         // Without a receiver the node has stopped.
         _ = self.events.blocking_send(event);
+    }
+
+    pub(super) fn merge_debt(&self) -> Debt {
+        let debts = self.mergers.iter().map(|merger| merger.debt());
+        debts.fold(Debt::default(), Debt::and)
     }
 
     /// Marks the store for the next start, and ends the process.

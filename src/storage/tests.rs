@@ -183,10 +183,15 @@ fn a_hole_in_the_journal_ends_it() {
 fn full_memtables_are_written_to_tables() {
     let (_directory, engine) = new_engine();
     let value = vec![7; 1 << 20];
-    for number in 0u8..20 {
+    for number in 0u8..16 {
+        assert!(!engine.is_flush_due());
         write(&engine, &[number], Some(&value));
     }
-    wait_until(|| engine.snapshot().disk_space() > 0);
+    assert!(engine.is_flush_due());
+
+    engine.flush().unwrap();
+    assert!(engine.snapshot().disk_space() > 0);
+    assert_eq!(engine.snapshot().unflushed_bytes(), 0);
 }
 
 pub(super) const fn partition(index: u16) -> PartitionId {
@@ -228,31 +233,31 @@ fn a_writer_that_gets_on_with_a_large_batch_is_not_slow() {
     assert!(watchdog.busy_for(Instant::now()) < WRITER_TIME_MAX);
 }
 
-/// The engine's worker cannot write tables for a while, as during a long merge.
+/// No table can be written for a while.
 #[test]
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let directory = tempfile::tempdir().unwrap();
     let (store, tables, _events) = start(directory.path(), options(WhenDamaged::Refuse));
-    // This also ends the compaction thread. On a slow machine, it could find the store idle, and seal one more memtable.
+    // This also ends the compaction thread. On a slow machine, it could find the store idle, and ask for one more flush.
     store.scrub.stop();
-    let [records, ..] = tables.keyspaces;
+    let records = &tables.mergers[0].tree.keyspace;
     let no_flush = records.tree.get_flush_lock();
-    // Each value fills a write buffer and a memtable. The engine takes four. Then the next checkpoint waits, and after it the writer.
+    // Each value fills a write buffer and a memtable. The first checkpoint waits, and after it the writer.
     let value = Bytes::from(vec![7; 17 << 20]);
-    for number in 0..6 {
+    for number in 0..2 {
         let name = [OWN[0].keyspace.0, number].map(u32::to_be_bytes).concat();
         let item = (ColumnFamily::Records as u8, name.into(), value.clone());
         store.submit(vec![StoreOp::Install(OWN[0], vec![item])]);
         wait_until(|| store.stats().commits > u64::from(number));
     }
-    wait_until(|| records.tree.sealed_memtable_count() == 4);
     let later = Instant::now() + Duration::from_hours(1);
     wait_until(|| store.shared.watchdog.busy_for(later) == WRITER_TIME_MAX);
     let calls = merge_calls();
     drop(no_flush);
     wait_until(|| store.shared.watchdog.busy_for(later).is_zero());
-    // Only Linux has these counters.
-    assert!(merge_calls() != calls || !cfg!(target_os = "linux"));
+
+    // The records are merged after their flush. Only Linux has these counters.
+    wait_until(|| merge_calls() != calls || !cfg!(target_os = "linux"));
     store.close();
 }
 
@@ -374,6 +379,13 @@ fn the_last_batch_is_noted_before_a_memtable_is_flushed() {
         engine
             .commit([(ColumnFamily::Records, change)], tail)
             .unwrap();
+        if engine.is_flush_due() {
+            assert_eq!(
+                Tail::read(directory.path()).unwrap().unwrap().position,
+                position
+            );
+            engine.flush().unwrap();
+        }
     }
     drop(engine);
     let tail = Engine::open(directory.path(), CacheSize::MIN)
@@ -470,9 +482,9 @@ fn only_the_build_of_a_store_replaces_it() {
 #[test]
 fn merges_are_paced_where_the_engine_writes_its_tables() {
     let (directory, engine) = new_engine();
-    for keyspace in engine.tables().keyspaces {
-        let paced = tables_directory(&directory.path().join("store"), keyspace.name()).unwrap();
-        assert_eq!(paced, keyspace.path().join("tables"));
+    for (merger, space) in engine.tables().mergers.iter().zip(ColumnFamily::ALL) {
+        let paced = tables_directory(&directory.path().join("store"), space);
+        assert_eq!(paced, merger.tree.keyspace.path().join("tables"));
         assert!(paced.is_dir());
     }
 }

@@ -22,7 +22,7 @@ use super::identity::IDENTITY;
 use super::tests::{options, seeded_rng, start, wait_until};
 use super::{Cores, Store, StoreOptions, WhenDamaged};
 
-const ORIGIN: Origin = Origin {
+pub(super) const ORIGIN: Origin = Origin {
     region: RegionId(1),
     incarnation: 1,
 };
@@ -147,7 +147,7 @@ fn several_threads_stage_the_same_as_one() {
 }
 
 /// A round that increments a key. The store does not have the effects of earlier rounds.
-fn increment_round(key: String) -> Box<EvalRound> {
+pub(super) fn increment_round(key: String) -> Box<EvalRound> {
     let statement = Statement {
         database: 0,
         watched: None,

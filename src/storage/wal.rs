@@ -38,8 +38,10 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 const OLD_FILES_MAX: usize = 16;
 /// Logs are small if they fit this many times into a file. Small logs are rewritten, so that they pin no old files.
 const SMALL_LOGS_PER_FILE: u64 = 8;
-/// An old file that will be reused. Its blocks are already allocated.
-const SPARE: &str = "spare";
+/// Old files that will be reused. Their blocks are already allocated, and deleting one would hold up the next sync.
+const SPARES: [&str; 8] = [
+    "spare", "spare-1", "spare-2", "spare-3", "spare-4", "spare-5", "spare-6", "spare-7",
+];
 
 #[derive(Serialize, Deserialize)]
 enum Record {
@@ -186,8 +188,7 @@ impl Wal {
     fn encode(&self, record: &Record, out: &mut BytesMut) {
         let start = out.len();
         out.put_bytes(0, HEADER_BYTES);
-        // Encoding our own types cannot fail. If it did, the record would read as damaged.
-        drop(codec::encode_into(VERSION, record, out));
+        codec::encode_into(VERSION, record, out);
         let offset = self.length + start as u64;
         let (header, body) = out.split_at_mut(start + HEADER_BYTES);
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -317,9 +318,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes the spare file. If the logs are small, writes them to a new file and removes all others, too.
+    /// Removes the spare files. If the logs are small, writes them to a new file and removes all others, too.
     pub(super) fn trim(&mut self) -> Result<(), Error> {
-        self.remove_spare().map_err(write_error)?;
+        self.remove_spares().map_err(write_error)?;
         let all: Vec<PartitionId> = self.groups.keys().copied().collect();
         let is_short = self.old_files.is_empty() && self.allocated < self.file_bytes_full;
         if is_short || !self.are_small(&all) {
@@ -328,11 +329,11 @@ impl Wal {
         self.next_file()?;
         self.rewrite(&all)?;
         self.release_files().map_err(write_error)?;
-        self.remove_spare().map_err(write_error)
+        self.remove_spares().map_err(write_error)
     }
 
-    fn remove_spare(&self) -> io::Result<()> {
-        file::ignore_missing(fs::remove_file(self.directory.join(SPARE)))
+    fn remove_spares(&self) -> io::Result<()> {
+        spares(&self.directory).try_for_each(|spare| file::ignore_missing(fs::remove_file(spare)))
     }
 
     /// Whether a partition's log still contains entries of a file that has its entries up to `last`.
@@ -341,7 +342,7 @@ impl Wal {
         saved.is_none_or(|saved| saved.log_start.position.index < last)
     }
 
-    /// Removes the oldest files that no log needs. One of them is kept for reuse.
+    /// Removes the oldest files that no log needs. Some of them are kept for reuse.
     fn release_files(&mut self) -> io::Result<()> {
         let is_unused = |(_, last_indexes): &&(PathBuf, LastIndexes)| {
             let mut logs = last_indexes.iter();
@@ -349,11 +350,9 @@ impl Wal {
         };
         let count = self.old_files.iter().take_while(is_unused).count();
         for (path, _) in self.old_files.drain(..count) {
-            let spare = self.directory.join(SPARE);
-            if spare.try_exists()? {
-                fs::remove_file(path)?;
-            } else {
-                fs::rename(path, spare)?;
+            match spares(&self.directory).find(|spare| !spare.exists()) {
+                Some(spare) => fs::rename(path, spare)?,
+                None => fs::remove_file(path)?,
             }
         }
         Ok(())
@@ -369,9 +368,16 @@ fn path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number}.log"))
 }
 
+fn spares(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    SPARES.iter().map(|name| directory.join(name))
+}
+
 fn create(directory: &Path, number: u64) -> io::Result<File> {
     let path = path(directory, number);
-    file::ignore_missing(fs::rename(directory.join(SPARE), &path))?;
+    if let Some(spare) = spares(directory).find(|spare| spare.exists()) {
+        fs::rename(spare, &path)?;
+    }
+
     let mut options = File::options();
     let file = options
         .create(true)
@@ -483,7 +489,7 @@ fn record(file: u64, bytes: &[u8], offset: usize) -> Result<Option<(Record, usiz
     let Some(body) = record_body(file, bytes, offset) else {
         return Ok(None);
     };
-    let record = codec::decode(VERSION, body).map_err(|cause| Error::Newer {
+    let record = codec::decode_stored(VERSION, body).map_err(|cause| Error::Newer {
         what: format!("the write-ahead log was written by a later release of Sterna: {cause}"),
     })?;
     Ok(Some((record, offset + HEADER_BYTES + body.len())))

@@ -1,6 +1,6 @@
 //! Distinguishes a slow disk from one that hangs.
 //!
-//! A checkpoint waits while the engine's worker is behind with its tables, and then the writer waits for the checkpoint. A merge of
+//! A checkpoint waits while merges are very far behind, and then the writer waits for the checkpoint. A merge of
 //! tables may take any time, and the engine does not report its progress. So we ask the system whether the threads that merge still
 //! read or write.
 

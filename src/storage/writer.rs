@@ -1,6 +1,7 @@
 //! The threads that clients wait for. One applies committed log entries to the write buffer, the other appends to the write-ahead
 //! log. Neither waits for the other: `sterna_core::node` decides what must be on disk before what.
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,8 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use flume::RecvTimeoutError;
 use sterna_consensus::Persist;
-use sterna_core::PartitionId;
 use sterna_core::node::{Applier, Input, StoreOp};
+use sterna_core::state::Erasure;
+use sterna_core::{ColumnFamily, PartitionId};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
@@ -37,7 +39,11 @@ const CONVERSION_RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) enum WriteRequest {
     Ops(Vec<StoreOp>),
-    /// Flush all memtables, and answer when the engine has begun.
+    /// Delete these rows, which are the next of an erasure.
+    Erase(Erasure, Vec<(ColumnFamily, Vec<u8>)>),
+    /// Begin a checkpoint soon.
+    Checkpoint,
+    /// Flush all memtables, and then answer.
     Flush(flume::Sender<()>),
     /// Complete the queued work, and end the thread.
     Stop,
@@ -57,6 +63,9 @@ pub(super) struct WriterThread {
     /// The earliest time for the next step of the conversion to head rows.
     pub(super) convert_at: Instant,
     pub(super) waiters: Waiters,
+    pub(super) eraser: flume::Sender<Erasure>,
+    /// The partitions that are being erased, each with the operations that must follow that.
+    pub(super) erasing: BTreeMap<PartitionId, Vec<StoreOp>>,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -66,11 +75,20 @@ impl WriterThread {
         let mut is_stopping = false;
         while !is_stopping {
             let (first, mut work) = (self.next(queue), Vec::new());
+            let began = Instant::now();
+            let written_before = self.shared.counters.bytes.load(Relaxed);
+
             // Everything that is queued shares one batch.
-            let more = queue.try_iter().take(GROUP_COMMIT_MAX);
+            // The count is fixed first, because each step of an erasure brings another request.
+            let more = queue.try_iter().take(queue.len().min(GROUP_COMMIT_MAX));
             for request in first.into_iter().chain(more) {
                 match request {
                     WriteRequest::Ops(ops) => work.extend(ops),
+                    WriteRequest::Erase(erasure, rows) => {
+                        // What has waited for the erasure is older than all other work.
+                        work.splice(..0, self.erase(erasure, rows));
+                    }
+                    WriteRequest::Checkpoint => self.checkpoint_within(Duration::ZERO),
                     WriteRequest::Flush(done) => {
                         self.waiters.flushes.push(done);
                         self.checkpoint_within(Duration::ZERO);
@@ -84,9 +102,25 @@ impl WriterThread {
             if let Err(error) = result {
                 return self.shared.fail(&error);
             }
+
+            self.slow_down(
+                began,
+                self.shared.counters.bytes.load(Relaxed) - written_before,
+            );
         }
         if self.checkpoint_at.is_some() && self.checkpoint_done.recv().is_ok() {
             self.begin_checkpoint();
+        }
+    }
+
+    /// Pauses after a batch while merges are behind.
+    fn slow_down(&self, began: Instant, bytes: u64) {
+        let Some(delay) = self.shared.merge_debt().delay(bytes) else {
+            return;
+        };
+
+        while let Some(left) = delay.checked_sub(began.elapsed()) {
+            std::thread::park_timeout(left);
         }
     }
 
@@ -135,17 +169,25 @@ impl WriterThread {
     }
 
     fn write_all(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
-        let syncs: Vec<_> = work.iter().filter_map(StoreOp::sync).collect();
+        let mut syncs = Vec::new();
         let mut group = Vec::with_capacity(work.len());
+
         for op in work {
-            if let StoreOp::Clear(partition) = op {
+            if let Some(waiting) = self.erasing.get_mut(&op.partition()) {
+                waiting.push(op);
+            } else if let StoreOp::Clear(partition) = op {
                 self.write(std::mem::take(&mut group))?;
-                self.clear(partition)?;
+                self.erasing.insert(partition, Vec::new());
+
+                // The eraser ends early only after a failure, and then the process or the node stops.
+                _ = self.eraser.send(self.applier.begin_erasure(partition)?);
             } else {
+                syncs.extend(op.sync());
                 group.push(op);
             }
         }
         self.write(group)?;
+
         // Register the syncs only now: a checkpoint that began in between lacks some of the writes before them.
         for sync in syncs {
             self.waiters.syncs.push(sync);
@@ -159,6 +201,11 @@ impl WriterThread {
     }
 
     fn write(&mut self, work: Vec<StoreOp>) -> Result<(), Error> {
+        if self.shared.is_cold() {
+            self.shared
+                .prefetch_and_wait(work.iter().flat_map(StoreOp::prefetches));
+        }
+
         let (parts, applied) = self.stagers.stage(&mut self.applier, work, &self.shared)?;
         self.commit(parts);
         if !applied.is_empty() {
@@ -168,17 +215,23 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Deletes all data of a partition, in several batches.
-    fn clear(&mut self, partition: PartitionId) -> Result<(), Error> {
-        let mut is_done = false;
-        while !is_done {
-            let committed = self.shared.snapshots.load();
-            let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
-            is_done = self.applier.clear(partition, &mut staged)?;
-            self.commit(vec![staged.batch]);
-            self.checkpoint_if_full();
+    /// Deletes the next rows of an erasure. After the last ones, returns the operations that have waited for it.
+    fn erase(&mut self, erasure: Erasure, rows: Vec<(ColumnFamily, Vec<u8>)>) -> Vec<StoreOp> {
+        let mut batch = Batch::new();
+        for (space, name) in rows {
+            batch
+                .entry(space)
+                .or_default()
+                .insert(OrderedName::new(name), None);
         }
-        Ok(())
+        self.commit(vec![batch]);
+
+        if erasure.is_done() {
+            return self.erasing.remove(&erasure.partition).unwrap_or_default();
+        }
+
+        _ = self.eraser.send(erasure);
+        Vec::new()
     }
 
     fn commit(&mut self, parts: Vec<Batch>) {

@@ -62,8 +62,7 @@ pub fn encode_position(position: &KeyspacePosition, keyspace: KeyspaceId) -> Str
     } else {
         codec::encode(VERSION_AHEAD, &(common, &position.ahead))
     };
-    // Encoding cannot fail. An empty position would be refused.
-    URL_SAFE_NO_PAD.encode(payload.unwrap_or_default())
+    URL_SAFE_NO_PAD.encode(payload)
 }
 
 /// Reads a position of any keyspace, and the id of that keyspace.

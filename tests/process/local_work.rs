@@ -1,8 +1,9 @@
 //! Local work needs no other region, and does not wait behind requests that do. In all tests `eu` loses `us`, the home.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::harness::{
     HttpClient, ProcessCluster, REDIS_KEYSPACE, TABLES_KEYSPACE, assert_has, call_head,
@@ -219,7 +220,7 @@ async fn an_application_starts_without_the_home() {
             ("CreateTable", table_declaration("new")),
         ] {
             scope.spawn(move || {
-                assert_eq!(cluster.call_tables("eu-1", operation, &change).status, 503)
+                assert_eq!(cluster.call_tables("eu-1", operation, &change).status, 503);
             });
         }
     });

@@ -17,6 +17,7 @@ mod hostile;
 mod local_work;
 mod migrate;
 mod redis;
+mod sizes;
 mod strong;
 mod table_streams;
 mod tables;

@@ -1,4 +1,4 @@
-//! Other programs that some tests need. `cargo test` needs only Rust and a C compiler, so they may be missing.
+//! Other programs that some tests need. Only the gate installs them, so they may be missing.
 
 use std::io::{Write as _, stderr};
 

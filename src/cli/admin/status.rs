@@ -197,14 +197,16 @@ impl Overview {
 
     /// The findings that the status of one node does not show.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        const KINDS: [&str; 9] = [
+        const KINDS: [&str; 11] = [
             "keyspace_full",
             "keyspace_nearly_full",
             "requests_fail",
             "redis_errors",
             "no_majority",
             "disk_low",
+            "writes_slowed",
             "link_outrun",
+            "replication_stalled",
             "writes_overwritten",
             "items_taken_twice",
         ];

@@ -7,7 +7,7 @@
 /// - Add a [`Feature`] and a row to the table in `docs/reference/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has reached that version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const CLUSTER_VERSION: u16 = 9;
+pub const CLUSTER_VERSION: u16 = 10;
 
 /// The cluster version of the first release. It has no [`Feature`].
 pub const FIRST_CLUSTER_VERSION: u16 = 1;
@@ -167,6 +167,11 @@ pub enum Feature {
     TableConflicts,
     /// The permission `write-data`.
     DataPermission,
+    /// An entry of a change log that is too large for a batch travels in parts.
+    BatchParts,
+    /// What a region has received ahead of its version vector does not become a change of its own. A removal that does arrive early
+    /// makes a partition torn, and statuses say so.
+    EarlyRemovals,
 }
 
 impl Feature {
@@ -238,6 +243,7 @@ impl Feature {
             | Self::StreamCompression
             | Self::CounterBases
             | Self::BulkSiblings => 9,
+            Self::BatchParts | Self::EarlyRemovals => 10,
         }
     }
 

@@ -9,7 +9,9 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Clear, Coverage, Dot, Element, Extra, ScoreCondition, Timestamp, VersionVector, Wall};
+use crate::{
+    Clear, Coverage, Dot, Element, Extra, Origin, ScoreCondition, Timestamp, VersionVector, Wall,
+};
 
 pub(crate) use form::{has_value, has_versions};
 
@@ -592,6 +594,17 @@ impl Record {
                 .for_each(visit),
             Self::Latest(_) | Self::Conflict(_) | Self::Expired(_) => {}
         }
+    }
+
+    /// The number of the last change of an origin that has written one of the versions.
+    pub(crate) fn last_change(&self, origin: Origin) -> Option<u64> {
+        let mut last = None;
+        self.for_each_version(|_, dot| {
+            if dot.origin == origin {
+                last = last.max(Some(dot.number));
+            }
+        });
+        last
     }
 
     /// Calls `version` with the timestamp and the dot of each version.

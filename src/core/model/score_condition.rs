@@ -124,10 +124,7 @@ mod tests {
     fn conditions_keep_their_stored_form() {
         let stored = include_bytes!("../../../tests/fixtures/level-9-score-condition.bin");
         let record: Record = postcard::from_bytes(stored).unwrap();
-        assert_eq!(
-            crate::model::codec::encode(0, &record).unwrap()[1..],
-            stored[..]
-        );
+        assert_eq!(crate::model::codec::encode(0, &record)[1..], stored[..]);
         assert_eq!(has_versions(stored), Some(true));
 
         let version = winner(crate::Siblings::of(Some(record)).versions).unwrap();

@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn the_encoded_bytes_never_change() {
         let observation = read_at(2, 9, [(1, 5), (2, 6)]);
-        let bytes = codec::encode(1, &observation).unwrap();
+        let bytes = codec::encode(1, &observation);
         assert_eq!(
             bytes,
             [&[1, 4, 1, 5, 0, 2, 6, 0], SEPARATOR_BYTES, &[2, 9, 0]].concat()
@@ -285,7 +285,7 @@ mod tests {
 
         let mut session = Session::default();
         session.observe(RegionId(3), observation);
-        let bytes = codec::encode(1, &session).unwrap();
+        let bytes = codec::encode(1, &session);
         assert_eq!(
             bytes,
             [
@@ -305,16 +305,13 @@ mod tests {
             ..read_at(2, 9, [(1, 5), (2, 6)])
         };
         assert_eq!(
-            codec::encode(1, &observation).unwrap(),
-            codec::encode(1, &observation.latest).unwrap()
+            codec::encode(1, &observation),
+            codec::encode(1, &observation.latest)
         );
 
         let mut session = Session::default();
         session.observe(RegionId(2), observation);
-        assert_eq!(
-            codec::encode(1, &session).unwrap(),
-            codec::encode(1, &session.seen).unwrap()
-        );
+        assert_eq!(codec::encode(1, &session), codec::encode(1, &session.seen));
     }
 
     #[test]

@@ -411,8 +411,7 @@ pub(crate) fn encode_version<T: Serialize + ?Sized>(
     }
     let mut stored = bytes::BytesMut::with_capacity(2 * SHORT_VALUE_BYTES);
     stored.put_u64(0);
-    // All stored types can be encoded. If one could not, the value would read as damaged.
-    drop(codec::encode_into(version, value, &mut stored));
+    codec::encode_into(version, value, &mut stored);
     seal(&mut stored);
     stored.freeze()
 }
@@ -445,7 +444,7 @@ pub(crate) fn decode_version<T: DeserializeOwned>(
     stored: &[u8],
 ) -> Result<T, StoreError> {
     decode_with(space, name, stored, |encoded| {
-        codec::decode(version, encoded)
+        codec::decode_stored(version, encoded)
     })
 }
 

@@ -9,6 +9,8 @@ use crate::{KeyspaceId, RegionId};
 pub struct TrafficPolicy {
     /// The most bytes per second, after compression, that all nodes of this region together replicate to another region.
     pub caps: BTreeMap<RegionId, u64>,
+    /// The same for the other direction.
+    pub inbound_caps: BTreeMap<RegionId, u64>,
     /// The priorities of keyspaces. One that is missing has [`Priority::Normal`].
     pub priorities: BTreeMap<KeyspaceId, Priority>,
 }

@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn the_stored_and_sent_bytes_never_change() {
         assert_eq!(
-            codec::encode(1, &watermark(EU, 4)).unwrap(),
+            codec::encode(1, &watermark(EU, 4)),
             [1, 2, 40, 0, 1, 1, 3, 4, 5, 0]
         );
     }

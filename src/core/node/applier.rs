@@ -8,30 +8,27 @@ use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 
 use crate::model::codec;
 use crate::model::codec::CodingError;
-use crate::model::store::{ColumnFamily, Disk, Read, Store, StoreError};
+use crate::model::store::{ColumnFamily, Disk, Memory, Read, Store, StoreError};
 use crate::replicate::LocalState;
 use crate::state::growth::Journal;
 use crate::state::{
-    Command, HEAD_BYTES_MAX, Records, Reply, SWEEP_BUDGET, State, StateMachine, SweepProgress,
+    Command, Erasure, HEAD_BYTES_MAX, Prefetch, Records, Reply, SWEEP_BUDGET, State, StateMachine,
+    SweepProgress,
 };
 use crate::{PartitionId, Wall};
 
 /// The version of the encoding of commands.
 const COMMAND_VERSION: u8 = 1;
 
-/// The most values that one batch deletes.
-const CLEARED_MAX: usize = 20_000;
-
 /// Encodes a command, as it is stored and sent.
 pub fn encode(command: &Command) -> bytes::Bytes {
     let mut encoded = bytes::BytesMut::with_capacity(command.size_hint());
-    // Encoding our own types cannot fail. If it did, the command would be reported as damaged.
-    drop(codec::encode_into(COMMAND_VERSION, command, &mut encoded));
+    codec::encode_into(COMMAND_VERSION, command, &mut encoded);
     encoded.freeze()
 }
 
 pub(super) fn decode(encoded: &[u8]) -> Result<Command, CodingError> {
-    codec::decode(COMMAND_VERSION, encoded)
+    codec::decode_stored(COMMAND_VERSION, encoded)
 }
 
 /// A task for the writer.
@@ -56,6 +53,24 @@ impl StoreOp {
             }
             Self::Sync(id) => id.partition,
         }
+    }
+
+    /// The records that it will read, as far as they are known.
+    pub fn prefetches(&self) -> Vec<Prefetch> {
+        let Self::Apply(partition, _, entries) = self else {
+            return Vec::new();
+        };
+
+        let mut found = Vec::new();
+        for entry in entries {
+            // Staging reports an entry that cannot be decoded.
+            if let Payload::Command(encoded) = &entry.payload
+                && let Ok(command) = decode(encoded)
+            {
+                found.extend(Prefetch::of_command(*partition, command));
+            }
+        }
+        found
     }
 
     /// The sync that this asks for.
@@ -248,7 +263,14 @@ impl Applier {
                         }
                     }
                 }
-                StoreOp::Clear(partition) => while !self.clear(partition, store)? {},
+                StoreOp::Clear(partition) => {
+                    let mut erasure = self.begin_erasure(partition)?;
+                    while !erasure.is_done() {
+                        for (space, name) in erasure.next_rows(store)? {
+                            store.set(space, name, None);
+                        }
+                    }
+                }
                 StoreOp::Install(partition, items) => {
                     for (space, name, value) in items {
                         if let Some(space) = ColumnFamily::of(space) {
@@ -325,30 +347,10 @@ impl Applier {
         Ok(())
     }
 
-    /// Deletes as much of a partition's data as fits into one batch. Returns whether nothing is left.
-    pub fn clear(
-        &mut self,
-        partition: PartitionId,
-        store: &mut impl Store,
-    ) -> Result<bool, StoreError> {
-        let mut names = Vec::new();
-        for (space, span) in crate::state::rows_to_delete(partition, self.partitions) {
-            store.range(space, &span, &mut |name, _| {
-                if names.len() == CLEARED_MAX {
-                    return ControlFlow::Break(());
-                }
-                names.push((space, name.to_vec()));
-                ControlFlow::Continue(())
-            })?;
-        }
-        let is_last = names.len() < CLEARED_MAX;
-        for (space, name) in names {
-            store.set(space, name, None);
-        }
-        if is_last {
-            self.reopen(partition, store)?;
-        }
-        Ok(is_last)
+    /// Does [`StoreOp::Clear`] in steps. The caller deletes all rows of the erasure before it stages anything else for that partition.
+    pub fn begin_erasure(&mut self, partition: PartitionId) -> Result<Erasure, StoreError> {
+        self.reopen(partition, &Memory::default())?;
+        Ok(Erasure::new(partition, self.partitions))
     }
 
     /// The last log entry that was applied to a partition.
@@ -424,7 +426,7 @@ pub fn snapshot_chunk(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{KeyspaceId, Memory};
+    use crate::KeyspaceId;
 
     #[test]
     fn the_last_chunk_of_a_snapshot_has_the_state() {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use sterna_consensus::{Persist, WriteId};
 
 use crate::evaluation::{EvalRound, RoundOutcome};
+use crate::model::codec::CodingError;
 use crate::node::applier::{Applied, SnapshotItem, StoreOp, SyncId};
 use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
@@ -51,7 +52,7 @@ pub enum Input {
     Disconnected(NodeId),
     /// A message from a node.
     Message(NodeId, Message),
-    /// What the connection to a node of another region has done since the last tick.
+    /// What the connection to a node of another region has done since its last report.
     Transport(NodeId, TransportReport),
     /// The writer has applied log entries to the store, and readers see the changes.
     Applied(Vec<Applied>),
@@ -63,6 +64,8 @@ pub enum Input {
     Answered(u64, PartitionId, QueryAnswer),
     /// The evaluator has finished [`Output::Evaluate`].
     Evaluated(u64, PartitionId, RoundOutcome),
+    /// The store has read the rows of [`Awaited::Prefetch`](crate::evaluation::Awaited::Prefetch). It follows the round that has deferred the task.
+    Prefetched(u64, PartitionId),
     /// The store has answered [`Output::ReadSnapshot`].
     SnapshotRead {
         /// The partition.
@@ -136,6 +139,8 @@ pub enum Report {
     ForeignGroup(bool),
     /// A node has sent an impossible Raft message, which was ignored.
     InvalidMessage(PartitionId, NodeId, String),
+    /// A node of another region has sent changes that cannot be decoded. It will send them again.
+    Undecodable(PartitionId, NodeId, CodingError),
     /// Clocks differ in another way than before, or agree again.
     WrongClocks(ClockDifferences),
     /// This replica fetches a snapshot from that node, because the log no longer reaches back far enough.

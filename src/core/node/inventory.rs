@@ -56,17 +56,14 @@ mod tests {
             marks: Marks::from([((partition, RegionId(4)), 5)]),
             accepted: BTreeMap::from([(partition, 6)]),
         };
-        assert_eq!(
-            codec::encode(1, &record).unwrap(),
-            [1, 1, 2, 3, 4, 5, 1, 2, 3, 6]
-        );
+        assert_eq!(codec::encode(1, &record), [1, 1, 2, 3, 4, 5, 1, 2, 3, 6]);
 
         let inventory = Inventory {
             present: BTreeMap::from([(partition, 7)]),
             accepted: record.accepted,
             marks: record.marks,
         };
-        let bytes = codec::encode(1, &inventory).unwrap();
+        let bytes = codec::encode(1, &inventory);
         assert_eq!(bytes, [1, 1, 2, 3, 7, 1, 2, 3, 6, 1, 2, 3, 4, 5]);
     }
 }

@@ -230,6 +230,11 @@ impl Node {
                     replica.on_evaluated(number, evaluation, step);
                 });
             }
+            Input::Prefetched(number, partition) => {
+                self.with_replica(partition, clocks, |replica, _| {
+                    replica.on_prefetched(number);
+                });
+            }
             Input::SnapshotRead {
                 partition,
                 to,
@@ -544,7 +549,7 @@ impl Node {
                 }
             }
             Message::FetchSnapshot { partition, chunk } => {
-                let bytes = GroupTuning::of(&self.context.config.layout, partition).chunk_bytes;
+                let bytes = tuning::CHUNK_BYTES;
                 let read = Output::ReadSnapshot(partition, from, (chunk, bytes));
                 self.services.outputs.push(read);
             }

@@ -113,7 +113,8 @@ impl Node {
                     .or_default();
                 *fullest = percent.max(*fullest);
             }
-            view.staged_bytes += replica.applied().state.staging.bytes();
+            let staging = &replica.applied().state.staging;
+            view.staged_bytes += staging.bytes() + staging.incomplete_bytes();
             view.moving += usize::from(replica.is_moving(&self.context));
             let Some(replicator) = replica.replicator() else {
                 continue;
@@ -149,6 +150,9 @@ impl Node {
 
                 if replicator.is_reachable(now.time, region) {
                     seen.is_reachable = true;
+                    if let Some(stall) = replicator.stall(now.time, region, state) {
+                        seen.stalls.insert(replica.partition(), stall);
+                    }
                 } else {
                     let received = state.complete_until.get(&region);
                     let received = Wall(received.map_or(0, |until| until.micros));

@@ -64,6 +64,16 @@ impl Query {
         };
         matches!(what, ReadWhat::Value | ReadWhat::Counter)
     }
+
+    /// The items that it reads by their keys.
+    pub fn named_items(&self) -> Vec<crate::RecordKey> {
+        if let Self::Client(_, Operation::TableRead(_, read), _) = self
+            && let TableRead::Items { keys, .. } = &**read
+        {
+            return keys.iter().map(|(table, key)| key.record(table)).collect();
+        }
+        Vec::new()
+    }
 }
 
 /// The answer to a [`Query`].
@@ -276,11 +286,14 @@ fn stream(
             coverage: state.coverage,
         })),
         StreamQuery::Changes(query) | StreamQuery::PinnedChanges(query, _) => {
-            match state.page(partition, query, store)? {
-                Some(page) if page.upto > query.after => StreamRead::Changes(page),
+            let PageQuery { origin, after, .. } = query.page;
+            match state.changes(partition, query, store)? {
+                Some((page, part)) if page.upto > after => {
+                    StreamRead::Changes(page, part.map(Box::new))
+                }
                 Some(_) | None => StreamRead::Unsendable(Dot {
-                    origin: query.origin,
-                    number: query.after + 1,
+                    origin,
+                    number: after + 1,
                 }),
             }
         }

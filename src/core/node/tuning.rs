@@ -4,6 +4,9 @@ use crate::evaluation::EFFECTS_BYTES_MAX;
 use crate::node::layout::Layout;
 use crate::{Duration, Limits, PartitionId};
 
+/// The size of a chunk of a snapshot. Each takes a round trip.
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
+
 #[derive(Debug)]
 pub(super) struct GroupTuning {
     /// The election timeout, as a multiple of the configured one.
@@ -21,8 +24,6 @@ pub(super) struct GroupTuning {
     pub(super) round_statements_full: usize,
     /// The most unanswered evaluation rounds.
     pub(super) running_max: usize,
-    /// The size of a chunk of a snapshot. Each takes a round trip.
-    pub(super) chunk_bytes: usize,
     /// If a chunk of a snapshot does not arrive for this long, the replica starts again.
     pub(super) chunk_timeout: Duration,
 }
@@ -37,7 +38,6 @@ impl GroupTuning {
         effects_bytes_max: EFFECTS_BYTES_MAX,
         round_statements_full: 256,
         running_max: 64,
-        chunk_bytes: 1 << 20,
         chunk_timeout: Duration::from_secs(2),
     };
 
@@ -51,8 +51,8 @@ impl GroupTuning {
         effects_bytes_max: Limits::STRONG_WRITE_BYTES_MAX,
         round_statements_full: usize::MAX,
         running_max: 512,
-        chunk_bytes: 4 << 20,
-        chunk_timeout: Duration::from_secs(10),
+        // Two chunks at once take 10 s on 10 Mbit/s, if the backlogs of three nodes share the link with them.
+        chunk_timeout: Duration::from_secs(20),
     };
 
     pub(super) fn of(layout: &Layout, partition: PartitionId) -> &'static Self {

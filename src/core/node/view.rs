@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::node::inventory::WitnessRecord;
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
+use crate::replicate::Stall;
 use crate::state::Contention;
 use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
@@ -96,6 +97,8 @@ pub struct RegionView {
     pub complete_until: BTreeMap<PartitionId, Wall>,
     /// The partitions led here that show later changes of the region without earlier ones.
     pub torn: BTreeSet<PartitionId>,
+    /// The partitions led here in which the changes from the region make no progress, although it is reachable.
+    pub stalls: BTreeMap<PartitionId, Stall>,
     /// The replication of each keyspace.
     pub keyspaces: BTreeMap<KeyspaceId, FlowView>,
 }

@@ -132,7 +132,10 @@ impl Replicator {
         effects: &mut Vec<Effect>,
     ) {
         let before = std::mem::replace(&mut self.origin, state.origin);
-        if before.is_some() && before != state.origin && self.may_be_emptied(state) {
+        let is_new = before.is_some() && before != state.origin;
+        self.has_new_origin |= is_new;
+
+        if is_new && self.may_be_emptied(state) {
             if state.cache.is_emptying() {
                 effects.push(Effect::GivenUp(self.region));
             }

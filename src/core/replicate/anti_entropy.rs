@@ -4,8 +4,8 @@ use crate::RegionId;
 use crate::state::{Command, State, needs_of_repair};
 
 use super::{
-    CompareResponse, Comparison, Effect, LocalState, Peer, ReplicationContext, Replicator, Status,
-    Subscription, unique_number,
+    CompareResponse, Comparison, Effect, LocalState, Peer, ReplicationContext, Replicator,
+    Standing, Status, Subscription, unique_number,
 };
 
 impl Replicator {
@@ -110,7 +110,9 @@ impl Replicator {
         let patience = if has_same_changes { every } else { every * 60 };
 
         // While a region catches up, a comparison would only find the backlog, and send it a second time.
-        let is_explained = |theirs: &Subscription| theirs.has_backlog || self.has_backlog(moment);
+        let is_explained = |theirs: &Subscription| {
+            theirs.standing != Standing::Current || self.has_backlog(moment)
+        };
         differs_for >= patience && !peer.subscription.as_deref().is_some_and(is_explained)
     }
 }

@@ -1,6 +1,6 @@
 //! Estimates how many bytes another region has yet to get. Change logs have no values, so they do not tell.
 
-use crate::state::{ReplicationBatch, ScanBatch, State, size_of_records};
+use crate::state::{ScanBatch, State, size_of_records};
 use crate::{Origin, RegionId};
 
 use super::{LocalState, Peer, Replicator};
@@ -61,12 +61,12 @@ impl Backlog {
         known_bytes.saturating_add(older_bytes)
     }
 
-    pub(super) fn on_changes(&mut self, page: &ReplicationBatch) {
+    pub(super) fn on_changes(&mut self, changes: u64, bytes: usize) {
         if self.sent.bytes > SAMPLE_BYTES {
             self.sent.shrink_to(self.sent.units / 2);
         }
-        self.sent.units += page.upto - page.after;
-        self.sent.bytes += page.size() as u64;
+        self.sent.units += changes;
+        self.sent.bytes += bytes as u64;
     }
 
     pub(super) fn on_scan(&mut self, batch: &ScanBatch, [from, to]: [u32; 2]) {

@@ -6,6 +6,7 @@ use crate::model::time::micros;
 use crate::state::{ReplicationBatch, State};
 use crate::{Dot, Duration, RegionId, Time, VersionVector, Wall};
 
+use super::sources::is_current;
 use super::staging::Filling;
 use super::{Peer, ReplicationContext, Replicator, Status};
 
@@ -186,15 +187,17 @@ impl Replicator {
         self.scan_source().is_some() || reachable.any(|it| self.is_behind(moment, *it))
     }
 
-    /// The regions whose changes are refused until their timestamps are no longer far ahead, and for how many milliseconds.
+    /// The regions whose changes must wait until their timestamps are no longer far ahead, and for how many milliseconds.
     pub fn refused(&self, now: Time, wall: Wall) -> impl Iterator<Item = (RegionId, i64)> {
         let peers = self.peers.iter();
         peers.filter_map(move |(region, peer)| {
-            // The sender repeats them every few seconds.
-            let (at, latest) = peer.refused?;
-            let left = latest.saturating_sub(wall.0) / 1_000;
-            let is_current = now.since(at) < self.settings.silence_max && left > 0;
-            is_current.then(|| (*region, i64::try_from(left).unwrap_or(i64::MAX)))
+            let (at, latest) = peer.early.too_early()?;
+            let left = Duration::from_micros(latest.checked_sub(wall.0)?);
+            let wait = now.since(at) + left;
+
+            // The sender repeats refused ones every few seconds.
+            let is_current = now.since(at) < self.settings.silence_max || !peer.early.is_empty();
+            is_current.then(|| (*region, i64::try_from(wait.as_millis()).unwrap_or(i64::MAX)))
         })
     }
 
@@ -242,6 +245,22 @@ impl Replicator {
         } else {
             Completeness::Complete
         }
+    }
+
+    /// A new region stops waiting for the changes of an ended incarnation that no region has any more.
+    pub(super) fn forget_lost_changes(&mut self, state: &State) {
+        if state.coverage.applied.includes(&self.first_seen) {
+            return;
+        }
+
+        let obtainable = self.first_seen.iter().map(|mut dot| {
+            if !is_current(dot.origin, state) {
+                let offered = self.peers.values().map(|it| it.applied(dot.origin)).max();
+                dot.number = dot.number.min(offered.unwrap_or(0));
+            }
+            dot
+        });
+        self.first_seen = obtainable.collect();
     }
 
     pub(super) fn update_as_of(&mut self, state: &State) {

@@ -1,9 +1,12 @@
 //! The messages between the leaders of one partition in two regions.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use crate::model::codec::ExtendedOption;
 use crate::state::ranges::{Finding, Summary};
-use crate::state::{ReplicationBatch, ScanBatch, ScanCursor, ScannedSlices};
+use crate::state::{LogPosition, Part, ReplicationBatch, ScanBatch, ScanCursor, ScannedSlices};
 use crate::{
     Coverage, Dot, Origin, Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
     Watermark,
@@ -73,10 +76,9 @@ pub enum RegionMessage {
 
 /// What a status says about the streams between two regions.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Subscription {
-    /// The number of the last [`StreamMessage`] that the sender has handled.
-    pub handled: Option<u64>,
+    /// How far the sender has handled the stream.
+    pub handled: Handled,
     /// Changes that it has accepted, but neither merged nor staged yet.
     pub merging: VersionVector,
     /// Changes that it has staged.
@@ -95,8 +97,57 @@ pub struct Subscription {
     pub load: LinkLoad,
     /// A client of the sender waits until the receiver has some changes. So it wants to hear of each merge at once.
     pub is_waiting: bool,
-    /// The sender is working off a backlog, which explains why its digest differs.
-    pub has_backlog: bool,
+    /// Whether the sender has caught up.
+    pub standing: Standing,
+}
+
+/// Whether a region has caught up with the others. Cluster version 9 encodes the first two as a boolean.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Standing {
+    /// It has.
+    #[default]
+    Current,
+    /// It is working off a backlog, which explains why its digest differs.
+    Behind,
+    /// It is new or has parts of transactions, so other regions avoid it as a source. Since cluster version 10.
+    Torn,
+}
+
+/// How far a region has handled a stream.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "SentHandled", into = "SentHandled")]
+pub struct Handled {
+    /// The number of the last [`StreamMessage`].
+    pub message: Option<u64>,
+    /// For each origin, the entry of which it has only the first parts. Since cluster version 10.
+    pub parts: BTreeMap<Origin, PartsStatus>,
+}
+
+type SentHandled = ExtendedOption<u64, BTreeMap<Origin, PartsStatus>>;
+
+impl From<Handled> for SentHandled {
+    fn from(Handled { message, parts }: Handled) -> Self {
+        Self::of(message, (!parts.is_empty()).then_some(parts))
+    }
+}
+
+impl From<SentHandled> for Handled {
+    fn from(sent: SentHandled) -> Self {
+        let (message, parts) = sent.split();
+        let parts = parts.unwrap_or_default();
+        Self { message, parts }
+    }
+}
+
+/// How much of an entry a region has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PartsStatus {
+    /// See [`Part::source`].
+    pub source: Origin,
+    /// How far the parts are staged.
+    pub staged: LogPosition,
+    /// How far they are accepted.
+    pub accepted: LogPosition,
 }
 
 /// The state of a scan, as the region that it fills reports it.
@@ -149,6 +200,19 @@ pub enum StreamItem {
     Compare(CompareRequest),
     /// Its answer.
     Compared(CompareResponse),
+    /// Like [`StreamItem::Changes`], with a part of one entry. Since cluster version 10.
+    Part(
+        #[serde(with = "crate::state::with_clears")] ReplicationBatch,
+        Vec<(RecordKey, Record)>,
+        Part,
+    ),
+}
+
+impl StreamItem {
+    /// Whether it is a batch of a log or a scan.
+    pub fn is_batch(&self) -> bool {
+        matches!(self, Self::Changes(..) | Self::Part(..) | Self::Scan(_))
+    }
 }
 
 /// Asks where the receiver's records differ from these summaries. Requests are answered in order.
@@ -180,11 +244,19 @@ impl RegionMessage {
         None
     }
 
+    /// Its number, if it belongs to a stream.
+    pub(super) fn number(&self) -> Option<u64> {
+        if let Self::Stream(message) = self {
+            return Some(message.number);
+        }
+        None
+    }
+
     /// The changes, if this has some from a log.
     pub fn page(&self) -> Option<&ReplicationBatch> {
         if let Self::Page(page)
         | Self::Stream(StreamMessage {
-            item: StreamItem::Changes(page, _),
+            item: StreamItem::Changes(page, _) | StreamItem::Part(page, ..),
             ..
         }) = self
         {
@@ -211,7 +283,7 @@ impl RegionMessage {
                 Some(&answer.coverage)
             }
             Self::Stream(message) => match &message.item {
-                StreamItem::Changes(page, _) => {
+                StreamItem::Changes(page, _) | StreamItem::Part(page, ..) => {
                     visit_all(&page.records);
                     Some(&page.sender)
                 }

@@ -10,12 +10,14 @@ mod absence;
 mod anti_entropy;
 mod backlog;
 mod comparison;
+mod early;
 mod expired;
 mod garbage;
 mod lag;
 mod legacy;
 mod message;
 mod outlines;
+mod parts;
 mod receive;
 mod rest;
 mod scan;
@@ -23,18 +25,22 @@ mod send;
 mod snapshots;
 mod sources;
 mod staging;
+mod stalls;
 mod status;
 mod truncate;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::state::{Command, ExpiredQuery, PageQuery, Reply, Rules, State, SweepProgress};
+use crate::state::{
+    BATCH_BYTES_MAX, Command, ExpiredQuery, PageQuery, Part, Reply, Rules, State, SweepProgress,
+};
 use crate::{Duration, Feature, Limits, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use backlog::Backlog;
 use comparison::Comparison;
+use early::EarlyMessages;
 use expired::ExpiredValues;
 use garbage::{GarbageCollectionCandidate, Sweeps};
 use lag::Milestones;
@@ -43,17 +49,19 @@ use scan::Scan;
 use send::Stream;
 use sources::Detour;
 use staging::StagingWatch;
+use stalls::Stalls;
 use truncate::KeptChanges;
 
 pub use lag::Completeness;
 pub(crate) use legacy::read_digests;
 pub use legacy::{DigestData, DigestRequest, DigestResponse};
 pub use message::{
-    CompareRequest, CompareResponse, LinkLoad, RegionMessage, ScanStatus, Status, StreamItem,
-    StreamMessage, Subscription,
+    CompareRequest, CompareResponse, Handled, LinkLoad, PartsStatus, RegionMessage, ScanStatus,
+    Standing, Status, StreamItem, StreamMessage, Subscription,
 };
 pub use send::{StreamQuery, StreamRead};
 pub use snapshots::StreamSnapshot;
+pub use stalls::{Stall, StallCause};
 #[cfg(test)]
 pub(crate) use truncate::TRUNCATE_STEP;
 
@@ -71,6 +79,8 @@ pub struct Settings {
     pub silence_max: Duration,
     /// A page with this many bytes gets no further log entries.
     pub page_bytes_max: usize,
+    /// A log entry with more bytes of records is sent in parts.
+    pub entry_bytes_max: usize,
     /// Unacknowledged pages to one region, for each origin. If a partition commits more often in a round trip, changes wait.
     pub pages_in_flight_max: usize,
     /// Up to cluster version 8: when a node has sent this many bytes of changes that are not acknowledged, each of its partitions sends
@@ -86,6 +96,8 @@ pub struct Settings {
     pub truncate_bytes_min: u64,
     /// A record of this size is sent once, even if several batches of a backlog have a change of it.
     pub outline_bytes_min: usize,
+    /// How many such records a node remembers for each other region. They take about 30 bytes each.
+    pub outlines_max: usize,
     /// A backlog of up to this many bytes is staged until it is whole.
     pub staged_bytes_max: u64,
     /// One command merges about this many staged bytes. If a whole state takes more, clients wait for the last command.
@@ -115,6 +127,7 @@ impl Default for Settings {
             idle_status_every: Duration::from_secs(1),
             silence_max: Duration::from_secs(3),
             page_bytes_max: 256 << 10,
+            entry_bytes_max: BATCH_BYTES_MAX,
             pages_in_flight_max: 128,
             send_window: 4 << 20,
             merge_window: 256 << 10,
@@ -122,6 +135,7 @@ impl Default for Settings {
             log_reserve_bytes: 64 << 20,
             truncate_bytes_min: 1 << 20,
             outline_bytes_min: 256,
+            outlines_max: 2_000_000,
             staged_bytes_max: Limits::STAGED_BYTES_MAX,
             reveal_step_bytes: 512 << 10,
             reveal_wait: Limits::REVEAL_WAIT,
@@ -174,6 +188,10 @@ pub struct LinkState {
     pub round_trip: Option<Duration>,
     /// What limits the link in the direction to that region.
     pub load: LinkLoad,
+    /// The operator's cap in the direction from that region, in bytes per second.
+    pub inbound_cap: Option<u64>,
+    /// Whether the streams to that region have reached [`Settings::outlines_max`].
+    pub is_outline_memory_full: bool,
 }
 
 /// Something that the leader's node has to do.
@@ -229,11 +247,9 @@ struct Peer {
     link: LinkState,
     detour: Option<Detour>,
     legacy: LegacyPeer,
-    /// Messages with timestamps too far ahead of this region's clock, and those behind them, except statuses. Each with
-    /// its latest timestamp, in microseconds.
-    early: VecDeque<(u64, RegionMessage)>,
-    /// When a message was last refused because its timestamps were even further ahead, and the latest one, in microseconds.
-    refused: Option<(Time, u64)>,
+    early: EarlyMessages,
+    /// When a message of the region could not be decoded.
+    undecodable_at: Option<Time>,
     /// When the digests were last equal, the region was last unreachable, or anti-entropy with it last ran.
     agreed_at: Time,
 }
@@ -296,12 +312,15 @@ pub struct Replicator {
     peers: BTreeMap<RegionId, Peer>,
     /// The changes that this leader has proposed to merge.
     proposed: VersionVector,
+    /// The part that it has proposed after them.
+    proposed_parts: BTreeMap<Origin, Part>,
     /// The changes of other regions whose senders were told that they are merged.
     acknowledged: VersionVector,
     /// The region from which the changes of each origin come.
     sources: BTreeMap<Origin, RegionId>,
     scan: Scan,
     staging: StagingWatch,
+    stalls: Stalls,
     /// Until when statuses say that [a client is waiting](Subscription::is_waiting).
     waiting_until: Time,
     rest: rest::Rest,
@@ -328,6 +347,8 @@ pub struct Replicator {
     given_up: BTreeMap<RegionId, absence::GivenUp>,
     /// The partition's origin at the last call of [`Replicator::on_state`].
     origin: Option<Origin>,
+    /// Whether a new origin has replaced another under this leader.
+    has_new_origin: bool,
 }
 
 impl Replicator {
@@ -355,10 +376,12 @@ impl Replicator {
             settings,
             peers: others.into_iter().map(|other| (other, peer())).collect(),
             proposed: VersionVector::default(),
+            proposed_parts: BTreeMap::new(),
             acknowledged: VersionVector::default(),
             sources: BTreeMap::new(),
             scan: Scan::default(),
             staging: StagingWatch::default(),
+            stalls: Stalls::default(),
             waiting_until: Time(0),
             rest: rest::Rest::default(),
             legacy: Legacy::default(),
@@ -376,6 +399,7 @@ impl Replicator {
             retired: BTreeSet::new(),
             given_up: BTreeMap::new(),
             origin: None,
+            has_new_origin: false,
         }
     }
 
@@ -404,6 +428,7 @@ impl Replicator {
             }
         }
         self.update_as_of(state);
+        self.forget_lost_changes(state);
         self.retire_regions(moment.wall, state, effects);
         self.give_up_regions(moment, state, effects);
         self.continue_staging(moment.time, state, effects);
@@ -411,6 +436,7 @@ impl Replicator {
         self.continue_scan(moment.time, state, effects);
         self.send_status(moment, local, effects);
         self.update_backlogs(local);
+        self.watch_for_stalls(moment.time, state);
         self.probe_streams(moment.time, effects);
         self.run_legacy_timers(moment, state, effects);
         self.collect(moment, local, effects);

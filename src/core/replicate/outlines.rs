@@ -10,25 +10,29 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::model::codec;
 use crate::model::tables::Definition;
 use crate::state::{ReplicationBatch, ScanBatch, ScannedSlices};
-use crate::{Dot, Origin, Record, RecordKey, Token, VersionVector};
+use crate::{Dot, Record, RecordKey, Token, VersionVector};
 
-/// The most records that a stream remembers. They take about 30 bytes each.
-const REMEMBERED_MAX: usize = 16_384;
-
-/// The records that were sent before their last change had its turn: the number of that change, and a hash of the outline.
+/// The records that were sent before their last change had its turn.
 #[derive(Debug, Default)]
-pub(super) struct SentEarly(BTreeSet<(u64, u64)>);
+pub(super) struct SentEarly {
+    /// The number of that change, and a hash of the outline.
+    records: BTreeSet<(u64, u64)>,
+    /// Whether the node has no memory for more. Further records then travel with each of their changes.
+    pub(super) is_full: bool,
+}
 
 impl SentEarly {
-    /// Takes the records that were sent before out of a batch, and returns their outlines.
+    /// Takes the records that were sent before out of a batch, and returns their outlines. With this batch, all changes up to
+    /// `sent_upto` are sent.
     pub(super) fn abridge(
         &mut self,
         page: &mut ReplicationBatch,
+        sent_upto: u64,
         bytes_min: usize,
     ) -> Vec<(RecordKey, Record)> {
         // Without a backlog, no record is early.
         let log_end = page.sender.applied.get(page.origin);
-        if self.0.is_empty() && page.upto >= log_end {
+        if self.records.is_empty() && sent_upto >= log_end {
             return Vec::new();
         }
 
@@ -40,14 +44,14 @@ impl SentEarly {
             };
 
             // If another region has overwritten the record, any change of the backlog may name it again.
-            let last_change = last_change(&outline, page.origin).unwrap_or(u64::MAX);
+            let last_change = outline.last_change(page.origin).unwrap_or(u64::MAX);
             let entry = (last_change, hash(key, &outline));
-            if self.0.contains(&entry) {
+            if self.records.contains(&entry) {
                 outlines.push((key.clone(), outline));
                 return false;
             }
 
-            if last_change > page.upto {
+            if last_change > sent_upto {
                 early.push(entry);
             }
             true
@@ -58,10 +62,10 @@ impl SentEarly {
             self.remember(entry);
         }
 
-        if page.upto >= log_end {
-            self.0.clear();
+        if sent_upto >= log_end {
+            self.records.clear();
         } else {
-            self.forget_upto(page.upto);
+            self.forget_upto(sent_upto);
         }
         outlines
     }
@@ -70,9 +74,7 @@ impl SentEarly {
     /// The region's [slices](ScannedSlices) tell most of that, but nothing within one large key.
     pub(super) fn on_scan(&mut self, batch: &ScanBatch, target: Dot, bytes_min: usize) {
         for (key, record) in &batch.records {
-            if let Some(last_change) = record
-                .as_ref()
-                .and_then(|it| last_change(it, target.origin))
+            if let Some(last_change) = record.as_ref().and_then(|it| it.last_change(target.origin))
                 && last_change > target.number
                 && let Some(outline) = outline_of(key, record.as_ref(), bytes_min)
             {
@@ -83,14 +85,22 @@ impl SentEarly {
 
     /// Forgets the records that no change after this one names.
     pub(super) fn forget_upto(&mut self, number: u64) {
-        while self.0.first().is_some_and(|(last, _)| *last <= number) {
-            self.0.pop_first();
+        while self
+            .records
+            .first()
+            .is_some_and(|(last, _)| *last <= number)
+        {
+            self.records.pop_first();
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.records.len()
+    }
+
     fn remember(&mut self, entry: (u64, u64)) {
-        if self.0.len() < REMEMBERED_MAX {
-            self.0.insert(entry);
+        if !self.is_full {
+            self.records.insert(entry);
         }
     }
 }
@@ -131,16 +141,6 @@ fn outline_of(key: &RecordKey, record: Option<&Record>, bytes_min: usize) -> Opt
     record.outline()
 }
 
-fn last_change(record: &Record, origin: Origin) -> Option<u64> {
-    let mut last = None;
-    record.for_each_version(|_, dot| {
-        if dot.origin == origin {
-            last = last.max(Some(dot.number));
-        }
-    });
-    last
-}
-
 fn hash(key: &RecordKey, outline: &Record) -> u64 {
-    xxh3_64(&codec::encode(0, &(key, outline)).unwrap_or_default())
+    xxh3_64(&codec::encode(0, &(key, outline)))
 }

@@ -4,6 +4,8 @@ use crate::model::time::micros;
 use crate::state::{Command, Inbound, ReplicationBatch, State};
 use crate::{Dot, Duration, Origin, Record, RecordKey, RegionId, VersionVector};
 
+use super::early::{Horizon, Verdict};
+use super::sources::is_current;
 use super::{
     Effect, RegionMessage, ReplicationContext, Replicator, Status, StreamItem, StreamMessage,
     Subscription,
@@ -23,8 +25,7 @@ impl Replicator {
         if let RegionMessage::Status(status) = &message {
             self.delay_catch_up(moment.time, from, status, state);
         }
-        let limit = self.timestamp_limit(moment);
-        let too_far = limit.saturating_add(micros(self.settings.max_offset));
+        let horizon = self.horizon(moment);
         // The sender may also relay the changes of all other regions.
         let early_max = self.settings.pages_in_flight_max * (self.peers.len() + 1);
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -38,28 +39,29 @@ impl Replicator {
         }
         peer.heard_at = moment.time;
 
-        let latest = latest_timestamp(&message);
-        if latest > too_far {
+        let is_page = message.page().is_some();
+        let number = message.number();
+        match peer.early.admit(moment.time, message, horizon, early_max) {
+            Verdict::Accepted(message) => self.handle(moment, from, message, state, effects),
+            Verdict::Held => {}
             // The clocks there are or were wrong. The sender repeats pages, and a new comparison begins later.
-            peer.refused = Some((moment.time, latest));
-            if let RegionMessage::Stream(refused) = &message {
-                peer.handled = Some(refused.number);
-                peer.is_status_due = true;
+            Verdict::Refused => {
+                if number.is_some() {
+                    peer.handled = number;
+                    peer.is_status_due = true;
+                }
+                if !is_page {
+                    self.comparison.take_if(|it| it.peer() == from);
+                    self.legacy.comparison.take_if(|it| it.peer() == from);
+                }
             }
-            if message.page().is_none() {
-                self.comparison.take_if(|it| it.peer() == from);
-                self.legacy.comparison.take_if(|it| it.peer() == from);
-            }
-        } else if message.status().is_some() || (latest <= limit && peer.early.is_empty()) {
-            self.handle(moment, from, message, state, effects);
-        } else if peer.early.len() < early_max {
-            peer.early.push_back((latest, message));
         }
     }
 
     /// A batch was dropped before it was proposed, or could not be merged. The next status shows its sender that.
     pub(crate) fn on_merge_dropped(&mut self) {
         self.proposed = VersionVector::default();
+        self.proposed_parts.clear();
         self.scan.proposed = None;
         self.scan.adopting = None;
         self.staging.proposed_step = None;
@@ -91,7 +93,11 @@ impl Replicator {
                 self.on_status(moment, from, status, None, state);
                 self.send_legacy_pages(moment, from, state, effects);
             }
-            RegionMessage::StreamStatus(status, subscription) => {
+            RegionMessage::StreamStatus(status, mut subscription) => {
+                // Only their source can go on with the parts of an entry.
+                let parts = &mut subscription.handled.parts;
+                parts.retain(|_, it| Some(it.source) == state.origin);
+
                 self.follow_incarnations(moment, &status, state, effects);
                 self.on_status(moment, from, status, Some(subscription), state);
                 self.update_snapshots(moment.time, state, effects);
@@ -121,7 +127,10 @@ impl Replicator {
         // This region has lost some of its own changes, although it has applied the whole log. It must not use their numbers again.
         let has_more =
             |own: Origin| status.coverage.applied.get(own) > state.coverage.applied.get(own);
-        if state.last_applied.term == self.term && state.origin.is_some_and(has_more) {
+        let has_applied_log = state.last_applied.term == self.term;
+        if has_applied_log
+            && (state.origin.is_some_and(has_more) || self.must_outnumber_predecessor(state))
+        {
             let origin = state.coverage.new_origin(self.region, moment.wall);
             effects.push(Effect::Propose(Command::StartIncarnation { origin }));
         }
@@ -130,6 +139,13 @@ impl Replicator {
             let incarnations = status.coverage.incarnations.clone();
             effects.push(Effect::Propose(Command::Incarnations(incarnations)));
         }
+    }
+
+    /// A region that has returned empty with an earlier clock has a lower incarnation than before, so the others still wait for the
+    /// old one. A leader corrects that only once, because two rival groups would outnumber each other for ever.
+    fn must_outnumber_predecessor(&self, state: &State) -> bool {
+        let is_outnumbered = state.origin.is_some_and(|own| !is_current(own, state));
+        is_outnumbered && !state.staging.is_merging() && !self.has_new_origin
     }
 
     fn on_status(
@@ -191,6 +207,9 @@ impl Replicator {
                 self.propose_changes(page, outlines, state, effects);
                 self.consider_detour(moment, origin, state);
             }
+            StreamItem::Part(page, outlines, part) => {
+                self.propose_part(page, outlines, part, state, effects);
+            }
             StreamItem::Scan(batch) => self.propose_scan(batch, state, effects),
             StreamItem::Compare(request) => peer.stream.on_request(request),
             StreamItem::Compared(answer) => self.on_compared(from, answer, state, effects),
@@ -209,17 +228,12 @@ impl Replicator {
         moment: ReplicationContext,
         region: RegionId,
     ) -> Option<RegionMessage> {
-        let limit = self.timestamp_limit(moment);
-        let early = &mut self.peers.get_mut(&region)?.early;
-        let latest = early.front()?.0;
-        if latest > limit.saturating_add(micros(self.settings.max_offset)) {
-            // This region's clock was set back since. The sender repeats the pages.
-            early.clear();
-        }
-        if latest > limit {
-            return None;
-        }
-        early.pop_front().map(|(_, message)| message)
+        let horizon = self.horizon(moment);
+        self.peers.get_mut(&region)?.early.pop_due(horizon)
+    }
+
+    fn horizon(&self, moment: ReplicationContext) -> Horizon {
+        Horizon::new(self.timestamp_limit(moment), self.settings.max_offset)
     }
 
     /// Proposes a batch, unless it would leave a gap or is already proposed.
@@ -237,19 +251,11 @@ impl Replicator {
 
         let number = page.upto;
         self.proposed.add(Dot { origin, number });
+        self.proposed_parts.remove(&origin);
         if let Some(writer) = self.peers.get_mut(&origin.region) {
             writer.milestones.on_changes(&page);
         }
 
-        self.propose_inbound(Inbound::Changes(page, outlines), effects);
+        self.propose_inbound(Inbound::Changes(page, outlines), state, effects);
     }
-}
-
-/// The latest timestamp that a message would bring to this region, in microseconds. 0 if it brings none.
-fn latest_timestamp(message: &RegionMessage) -> u64 {
-    let mut latest = 0;
-    let sender = message.visit_records(|record| {
-        record.for_each_version(|timestamp, _| latest = latest.max(timestamp.micros));
-    });
-    sender.map_or(0, |sender| latest.max(sender.collected_at.micros))
 }

@@ -1,17 +1,27 @@
 //! Has this region filled by a [scan](crate::state::ScanBatch) while it is behind a change log: chooses the source, proposes the batches,
 //! and adopts their changes at the end.
 
+use std::collections::BTreeMap;
+
 use crate::state::{Inbound, ScanBatch, ScanCursor, ScanProgress, State};
 use crate::{Coverage, Dot, Duration, Origin, RegionId, Time};
 
 use super::truncate::may_adopt;
-use super::{Effect, ReplicationContext, Replicator, ScanStatus};
+use super::{Effect, LinkLoad, Peer, ReplicationContext, Replicator, ScanStatus};
+
+/// Links of this many bytes per second count as equally quick, and so does one that has not been tried. It is 40 Mbit/s.
+const QUICK_RATE: u64 = 5_000_000;
+/// A source is judged by its rate after this time. A shorter scan is not worth a switch.
+const TRIAL: Duration = Duration::from_secs(5);
 
 /// What the leader knows about the scan, beside its [stored progress](State::scan).
 #[derive(Debug, Default)]
 pub(super) struct Scan {
     /// `None` unless a scan is needed, and a region can send it.
     source: Option<RegionId>,
+    source_since: Time,
+    /// The bytes per second of the sources whose links this scan has filled.
+    rates: BTreeMap<RegionId, u64>,
     /// The end of the last batch that was proposed.
     pub(super) proposed: Option<ScanCursor>,
     /// The changes whose adoption was proposed.
@@ -27,9 +37,11 @@ impl Replicator {
     }
 
     pub(super) fn continue_scan(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
+        self.measure_scan_source(now);
         let source = self.choose_scan_source(now, state);
         if source != self.scan.source {
             self.scan.source = source;
+            self.scan.source_since = now;
             self.tell_all();
         }
 
@@ -54,7 +66,7 @@ impl Replicator {
         let may_end = state.has_received(&scan.target.applied) || may_adopt(&scan.target, state);
         if may_end && self.scan.adopting.as_ref() != Some(&scan.target) {
             self.scan.adopting = Some(scan.target.clone());
-            self.propose_inbound(Inbound::EndScan, effects);
+            self.propose_inbound(Inbound::EndScan, state, effects);
         }
     }
 
@@ -67,7 +79,7 @@ impl Replicator {
     ) {
         if self.scan.source.is_some() && batch.continues(&self.accepted_cursor(state)) {
             self.scan.proposed = Some(batch.to.clone());
-            self.propose_inbound(Inbound::Scan(batch), effects);
+            self.propose_inbound(Inbound::Scan(batch), state, effects);
         }
     }
 
@@ -99,15 +111,28 @@ impl Replicator {
         backlog >= self.settings.backlog_min.max(accepted) && self.is_behind(moment, origin.region)
     }
 
-    fn accepted_cursor(&self, state: &State) -> ScanCursor {
+    pub(super) fn accepted_cursor(&self, state: &State) -> ScanCursor {
         let proposed = self.scan.proposed.clone().unwrap_or(ScanCursor::START);
         proposed.max(state.scan_cursor())
     }
 
-    /// The nearest region that has the changes which the logs no longer have.
+    fn measure_scan_source(&mut self, now: Time) {
+        let Some(source) = self.scan.source else {
+            return self.scan.rates.clear();
+        };
+
+        if now.since(self.scan.source_since) >= TRIAL
+            && let Some(LinkLoad::Full(rate)) = self.peers.get(&source).map(Peer::inbound_load)
+        {
+            self.scan.rates.insert(source, rate);
+        }
+    }
+
+    /// Of the regions that have the changes which the logs no longer have, the nearest one that is not much slower than another.
     fn choose_scan_source(&self, now: Time, state: &State) -> Option<RegionId> {
         let missing = self.sources.iter().filter_map(|(&origin, source)| {
-            let number = self.peers.get(source)?.truncated(origin);
+            let truncated = self.peers.get(source)?.truncated(origin);
+            let number = truncated.max(self.oversized_entry(origin, state).unwrap_or(0));
             (number > self.accepted(origin, state)).then_some(Dot { origin, number })
         });
         let missing: Vec<Dot> = missing.collect();
@@ -135,8 +160,41 @@ impl Replicator {
             } else {
                 round_trip
             };
-            Some((lowers_target, lacking, distance, region))
+
+            let limits = [self.scan.rates.get(&region).copied(), peer.link.inbound_cap];
+            Some(Candidate {
+                region,
+                shortfall: (lowers_target, lacking, peer.is_torn()),
+                rate: limits.into_iter().flatten().fold(QUICK_RATE, u64::min),
+                distance,
+            })
         });
-        candidates.min().map(|(.., region)| region)
+        self.best_of(candidates.collect())
     }
+
+    fn best_of(&self, mut candidates: Vec<Candidate>) -> Option<RegionId> {
+        let least = candidates.iter().map(|it| it.shortfall).min()?;
+        candidates.retain(|it| it.shortfall == least);
+
+        // The current source may be slower than a new one, so that a rate near the limit causes no switches to and fro.
+        let quickest = candidates.iter().map(|it| it.rate).max()?;
+        candidates.retain(|it| {
+            let is_current = self.scan.source == Some(it.region);
+            let percent = if is_current { 50 } else { 75 };
+            it.rate * 100 >= quickest * percent
+        });
+
+        let nearest = candidates.iter().min_by_key(|it| it.distance);
+        nearest.map(|it| it.region)
+    }
+}
+
+/// A region that could send a scan.
+struct Candidate {
+    region: RegionId,
+    /// Whether it would lower the target, of how many origins it lacks changes, and whether it is torn.
+    shortfall: (bool, usize, bool),
+    /// The expected bytes per second.
+    rate: u64,
+    distance: Duration,
 }

@@ -6,7 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::state::ranges::{Scope, Summaries};
-use crate::state::{PageQuery, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery, State};
+use crate::state::{
+    ChangesQuery, LogPosition, PageQuery, Part, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery,
+    State,
+};
 use crate::{Dot, Duration, Origin, Pinned, RegionId, Time, VersionVector};
 
 use super::outlines::{SentEarly, abridge_scanned};
@@ -21,14 +24,16 @@ const PROBE_AFTER: Duration = Duration::from_millis(500);
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The most requests of anti-entropy that wait for their answer. Further ones are dropped.
 const REQUESTS_MAX: usize = 64;
+/// The most bytes of records in an answer to one. The receiver could not decode many more small records.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// What a stream reads next.
 #[derive(Clone, PartialEq, Debug)]
 pub enum StreamQuery {
     /// A batch of a change log.
-    Changes(PageQuery),
+    Changes(ChangesQuery),
     /// The same from an earlier snapshot, unless that is revoked.
-    PinnedChanges(PageQuery, Pinned),
+    PinnedChanges(ChangesQuery, Pinned),
     /// A snapshot for later batches.
     Pin,
     /// A batch of a scan.
@@ -42,9 +47,9 @@ pub enum StreamQuery {
 /// The result of a [`StreamQuery`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum StreamRead {
-    /// A batch of a change log.
-    Changes(ReplicationBatch),
-    /// The log lacks this change, or it is too large for a batch.
+    /// A batch of a change log, which may be a part.
+    Changes(ReplicationBatch, Option<Box<Part>>),
+    /// The log lacks this change, or it is too large for a batch of cluster version 9.
     Unsendable(Dot),
     /// A batch of a scan, and the [shares](ScanCursor::share) of the partition at which it begins and ends.
     Scan(Box<ScanBatch>, [u32; 2]),
@@ -83,7 +88,7 @@ enum Work {
 
 #[derive(Debug, Default)]
 struct LogStream {
-    in_flight: InFlight<u64>,
+    in_flight: InFlight<LogPosition>,
     sent_early: SentEarly,
     /// This change is too large for a batch. Finding that out is slow, so it is not read again.
     unsendable: Option<u64>,
@@ -210,6 +215,13 @@ impl Peer {
             let merged = applied.max(subscription.staged.get(*origin));
             let accepted = merged.max(subscription.merging.get(*origin));
             log.sent_early.forget_upto(merged);
+
+            let mut merged = LogPosition::after(merged);
+            let mut accepted = LogPosition::after(accepted);
+            if let Some(parts) = subscription.handled.parts.get(origin) {
+                merged = merged.max(parts.staged);
+                accepted = accepted.max(parts.accepted);
+            }
             if log.in_flight.acknowledge(now, handled, &merged, &accepted) {
                 log.sent_early = SentEarly::default();
             }
@@ -242,12 +254,23 @@ impl Peer {
 
     /// The last message of this stream that the region has handled. Its status may still name one of an earlier leader.
     fn handled_there(&self) -> Option<u64> {
-        let handled = self.subscription.as_ref()?.handled;
+        let handled = self.subscription.as_ref()?.handled.message;
         handled.filter(|number| self.stream.numbers.contains(number))
     }
 
     fn sent_upto(&self, origin: Origin) -> u64 {
-        let accepted = self.accepted(origin);
+        self.sent_position(origin).change
+    }
+
+    /// Where the next batch of a log begins.
+    fn sent_position(&self, origin: Origin) -> LogPosition {
+        let mut accepted = LogPosition::after(self.accepted(origin));
+        if let Some(subscription) = &self.subscription
+            && let Some(parts) = subscription.handled.parts.get(&origin)
+        {
+            accepted = accepted.max(parts.accepted);
+        }
+
         let log = self.stream.logs.get(&origin);
         log.map_or(accepted, |log| log.in_flight.next(&accepted))
     }
@@ -289,18 +312,26 @@ impl Peer {
     fn send_changes(
         &mut self,
         mut page: ReplicationBatch,
+        part: Option<Part>,
         outline_bytes_min: usize,
     ) -> Option<StreamItem> {
-        if !(page.after..page.upto).contains(&self.sent_upto(page.origin)) {
+        let start = part.map_or(LogPosition::after(page.after), |it| it.start);
+        let end = part.map_or(LogPosition::after(page.upto), |it| it.end);
+        if !(start..end).contains(&self.sent_position(page.origin)) {
             return None;
         }
 
         let number = self.stream.numbers.end;
         let log = self.stream.logs.entry(page.origin).or_default();
         let was_refused = log.in_flight.refused_at.is_some() && log.in_flight.batches.is_empty();
-        log.in_flight.batches.push_back((number, page.upto));
+        log.in_flight.batches.push_back((number, end));
 
-        let mut outlines = log.sent_early.abridge(&mut page, outline_bytes_min);
+        let is_complete = part.is_none_or(|it| it.is_last());
+        let sent_upto = if is_complete { page.upto } else { page.after };
+        log.sent_early.is_full = self.link.is_outline_memory_full;
+        let mut outlines = log
+            .sent_early
+            .abridge(&mut page, sent_upto, outline_bytes_min);
 
         // An outline may have been the cause of the refusal, and would be again.
         if !was_refused
@@ -316,8 +347,11 @@ impl Peer {
             ));
         }
 
-        self.backlog.on_changes(&page);
-        Some(StreamItem::Changes(page, outlines))
+        self.backlog.on_changes(sent_upto - page.after, page.size());
+        Some(match part {
+            Some(part) => StreamItem::Part(page, outlines, part),
+            None => StreamItem::Changes(page, outlines),
+        })
     }
 
     /// The same for a batch of a scan.
@@ -340,6 +374,7 @@ impl Peer {
 
         for target in self.scan()?.target.clone().iter() {
             let log = self.stream.logs.entry(target.origin).or_default();
+            log.sent_early.is_full = self.link.is_outline_memory_full;
             log.sent_early.on_scan(&batch, target, outline_bytes_min);
         }
         Some(StreamItem::Scan(batch))
@@ -371,11 +406,18 @@ impl Replicator {
         let peer = self.peers.get_mut(&to)?;
 
         let query = match work {
-            Work::Changes(origin) => peer.query_for(PageQuery {
-                origin,
-                after: peer.sent_upto(origin),
-                bytes_max,
-            }),
+            Work::Changes(origin) => {
+                let sent = peer.sent_position(origin);
+                peer.query_for(ChangesQuery {
+                    page: PageQuery {
+                        origin,
+                        after: sent.change,
+                        bytes_max,
+                    },
+                    skipped_keys: sent.keys,
+                    entry_bytes_max: self.settings.entry_bytes_max,
+                })
+            }
             Work::Scan => {
                 let ScanCursor::At(from) = peer.scanned_upto()? else {
                     return None;
@@ -393,7 +435,7 @@ impl Replicator {
             // A short answer would cost another round trip.
             Work::Compare => StreamQuery::Compare(
                 peer.stream.requests.pop_front()?,
-                self.settings.page_bytes_max,
+                self.settings.page_bytes_max.min(ANSWER_BYTES_MAX),
             ),
         };
 
@@ -428,7 +470,9 @@ impl Replicator {
                 }
                 None
             }
-            StreamRead::Changes(page) => peer.send_changes(page, self.settings.outline_bytes_min),
+            StreamRead::Changes(page, part) => {
+                peer.send_changes(page, part.map(|it| *it), self.settings.outline_bytes_min)
+            }
             StreamRead::Unsendable(change) => {
                 let log = peer.stream.logs.entry(change.origin).or_default();
                 log.unsendable = Some(change.number);
@@ -449,6 +493,16 @@ impl Replicator {
         if let Some(item) = item {
             effects.push(Effect::Send(to, peer.stream.wrap(now, item)));
         }
+    }
+
+    /// How many records the stream to a region remembers, to send only their outlines later.
+    pub(crate) fn remembered_outlines(&self, to: RegionId) -> usize {
+        let logs = self
+            .peers
+            .get(&to)
+            .into_iter()
+            .flat_map(|it| it.stream.logs.values());
+        logs.map(|log| log.sent_early.len()).sum()
     }
 
     /// Whether a region still waits for the batch in this message. It does not if the stream has gone back, or it has another source.
@@ -491,7 +545,12 @@ impl Replicator {
         let has_request = comparison.is_some_and(|it| it.peer() == to && it.has_request(now));
         let requested = peer.work(now, self.settings.pages_in_flight_max, state);
 
-        let all = requested.chain(has_request.then_some(Work::Summarize));
+        // A new region may have parts of transactions. It serves those that have some, too, or two new ones could wait for each other.
+        let may_pass_on = !self.is_filling(state) || peer.is_torn();
+        let own = state.origin.map(Work::Changes);
+        let allowed = requested.filter(|work| may_pass_on || Some(*work) == own);
+
+        let all = allowed.chain(has_request.then_some(Work::Summarize));
         all.min_by_key(|work| (Some(*work) <= peer.stream.last_work, *work))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! This only serves progress. If the snapshot is lost, the stream reads the newest state, and the region asks again.
 
-use crate::state::{PageQuery, State};
+use crate::state::{ChangesQuery, State};
 use crate::{Coverage, Origin, Pinned, Time, VersionVector};
 
 use super::{Effect, Peer, Replicator, StreamQuery};
@@ -18,9 +18,11 @@ pub struct StreamSnapshot {
 
 impl Peer {
     /// Reads a batch from the snapshot if that has its first change.
-    pub(super) fn query_for(&self, query: PageQuery) -> StreamQuery {
+    pub(super) fn query_for(&self, query: ChangesQuery) -> StreamQuery {
         match &self.snapshot {
-            Some(snapshot) if snapshot.coverage.applied.get(query.origin) > query.after => {
+            Some(snapshot)
+                if snapshot.coverage.applied.get(query.page.origin) > query.page.after =>
+            {
                 StreamQuery::PinnedChanges(query, snapshot.store.clone())
             }
             Some(_) | None => StreamQuery::Changes(query),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::state::State;
 use crate::{Duration, Origin, RegionId, Time};
 
-use super::{LinkLoad, Peer, ReplicationContext, Replicator};
+use super::{LinkLoad, Peer, ReplicationContext, Replicator, Standing};
 
 /// A detour that works lasts at least this long. Only a new try shows whether the direct link has recovered.
 const DETOUR_MIN: Duration = Duration::from_secs(10);
@@ -24,8 +24,15 @@ pub(super) struct Detour {
 }
 
 impl Peer {
+    /// Whether the records of the region may have parts of transactions.
+    pub(super) fn is_torn(&self) -> bool {
+        self.subscription
+            .as_ref()
+            .is_some_and(|it| it.standing == Standing::Torn)
+    }
+
     /// The link from the region to this one. That of an older release is left alone, like one with a cap.
-    fn inbound_load(&self) -> LinkLoad {
+    pub(super) fn inbound_load(&self) -> LinkLoad {
         let subscription = self.subscription.as_ref();
         subscription.map_or(LinkLoad::Capped, |it| it.load)
     }
@@ -43,6 +50,7 @@ impl Replicator {
         let origins = served.map(|(origin, _)| *origin);
         origins
             .filter(|origin| !self.is_left_to_scan(moment, *origin, state))
+            .filter(|origin| self.oversized_entry(*origin, state).is_none())
             .collect()
     }
 
@@ -111,6 +119,7 @@ impl Replicator {
                 LinkLoad::Capped => false,
             };
             is_faster
+                && !peer.is_torn()
                 && self.is_reachable(moment.time, **region)
                 && self.lead(peer, origin, state) >= LEAD_TO_BEGIN
         });
@@ -147,7 +156,7 @@ impl Replicator {
         } else {
             moment.time.since(detour.since) < DETOUR_MIN
         };
-        if is_fast && is_needed && self.is_reachable(moment.time, detour.via) {
+        if is_fast && is_needed && !via.is_torn() && self.is_reachable(moment.time, detour.via) {
             return Some(detour.via);
         }
 
@@ -190,6 +199,7 @@ impl Replicator {
             let has_log = peer.truncated(origin) <= received;
             (
                 has_more,
+                !peer.is_torn(),
                 has_log,
                 last == Some(region),
                 peer.applied(origin),

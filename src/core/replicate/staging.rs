@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::state::{Command, Inbound, Queue, StagingLimits, State, Step};
+use crate::state::{Command, Inbound, Queue, StagingLimits, StagingMode, State, Step};
 use crate::{Dot, Duration, Feature, Limits, Origin, Time, VersionVector};
 
 use super::sources::is_current;
@@ -37,6 +37,8 @@ pub(super) struct StagingWatch {
     filling_at: Option<Time>,
     /// The staged changes of which their senders were told.
     pub(super) acknowledged: VersionVector,
+    /// The size of the incomplete entries at that time.
+    pub(super) acknowledged_part_bytes: u64,
     generation: u64,
     revealing_since: Option<Time>,
     /// Clients cannot wait any longer for the reveal.
@@ -49,9 +51,14 @@ pub(super) struct StagingWatch {
 }
 
 impl Replicator {
-    pub(super) fn propose_inbound(&self, inbound: Inbound, effects: &mut Vec<Effect>) {
+    pub(super) fn propose_inbound(
+        &self,
+        inbound: Inbound,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
         let limits = StagingLimits {
-            may_stage: self.staged_bytes_max() > 0,
+            mode: self.staging_mode(state),
             step_bytes: self.settings.reveal_step_bytes,
             outline_bytes_min: self.settings.outline_bytes_min,
         };
@@ -76,7 +83,7 @@ impl Replicator {
     }
 
     /// Says whether the leader's disk is nearly full.
-    pub(crate) fn set_space_low(&mut self, is_low: bool) {
+    pub fn set_space_low(&mut self, is_low: bool) {
         self.staging.is_space_low = is_low;
     }
 
@@ -120,7 +127,7 @@ impl Replicator {
             && let Some(step) = self.next_step(now, is_stuck, state)
         {
             self.staging.proposed_step = Some(stored.steps);
-            self.propose_inbound(Inbound::Step(stored.steps, step), effects);
+            self.propose_inbound(Inbound::Step(stored.steps, step), state, effects);
         }
     }
 
@@ -150,7 +157,23 @@ impl Replicator {
         (has_heard_all && is_stuck).then_some(Step::Discard)
     }
 
-    fn staged_bytes_max(&self) -> u64 {
+    /// Whether this region is new, and keeps what it has received so far from the others, as it does from clients.
+    pub(super) fn is_filling(&self, state: &State) -> bool {
+        self.staging.filling != Filling::Done && Feature::EarlyRemovals.is_in(state.cluster_version)
+    }
+
+    fn staging_mode(&self, state: &State) -> StagingMode {
+        let may_stage = self.staged_bytes_max() > 0;
+        if self.is_filling(state) {
+            StagingMode::Filling { may_stage }
+        } else if may_stage {
+            StagingMode::Stage
+        } else {
+            StagingMode::Merge
+        }
+    }
+
+    pub(super) fn staged_bytes_max(&self) -> u64 {
         if self.staging.filling == Filling::LacksData || self.staging.is_space_low {
             return 0;
         }
@@ -158,7 +181,7 @@ impl Replicator {
     }
 
     /// Whether clients see only a part of some changes, whose rest is on its way.
-    fn may_become_whole(&self, now: Time, state: &State) -> bool {
+    pub(super) fn may_become_whole(&self, now: Time, state: &State) -> bool {
         let mut torn = state.torn();
         torn.any(|origin| self.is_direct(now, origin, state) || self.has_more(now, origin, state))
     }

@@ -4,7 +4,8 @@ use crate::state::State;
 use crate::{Feature, RegionId, Time};
 
 use super::{
-    Effect, LocalState, Peer, RegionMessage, ReplicationContext, Replicator, Status, Subscription,
+    Effect, Handled, LocalState, Peer, RegionMessage, ReplicationContext, Replicator, Standing,
+    Status, Subscription,
 };
 
 impl Replicator {
@@ -117,6 +118,13 @@ impl Replicator {
         }
         self.staging.acknowledged = staged;
 
+        // Parts are large, so these statuses are rare.
+        let part_bytes = state.staging.incomplete_bytes();
+        if self.staging.acknowledged_part_bytes != part_bytes {
+            self.staging.acknowledged_part_bytes = part_bytes;
+            self.tell_all();
+        }
+
         for dot in state.coverage.applied.iter() {
             if Some(dot.origin) == state.origin || self.acknowledged.covers(dot) {
                 continue;
@@ -128,6 +136,17 @@ impl Replicator {
                 let may_be_waiting = peer.subscription.as_ref().is_none_or(|it| it.is_waiting);
                 peer.is_status_due |= may_be_waiting || source == Some(region);
             }
+        }
+    }
+
+    fn standing(&self, moment: ReplicationContext, state: &State) -> Standing {
+        let may_be_torn = self.is_filling(state) || self.may_become_whole(moment.time, state);
+        if may_be_torn && Feature::EarlyRemovals.is_in(state.cluster_version) {
+            Standing::Torn
+        } else if self.has_backlog(moment) {
+            Standing::Behind
+        } else {
+            Standing::Current
         }
     }
 
@@ -146,7 +165,10 @@ impl Replicator {
         let proposed = self.proposed.iter();
         let merging = proposed.filter(|dot| dot.number > state.received(dot.origin));
         Some(Subscription {
-            handled: peer.handled,
+            handled: Handled {
+                message: peer.handled,
+                parts: self.parts_status(state),
+            },
             merging: merging.collect(),
             staged: state.staging.changes(),
             snapshot_round: self.staging.snapshot_round,
@@ -156,7 +178,7 @@ impl Replicator {
             truncated: peer.unsendable(state),
             load: peer.link.load,
             is_waiting: moment.time < self.waiting_until,
-            has_backlog: self.has_backlog(moment),
+            standing: self.standing(moment, state),
         })
     }
 }

@@ -132,8 +132,7 @@ pub(super) fn read_page(
                 .visible_in(&element, record, store)
                 .map_err(|error| outcome = Err(error))
         {
-            // Encoding cannot fail.
-            hash.update(&codec::encode(0, &(&element, &visible)).unwrap_or_default());
+            hash.update(&codec::encode(0, &(&element, &visible)));
             let siblings = visible.visible_versions(&element).count().max(1);
             let pair = register_and_counter(&element).filter(|_| filter.view.is_some());
             let element = pair.map_or(element, |(register, _)| register);

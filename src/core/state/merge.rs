@@ -1,40 +1,25 @@
-//! Reading and merging changes for the replication between regions.
+//! Merges the changes of other regions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use crate::model::digest::DIGEST_LEAVES;
-use crate::model::element::{KeyType, stored_leaf};
+use crate::model::element::stored_leaf;
 use crate::model::record::{Conflict, Record, Siblings, Version, merge};
-use crate::model::store::{ColumnFamily, Span, Store, StoreError, continue_if};
-use crate::model::tables::{Definition, FillId, ItemKey};
+use crate::model::store::{Span, Store, StoreError};
+use crate::model::tables::Definition;
 use crate::{
-    Coverage, Dot, Element, Feature, KeyspaceKind, Origin, PartitionId, Read, RecordKey, RegionId,
-    Wall, Watermark,
+    Coverage, Dot, Element, Feature, KeyspaceKind, PartitionId, Read, RecordKey, RegionId,
+    VersionVector, Wall, Watermark,
 };
 
-use super::read::{collection_of, read_record, without_cleared};
-use super::redis::fields::send::field_companions;
+use super::read::{read_record, without_cleared};
 use super::redis::merging::{has_new_sibling, merge_copies};
 use super::redis::view::Gaps;
 use super::{
-    ChangeLogEntry, Contention, ReplicationBatch, Reply, Rules, State, StateMachine, entries, names,
+    ChangeLogEntry, Contention, ReplicationBatch, Reply, Rules, StagingMode, StateMachine, names,
 };
-
-/// The size of the largest page that is sent, in bytes.
-const PAGE_BYTES_MAX: usize = 16 << 20;
-
-/// A request for a page of a change log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PageQuery {
-    /// The origin of the changes.
-    pub origin: Origin,
-    /// Start after this change.
-    pub after: u64,
-    /// Stop after this many bytes of records, but read at least one entry of the log.
-    pub bytes_max: usize,
-}
 
 /// What the merge of a record has done.
 #[derive(Clone, Copy)]
@@ -77,6 +62,14 @@ impl<'a> Merging<'a> {
         }
     }
 
+    fn into_reply(self) -> Reply {
+        Reply::Merged {
+            lost: self.lost,
+            contention: self.contention,
+            changed: self.changed,
+        }
+    }
+
     /// Whether the value or a clear of this key has just changed. Readers then read all of the key again.
     fn has_changed_whole(&self, key: &Bytes) -> bool {
         let mut of_key = self.changed.iter().rev().take_while(|it| it.key == key);
@@ -112,8 +105,7 @@ impl StateMachine {
             upto,
             records,
             sender,
-            complete_until,
-            clears,
+            ..
         } = page;
         let applied = self.state.coverage.applied.get(*origin);
         if *after > applied || self.is_outdated(sender) {
@@ -128,11 +120,60 @@ impl StateMachine {
         }
 
         let mut merging = Merging::new(sender, rules);
-        let mut keys = Vec::with_capacity(records.len());
         let passed = self.passed_expiries(records, store)?;
         let views = self.views_before(records, store)?;
+        let keys = self.merge_contents(page, outlined, &mut merging, store)?;
+
+        // Log the page as a whole, because a region that gets these changes from here needs all of it.
+        let entry = ChangeLogEntry {
+            after: *after,
+            keys,
+        };
+        self.append_change(*origin, &entry, *upto, store);
+        self.prune_slices(store);
+        let mut resent = self.revived(&passed, store)?;
+        resent.extend(self.compare_views(views, &mut merging.changed, store)?);
+        self.log_for_readers(resent, store);
+        if let Some(until) = &page.complete_until {
+            let known = self.state.complete_until.entry(origin.region).or_default();
+            *known = (*until).max(*known);
+        }
+        self.state.coverage.raise_latest(sender.latest.clone());
+        self.collect(&sender.collected, sender.collected_at);
+        Ok(merging.into_reply())
+    }
+
+    /// Merges a [part](super::Part), but leaves the version vector alone. Also returns the keys that the change log will need.
+    pub(super) fn merge_part(
+        &mut self,
+        part: &ReplicationBatch,
+        outlined: &[RecordKey],
+        rules: &Rules,
+        store: &mut impl Store,
+    ) -> Result<(Reply, Vec<RecordKey>), StoreError> {
+        let mut merging = Merging::new(&part.sender, rules);
+        let passed = self.passed_expiries(&part.records, store)?;
+        let views = self.views_before(&part.records, store)?;
+        let keys = self.merge_contents(part, outlined, &mut merging, store)?;
+
+        let mut resent = self.revived(&passed, store)?;
+        resent.extend(self.compare_views(views, &mut merging.changed, store)?);
+        self.log_for_readers(resent, store);
+        self.state.coverage.raise_latest(part.sender.latest.clone());
+        Ok((merging.into_reply(), keys))
+    }
+
+    /// Merges the records and clears of a page. Returns the keys for its entry in the change log.
+    fn merge_contents(
+        &mut self,
+        page: &ReplicationBatch,
+        outlined: &[RecordKey],
+        merging: &mut Merging<'_>,
+        store: &mut impl Store,
+    ) -> Result<Vec<RecordKey>, StoreError> {
+        let applied = self.state.coverage.applied.get(page.origin);
         let is_of_page =
-            |dot: Dot| dot.origin == *origin && dot.number > applied && dot.number <= *upto;
+            |dot: Dot| dot.origin == page.origin && dot.number > applied && dot.number <= page.upto;
         let has_change_of_page = |record: &Record| match record {
             Record::Latest(version) => is_of_page(version.dot),
             Record::Siblings(siblings) => siblings.context().iter().any(is_of_page),
@@ -140,9 +181,11 @@ impl StateMachine {
                 false
             }
         };
-        for (record, is_last) in with_ends(records) {
+
+        let mut keys = Vec::with_capacity(page.records.len());
+        for (record, is_last) in with_ends(&page.records) {
             let (key, theirs) = record;
-            let merged = self.merge_element(record, is_last, &mut merging, store)?;
+            let merged = self.merge_element(record, is_last, merging, store)?;
             // Dependencies are repeated with other records. If they were logged again, the feed would send the whole key again.
             let is_dependency = matches!(key.element, Element::Floor | Element::Birth(_))
                 || key.element == Element::Expiry
@@ -161,11 +204,8 @@ impl StateMachine {
 
         // Without these, a torn partition would take an erased member back from a third region.
         merging.is_out_of_order = true;
-        for clear in clears {
-            if self
-                .merge_element(clear, true, &mut merging, store)?
-                .has_changed
-            {
+        for clear in &page.clears {
+            if self.merge_element(clear, true, merging, store)?.has_changed {
                 keys.push(clear.0.clone());
             }
         }
@@ -175,34 +215,7 @@ impl StateMachine {
             // What has arrived early may become visible only now.
             merging.changed.extend_from_slice(outlined);
         }
-
-        // Log the page as a whole, because a region that gets these changes from here needs all of it.
-        let entry = ChangeLogEntry {
-            after: *after,
-            keys,
-        };
-        self.append_change(*origin, &entry, *upto, store);
-        self.prune_slices(store);
-        let mut resent = self.revived(&passed, store)?;
-        resent.extend(self.compare_views(views, &mut merging.changed, store)?);
-        self.log_for_readers(resent, store);
-        if let Some(until) = complete_until {
-            let known = self.state.complete_until.entry(origin.region).or_default();
-            *known = (*until).max(*known);
-        }
-        self.state.coverage.raise_latest(sender.latest.clone());
-        self.collect(&sender.collected, sender.collected_at);
-        let Merging {
-            lost,
-            contention,
-            changed,
-            ..
-        } = merging;
-        Ok(Reply::Merged {
-            lost,
-            contention,
-            changed,
-        })
+        Ok(keys)
     }
 
     /// Stores the watermark of another region. A cache may have been emptied since the leader has proposed that.
@@ -261,7 +274,7 @@ impl StateMachine {
             // Records may differ if one region lacks some of their changes.
             let (mut is_known, mut may_arrive) = (has_all, false);
             if let Some(theirs) = theirs {
-                theirs.for_each_version(|_, dot| {
+                self.for_each_writer(theirs, |dot| {
                     let is_applied = applied.covers(dot);
                     let current = sender.incarnations.get(&dot.origin.region);
                     is_known &= is_applied;
@@ -282,6 +295,18 @@ impl StateMachine {
         self.state.coverage.raise_latest(sender.latest.clone());
         self.collect(&sender.collected, sender.collected_at);
         Ok((repaired, merging.changed))
+    }
+
+    /// Visits the changes whose entries in the logs name a record.
+    fn for_each_writer(&self, record: &Record, mut visit: impl FnMut(Dot)) {
+        // A clear also names the changes of other records.
+        if Feature::EarlyRemovals.is_in(self.state.cluster_version)
+            && !matches!(record, Record::Clear(_))
+        {
+            record.for_each_change(visit);
+        } else {
+            record.for_each_version(|_, dot| visit(dot));
+        }
     }
 
     /// Merges a record, and raises the floor of its key if it must. `is_last` says that no other record of that key follows.
@@ -363,6 +388,11 @@ impl StateMachine {
 
     /// Makes the change feed send these records again, in all regions.
     fn log_for_readers(&mut self, keys: Vec<RecordKey>, store: &mut impl Store) {
+        // A region that is being filled has no readers, and its records would bring parts of transactions to the others.
+        if matches!(self.staging_mode, Some(StagingMode::Filling { .. })) {
+            return;
+        }
+
         if let Some(origin) = self.state.origin
             && !keys.is_empty()
             && Feature::Feed.is_in(self.state.cluster_version)
@@ -446,6 +476,17 @@ impl StateMachine {
                     state.ahead.add(dot);
                 }
             });
+
+            // In HTTP keyspaces, a client's context may remove a version that has not arrived. That tears nothing.
+            if self.partition.kind() == KeyspaceKind::Redis {
+                let mut early = VersionVector::default();
+                self.for_each_writer(theirs, |dot| {
+                    if !self.state.coverage.applied.covers(dot) && !self.state.ahead.covers(dot) {
+                        early.add(dot);
+                    }
+                });
+                self.state.ahead.join(&early);
+            }
         }
         let keyspace = self.partition.records();
         let ours = read_record(keyspace, key, store)?;
@@ -563,264 +604,6 @@ impl StateMachine {
         let entry = ChangeLogEntry { after, keys };
         self.append_change(dot.origin, &entry, dot.number, store);
         Ok(())
-    }
-}
-
-impl State {
-    /// Reads a page of a change log. `None` if the next change was truncated, or does not fit into a message.
-    pub fn page(
-        &self,
-        partition: PartitionId,
-        query: PageQuery,
-        store: &(impl Read + ?Sized),
-    ) -> Result<Option<ReplicationBatch>, StoreError> {
-        let PageQuery {
-            origin,
-            after,
-            bytes_max,
-        } = query;
-        let last = self.coverage.applied.get(origin);
-        if after < self.log_start(origin) {
-            return Ok(None);
-        }
-        let mut page = ReplicationBatch {
-            origin,
-            after,
-            upto: after,
-            records: Vec::new(),
-            sender: self.coverage.clone(),
-            complete_until: None,
-            clears: Vec::new(),
-        };
-        let mut first_after = None;
-        let mut log_entries = Vec::new();
-        let mut bytes = 0;
-        let visit = |name: &[u8], entry: ChangeLogEntry| {
-            first_after.get_or_insert(entry.after);
-            bytes += entry.keys.iter().map(RecordKey::size).sum::<usize>();
-            log_entries.push((names::upto_of(name), entry.keys));
-            continue_if(bytes < bytes_max)
-        };
-        let span = names::changes(partition, origin, after, last);
-        entries(store, ColumnFamily::Logs, &span, visit)?;
-        page.after = first_after.unwrap_or(after);
-
-        let mut keys = BTreeSet::new();
-        let mut outgoing = Outgoing::new(partition, self.cluster_version);
-        for (upto, entry_keys) in log_entries {
-            if outgoing.sends_expiries {
-                // These follow anyway.
-                let expiries = entry_keys.iter().filter(|it| it.element == Element::Expiry);
-                outgoing.sent.extend(expiries.cloned());
-            }
-
-            for key in entry_keys {
-                if keys.insert(key.clone()) {
-                    outgoing.read(key, store)?;
-                }
-                if outgoing.bytes > PAGE_BYTES_MAX {
-                    // Too large for a log entry, so the other region needs a scan.
-                    return Ok(None);
-                }
-            }
-            page.upto = upto;
-            if outgoing.bytes >= bytes_max {
-                break;
-            }
-        }
-
-        page.records = outgoing.records;
-        if Feature::Streaming.is_in(self.cluster_version) {
-            page.clears = missing_clears(partition, &page, keys, store)?;
-        }
-
-        if page.upto == last && self.origin == Some(origin) {
-            page.complete_until = Some(self.closed_timestamp);
-        }
-        Ok(Some(page))
-    }
-}
-
-/// The clears that may have erased records of a page, except for those among the `included` keys.
-fn missing_clears(
-    partition: PartitionId,
-    page: &ReplicationBatch,
-    mut included: BTreeSet<RecordKey>,
-    store: &(impl Read + ?Sized),
-) -> Result<Vec<(RecordKey, Option<Record>)>, StoreError> {
-    let mut clears = Vec::new();
-    let mut bytes = page.size();
-
-    for (key, record) in &page.records {
-        if let Some(collection) = collection_of(&key.element)
-            && page.is_erased(record.as_ref())
-            && let name = RecordKey::new(key.key.clone(), Element::Clear(collection))
-            && included.insert(name.clone())
-            && let Some(clear) = read_record(partition.records(), &name, store)?
-        {
-            bytes += name.size() + clear.size();
-            if bytes > PAGE_BYTES_MAX {
-                // The others come with their own changes.
-                break;
-            }
-            clears.push((name, Some(clear)));
-        }
-    }
-    Ok(clears)
-}
-
-/// Collects records for another region.
-///
-/// In a Redis keyspace, an element is preceded by the records that it depends on: the floor, the birth of a collection, the value
-/// that a sum adds to, and the expiry. They may be from changes that have not arrived. An item is preceded by the
-/// definition of its table if that has a stream, or the receiver's stream could miss it.
-#[derive(Debug)]
-pub struct Outgoing {
-    /// The records so far.
-    pub records: Vec<(RecordKey, Option<Record>)>,
-    /// Their approximate size.
-    pub bytes: usize,
-    partition: PartitionId,
-    has_dependencies: bool,
-    /// Whether every expiry is a dependency. At cluster version 8, only its removal by the sweep is.
-    sends_expiries: bool,
-    /// The dependencies that need not be added again.
-    sent: BTreeSet<RecordKey>,
-    /// For each table so far: its definition and the record of that, if it has a stream and is not added yet.
-    definitions: BTreeMap<String, Option<(Definition, Record)>>,
-}
-
-impl Outgoing {
-    /// No records yet, of a partition with this cluster version.
-    pub fn new(partition: PartitionId, cluster_version: u16) -> Self {
-        Self {
-            records: Vec::new(),
-            bytes: 0,
-            partition,
-            has_dependencies: partition.kind() == KeyspaceKind::Redis
-                && Feature::Floors.is_in(cluster_version),
-            sends_expiries: Feature::CausalExpiry.is_in(cluster_version),
-            sent: BTreeSet::new(),
-            definitions: BTreeMap::new(),
-        }
-    }
-
-    /// Reads a record, and adds it.
-    pub fn read(&mut self, key: RecordKey, store: &(impl Read + ?Sized)) -> Result<(), StoreError> {
-        let came_with_field = key.element.field().is_some() && self.sent.contains(&key);
-        self.add_dependencies(&key, store)?;
-        let record = read_record(self.partition.records(), &key, store)?;
-        self.add_definition(&key, record.as_ref(), store)?;
-        if record.is_none() || !came_with_field {
-            self.push(key, record);
-        }
-        Ok(())
-    }
-
-    /// Adds a record that was found under this stored key.
-    pub(super) fn push_stored(
-        &mut self,
-        name: &[u8],
-        record: Record,
-        store: &impl Read,
-    ) -> Result<(), StoreError> {
-        let Some(key) = RecordKey::of_stored(name) else {
-            return Ok(());
-        };
-
-        self.add_dependencies(&key, store)?;
-        self.add_definition(&key, Some(&record), store)?;
-        let record = without_cleared(self.partition.records(), &key, Some(record), store)?;
-        self.push(key, record);
-        Ok(())
-    }
-
-    fn add_definition(
-        &mut self,
-        key: &RecordKey,
-        record: Option<&Record>,
-        store: &(impl Read + ?Sized),
-    ) -> Result<(), StoreError> {
-        let Some((table, generation, _)) = ItemKey::of_record(key) else {
-            return Ok(());
-        };
-        if !self.definitions.contains_key(table) {
-            let name = Definition::key(table);
-            let stored = read_record(self.partition.records(), &name, store)?;
-            let definition = Definition::with_stream(&name, stored.as_ref());
-            self.definitions
-                .insert(table.to_owned(), definition.zip(stored));
-        }
-
-        // The definition of a restored table would stop the old one while its items are still on their way.
-        let is_needed = |(definition, _): &mut (Definition, Record)| {
-            let is_restored = FillId::of(table, generation).is_some()
-                && matches!(record, Some(Record::Latest(it)) if it.timestamp.micros < definition.created.0);
-            definition.table.version.generation == generation && !is_restored
-        };
-        if let Some((_, stored)) = self
-            .definitions
-            .get_mut(table)
-            .and_then(|it| it.take_if(is_needed))
-        {
-            self.push(Definition::key(table), Some(stored));
-        }
-        Ok(())
-    }
-
-    fn add_dependencies(
-        &mut self,
-        key: &RecordKey,
-        store: &(impl Read + ?Sized),
-    ) -> Result<(), StoreError> {
-        if !self.has_dependencies {
-            return Ok(());
-        }
-
-        let creation = KeyType::of(&key.element).map(KeyType::creation);
-        for element in [Element::Floor].into_iter().chain(creation) {
-            let other = RecordKey::new(key.key.clone(), element);
-            let is_needed = other != *key && self.sent.insert(other.clone());
-            if is_needed && let Some(record) = read_record(self.partition.records(), &other, store)?
-            {
-                self.push(other, Some(record));
-            }
-        }
-
-        // The receiver must not judge an element by a deadline that its sender has seen replaced.
-        let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
-        if KeyType::of(&key.element).is_some()
-            && self.sent.insert(expiry.clone())
-            && let Some(record) = read_record(self.partition.records(), &expiry, store)?
-            && (self.sends_expiries || matches!(record, Record::Expired(_)))
-        {
-            self.push(expiry, Some(record));
-        }
-
-        if let Some(name) = key.element.field()
-            && let deadlines = RecordKey::new(key.key.clone(), Element::FieldDeadline(name.clone()))
-            && self.sent.insert(deadlines.clone())
-        {
-            for (other, record) in
-                field_companions(self.partition.records(), key, deadlines, store)?
-            {
-                self.sent.insert(other.clone());
-                self.push(other, Some(record));
-            }
-        }
-
-        if matches!(
-            key.element,
-            Element::Value | Element::Floor | Element::Birth(_)
-        ) {
-            self.sent.insert(key.clone());
-        }
-        Ok(())
-    }
-
-    fn push(&mut self, key: RecordKey, record: Option<Record>) {
-        self.bytes += key.size() + record.as_ref().map_or(0, Record::size);
-        self.records.push((key, record));
     }
 }
 

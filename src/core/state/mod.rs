@@ -3,11 +3,14 @@
 //! [`StateMachine::apply`] is a pure function of the state and the command: no clock, no randomness, no configuration.
 //! So replicas that have applied the same log have equal state.
 
+mod audit;
+mod batch;
 mod clears;
 mod collect;
 mod command;
 mod contention;
 mod edit;
+mod erasure;
 mod estimate;
 mod feed;
 mod garbage;
@@ -21,6 +24,8 @@ mod list;
 mod live;
 mod merge;
 mod names;
+mod outgoing;
+mod prefetch;
 pub mod ranges;
 mod read;
 mod redis;
@@ -47,8 +52,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::model::codec::CodingError;
 use crate::model::digest::{DIGEST_LEAVES, Tree};
 use crate::model::store::{
-    ColumnFamily, Span, Store, StoreError, Visit, decode_value, encode_value, has_valid_checksum,
-    load, save,
+    ColumnFamily, Span, Store, StoreError, Visit, decode_value, encode_value, load, save,
 };
 use crate::{
     CLUSTER_VERSION, Coverage, Dot, Element, FIRST_CLUSTER_VERSION, Feature, KeyspaceKind, Origin,
@@ -57,23 +61,27 @@ use crate::{
 
 use garbage::GarbageIndexes;
 use growth::{Journal, RowKey};
-use heads::{Converted, RecordWriter, Recount};
+use heads::{Converted, RecordWriter};
 use key_names::stored_deadlines;
 use live::{live_bytes, stored_live_bytes};
 use merge::Arrival;
 use sweep::{SweptMembers, sweep_cost};
-use tables::{Derivations, RowAudit};
+use tables::Derivations;
 
 pub use crate::model::element::KeyType;
 pub use crate::model::element::STREAM_POSITION_BYTES;
 pub use crate::model::element::group_record;
 pub use crate::model::element::is_stream_entry;
+pub use audit::{AuditCursor, audit, audit_step};
+pub(crate) use batch::BATCH_BYTES_MAX;
+pub use batch::{ChangesQuery, LogPosition, PageQuery, Part};
 pub use collect::{ExpiredPage, ExpiredQuery, expired_values};
 pub(crate) use command::size_of_records;
 pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use contention::Contention;
 pub use edit::Edit;
+pub use erasure::Erasure;
 pub use estimate::{Size, estimate_size};
 pub use feed::{
     CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
@@ -85,7 +93,8 @@ pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, SweepPlan, Sweepab
 pub use legacy::{LeafRecords, leaf_records};
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
-pub use merge::{Outgoing, PageQuery};
+pub use outgoing::Outgoing;
+pub use prefetch::Prefetch;
 pub use read::{
     FieldValue, LiveValue, MembersPage, MembersQuery, Value, counter, element, fields, load_record,
     members, read_record, size, value,
@@ -104,7 +113,7 @@ pub use redis::view::{
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub use slices::ScannedSlices;
 pub(crate) use staging::needs_of_repair;
-pub use staging::{Inbound, Queue, Staging, StagingLimits, Step};
+pub use staging::{Inbound, Queue, Staging, StagingLimits, StagingMode, Step};
 pub use survey::TrimSurvey;
 pub(crate) use sweep::SWEEP_BUDGET;
 pub use sweep::SweepProgress;
@@ -239,6 +248,8 @@ pub struct StateMachine {
     has_transactions: bool,
     /// Whether the current command copies rows of a parent.
     is_importing: bool,
+    /// How the current command receives batches.
+    staging_mode: Option<StagingMode>,
     journal: Journal,
     /// What one step of a table's rebuild or purge spends.
     rebuild_budget: usize,
@@ -262,7 +273,7 @@ impl StateMachine {
             state: State {
                 scan: ScanProgress::load(partition, store)?,
                 scanned: ScannedSlices::load(partition, store)?,
-                staging: Staging::load(partition, store)?,
+                staging: Staging::load_with_parts(partition, store)?,
                 ..State::load(partition, store)?
             },
             written_bytes: 0,
@@ -273,6 +284,7 @@ impl StateMachine {
             derivations: Derivations::default(),
             has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
             is_importing: false,
+            staging_mode: None,
             journal: Journal::load(partition, store)?,
             rebuild_budget: SWEEP_BUDGET,
             resets_max: SWEEP_BUDGET,
@@ -464,6 +476,7 @@ impl StateMachine {
             self.save_staging(store);
         }
 
+        self.drop_overtaken_parts(store)?;
         self.derivations.flush(self.partition, store);
         self.garbage.refill(store)?;
         Ok(reply)
@@ -621,76 +634,6 @@ pub fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span
     ];
     spans.extend(names::all_meta(partition).map(|span| (ColumnFamily::Meta, span)));
     spans
-}
-
-/// All rows of a replica, in the order in which they are deleted. The state goes first, so that what is left counts as incomplete.
-pub(crate) fn rows_to_delete(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span)> {
-    let mut spans = spans(partition, partitions);
-    spans.rotate_right(1);
-    spans.push((ColumnFamily::Meta, Span::prefix(&names::heads(partition))));
-    spans
-}
-
-/// Verifies the checksums, the digest, the counts and the derived rows of a partition, of `partitions` in its keyspace. Of one that is being copied or
-/// deleted, it verifies only the checksums. Calls `on_bytes` with the number of bytes read; it may stop the audit.
-pub fn audit(
-    partition: PartitionId,
-    partitions: u16,
-    rows: &impl Read,
-    on_bytes: &mut dyn FnMut(usize) -> ControlFlow<()>,
-) -> Result<(), StoreError> {
-    let (_, count) = partition.range(partitions);
-    let mut sums = Tree::new();
-    let mut live = LiveSize::default();
-    let store = &Records::open(partition, rows)?;
-    let (mut recount, mut counted) = (Recount::default(), Ok(()));
-    let mut derived = RowAudit::default();
-    let mut damaged = None;
-    let mut is_over = false;
-    for (space, span) in spans(partition, partitions) {
-        store.range(space, &span, &mut |name, stored| {
-            if !has_valid_checksum(space, name, stored) {
-                damaged = Some(name.to_vec());
-                return ControlFlow::Break(());
-            }
-            if let (ColumnFamily::Records, Some(key)) = (space, RecordKey::of_stored(name)) {
-                let leaf = Token::of(&key.key).leaf_index(count, DIGEST_LEAVES);
-                sums.add(leaf, hash(name, stored));
-                if counted.is_ok() {
-                    counted = recount.add(name, stored, store);
-                }
-                if LiveSize::is_kept(partition) {
-                    live.replace(0, stored_live_bytes(&key, name, stored));
-                }
-            }
-            if counted.is_ok() {
-                counted = derived.add(partition, (space, name, stored), store);
-            }
-            let flow = on_bytes(name.len() + stored.len());
-            is_over |= flow.is_break();
-            flow
-        })?;
-        if let Some(name) = damaged {
-            return Err(StoreError::Damaged { space, name });
-        }
-        if is_over {
-            return Ok(());
-        }
-    }
-    let machine = StateMachine::open(partition, partitions, store)?;
-    if machine.state.last_applied.index == 0 {
-        return Ok(());
-    }
-    counted.and_then(|()| recount.finish(store))?;
-    if sums.root() == machine.digest().root() && live == machine.state().live && derived.is_equal()
-    {
-        return Ok(());
-    }
-    // A record is missing, or is an old version.
-    Err(StoreError::Damaged {
-        space: ColumnFamily::Records,
-        name: names::state(partition),
-    })
 }
 
 /// The hash of a stored record, for the digest.

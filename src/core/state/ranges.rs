@@ -12,7 +12,8 @@ use crate::model::digest::{DIGEST_FANOUT, DIGEST_LEVELS, DigestNode};
 use crate::model::store::{ColumnFamily, Span, StoreError, decode_value};
 use crate::{PartitionId, Read, Record, RecordKey};
 
-use super::merge::{Outgoing, leaves_span, partition_span};
+use super::merge::{leaves_span, partition_span};
+use super::outgoing::Outgoing;
 use super::scan::read_cost;
 use super::{hash, load_digest};
 

@@ -14,6 +14,7 @@ use crate::{
     Collection, Element, KeyspaceId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
 };
 
+use super::redis::deadlines::DeadlineChange;
 use super::scan_records;
 
 /// One value, as a client sees it.
@@ -365,5 +366,9 @@ pub fn load_record(
     key: &RecordKey,
     store: &(impl Read + ?Sized),
 ) -> Result<Option<Record>, StoreError> {
-    load(store, ColumnFamily::Records, &key.stored(keyspace))
+    let record = load(store, ColumnFamily::Records, &key.stored(keyspace))?;
+    if let (Element::Expiry, Some(Record::Siblings(deadlines))) = (&key.element, &record) {
+        DeadlineChange::check(deadlines)?;
+    }
+    Ok(record)
 }

@@ -15,7 +15,8 @@ use crate::model::element::{HASH_END, split_stored};
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
 use crate::{Collection, Coverage, Element, PartitionId, Read, Record, RecordKey, VersionVector};
 
-use super::merge::{Arrival, Outgoing, partition_span};
+use super::merge::{Arrival, partition_span};
+use super::outgoing::Outgoing;
 use super::read::load_record;
 use super::slices::{SLICES, ScannedSlices};
 use super::walk::{Next, token_of, walk};
@@ -241,7 +242,8 @@ impl StateMachine {
             return Ok(Reply::Ignored);
         }
 
-        let may_begin = self.state.scan.is_none() && limits.may_stage && !has_missed_collection;
+        let may_begin =
+            self.state.scan.is_none() && limits.mode.may_stage() && !has_missed_collection;
         let mut cursor = batch.to.clone();
         let mut changed = Vec::new();
         if may_begin || self.state.staging.has_scan() {

@@ -137,8 +137,7 @@ fn hash_of(op: &WriteOp) -> u64 {
         add.sort_unstable();
         remove.sort_unstable();
     }
-    // Encoding cannot fail.
-    xxh3_64(&codec::encode(Response::VERSION, &op).unwrap_or_default())
+    xxh3_64(&codec::encode(Response::VERSION, &op))
 }
 
 /// The result of an operation: it may be denied, or fail because of damaged data.

@@ -48,7 +48,7 @@ fn a_base_keeps_its_stored_form_however_often_it_is_set() {
     }
 
     let record = cluster.record(US, &record_key("likes", Element::Counter));
-    let stored = crate::model::codec::encode(1, &record.unwrap()).unwrap();
+    let stored = crate::model::codec::encode(1, &record.unwrap());
     // The format version, the variant, one sum, and its flag.
     assert!(matches!(stored[..], [1, 11, 1, .., 1]), "{stored:?}");
 }

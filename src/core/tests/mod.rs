@@ -11,6 +11,8 @@ mod listings;
 mod merging;
 mod new_region;
 mod pages;
+mod parts;
+mod progress;
 mod recorded;
 mod retries;
 mod streams;
@@ -236,6 +238,7 @@ impl Cluster {
             .apply(region.position, command, &mut region.store)
             .unwrap();
         region.machine.save(&mut region.store);
+        region.machine.state().check_staging().unwrap();
         region.replicator.on_reply(&reply);
         let is_torn = self.state(id).torn().next().is_some();
         self.was_torn |= is_torn;

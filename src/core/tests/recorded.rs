@@ -50,7 +50,7 @@ fn recorded_logs_lead_to_the_same_state() {
             };
             let command = bytes(command);
             let decoded: Command = codec::decode(VERSION, &command).unwrap();
-            assert_eq!(codec::encode(VERSION, &decoded).unwrap(), command);
+            assert_eq!(codec::encode(VERSION, &decoded), command);
             let at = Position {
                 term: term.parse().unwrap(),
                 index: index.parse().unwrap(),
@@ -71,6 +71,6 @@ fn recorded_messages_are_understood() {
     for line in MESSAGES.iter().flat_map(|messages| messages.lines()) {
         let message = bytes(line);
         let decoded: Message = codec::decode(VERSION, &message).unwrap();
-        assert_eq!(codec::encode(VERSION, &decoded).unwrap(), message);
+        assert_eq!(codec::encode(VERSION, &decoded), message);
     }
 }

@@ -2,19 +2,23 @@
 
 use super::*;
 use crate::replicate::{LinkLoad, LinkState, StreamItem, StreamMessage};
-use crate::state::{ScanCursor, ScannedSlices, StagingLimits};
+use crate::state::{ScanCursor, ScannedSlices, StagingLimits, StagingMode};
 use crate::{Collection, Duration};
 
 pub(super) fn upgraded(ids: &[RegionId]) -> Cluster {
+    at_version(ids, crate::CLUSTER_VERSION)
+}
+
+pub(super) fn at_version(ids: &[RegionId], cluster_version: u16) -> Cluster {
     let mut cluster = Cluster::new(ids, LWW);
     for &id in ids {
-        cluster.apply(id, &UPGRADE);
+        cluster.apply(id, &Command::Raise { cluster_version });
     }
     cluster.run(1);
     cluster
 }
 
-fn sized(bytes: usize) -> WriteOp {
+pub(super) fn sized(bytes: usize) -> WriteOp {
     WriteOp::Put {
         value: vec![7; bytes].into(),
         context: None,
@@ -24,7 +28,7 @@ fn sized(bytes: usize) -> WriteOp {
 /// As in a region that stages nothing.
 fn receive(inbound: Inbound) -> Command {
     let limits = StagingLimits {
-        may_stage: false,
+        mode: StagingMode::Merge,
         step_bytes: u64::MAX,
         outline_bytes_min: 0,
     };
@@ -40,13 +44,13 @@ fn is_changes(message: &RegionMessage) -> bool {
 }
 
 impl Cluster {
-    fn fill(&mut self, id: RegionId, keys: impl Iterator<Item = u32>, bytes: usize) {
+    pub(super) fn fill(&mut self, id: RegionId, keys: impl Iterator<Item = u32>, bytes: usize) {
         let write = |key: u32| Write::new(format!("key-{key}").into(), sized(bytes));
         self.write_all(id, keys.map(write).collect());
     }
 
     /// Cuts a region off while something happens. Counts bytes from the end of the cut on.
-    fn while_away(&mut self, away: RegionId, happen: impl FnOnce(&mut Self)) {
+    pub(super) fn while_away(&mut self, away: RegionId, happen: impl FnOnce(&mut Self)) {
         let links = self
             .regions
             .keys()
@@ -65,7 +69,7 @@ impl Cluster {
     }
 
     /// Lets all regions that can get the changes of US, and then drops them from the logs.
-    fn truncate_logs(&mut self) {
+    pub(super) fn truncate_logs(&mut self) {
         self.run(1);
         for id in Vec::from_iter(self.regions.keys().copied()) {
             self.apply(
@@ -97,7 +101,7 @@ impl Cluster {
     }
 
     /// Returns the round trips that it took.
-    fn hop_until(&mut self, is_done: impl Fn(&Self) -> bool) -> usize {
+    pub(super) fn hop_until(&mut self, is_done: impl Fn(&Self) -> bool) -> usize {
         let hops = (0..1_000_usize).find(|_| {
             self.hop();
             is_done(self)
@@ -105,7 +109,7 @@ impl Cluster {
         hops.expect("an end").div_ceil(2)
     }
 
-    fn all_sent_bytes(&self) -> usize {
+    pub(super) fn all_sent_bytes(&self) -> usize {
         self.sent_bytes.values().sum()
     }
 
@@ -223,7 +227,7 @@ fn a_scan_sends_only_what_the_region_lacks() {
 }
 
 /// EU is halfway through a scan of 2 MB from AP, which is nearer than US.
-fn half_scanned() -> Cluster {
+pub(super) fn half_scanned() -> Cluster {
     let mut cluster = upgraded(&[US, EU, AP]);
     cluster.settings.page_bytes_max = 20_000;
     cluster.settings.pages_in_flight_max = 2;
@@ -231,7 +235,7 @@ fn half_scanned() -> Cluster {
     cluster.elect(AP);
     cluster.region(EU).replicator.on_links(|to| LinkState {
         round_trip: Some(Duration::from_millis(if to == AP { 20 } else { 200 })),
-        load: LinkLoad::Spare,
+        ..LinkState::default()
     });
 
     cluster.while_away(EU, |cluster| {
@@ -311,8 +315,8 @@ fn a_scan_deletes_records_whose_tombstones_are_collected() {
 }
 
 #[test]
-fn a_change_that_is_too_large_for_a_batch_comes_by_a_scan() {
-    let mut cluster = upgraded(&[US, EU]);
+fn a_change_that_is_too_large_for_a_batch_comes_by_a_scan_at_version_9() {
+    let mut cluster = at_version(&[US, EU], 9);
     cluster.fill(US, 0..180, 100_000);
     cluster.write(US, "later", put("v"));
     cluster.run(2);
@@ -326,11 +330,7 @@ fn a_change_that_is_too_large_for_a_batch_comes_by_a_scan() {
 fn digests_find_one_key_in_a_hundred() {
     let keys = std::env::var("STERNA_KEYS").map_or(50_000, |it| it.parse().unwrap());
     let mut cluster = upgraded(&[US, EU]);
-
-    // One change of a million keys would be too large to decode.
-    for first in (0..keys).step_by(50_000) {
-        cluster.fill(US, (first..keys).take(50_000), 32);
-    }
+    cluster.fill(US, 0..keys, 32);
     cluster.run(3);
 
     let (bytes, round_trips) = cluster.repair_after(|it| it.fill(US, (0..keys).step_by(100), 32));
@@ -382,11 +382,10 @@ fn a_backlog_takes_a_detour_around_a_full_link_but_not_around_a_cap() {
         cluster.settings.page_bytes_max = 1;
         cluster.settings.pages_in_flight_max = 1;
         cluster.elect(US);
-        let round_trip = None;
-        cluster
-            .region(US)
-            .replicator
-            .on_links(|_| LinkState { round_trip, load });
+        cluster.region(US).replicator.on_links(|_| LinkState {
+            load,
+            ..LinkState::default()
+        });
         cluster.while_away(EU, |it| (0..200).for_each(|key| it.fill(US, key..=key, 10)));
 
         let round_trips = cluster.hop_until(Cluster::has_converged);
@@ -422,7 +421,7 @@ fn the_lag_falls_while_the_backlog_of_a_cut_drains() {
 
 impl Cluster {
     /// The first MiB that US has, as a batch of a scan.
-    fn first_scan_batch(&self) -> Command {
+    pub(super) fn first_scan_batch(&self) -> Command {
         let query = crate::state::ScanQuery {
             from: Bytes::new(),
             has: crate::VersionVector::default(),

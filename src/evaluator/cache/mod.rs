@@ -183,6 +183,10 @@ impl ObjectCache {
         self.watches.commit(self.share);
     }
 
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.entries.get(key).is_some()
+    }
+
     /// The keys that this and earlier rounds have changed, and whose changes the store does not have yet.
     pub(crate) fn unapplied(&self) -> impl Iterator<Item = &Bytes> {
         let earlier = self.unapplied.values().flatten();

@@ -78,12 +78,12 @@ impl Db<'_> {
         self.cache.jobs.check_unlocked(|_| true)?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
-        let mut page = self.stored_names(flush.next, limit)?;
+        let mut page = self.stored_names(databases, flush.next, limit)?;
         // A page of long keys would be too large a change.
         let bytes_max = self.effects_bytes_max / 2;
         let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
         if limit < usize::MAX && bytes > bytes_max {
-            page = self.stored_names(flush.next, bytes_max / self.key_bytes_max)?;
+            page = self.stored_names(databases, flush.next, bytes_max / self.key_bytes_max)?;
         }
         let NamesPage {
             names,
@@ -122,7 +122,7 @@ impl Db<'_> {
         from: Token,
         limit: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
-        let (all, next) = self.all_names(from, limit)?;
+        let (all, next) = self.page_of(Databases::Current, from, limit)?;
         let in_database =
             |name: KeyName| self.unstored(&name.key).map(|key| KeyName { key, ..name });
         Ok((all.into_iter().filter_map(in_database).collect(), next))
@@ -134,8 +134,18 @@ impl Db<'_> {
         from: Token,
         limit: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
+        self.page_of(Databases::All, from, limit)
+    }
+
+    /// A page of stored keys. It may also have those of other databases.
+    fn page_of(
+        &mut self,
+        databases: Databases,
+        from: Token,
+        limit: usize,
+    ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
-        let page = self.stored_names(from, limit)?;
+        let page = self.stored_names(databases, from, limit)?;
         let next = page.next;
         self.cache
             .count_read(page.names.len() * RECORDS_PER_LISTED_KEY);
@@ -165,8 +175,16 @@ impl Db<'_> {
         Ok((names, next))
     }
 
-    /// A page of the keys that the store has, in all databases.
-    fn stored_names(&self, from: Token, limit: usize) -> Result<NamesPage> {
+    /// A page of the keys that the store has, in these databases and perhaps in others.
+    fn stored_names(&self, databases: Databases, from: Token, limit: usize) -> Result<NamesPage> {
+        // The keys of all databases are mixed, so a listing would read everything to find that one is empty.
+        if databases == Databases::Current
+            && let Some(census) = self.source.store.census()?
+            && !census.databases.contains_key(&self.database)
+        {
+            return Ok(NamesPage::default());
+        }
+
         let query = NamesQuery {
             from,
             keys_max: limit,

@@ -5,7 +5,7 @@ use tokio::time::{Instant, interval};
 
 use crate::lane::Lane;
 
-use super::harness::{Cluster, TestNode, large, shape, two_regions};
+use super::harness::{Cluster, TestNode, large, random, shape, two_regions};
 
 const MESSAGE_BYTES: usize = 256 << 10;
 /// Messages of a burst: 8 MiB.
@@ -20,17 +20,15 @@ async fn pair(rtt_ms: u64, mbit: u64, loss: f64) -> (Cluster, [TestNode; 2]) {
     (cluster, nodes)
 }
 
-fn random(bytes: usize) -> Vec<u8> {
-    let mut rng = fastrand::Rng::with_seed(1);
-    (0..bytes).map(|_| rng.u8(..)).collect()
-}
-
 /// Sends 8 MiB and waits until they have arrived. Returns the time, and how many packets were lost.
 async fn burst(from: &TestNode, to: &mut TestNode) -> (Duration, u64) {
     let lost = || from.network.stats()[0].lost_packets;
-    let (before, message) = (lost(), large(0, random(MESSAGE_BYTES)));
+    let before = lost();
     let began = Instant::now();
-    for _ in 0..MESSAGES {
+
+    // Compression would remove a message that repeats another.
+    for bytes in random(MESSAGES * MESSAGE_BYTES).chunks(MESSAGE_BYTES) {
+        let message = large(0, bytes.to_vec());
         from.network.send(to.id, Lane::Changes, &message);
     }
     to.messages(MESSAGES).await;
@@ -42,10 +40,10 @@ async fn burst(from: &TestNode, to: &mut TestNode) -> (Duration, u64) {
 #[tokio::test(start_paused = true)]
 async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
     let (_cluster, [first, mut second]) = pair(70, 20, 0.0).await;
-    let message = large(0, random(5_000));
     let mut ticks = interval(Duration::from_millis(5));
-    for _ in 0..600 {
+    for bytes in random(600 * 5_000).chunks(5_000) {
         ticks.tick().await;
+        let message = large(0, bytes.iter().rev().copied().collect());
         first.network.send(second.id, Lane::Changes, &message);
     }
     second.messages(600).await;

@@ -263,8 +263,14 @@ impl TestNode {
         }
     }
 
+    /// The next event that is no report.
     pub(crate) async fn next(&mut self) -> NetEvent {
-        soon("an event", self.events.recv()).await.unwrap()
+        loop {
+            let event = soon("an event", self.events.recv()).await.unwrap();
+            if !matches!(event, NetEvent::Report { .. }) {
+                return event;
+            }
+        }
     }
 
     /// Waits until `count` peers are connected. Fails on any other event.
@@ -367,6 +373,12 @@ pub(crate) fn large(id: u32, value: Vec<u8>) -> Message {
         items: vec![(0, Bytes::from_static(b"name"), Bytes::from(value))],
         end: None,
     }
+}
+
+/// Bytes that do not compress.
+pub(crate) fn random(bytes: usize) -> Vec<u8> {
+    let mut rng = fastrand::Rng::with_seed(1);
+    (0..bytes).map(|_| rng.u8(..)).collect()
 }
 
 /// The captured log lines of a thread.

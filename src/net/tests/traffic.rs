@@ -6,7 +6,8 @@ use crate::lane::Lane;
 use crate::{NetEvent, bind, direct};
 
 use super::harness::{
-    Cluster, TIMEOUT, TestNode, connected, exchange, large, small, small_id, soon,
+    Cluster, TIMEOUT, TestNode, connected, exchange, large, shape, small, small_id, soon,
+    two_regions,
 };
 
 #[tokio::test]
@@ -107,6 +108,23 @@ async fn messages_without_a_connection_are_dropped_and_counted() {
         .send(cluster.members[1].id(), Lane::Control, &small(1));
     let stats = node.network.stats()[0];
     assert_eq!((stats.dropped_unsent, stats.sent_messages), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_saving_of_compression_is_reported_unasked_and_only_once() {
+    let (cluster, wan) = two_regions(shape(Duration::from_millis(100), 0.0));
+    let [mut sender, mut receiver] = cluster.simulated_pair(&wan).await;
+    for bytes in [5_000, 100_000] {
+        let message = large(0, vec![0; bytes]);
+        sender.network.send(receiver.id, Lane::Changes, &message);
+        receiver.messages(1).await;
+    }
+
+    let Ok(NetEvent::Report { report, .. }) = sender.events.try_recv() else {
+        panic!("there is no report");
+    };
+    assert!(report.saved_bytes.abs_diff(105_000) < 200, "{report:?}");
+    assert_eq!(sender.network.take_reports()[0].1.saved_bytes, 0);
 }
 
 /// Two nodes. The second accepts no more messages while it holds this many bytes.

@@ -97,6 +97,7 @@ impl Topology {
     /// The caps and priorities for the nodes of a region.
     pub(super) fn traffic_policy(&self, region: RegionId) -> TrafficPolicy {
         let outgoing = self.caps.iter().filter(|((from, _), _)| *from == region);
+        let incoming = self.caps.iter().filter(|((_, to), _)| *to == region);
         let priorities = self
             .keyspaces
             .iter()
@@ -104,6 +105,9 @@ impl Topology {
         TrafficPolicy {
             caps: outgoing
                 .map(|((_, to), cap)| (*to, cap.bytes_per_second))
+                .collect(),
+            inbound_caps: incoming
+                .map(|((from, _), cap)| (*from, cap.bytes_per_second))
                 .collect(),
             priorities: priorities.collect(),
         }

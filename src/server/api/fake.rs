@@ -325,6 +325,7 @@ impl NodeHandle for Arc<Fake> {
         };
         let eu = RegionView {
             torn: [].into(),
+            stalls: [].into(),
             lag: Some(Duration::from_millis(41)),
             backlog: 5,
             repaired: 2,

@@ -29,10 +29,10 @@ impl SessionTokens {
     }
 
     /// The token, in ASCII.
-    pub(crate) fn encode(&self, session: &Session) -> Option<Bytes> {
-        let payload = codec::encode(VERSION, session).ok()?;
+    pub(crate) fn encode(&self, session: &Session) -> Bytes {
+        let payload = codec::encode(VERSION, session);
         let raw = [self.checksum(&payload).as_slice(), &payload].concat();
-        Some(URL_SAFE_NO_PAD.encode(raw).into())
+        URL_SAFE_NO_PAD.encode(raw).into()
     }
 
     /// Merges comma-separated tokens into a session. `None` if one is damaged, or from another cluster.
@@ -86,7 +86,7 @@ mod tests {
         ) {
             let tokens = SessionTokens::new("test");
             let session = session(&seen);
-            let token = tokens.encode(&session).unwrap();
+            let token = tokens.encode(&session);
             prop_assert_eq!(tokens.parse(&token).unwrap(), session);
             prop_assert!(SessionTokens::new("other").parse(&token).is_none());
             let mut bytes = token.to_vec();

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sterna_core::node::{METADATA, RegionView};
-use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, RegionId};
+use sterna_core::replicate::Stall;
+use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::Keyspace;
 use sterna_wire::{Blob, StageTotals};
 use tokio::time::Instant;
@@ -20,7 +21,7 @@ use super::recorder::{Recorder, Sample};
 const BUSIEST_REPORTED: usize = 30;
 /// How many slow commands a node reports for all keyspaces together. Each has up to 4 KiB of arguments.
 const SLOW_REPORTED: usize = 20;
-/// How many keyspaces a node reports one by one for each region, so that the report fits into a message.
+/// How many keyspaces, and how many stalls, a node reports one by one for each region, so that the report fits into a message.
 const FLOWS_REPORTED: usize = 100;
 
 /// The answer to [`Question::Report`](super::questions::Question::Report).
@@ -50,6 +51,18 @@ pub(super) struct Report {
     pub(super) apart_from: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) contention: Vec<RecentContention>,
+    /// The partitions that the node leads, and in which the changes from a region make no progress.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) stalls: Vec<(RegionId, PartitionId, Stall)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) slowdown: Option<Slowdown>,
+}
+
+/// Says that a store slows its writes, because it is behind with merging its tables.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Slowdown {
+    pub(super) debt_bytes: u64,
+    pub(super) bytes_per_second: u64,
 }
 
 /// The part of a report that `GET /v1/cluster` shows as it is.
@@ -167,6 +180,15 @@ impl Report {
             let keyspace = api.topology.keyspace(partition.keyspace);
             **leader == api.node.node() && keyspace.is_some_and(|it| it.is_strong)
         });
+        let stalls = view.regions.iter().flat_map(|(region, other)| {
+            let reported = other.stalls.iter().take(FLOWS_REPORTED);
+            reported.map(|(partition, stall)| (*region, *partition, *stall))
+        });
+        let write_limit = stats.value("store_write_limit_bytes").filter(|it| *it > 0);
+        let slowdown = write_limit.map(|bytes_per_second| Slowdown {
+            debt_bytes: stats.value("store_merge_debt_bytes").unwrap_or(0),
+            bytes_per_second,
+        });
         let others = api.node.split().into_iter().flat_map(|it| it.other.members);
         let recording = recorder.lock();
         let [earlier_stages, ..] = &recording.stages;
@@ -182,6 +204,8 @@ impl Report {
             stages: StageTotals::of(&view.stages).since(earlier_stages),
             fill_percent: view.fill_percent.clone().into_iter().collect(),
             contention: recording.contention.recent(),
+            stalls: stalls.collect(),
+            slowdown,
             apart_from: others.map(|member| member.node).collect(),
             strong_leading: strong_leading
                 .map(|(it, _)| (it.keyspace, it.index))

@@ -149,7 +149,7 @@ impl<N: NodeHandle> HttpApi<N> {
     /// Sets `Sterna-Session`, unless the session is empty.
     pub(crate) fn put_session(&self, headers: &mut HeaderMap, session: &Session) {
         if !session.is_empty()
-            && let Some(token) = self.session_tokens.encode(session)
+            && let token = self.session_tokens.encode(session)
             && let Ok(token) = HeaderValue::from_maybe_shared(token)
         {
             headers.insert(SESSION.clone(), token);

@@ -39,6 +39,15 @@ impl Scrape {
                 view.torn.len() as u64,
             );
 
+            for (partition, stall) in &view.stalls {
+                self.count(
+                    "sterna_replication_stalled_seconds",
+                    "How long the changes from region `from` have made no progress, although it is reachable.",
+                    &[("from", &there.name), ("to", &here.name), ("partition", &topology.partition_name(*partition)), ("cause", stall.cause.name())],
+                    stall.seconds,
+                );
+            }
+
             let keyspaces = topology.keyspaces.iter();
             for keyspace in keyspaces.filter(|it| it.replicates_between(here.id, there.id)) {
                 let flow = view

@@ -221,6 +221,9 @@ impl EventLoop {
                 self.shared.founding.on_disconnected(peer);
                 self.node.step(now, Input::Disconnected(peer));
             }
+            Event::Net(NetEvent::Report { peer, report }) => {
+                self.node.step(now, Input::Transport(peer, report));
+            }
             Event::Net(
                 event @ NetEvent::Messages {
                     lane: Lane::Published,
@@ -490,7 +493,7 @@ fn clock_warning(topology: &Topology, me: NodeId, found: &ClockDifferences) -> O
     });
     let waiting = found.waiting.iter().map(|(region, millis)| {
         format!(
-            "changes of region {} arrive in region {here} up to {} late, because their timestamps are ahead. This ends by itself when the \
+            "changes of region {} arrive in region {here} about {} late, because their timestamps are ahead. This ends by itself when the \
              clocks of both regions are right",
             name(*region),
             seconds(*millis)
@@ -530,11 +533,7 @@ fn log_report(shared: &NodeState, report: &Report) {
     let topology = &*shared.topology.load();
     let me = shared.node;
     let name = |id| topology.node(id).map_or("?", |node| node.name.as_str());
-    let name_partition = |partition: &PartitionId| {
-        let keyspace = topology.keyspace(partition.keyspace);
-        let name = keyspace.map_or("?", |keyspace| keyspace.name.as_str());
-        format!("{name}/{}", partition.number())
-    };
+    let name_partition = |partition: &PartitionId| topology.partition_name(*partition);
     let node = name(me);
     match report {
         Report::Diverged(partition, why) => {
@@ -556,6 +555,13 @@ fn log_report(shared: &NodeState, report: &Report) {
             peer = name(*peer),
             why,
             "the peer has sent an invalid Raft message, which was ignored"
+        ),
+        Report::Undecodable(partition, peer, error) => tracing::error!(
+            node,
+            partition = name_partition(partition),
+            peer = name(*peer),
+            %error,
+            "cannot decode the changes of another region: if the peer runs an earlier release, upgrade it"
         ),
         Report::WrongClocks(found) => {
             shared.set_warning("clocks", clock_warning(topology, me, found));
@@ -632,7 +638,7 @@ mod tests {
             "node us-east-2 is 0.7 s ahead of those",
             "region us-east are 120.0 s ahead of those",
             "region eu-west are 90.0 s behind those",
-            "changes of region ap-northeast arrive in region us-east up to 80.0 s late",
+            "changes of region ap-northeast arrive in region us-east about 80.0 s late",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }

@@ -451,7 +451,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_report_never_change() {
-        let encode = |report| codec::encode(1, &Message::ClusterVersion(report)).unwrap();
+        let encode = |report| codec::encode(1, &Message::ClusterVersion(report));
         assert_eq!(encode(None), [1, 12, 0]);
         assert_eq!(encode(Some(report(3, 7))), [1, 12, 1, 3, 7, 1]);
     }

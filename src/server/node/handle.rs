@@ -269,6 +269,16 @@ impl Handle {
                 store.bytes,
             ),
             (
+                "store_merge_debt_bytes",
+                "Bytes of tables that wait to be merged.",
+                store.merge_debt_bytes,
+            ),
+            (
+                "store_write_limit_bytes",
+                "Bytes a second to which the debt of merges slows the writes, or 0 if it does not.",
+                store.write_limit.unwrap_or(0),
+            ),
+            (
                 "upgrade_unfinished",
                 "1 while the cluster version is lower than this node supports: see `sterna upgrade --help`.",
                 u64::from(self.revision().cluster_version < CLUSTER_VERSION),

@@ -294,6 +294,7 @@ impl NodeState {
             NetEvent::Disconnected { peer } => {
                 self.run_gateway(|gateway, now, layout| gateway.on_disconnected(now, peer, layout));
             }
+            NetEvent::Report { .. } => {}
         }
     }
 

@@ -170,7 +170,7 @@ impl RunningNode {
             partitions: topology.partitions,
             own_partitions: layout.own_partitions(),
             limits: topology.limits.clone(),
-            cache: options.cache,
+            cache: options.cache.with_test_scale(),
             cores: Cores::detect(),
             when_damaged: if options.mode == StartMode::MayStartEmpty {
                 WhenDamaged::StartEmpty

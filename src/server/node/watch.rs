@@ -433,9 +433,7 @@ impl Handle {
 
     /// Stores this node's report, as a field of the topology's key. Returns whether that succeeded.
     async fn report(&self, settled: &SettledReport) -> bool {
-        let Ok(report) = codec::encode(REPORT_VERSION, settled) else {
-            return false;
-        };
+        let report = codec::encode(REPORT_VERSION, settled);
         let op = WriteOp::ChangeMap {
             put: vec![(field(self.node()), report.into())],
             add: Vec::new(),
@@ -466,7 +464,9 @@ impl Handle {
             let mut items = fields.items.iter();
             if let Some((_, FieldValue::Value(report))) =
                 items.find(|(name, _)| *name == field(*node))
-                && let Ok(report) = codec::decode::<SettledReport>(REPORT_VERSION, &report.value)
+                && let Ok(report) =
+                    codec::decode_stored::<SettledReport>(REPORT_VERSION, &report.value)
+                        .inspect_err(|error| tracing::error!(%error, "cannot read a node's report"))
                 && report.epoch == layout.epoch
             {
                 reports.insert(*node, report);

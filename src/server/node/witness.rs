@@ -84,11 +84,11 @@ fn read(data: &Path) -> io::Result<WitnessRecord> {
         .split_first_chunk::<8>()
         .filter(|(sum, encoded)| u64::from_be_bytes(**sum) == xxh3_64(encoded))
         .ok_or_else(|| io::Error::other("it is damaged"))?;
-    codec::decode(VERSION, encoded).map_err(io::Error::other)
+    codec::decode_stored(VERSION, encoded).map_err(io::Error::other)
 }
 
 fn write(data: &Path, record: &WitnessRecord) -> io::Result<()> {
-    let encoded = codec::encode(VERSION, record).map_err(io::Error::other)?;
+    let encoded = codec::encode(VERSION, record);
     let sum = xxh3_64(&encoded).to_be_bytes();
     file::replace(data, WITNESS_FILE, &[&sum, encoded.as_slice()].concat())
 }

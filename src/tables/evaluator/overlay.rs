@@ -15,8 +15,7 @@ const VERSION: u8 = 1;
 
 /// Encodes a response or a local row.
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    // Encoding our own types cannot fail.
-    codec::encode(VERSION, value).unwrap_or_default().into()
+    codec::encode(VERSION, value).into()
 }
 
 fn decode<T: DeserializeOwned>(value: Option<Bytes>) -> Result<Option<T>, StoreError> {
@@ -24,7 +23,7 @@ fn decode<T: DeserializeOwned>(value: Option<Bytes>) -> Result<Option<T>, StoreE
 }
 
 pub(super) fn decode_row<T: DeserializeOwned>(row: &[u8]) -> Result<T, StoreError> {
-    codec::decode(VERSION, row).map_err(|cause| StoreError::Newer {
+    codec::decode_stored(VERSION, row).map_err(|cause| StoreError::Newer {
         what: "a row of tables".to_owned(),
         cause,
     })

@@ -1,4 +1,4 @@
-// Uses the console as an administrator, and below the path of a proxy. `cargo test --test process cli::console` runs this.
+// Uses the console as an administrator, and below the path of a proxy. `cargo test-all --test process cli::console` runs this.
 // With SHOTS=FOLDER, it also checks each view on a desktop and saves its pictures.
 
 import assert from "node:assert/strict";

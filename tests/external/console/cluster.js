@@ -11,7 +11,7 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 export const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
-const PROGRAM = process.env.STERNA ?? join(ROOT, "target/quick/sterna");
+const PROGRAM = process.env.STERNA ?? join(ROOT, "target/debug/sterna");
 
 /** The text of a file in regions/. */
 export function topology(name) {

@@ -1,4 +1,4 @@
-// Uses the console in a browser, against real nodes. `cargo test --test process cli::console` runs this.
+// Uses the console in a browser, against real nodes. `cargo test-all --test process cli::console` runs this.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

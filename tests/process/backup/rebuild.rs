@@ -170,7 +170,8 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
 
     // The backup that is named has the last changes before the loss.
     let refusal = cluster.expect(2, "us-1", "restore backups --rebuild");
-    let name = &refusal.split_once("restore --at ").unwrap().1[..24];
+    let (_, advice) = refusal.split_once("restore --at ").unwrap();
+    let name = advice.get(..24).unwrap();
     cluster.succeed("us-1", &format!("restore backups -k orders --at {name}"));
     assert_has(&cluster.succeed("eu-1", "get order -k orders"), &["coffee"]);
 

@@ -1,9 +1,10 @@
 //! A restored table appears at once and whole.
 
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::harness::{ProcessCluster, TABLES_KEYSPACE, assert_has, setting, topology, until};
 

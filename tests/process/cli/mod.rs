@@ -13,6 +13,7 @@ mod keyspaces;
 mod monitoring;
 mod playground;
 mod recovery;
+mod stalls;
 mod topology_changes;
 mod traffic;
 mod two_clusters;

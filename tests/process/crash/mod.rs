@@ -11,6 +11,7 @@ mod joining;
 mod listings;
 mod lost_region;
 mod missing_volume;
+mod mixed;
 mod new_disks;
 mod redis_keys;
 

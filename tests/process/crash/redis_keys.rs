@@ -91,7 +91,7 @@ fn command(rng: &mut Rng) -> String {
 }
 
 /// A command or a transaction, in one of two databases.
-fn request(rng: &mut Rng) -> String {
+pub(super) fn request(rng: &mut Rng) -> String {
     let select = format!("SELECT {}|", u8::from(rng.u8(0..4) == 0));
     if rng.u8(0..5) > 0 {
         return select + &command(rng);
@@ -187,16 +187,17 @@ async fn inject(round: usize, cluster: &mut ProcessCluster, clients: &Clients, r
 }
 
 /// Waits until the regions have equal data, and all short times to live have ended in each.
-async fn settle(cluster: &ProcessCluster) {
+pub(super) async fn settle(cluster: &ProcessCluster) {
     let set = format!("SET last v PX {SHORT_MAX}");
-    for node in NODES.into_iter().step_by(3) {
+    let nodes = cluster.nodes();
+    for node in nodes.iter().filter(|node| node.ends_with("-1")) {
         until("a key is set", async || {
             cluster.try_redis(node, &set).is_ok()
         })
         .await;
     }
-    cluster.succeed(NODES[0], "verify --wait 60s");
-    for node in NODES {
+    cluster.succeed(&nodes[0], "verify --wait 60s");
+    for node in &nodes {
         until("the last short time to live ends", async || {
             cluster
                 .try_redis(node, "EXISTS last")
@@ -207,7 +208,7 @@ async fn settle(cluster: &ProcessCluster) {
 }
 
 /// The first complete answer of a node.
-async fn contents(cluster: &ProcessCluster, node: &str) -> Contents {
+pub(super) async fn contents(cluster: &ProcessCluster, node: &str) -> Contents {
     let mut found = None;
     until(&format!("{node} answers"), async || {
         let read = Contents::read(&cluster.redis_address(node));
@@ -218,8 +219,8 @@ async fn contents(cluster: &ProcessCluster, node: &str) -> Contents {
     found.unwrap()
 }
 
-async fn check(cluster: &ProcessCluster, expected: &Contents, when: &str) {
-    for node in NODES {
+pub(super) async fn check(cluster: &ProcessCluster, expected: &Contents, when: &str) {
+    for node in &cluster.nodes() {
         if let Some((found, expected)) = contents(cluster, node).await.difference(expected, 0) {
             panic!("{when}, {node} has\n{found}\ninstead of\n{expected}");
         }

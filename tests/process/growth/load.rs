@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::harness::{HttpClient, ProcessCluster, RedisClient, until};
 
@@ -137,7 +138,7 @@ impl Client {
                     self.command(&format!("EVAL \"{script}\" {} {}", chunk.len(), chunk.join(" "))).await.0 == "nil"
                 }
                 Kind::Tables => {
-                    let puts = keys.clone().map(|it| json!({"PutRequest": {"Item": {"id": {"S": it}, "shop": {"S": it[it.len() - 2..]}, "v": {"S": value}}}}));
+                    let puts = keys.clone().map(|it| json!({"PutRequest": {"Item": {"id": {"S": it}, "shop": {"S": it.get(it.len() - 2..)}, "v": {"S": value}}}}));
                     self.call("BatchWriteItem", 0, json!({"RequestItems": {"orders": Vec::from_iter(puts)}})).await["UnprocessedItems"] == json!({})
                 }
                 Kind::Strong => {

@@ -8,10 +8,11 @@ mod stranded;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::harness::{
     ProcessCluster, assert_has, seeded_rng, send_signal, setting, topology, until, with_ports,

@@ -18,8 +18,8 @@ pub(crate) use redis::{NIL, RedisClient, leaves, text_of};
 pub(crate) use sterna_test_support::programs::{lacks, search_path, skip};
 pub(crate) use tables::{TABLES_KEYSPACE, call_head, table_declaration};
 pub(crate) use topology::{
-    KEYSPACE, REDIS_KEYSPACE, free_port, local_topology, node_entry, topology, topology_with,
-    with_ports, without,
+    KEYSPACE, REDIS_KEYSPACE, free_port, link_entry, local_topology, node_entry, topology,
+    topology_with, with_ports, without,
 };
 pub(crate) use wait::until;
 

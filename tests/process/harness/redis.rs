@@ -21,7 +21,7 @@ impl RedisClient {
         Self::try_connect(address).unwrap()
     }
 
-    fn try_connect(address: &str) -> io::Result<Self> {
+    pub(crate) fn try_connect(address: &str) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         Ok(Self(BufReader::new(stream)).with_timeout(TIMEOUT))
@@ -34,7 +34,12 @@ impl RedisClient {
 
     /// Sends commands over a new connection to a node that may be down. Returns the last reply, unless that is an error.
     pub(crate) fn try_call(address: &str, commands: &str) -> io::Result<String> {
-        let replies = Self::try_connect(address)?.pipeline(commands)?;
+        Self::try_connect(address)?.try_last(commands)
+    }
+
+    /// Like [`Self::try_call`], over this connection.
+    pub(crate) fn try_last(&mut self, commands: &str) -> io::Result<String> {
+        let replies = self.pipeline(commands)?;
         let last = replies.last().unwrap();
         if matches!(last, Reply::Error(_)) {
             return Err(io::Error::other(text_of(last)));
@@ -67,10 +72,24 @@ impl RedisClient {
 
     /// Sends one command, whose arguments may be long or binary.
     pub(crate) fn call_args(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
-        let args = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref()));
-        let command = resp::encode_all(&[Reply::bulks(args)], 2);
-        self.0.get_mut().write_all(&command).unwrap();
-        self.read_reply().unwrap()
+        self.pipeline_args(&[Vec::from_iter(args)])
+            .unwrap()
+            .remove(0)
+    }
+
+    /// Sends such commands as one pipeline. Returns their replies.
+    pub(crate) fn pipeline_args(
+        &mut self,
+        commands: &[Vec<impl AsRef<[u8]>>],
+    ) -> io::Result<Vec<Reply>> {
+        let commands =
+            Vec::from_iter(commands.iter().map(|args| {
+                Reply::bulks(args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())))
+            }));
+        self.0
+            .get_mut()
+            .write_all(&resp::encode_all(&commands, 2))?;
+        commands.iter().map(|_| self.read_reply()).collect()
     }
 
     /// Sends one command, with `value` in place of the argument `$`.
@@ -127,7 +146,8 @@ impl RedisClient {
         io::read_to_string(&mut self.0).unwrap()
     }
 
-    fn pipeline(&mut self, commands: &str) -> io::Result<Vec<Reply>> {
+    /// Sends inline commands to a node that may die. Returns their replies.
+    pub(crate) fn pipeline(&mut self, commands: &str) -> io::Result<Vec<Reply>> {
         self.send(commands)?;
         commands.split('|').map(|_| self.read_reply()).collect()
     }

@@ -63,11 +63,7 @@ pub(crate) fn topology_with(
     .unwrap();
     for (index, (a, _)) in regions.iter().enumerate() {
         for (b, _) in &regions[index + 1..] {
-            write!(
-                text,
-                "[[link]]\nbetween = [\"{a}\", \"{b}\"]\nrtt_ms = 4\n\n"
-            )
-            .unwrap();
+            text += &link_entry(a, b);
         }
     }
     text + more
@@ -77,6 +73,11 @@ pub(crate) fn topology_with(
 pub(crate) fn node_entry(region: &str, number: usize) -> String {
     let entry = format!("[[region.node]]\nid = \"{region}-{number}\"\nzone = \"{number}\"\n\n");
     with_ports(&entry, &["http", "peer"])
+}
+
+/// The entry of the link between two regions.
+pub(crate) fn link_entry(a: &str, b: &str) -> String {
+    format!("[[link]]\nbetween = [\"{a}\", \"{b}\"]\nrtt_ms = 4\n\n")
 }
 
 /// Gives each node of a topology file a free address for each of these fields, such as `redis`.

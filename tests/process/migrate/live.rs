@@ -460,6 +460,7 @@ fn cut_within_a_list(target: String, held: &'static Mutex<Option<(TcpStream, Vec
             let is_within = word(2) == Some("SELECT") && word(7) == Some("RPUSH");
             if is_within && held.lock().unwrap().is_none() {
                 *held.lock().unwrap() = Some((node, buffer[..count].to_vec()));
+                #[expect(clippy::disallowed_methods, reason = "the proxy has its own thread")]
                 thread::sleep(Duration::from_millis(10));
                 return client.shutdown(Shutdown::Both);
             }

@@ -1,6 +1,8 @@
 //! Sessions and published messages while a region or a link is lost.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::harness::{
     ProcessCluster, REDIS_KEYSPACE, RedisClient, seeded_rng, topology, until, with_ports,

@@ -57,7 +57,7 @@ impl StrongHistory {
     }
 
     /// Checks all rules, with the data that a node shows in the end.
-    pub(crate) async fn check(&mut self, cluster: &ProcessCluster, node: &str) {
+    pub(crate) fn check(&mut self, cluster: &ProcessCluster, node: &str) {
         self.versions.check_values().unwrap();
         self.check_locks();
         self.check_order_of_jobs();

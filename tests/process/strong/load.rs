@@ -150,7 +150,7 @@ impl StrongLoad {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
         self.clients.join_all().await;
         let mut history = std::mem::take(&mut *self.shared.history.lock().unwrap());
-        history.check(cluster, node).await;
+        history.check(cluster, node);
     }
 }
 

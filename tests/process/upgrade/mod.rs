@@ -1,10 +1,11 @@
 //! Data of earlier releases opens, and a cluster is upgraded while clients read and write.
 //!
 //! `tests/fixtures/level-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
-//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7 or 8.
+//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7, 8 or 9.
 
 mod cluster_versions;
 mod redis_load;
+mod stuck_replication;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The encoding of stored and sent values: a version byte, then postcard.
 //!
-//! The caller chooses the version. Decoding never panics, and the memory that it allocates is limited by the number of bytes
-//! ([`memory_max`]).
+//! The caller chooses the version. Decoding never panics. What a client or a peer has sent may take only limited memory
+//! ([`memory_max`]). What Sterna has stored has no such limit, because it must always be readable.
 
 mod bounded;
 mod extended;
@@ -56,42 +56,60 @@ pub enum CodingError {
     Memory,
 }
 
-/// The most memory that decoding this many bytes may allocate, without the spare capacity of growing lists. Messages between nodes need
-/// about three times their length. Lists of tiny elements need more, but are short.
+/// The memory that decoding may allocate however short its input is.
+pub(crate) const BASE_MEMORY_BYTES: usize = 16 << 20;
+
+/// The most memory that decoding this many bytes may allocate, without the spare capacity of growing lists. Lists of tiny elements need
+/// more, so their senders must keep them short.
 pub const fn memory_max(bytes: usize) -> usize {
-    bytes.saturating_mul(4).saturating_add(16 << 20)
+    bytes.saturating_mul(4).saturating_add(BASE_MEMORY_BYTES)
 }
 
 /// Encodes a value.
-pub fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Vec<u8>, CodingError> {
+pub fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = BytesMut::with_capacity(64);
-    encode_into(version, value, &mut bytes)?;
-    Ok(bytes.into())
+    encode_into(version, value, &mut bytes);
+    bytes.into()
 }
 
-/// Encodes a value and appends it to `bytes`. Fails only if its type cannot be encoded, and then leaves `bytes` unchanged.
-pub fn encode_into<T: Serialize + ?Sized>(
-    version: u8,
-    value: &T,
-    bytes: &mut BytesMut,
-) -> Result<(), CodingError> {
-    let start = bytes.len();
+/// Encodes a value and appends it to `bytes`.
+pub fn encode_into<T: Serialize + ?Sized>(version: u8, value: &T, bytes: &mut BytesMut) {
     bytes.put_u8(version);
-    postcard::serialize_with_flavor(value, Tail(bytes)).map_err(|error| {
-        bytes.truncate(start);
-        CodingError::Garbled(error)
-    })
+    serialize(value, Tail(bytes));
+}
+
+/// Encodes a value without a version byte, for use within another.
+pub(crate) fn encode_nested<T: Serialize>(value: &T) -> Vec<u8> {
+    serialize(value, postcard::ser_flavors::AllocVec::new())
 }
 
 /// The length of what [`encode`] returns.
 pub fn size<T: Serialize + ?Sized>(value: &T) -> usize {
-    let counter = postcard::ser_flavors::Size::default();
-    1 + postcard::serialize_with_flavor(value, counter).unwrap_or(0)
+    1 + serialize(value, postcard::ser_flavors::Size::default())
 }
 
-/// Decodes a value from all of `bytes`.
+/// Postcard refuses only types that we must not use, such as lists of unknown length. To go on would store or send wrong bytes.
+#[expect(clippy::expect_used, reason = "no input can cause this")]
+fn serialize<T: Serialize + ?Sized, F: Flavor>(value: &T, to: F) -> F::Output {
+    postcard::serialize_with_flavor(value, to).expect("all stored and sent types can be encoded")
+}
+
+/// Decodes a value that a client or a peer has sent, from all of `bytes`.
 pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodingError> {
-    let (value, rest) = decode_within(version, bytes, &mut memory_max(bytes.len()))?;
+    decode_all(version, bytes, memory_max(bytes.len()))
+}
+
+/// Decodes a stored value or a log entry, however much memory it needs. It was in memory when it was written.
+pub fn decode_stored<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodingError> {
+    decode_all(version, bytes, usize::MAX)
+}
+
+fn decode_all<T: DeserializeOwned>(
+    version: u8,
+    bytes: &[u8],
+    mut memory: usize,
+) -> Result<T, CodingError> {
+    let (value, rest) = decode_within(version, bytes, &mut memory)?;
     if rest.is_empty() {
         Ok(value)
     } else {
@@ -172,7 +190,7 @@ mod tests {
 
     #[test]
     fn value_comes_back_as_it_went() {
-        let bytes = encode(3, &sample()).unwrap();
+        let bytes = encode(3, &sample());
         assert_eq!(bytes[0], 3);
         assert_eq!(decode::<Sample>(3, &bytes), Ok(sample()));
     }
@@ -180,8 +198,8 @@ mod tests {
     #[test]
     fn values_in_a_row_are_read_one_by_one() {
         let mut bytes = BytesMut::new();
-        encode_into(1, &sample(), &mut bytes).unwrap();
-        encode_into(1, "after", &mut bytes).unwrap();
+        encode_into(1, &sample(), &mut bytes);
+        encode_into(1, "after", &mut bytes);
         let (first, rest) = decode_within::<Sample>(1, &bytes, &mut 10_000).unwrap();
         assert_eq!(first, sample());
         assert_eq!(decode::<String>(1, rest), Ok("after".to_owned()));
@@ -189,7 +207,7 @@ mod tests {
 
     #[test]
     fn other_version_is_refused_in_words() {
-        let bytes = encode(2, &1u8).unwrap();
+        let bytes = encode(2, &1u8);
         let error = decode::<u8>(1, &bytes).unwrap_err();
         assert!(error.to_string().contains("version 2"), "{error}");
         assert_eq!(decode::<u8>(1, &[]), Err(CodingError::Empty));
@@ -197,7 +215,7 @@ mod tests {
 
     #[test]
     fn trailing_and_missing_bytes_are_refused() {
-        let mut bytes = encode(1, &sample()).unwrap();
+        let mut bytes = encode(1, &sample());
         for end in 1..bytes.len() {
             assert!(
                 decode::<Sample>(1, &bytes[..end]).is_err(),
@@ -222,13 +240,34 @@ mod tests {
     fn elements_of_a_byte_do_not_fill_the_memory() {
         type Lists = Vec<Option<[u128; 20]>>;
         let count = 1_000_000;
-        let bomb = encode(1, &vec![None::<[u128; 20]>; count]).unwrap();
+        let bomb = encode(1, &vec![None::<[u128; 20]>; count]);
         let read = || assert_eq!(decode::<Lists>(1, &bomb), Err(CodingError::Memory));
         let spent = allocation_counter::measure(read).bytes_max;
         let limit = u64::try_from(4 * memory_max(count)).unwrap();
         assert!(spent < limit, "{spent} bytes");
-        let few = encode(1, &vec![None::<[u128; 20]>; 10_000]).unwrap();
+        let few = encode(1, &vec![None::<[u128; 20]>; 10_000]);
         assert_eq!(decode::<Lists>(1, &few).unwrap().len(), 10_000);
+    }
+
+    #[test]
+    fn a_stored_value_is_read_however_much_memory_it_needs() {
+        let list = vec![None::<[u128; 20]>; 60_000];
+        let bytes = encode(1, &list);
+        assert!(decode(1, &bytes) == Err::<Vec<Option<[u128; 20]>>, _>(CodingError::Memory));
+        assert!(decode_stored(1, &bytes) == Ok(list));
+    }
+
+    #[test]
+    #[should_panic(expected = "can be encoded")]
+    fn a_type_that_cannot_be_encoded_yields_no_bytes() {
+        struct UnknownLength;
+
+        impl Serialize for UnknownLength {
+            fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                to.collect_seq((0..9).filter(|number| number % 2 == 0))
+            }
+        }
+        encode(1, &UnknownLength);
     }
 
     #[test]

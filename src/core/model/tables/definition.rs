@@ -120,13 +120,12 @@ impl Definition {
 
     /// The value of its record.
     pub fn encode(&self) -> Bytes {
-        // Encoding our own types cannot fail.
-        codec::encode(VERSION, self).unwrap_or_default().into()
+        codec::encode(VERSION, self).into()
     }
 
     /// Decodes the value of its record.
     pub fn decode(value: &[u8]) -> Result<Self, codec::CodingError> {
-        codec::decode(VERSION, value)
+        codec::decode_stored(VERSION, value)
     }
 }
 

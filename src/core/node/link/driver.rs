@@ -1,14 +1,16 @@
 //! Drives the links of a node: passes messages between them, the network and the replicas.
 
 use crate::node::Node;
-use crate::node::event::{ClockReading, Output};
+use crate::node::event::{ClockReading, Output, Report};
 use crate::node::message::Message;
+use crate::node::replica::Replica;
 use crate::node::services::{Services, StepContext};
 use crate::replicate::RegionMessage;
 use crate::{Feature, NodeId, Time};
 
 use super::cap::Cap;
 use super::message::LinkMessage;
+use super::sender::Sender;
 
 /// The senders of a keyspace pause while this many merge windows of it wait. That keeps the writer busy until they go on.
 const PAUSE_WINDOWS: usize = 32;
@@ -36,9 +38,19 @@ impl Node {
 
                 let receiver = links.receivers.entry(from).or_default();
                 let arrived = receiver.incomplete.entry(partition.keyspace).or_default();
-                if let Some(message) = segment.join(arrived) {
-                    let message = Box::new(RegionMessage::Stream(message));
-                    self.on_region_message(clocks, region, from, partition, message);
+                match segment.join(arrived) {
+                    Some(Ok(message)) => {
+                        let message = Box::new(RegionMessage::Stream(message));
+                        self.on_region_message(clocks, region, from, partition, message);
+                    }
+                    Some(Err(error)) => {
+                        let report = Report::Undecodable(partition, from, error);
+                        self.services.outputs.push(Output::Report(report));
+                        if let Some(replica) = self.replicas.get_mut(&partition) {
+                            replica.on_undecodable(region, clocks.time);
+                        }
+                    }
+                    None => {}
                 }
             }
             LinkMessage::Probe(number) => links.owe_receipt(from, number),
@@ -114,6 +126,14 @@ impl Node {
                     }
                 }
                 None => link.cap = None,
+            }
+            link.inbound_cap = layout.traffic.inbound_caps.get(&region).copied();
+
+            // An idle link remembers nothing new, so it need not ask thousands of partitions.
+            if link.is_outline_memory_full || link.senders.values().any(Sender::has_work) {
+                let replicators = self.replicas.values().filter_map(Replica::replicator);
+                let outlines: usize = replicators.map(|it| it.remembered_outlines(region)).sum();
+                link.is_outline_memory_full = outlines >= self.context.config.regions.outlines_max;
             }
 
             link.senders

@@ -29,7 +29,7 @@ pub use segment::Segment;
 /// What only the network knows about a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransportReport {
-    /// The bytes of segments that compression has saved. They do not count towards a cap.
+    /// The bytes of segments that compression has saved. They do not count towards a cap, and make room in the window.
     pub saved_bytes: u64,
     /// Whether QUIC had to repeat packets.
     pub has_lost_packets: bool,
@@ -116,6 +116,7 @@ impl Links {
                 continue;
             };
 
+            sender.window.on_saved(report.saved_bytes);
             if report.has_lost_packets {
                 sender.window.on_loss();
             }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::PartitionId;
-use crate::model::codec;
+use crate::model::codec::{self, CodingError};
 use crate::replicate::StreamMessage;
 
 /// The version byte of a message that is cut.
@@ -46,7 +46,7 @@ impl Segment {
         let content = if size <= whole_bytes_max {
             Content::Whole(Box::new(message))
         } else {
-            let encoded = codec::encode(VERSION, &message).unwrap_or_default();
+            let encoded = codec::encode(VERSION, &message);
             Content::Part(Part {
                 checksum: xxh3_64(&encoded),
                 offset: 0,
@@ -86,10 +86,10 @@ impl Segment {
     }
 
     /// Adds this segment to those that have arrived before it in its keyspace. Returns the message if it is complete.
-    pub(super) fn join(self, arrived: &mut BytesMut) -> Option<StreamMessage> {
+    pub(super) fn join(self, arrived: &mut BytesMut) -> Option<Result<StreamMessage, CodingError>> {
         let mut bytes = std::mem::take(arrived);
         let part = match self.content {
-            Content::Whole(message) => return Some(*message),
+            Content::Whole(message) => return Some(Ok(*message)),
             Content::Part(part) => part,
         };
 
@@ -108,7 +108,7 @@ impl Segment {
         if xxh3_64(&bytes) != part.checksum {
             return None;
         }
-        codec::decode(VERSION, &bytes).ok()
+        Some(codec::decode(VERSION, &bytes))
     }
 }
 
@@ -139,6 +139,18 @@ mod tests {
 
         let [first, last] = parts(3_000);
         assert_eq!(first.join(arrived), None);
-        assert_eq!(last.join(arrived).unwrap().number, 3_000);
+        assert_eq!(last.join(arrived).unwrap().unwrap().number, 3_000);
+    }
+
+    #[test]
+    fn a_complete_message_that_cannot_be_decoded_is_an_error() {
+        let [mut segment, _] = parts(1_000);
+        segment.content = Content::Part(Part {
+            checksum: xxh3_64(&[VERSION]),
+            offset: 0,
+            is_last: true,
+            bytes: Bytes::from_static(&[VERSION]),
+        });
+        assert!(matches!(segment.join(&mut BytesMut::new()), Some(Err(_))));
     }
 }

@@ -61,6 +61,10 @@ impl Sender {
         bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
     }
 
+    pub(super) fn has_work(&self) -> bool {
+        !self.flows.is_empty() || self.window.awaits_receipt()
+    }
+
     pub(super) fn offer(&mut self, partition: PartitionId) {
         let flow = self.flows.entry(partition.keyspace).or_default();
         if flow.ready_set.insert(partition) {
@@ -111,8 +115,7 @@ impl Sender {
             return;
         }
 
-        let is_batch = matches!(message.item, StreamItem::Changes(..) | StreamItem::Scan(_));
-        let batch = is_batch.then_some(message.number);
+        let batch = message.item.is_batch().then_some(message.number);
         let (segment, size) = Segment::new(partition, message, whole_bytes_max);
         flow.queued_bytes += size;
         flow.queue.push_back(Queued {

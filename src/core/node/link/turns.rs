@@ -21,6 +21,10 @@ const WEIGHT_MAX: u8 = 16;
 pub(super) struct RegionLink {
     pub(super) senders: BTreeMap<NodeId, Sender>,
     pub(super) cap: Option<Cap>,
+    /// See [`LinkState::inbound_cap`].
+    pub(super) inbound_cap: Option<u64>,
+    /// See [`LinkState::is_outline_memory_full`].
+    pub(super) is_outline_memory_full: bool,
     /// The virtual time at which the last segment began.
     clock: u64,
     /// The virtual time at which the last segment of each keyspace ended, if that is later.
@@ -84,6 +88,8 @@ impl RegionLink {
         LinkState {
             round_trip: windows.filter_map(Window::round_trip).min(),
             load,
+            inbound_cap: self.inbound_cap,
+            is_outline_memory_full: self.is_outline_memory_full,
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! QUIC takes whatever it is given, and what waits there can no longer be overtaken or left out. So the window is what the link
 //! delivers in a round trip and a short queue. Each receipt measures that rate: the bytes that were in flight, over the time they took.
+//!
+//! The window has two limits. That on the bytes before compression follows a receiver that is slow to handle them. But data that
+//! compresses well raises it far beyond what the link carries, and the next data may be random. So the bytes on the wire have their own.
 
 use std::collections::VecDeque;
 
@@ -12,8 +15,7 @@ const INITIAL_BYTES: u64 = 256 << 10;
 const BYTES_MIN: u64 = 16 << 10;
 /// Enough for 1.7 Gbit/s with a round trip of 150 ms. The send queue of the network must hold it.
 const BYTES_MAX: u64 = 32 << 20;
-/// The window grows to at most this multiple of what was in flight. The bytes count before compression, so a large value that travels
-/// as a small difference makes a slow link look fast.
+/// The window grows to at most this multiple of what was in flight, because a short burst may make a slow link look fast.
 const GROWTH_MAX: u64 = 3;
 /// Up to this size it grows freely, so that a quick link has full segments even while it carries little.
 const UNPROVEN_BYTES_MAX: u64 = 2 << 20;
@@ -40,6 +42,7 @@ pub(super) struct Window {
     /// The bytes so far. They number the receipts.
     sent: u64,
     received: u64,
+    wire: WireBytes,
     requests: VecDeque<Request>,
     /// The round trip without a queue.
     round_trip: Option<Duration>,
@@ -52,11 +55,23 @@ pub(super) struct Window {
     full: Option<(u64, Time)>,
 }
 
+/// The limit and the counts after compression. A segment counts in full until the network reports what it has saved.
+#[derive(Debug)]
+struct WireBytes {
+    /// At least [`INITIAL_BYTES`]: data that shrinks to nothing measures no rate, and could not raise it again.
+    limit: u64,
+    sent: u64,
+    received: u64,
+}
+
 /// A request for a receipt.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     upto: u64,
     in_flight: u64,
+    /// The bytes that were in flight, in the counts of [`WireBytes`].
+    wire_after: u64,
+    wire_upto: u64,
     at: Time,
 }
 
@@ -67,6 +82,7 @@ struct Round {
     end: Time,
     latency_min: Duration,
     rate_max: u64,
+    wire_rate_max: u64,
 }
 
 impl Round {
@@ -75,6 +91,7 @@ impl Round {
             end,
             latency_min: Duration::MAX,
             rate_max: 0,
+            wire_rate_max: 0,
         }
     }
 }
@@ -86,6 +103,11 @@ impl Default for Window {
             used_at: Time(0),
             sent: 0,
             received: 0,
+            wire: WireBytes {
+                limit: INITIAL_BYTES,
+                sent: 0,
+                received: 0,
+            },
             requests: VecDeque::new(),
             round_trip: None,
             is_ping_due: false,
@@ -103,6 +125,7 @@ impl Window {
 
     pub(super) fn has_room(&self) -> bool {
         self.sent - self.received < self.bytes
+            && self.wire.sent - self.wire.received < self.wire.limit
     }
 
     pub(super) fn round_trip(&self) -> Option<Duration> {
@@ -121,8 +144,21 @@ impl Window {
     /// Counts a segment. Returns the number of its receipt, if it should get one.
     pub(super) fn on_sent(&mut self, now: Time, bytes: u64) -> Option<u64> {
         self.sent += bytes;
+        self.wire.sent += bytes;
+
         let requested = self.requests.back().map_or(self.received, |it| it.upto);
         (self.sent - requested >= RECEIPT_BYTES).then(|| self.request_receipt(now))
+    }
+
+    /// Compression has saved so many bytes. The network reports that at once, so they belong to the last segments.
+    pub(super) fn on_saved(&mut self, bytes: u64) {
+        let sent = self.wire.sent.saturating_sub(bytes).max(self.wire.received);
+        self.wire.sent = sent;
+
+        let latest_first = self.requests.iter_mut().rev();
+        for request in latest_first.take_while(|it| it.wire_upto > sent) {
+            request.wire_upto = sent;
+        }
     }
 
     pub(super) fn request_receipt(&mut self, now: Time) -> u64 {
@@ -132,9 +168,12 @@ impl Window {
 
         // The request counts, so that each has its own number.
         self.sent += 1;
+        self.wire.sent += 1;
         self.requests.push_back(Request {
             upto: self.sent,
             in_flight: self.sent - self.received,
+            wire_after: self.wire.received,
+            wire_upto: self.wire.sent,
             at: now,
         });
         self.sent
@@ -147,6 +186,7 @@ impl Window {
             return;
         };
         self.received = upto;
+        self.wire.received = request.wire_upto;
 
         let latency = now.since(request.at).max(Duration::from_micros(1));
         let round_trip = self.round_trip.map_or(latency, |known| known.min(latency));
@@ -156,15 +196,17 @@ impl Window {
         self.round.latency_min = self.round.latency_min.min(latency);
         self.round.rate_max = self.round.rate_max.max(rate);
 
-        let wanted = bytes_in(rate, round_trip + self.queue(round_trip));
+        let flight_time = round_trip + self.queue(round_trip);
+        let wanted = bytes_in(rate, flight_time);
         if wanted >= self.bytes / 2 {
             self.used_at = now;
         }
-        let proven = request
-            .in_flight
-            .saturating_mul(GROWTH_MAX)
-            .max(UNPROVEN_BYTES_MAX);
-        self.bytes = wanted.min(proven).clamp(self.bytes, BYTES_MAX);
+        self.bytes = grow(self.bytes, wanted, request.in_flight);
+
+        let on_wire = request.wire_upto - request.wire_after;
+        let wire_rate = per_second(on_wire, latency);
+        self.round.wire_rate_max = self.round.wire_rate_max.max(wire_rate);
+        self.wire.limit = grow(self.wire.limit, bytes_in(wire_rate, flight_time), on_wire);
 
         if now >= self.round.end {
             self.end_round(now, round_trip);
@@ -194,6 +236,7 @@ impl Window {
 
         if now.since(self.used_at) >= HALF_LIFE && !self.awaits_receipt() {
             self.bytes = INITIAL_BYTES.max(self.bytes / 2);
+            self.wire.limit = INITIAL_BYTES.max(self.wire.limit / 2);
             self.used_at = now;
         }
     }
@@ -212,7 +255,8 @@ impl Window {
     }
 
     fn end_round(&mut self, now: Time, round_trip: Duration) {
-        let next = Round::until(now.after(round_trip + self.queue(round_trip)));
+        let flight_time = round_trip + self.queue(round_trip);
+        let next = Round::until(now.after(flight_time));
         let round = std::mem::replace(&mut self.round, next);
         let waited = round.latency_min.saturating_sub(round_trip);
         if waited < self.queue(round_trip) / 2 {
@@ -227,10 +271,18 @@ impl Window {
         }
 
         // One pause of a process must not close the window of a good link.
-        let wanted = bytes_in(round.rate_max, round_trip + self.queue(round_trip));
+        let wanted = bytes_in(round.rate_max, flight_time);
         let lowest = (self.bytes / 2).clamp(BYTES_MIN, INITIAL_BYTES);
         self.bytes = wanted.clamp(lowest, BYTES_MAX);
+        self.wire.limit =
+            bytes_in(round.wire_rate_max, flight_time).clamp(INITIAL_BYTES, BYTES_MAX);
     }
+}
+
+/// Raises a limit to `wanted`, as far as the bytes that were in flight justify that.
+fn grow(limit: u64, wanted: u64, in_flight: u64) -> u64 {
+    let proven = in_flight.saturating_mul(GROWTH_MAX).max(UNPROVEN_BYTES_MAX);
+    wanted.min(proven).clamp(limit, BYTES_MAX)
 }
 
 pub(super) fn per_second(bytes: u64, time: Duration) -> u64 {
@@ -275,6 +327,62 @@ mod tests {
                 window.on_pong(Duration::from_millis(round_trip_ms));
             }
         }
+    }
+
+    /// Keeps a link of 10 Mbit/s and 150 ms full: for ten seconds with data that compresses by `ratio`, then as long with random data.
+    /// Returns the bytes of the first kind, and the longest wait of the second.
+    fn import_then_random(ratio: u64) -> (u64, Duration) {
+        let mut window = Window::default();
+        let probe = window.request_receipt(Time(0));
+        let mut receipts = VecDeque::from([(150_000, probe)]);
+        let (mut free_at, mut imported, mut wait_max) = (0, 0, 0);
+
+        while let Some((now, number)) = receipts.pop_front() {
+            window.on_receipt(Time(now), number);
+
+            while now < 20_000_000 && window.has_room() {
+                let is_import = now < 10_000_000;
+                let segment = (window.bytes() / 8).clamp(8 << 10, 256 << 10);
+                let on_wire = if is_import { segment / ratio } else { segment };
+                let number = window.on_sent(Time(now), segment).unwrap();
+                window.on_saved(segment - on_wire);
+
+                free_at = now.max(free_at) + on_wire * 8 / 10;
+                receipts.push_back((free_at + 150_000, number));
+                if is_import {
+                    imported += segment;
+                } else {
+                    wait_max = wait_max.max(free_at - now);
+                }
+            }
+        }
+        (imported, Duration::from_micros(wait_max))
+    }
+
+    #[test]
+    fn random_data_after_a_compressible_import_builds_no_long_queue() {
+        let (_, usual) = import_then_random(1);
+        for ratio in [3, 20, 100, 5_000] {
+            let (_, wait) = import_then_random(ratio);
+            assert!(wait <= 2 * usual, "1:{ratio}: {wait:?}, not {usual:?}");
+        }
+    }
+
+    #[test]
+    fn compressible_data_fills_the_link() {
+        for ratio in [3, 20, 100] {
+            let (imported, _) = import_then_random(ratio);
+            assert!(imported / ratio > 11_000_000, "1:{ratio}: {imported}");
+        }
+    }
+
+    #[test]
+    fn a_saving_that_is_reported_after_its_receipt_makes_no_room() {
+        let mut window = Window::default();
+        let number = window.on_sent(Time(0), 10_000).unwrap();
+        window.on_receipt(Time(150_000), number);
+        window.on_saved(9_000);
+        assert_eq!(window.wire.sent, window.wire.received);
     }
 
     #[test]

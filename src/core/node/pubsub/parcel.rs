@@ -77,7 +77,7 @@ mod tests {
             content: Content::Published(bundle),
         };
 
-        let bytes = codec::encode(1, &parcel).unwrap();
+        let bytes = codec::encode(1, &parcel);
         assert_eq!(
             bytes,
             [

@@ -863,6 +863,11 @@ impl Replica {
         }
     }
 
+    /// The store has read the rows for which a task was deferred.
+    pub(super) fn on_prefetched(&mut self, number: u64) {
+        self.evaluations.on_prefetched(number);
+    }
+
     /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far
     /// behind.
     pub(super) fn must_wait(&self, command: &Command) -> bool {

@@ -607,6 +607,27 @@ fn a_deferred_batch_waits_for_its_key_and_others_do_not() {
 }
 
 #[test]
+fn a_batch_waits_for_its_own_rows_without_further_rounds() {
+    let mut cluster = start(&[A, B, C], &[]);
+    let cold = cluster.send_batch(A);
+    let deferral = Evaluation {
+        results: vec![Evaluated::Deferred(Awaited::Prefetch(7))],
+        ..Evaluation::default()
+    };
+    cluster.evaluate(A, deferral);
+
+    cluster.input(A, Input::Prefetched(6, TASKS));
+    let cached = cluster.send_batch(A);
+    assert_eq!(cluster.evaluate(A, reads(1)).tasks.len(), 1);
+    assert_eq!(cluster.outcome(cached), Some(DONE));
+    assert!(cluster.machine(A).rounds.is_empty());
+
+    cluster.input(A, Input::Prefetched(7, TASKS));
+    cluster.evaluate(A, reads(1));
+    assert_eq!(cluster.outcome(cold), Some(DONE));
+}
+
+#[test]
 fn a_load_ends_when_the_last_of_its_tasks_has_timed_out() {
     let mut cluster = start(&[A], &[]);
     cluster.machine(A).runs_jobs = true;

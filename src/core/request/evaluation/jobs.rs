@@ -41,4 +41,6 @@ pub enum Awaited {
     Job(Job),
     /// [`WriteBudget`](super::WriteBudget) in a full cache.
     WriteBudget,
+    /// Rows that the store reads from its disk. It reports them with this number, in [`Input::Prefetched`](crate::node::Input::Prefetched).
+    Prefetch(u64),
 }

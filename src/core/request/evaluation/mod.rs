@@ -314,7 +314,7 @@ mod tests {
             (TaskOutcome::SendAgain, None),
             (TaskOutcome::Resp(replies.clone()), Some(replies)),
         ] {
-            assert_eq!(encode(1, &outcome).unwrap(), encode(1, &earlier).unwrap());
+            assert_eq!(encode(1, &outcome), encode(1, &earlier));
         }
     }
 }

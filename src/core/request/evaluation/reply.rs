@@ -176,7 +176,7 @@ mod tests {
     fn replies_arrive_as_they_were_sent_unless_they_are_too_deep() {
         let sent = |replies| {
             let outcome = TaskOutcome::Replies(replies);
-            let received = decode::<TaskOutcome>(1, &encode(1, &outcome).unwrap());
+            let received = decode::<TaskOutcome>(1, &encode(1, &outcome));
             received.is_ok_and(|received| received == outcome)
         };
         let pair = (

@@ -47,7 +47,7 @@ pub(super) fn bound(element: &[u8]) -> &[u8] {
 }
 
 /// The name of the head of a key, which ends with 0 0 where the key has 0 1. So it comes just before the key's other rows.
-pub(super) fn head_name(key: &[u8]) -> Vec<u8> {
+pub(in crate::state) fn head_name(key: &[u8]) -> Vec<u8> {
     with_last_byte(key, 0)
 }
 

@@ -17,6 +17,7 @@ mod tests;
 mod writer;
 
 pub use census::{Census, KeyCount, Presence};
+pub(super) use head::head_name;
 pub(super) use layout::Converted;
 pub use reader::Records;
 pub(super) use reader::Recount;

@@ -173,7 +173,8 @@ impl Recount {
         })
     }
 
-    fn finish_key(&mut self) -> Result<(), StoreError> {
+    /// Checks the key whose records were added last.
+    pub(in crate::state) fn finish_key(&mut self) -> Result<(), StoreError> {
         let Some((stored, counted)) = self.heads.take() else {
             return Ok(());
         };

@@ -69,7 +69,7 @@ impl Section {
             return true;
         };
         if matches!(self, Self::Tagged(COUNTER | FIELD_COUNTER | ADDED_SCORE)) {
-            let counter = codec::decode::<Record>(*version, encoded).ok();
+            let counter = codec::decode_stored::<Record>(*version, encoded).ok();
             return counter.is_none_or(|counter| counter.marks().next().is_some());
         }
         if self == Self::Value {

@@ -43,6 +43,10 @@ fn names() -> impl Strategy<Value = Vec<u8>> {
 
 /// A record with a value of so many bytes, or a tombstone.
 fn record(name: &[u8], bytes: Option<usize>) -> Bytes {
+    // The census reads expiries, and the shortest valid one has two bytes.
+    let is_expiry = RecordKey::of_stored(name).is_some_and(|it| it.element == Element::Expiry);
+    let bytes = bytes.map(|bytes| if is_expiry { bytes.max(2) } else { bytes });
+
     let version = |bytes: usize| Version {
         timestamp: Timestamp::ZERO,
         dot: Dot::NONE,

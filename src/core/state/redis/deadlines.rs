@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::view::{millis, wall};
+use crate::model::codec::{self, CodingError};
 use crate::model::record::{Record, Siblings, Version};
+use crate::model::store::StoreError;
 use crate::{Dot, Timestamp, Wall};
 
 /// How a change of the deadline treats a concurrent, earlier one. These are the options of `EXPIRE`.
@@ -87,14 +89,29 @@ impl DeadlineChange {
     };
 
     pub(in crate::state) fn encode(self) -> Bytes {
-        // Encoding cannot fail.
-        postcard::to_allocvec(&self).unwrap_or_default().into()
+        codec::encode_nested(&self).into()
     }
 
+    /// Loading the record has [checked](Self::check) the value.
     pub(in crate::state) fn of(version: &Version) -> Self {
         let value = version.value.as_deref().unwrap_or_default();
         postcard::from_bytes(value).unwrap_or_default()
     }
+
+    /// Fails if a deadline cannot be read, because its key would never expire.
+    pub(in crate::state) fn check(siblings: &Siblings) -> Result<(), StoreError> {
+        for value in siblings.versions.iter().flat_map(|it| &it.value) {
+            let decoded = postcard::from_bytes::<Self>(value).map_err(CodingError::Garbled);
+            decoded.map_err(unreadable_deadline)?;
+        }
+        Ok(())
+    }
+}
+
+/// The record has a valid checksum, so a later release must have written it.
+pub(in crate::state) fn unreadable_deadline(cause: CodingError) -> StoreError {
+    let what = "a time of expiry".to_owned();
+    StoreError::Newer { what, cause }
 }
 
 /// The siblings of an expiry. One of an earlier cluster version becomes a single sibling.

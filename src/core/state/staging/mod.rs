@@ -4,7 +4,9 @@
 //! changes. If the region lacks any, the batch is *staged* in a [`Queue`]. A *cut* through the queues is *closed* if it includes all that
 //! its batches need. Such a cut is *revealed*: merged while no client looks.
 
+mod invariants;
 mod needs;
+mod parts;
 mod queues;
 mod receive;
 mod reveal;
@@ -12,5 +14,5 @@ mod rows;
 
 pub(crate) use needs::needs_of_repair;
 pub use queues::{Queue, Staging};
-pub use receive::{Inbound, StagingLimits};
+pub use receive::{Inbound, StagingLimits, StagingMode};
 pub use reveal::Step;

@@ -8,6 +8,8 @@ use crate::model::store::{ColumnFamily, StoreError, load};
 use crate::state::{State, names};
 use crate::{Dot, Origin, PartitionId, Read, RegionId, VersionVector};
 
+use super::parts::IncompleteEntry;
+
 /// Staged batches that are merged in order. A scan goes before the logs that continue it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Queue {
@@ -108,6 +110,9 @@ pub struct Staging {
     pub(crate) generation: u64,
     /// How many [steps](super::Step) were applied.
     pub(crate) steps: u64,
+    /// For each origin, the entry of which only the first parts have arrived. It is stored apart.
+    #[serde(skip)]
+    pub(super) incomplete: BTreeMap<Origin, IncompleteEntry>,
 }
 
 impl Staging {

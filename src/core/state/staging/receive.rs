@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::store::{Store, StoreError};
-use crate::state::{ReplicationBatch, Reply, Rules, ScanBatch, StateMachine, size_of_records};
+use crate::state::{
+    Part, ReplicationBatch, Reply, Rules, ScanBatch, StateMachine, size_of_records,
+};
 use crate::{Coverage, Dot, Read, Record, RecordKey};
 
 use super::needs::needs_of_page;
@@ -13,7 +15,6 @@ use super::rows::Body;
 
 /// The content of a [`Command::Receive`](crate::Command::Receive).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are changes")]
 pub enum Inbound {
     /// Changes from a log, and the [outlines](Record::outline) of their records that an earlier batch has brought. The batch is ignored if
     /// this region lacks one of those.
@@ -27,13 +28,19 @@ pub enum Inbound {
     EndScan,
     /// Work on the staged batches. It is ignored unless the number of earlier steps is this one, so the leader has seen their results.
     Step(u64, Step),
+    /// Like [`Inbound::Changes`], with a part of one entry. Since cluster version 10.
+    Part(
+        #[serde(with = "crate::state::with_clears")] ReplicationBatch,
+        Vec<(RecordKey, Record)>,
+        Part,
+    ),
 }
 
 impl Inbound {
     /// Its approximate size, in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
-            Self::Changes(page, outlines) => {
+            Self::Changes(page, outlines) | Self::Part(page, outlines, _) => {
                 let outlines = outlines.iter().map(|(key, it)| key.size() + it.size());
                 page.size() + outlines.sum::<usize>()
             }
@@ -46,12 +53,32 @@ impl Inbound {
 /// The leader's [settings](crate::replicate::Settings) for staging. Commands carry them, like [`Rules`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StagingLimits {
-    /// If not, a batch is merged even if it is not whole, unless it follows staged ones.
-    pub may_stage: bool,
+    /// What becomes of a batch that is not whole.
+    pub mode: StagingMode,
     /// About this much is merged by one command.
     pub step_bytes: u64,
     /// Records of this size may come again as outlines.
     pub outline_bytes_min: usize,
+}
+
+/// What becomes of a batch that is not whole. Cluster version 9 encodes the first two as a boolean.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum StagingMode {
+    /// It is merged, unless it follows staged ones.
+    Merge,
+    /// It is staged.
+    Stage,
+    /// One of these, in a new region that serves no clients yet. Since cluster version 10.
+    Filling {
+        /// Whether it is staged.
+        may_stage: bool,
+    },
+}
+
+impl StagingMode {
+    pub(in crate::state) fn may_stage(self) -> bool {
+        matches!(self, Self::Stage | Self::Filling { may_stage: true })
+    }
 }
 
 impl StateMachine {
@@ -64,10 +91,14 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
         let before = self.state.staging.clone();
+        self.staging_mode = Some(limits.mode);
 
         let reply = match inbound {
             Inbound::Changes(page, outlines) => {
                 self.receive_page(page, outlines, rules, limits, store)?
+            }
+            Inbound::Part(page, outlines, part) => {
+                self.receive_part(page, outlines, *part, limits, store)?
             }
             Inbound::Scan(batch) => self.receive_scan(batch, rules, limits, store)?,
             Inbound::EndScan => self.end_scan(store)?,
@@ -75,6 +106,7 @@ impl StateMachine {
             Inbound::Step(_, step) => self.step(*step, rules, limits, store)?,
         };
 
+        self.staging_mode = None;
         if self.state.staging != before {
             self.save_staging(store);
         }
@@ -89,29 +121,19 @@ impl StateMachine {
         limits: StagingLimits,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
+        if let Some(reply) = self.check_order(page) {
+            return Ok(reply);
+        }
+
+        // This batch replaces the parts, so none of its outlines may rely on them.
         let origin = page.origin;
-        let received = self.state.received(origin);
-        if page.after > received || self.is_outdated(&page.sender) {
-            return Ok(Reply::Ignored);
-        }
-        if page.upto <= received {
-            return Ok(Reply::Done);
-        }
+        self.drop_parts(origin, store)?;
         let Some(mut needs) = self.needs(page, outlines, store)? else {
             return Ok(Reply::Ignored);
         };
+        self.waive_if_torn(page, &mut needs);
 
-        // Clients see only a part of this origin already, so waiting for the rest of it would gain nothing.
         let queue = Queue::Log(origin);
-        let is_within_cut = self.state.staging.is_within_cut();
-        if !is_within_cut
-            && self.state.torn().any(|it| it == origin)
-            && needs.get(queue) > page.upto
-        {
-            let number = needs.replace(queue, page.upto);
-            self.state.ahead.add(Dot { origin, number });
-        }
-
         let changes = needs.changes();
         let is_whole = changes.iter().all(|dot| {
             self.state.coverage.applied.covers(dot)
@@ -119,11 +141,11 @@ impl StateMachine {
         });
         let is_next = !self.state.staging.queues.contains_key(&queue)
             && needs.get(Queue::Scan) == 0
-            && !is_within_cut;
+            && !self.state.staging.is_within_cut();
 
         let mut revealed = Revealed::default();
         let outlined: Vec<_> = outlines.iter().map(|(key, _)| key.clone()).collect();
-        if is_next && (is_whole || !limits.may_stage) {
+        if is_next && (is_whole || !limits.mode.may_stage()) {
             self.show_early(&changes);
             revealed.add(self.merge_page(page, &outlined, rules, store)?);
         } else {
@@ -138,8 +160,30 @@ impl StateMachine {
         Ok(revealed.into_reply())
     }
 
+    /// The reply to a batch that would leave a gap, is outdated, or brings nothing new.
+    pub(super) fn check_order(&self, page: &ReplicationBatch) -> Option<Reply> {
+        let received = self.state.received(page.origin);
+        if page.after > received || self.is_outdated(&page.sender) {
+            return Some(Reply::Ignored);
+        }
+        (page.upto <= received).then_some(Reply::Done)
+    }
+
+    /// If clients see only a part of a batch's origin already, waiting for the rest of it would gain nothing.
+    pub(super) fn waive_if_torn(&mut self, page: &ReplicationBatch, needs: &mut Cut) {
+        let origin = page.origin;
+        let queue = Queue::Log(origin);
+        if !self.state.staging.is_within_cut()
+            && self.state.torn().any(|it| it == origin)
+            && needs.get(queue) > page.upto
+        {
+            let number = needs.replace(queue, page.upto);
+            self.state.ahead.add(Dot { origin, number });
+        }
+    }
+
     /// What a batch needs. `None` if the record of an outline is neither merged nor staged before it.
-    fn needs(
+    pub(super) fn needs(
         &self,
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],

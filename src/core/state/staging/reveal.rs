@@ -38,7 +38,7 @@ struct Size {
 #[derive(Default)]
 pub(super) struct Revealed {
     /// The size of the batches that were staged.
-    bytes: u64,
+    pub(super) bytes: u64,
     lost: BTreeMap<RegionId, u64>,
     contention: Contention,
     changed: Vec<RecordKey>,
@@ -236,8 +236,21 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let (header, body) = self.pop_staged(queue, store)?;
-        revealed.bytes += body.size();
         self.show_early(&header.needs.changes());
+        self.merge_body(queue, body, rules, revealed, store)
+    }
+
+    pub(super) fn merge_body(
+        &mut self,
+        queue: Queue,
+        body: Body,
+        rules: &Rules,
+        revealed: &mut Revealed,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        if !matches!(body, Body::Divided(_)) {
+            revealed.bytes += body.size();
+        }
 
         let applied = &self.state.coverage.applied;
         match body {
@@ -264,6 +277,7 @@ impl StateMachine {
                 revealed.changed.extend(changed);
             }
             Body::Adoption(target) => revealed.add(self.adopt(&target, store)?),
+            Body::Divided(entry) => self.merge_divided(&entry, rules, revealed, store)?,
             Body::Marker => {}
         }
         Ok(())

@@ -4,20 +4,30 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::model::codec;
 use crate::model::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
 use crate::state::{ReplicationBatch, StateMachine, entries, names, size_of_records};
-use crate::{Coverage, Read, Record, RecordKey, RegionId};
+use crate::{Coverage, Feature, Read, Record, RecordKey, RegionId};
 
+use super::parts::DividedEntry;
 use super::queues::{Cut, Extent, Header, Phase, Queue};
 
-const SPACE: ColumnFamily = ColumnFamily::Logs;
+pub(super) const SPACE: ColumnFamily = ColumnFamily::Logs;
 const HEADER: u8 = b'h';
 const BODY: u8 = b'b';
 const OUTLINE: u8 = b'o';
+/// The body of a part, until it is merged.
+pub(super) const PART: u8 = b'p';
+/// The hashes of its outlines.
+pub(super) const PART_HASHES: u8 = b'x';
+/// Its keys, from its merge until that of the last part.
+pub(super) const PART_KEYS: u8 = b'k';
+/// The one row for all incomplete entries.
+pub(super) const INCOMPLETE: u8 = b'i';
 /// What a batch or an outline counts beside its records and keys.
 const OVERHEAD_BYTES: usize = 128;
 
@@ -35,6 +45,8 @@ pub(super) enum Body {
     Adoption(Coverage),
     /// The end of a needless scan, or in a log the changes that a scan brings.
     Marker,
+    /// An entry of a log whose records are in the rows of its parts. Since cluster version 10.
+    Divided(DividedEntry),
 }
 
 impl Body {
@@ -42,17 +54,30 @@ impl Body {
         match self {
             Self::Changes(page, _) => &page.records,
             Self::Scanned(records, _) => records,
-            Self::Adoption(_) | Self::Marker => &[],
+            Self::Adoption(_) | Self::Marker | Self::Divided(_) => &[],
         }
     }
 
     pub(super) fn size(&self) -> u64 {
+        if let Self::Divided(entry) = self {
+            return entry.bytes;
+        }
+
         let mut bytes = OVERHEAD_BYTES + size_of_records(self.records());
         if let Self::Changes(page, outlined) = self {
             let sizes = outlined.iter().map(|key| OVERHEAD_BYTES + key.size());
             bytes += sizes.sum::<usize>() + size_of_records(&page.clears);
         }
         bytes as u64
+    }
+
+    /// In how many steps it can be merged.
+    fn batches(&self) -> u64 {
+        if let Self::Divided(entry) = self {
+            entry.parts + 1
+        } else {
+            1
+        }
     }
 
     /// The hashes of the outlines of its records of some size.
@@ -66,7 +91,19 @@ impl Body {
 }
 
 fn outline_hash(key: &RecordKey, outline: &Record) -> u128 {
-    xxh3_128(&codec::encode(0, &(key, outline)).unwrap_or_default())
+    xxh3_128(&codec::encode(0, &(key, outline)))
+}
+
+/// Reads a row that must exist, and deletes it.
+pub(super) fn take_row<T: DeserializeOwned>(
+    name: Vec<u8>,
+    store: &mut impl Store,
+) -> Result<T, StoreError> {
+    let Some(value) = load(store, SPACE, &name)? else {
+        return Err(StoreError::Damaged { space: SPACE, name });
+    };
+    store.set(SPACE, name, None);
+    Ok(value)
 }
 
 impl StateMachine {
@@ -90,7 +127,7 @@ impl StateMachine {
         });
 
         extent.last.number = number;
-        extent.last.batches += 1;
+        extent.last.batches += body.batches();
         extent.last.bytes += body.size();
         extent.last.needs.join(needs);
         extent.last.needs.add(queue, number);
@@ -103,15 +140,33 @@ impl StateMachine {
             staging.scan_batches = number;
         }
 
-        let hashes = body.outline_hashes(outline_bytes_min);
-        for hash in &hashes {
-            store.set(SPACE, self.row(OUTLINE, queue, *hash), Some(Bytes::new()));
-        }
+        let hashes = self.save_outlines(queue, body, outline_bytes_min, store);
         save(store, SPACE, self.row(HEADER, queue, number), &header);
         save(store, SPACE, self.row(BODY, queue, number), &(body, hashes));
     }
 
-    /// Removes the first batch of a queue.
+    /// Notes the records of a body that may come again as outlines. Returns their hashes.
+    pub(super) fn save_outlines(
+        &self,
+        queue: Queue,
+        body: &Body,
+        bytes_min: usize,
+        store: &mut impl Store,
+    ) -> Vec<u128> {
+        let hashes = body.outline_hashes(bytes_min);
+        for hash in &hashes {
+            store.set(SPACE, self.row(OUTLINE, queue, *hash), Some(Bytes::new()));
+        }
+        hashes
+    }
+
+    pub(super) fn delete_outlines(&self, queue: Queue, hashes: &[u128], store: &mut impl Store) {
+        for hash in hashes {
+            store.set(SPACE, self.row(OUTLINE, queue, *hash), None);
+        }
+    }
+
+    /// Removes the first batch of a queue. A divided entry is returned once for each part, and is removed only after that.
     pub(super) fn pop_staged(
         &mut self,
         queue: Queue,
@@ -121,15 +176,17 @@ impl StateMachine {
         let header = self.staged_header(queue, extent.merged.number + 1, store)?;
 
         let name = self.row(BODY, queue, header.number);
-        let Some((body, hashes)) = load::<(Body, Vec<u128>)>(store, SPACE, &name)? else {
-            return Err(StoreError::Damaged { space: SPACE, name });
-        };
-
-        store.set(SPACE, name, None);
-        store.set(SPACE, self.row(HEADER, queue, header.number), None);
-        for hash in hashes {
-            store.set(SPACE, self.row(OUTLINE, queue, hash), None);
+        let (body, hashes): (Body, Vec<u128>) = take_row(name.clone(), store)?;
+        if let Body::Divided(entry) = &body
+            && let Some(rest) = entry.after_next_part()
+        {
+            save(store, SPACE, name, &(&Body::Divided(rest), hashes));
+            self.state.staging.queues.insert(queue, extent);
+            return Ok((header, body));
         }
+
+        store.set(SPACE, self.row(HEADER, queue, header.number), None);
+        self.delete_outlines(queue, &hashes, store);
 
         if header.number < extent.last.number {
             let rest = Extent {
@@ -172,7 +229,8 @@ impl StateMachine {
         (key, outline): &(RecordKey, Record),
         store: &impl Read,
     ) -> Result<bool, StoreError> {
-        if !self.state.staging.queues.contains_key(&queue) {
+        let staging = &self.state.staging;
+        if !staging.queues.contains_key(&queue) && staging.incomplete.is_empty() {
             return Ok(false);
         }
 
@@ -182,7 +240,7 @@ impl StateMachine {
 
     /// Forgets all staged batches, so that they are fetched again. Steps delete their rows.
     pub(in crate::state) fn discard_staged(&mut self, store: &mut impl Store) {
-        if self.state.staging.queues.is_empty() {
+        if self.state.staging.queues.is_empty() && self.state.staging.incomplete.is_empty() {
             return;
         }
         if self.state.staging.has_scan() {
@@ -192,6 +250,7 @@ impl StateMachine {
 
         let staging = &mut self.state.staging;
         staging.queues.clear();
+        staging.incomplete.clear();
         staging.phase = Phase::Gathering;
         staging.generation += 1;
         staging.garbage_after.get_or_insert_default();
@@ -204,7 +263,11 @@ impl StateMachine {
         incarnations: &BTreeMap<RegionId, u32>,
         store: &mut impl Store,
     ) {
-        if !self.state.staging.is_within_cut() {
+        // An overflow may be between two parts of an entry, whose records would then be in no log.
+        let staging = &self.state.staging;
+        let has_parts = Feature::BatchParts.is_in(self.state.cluster_version);
+        let must_wait = staging.is_within_cut() || has_parts && staging.is_merging();
+        if !must_wait {
             return self.merge_incarnations(incarnations, store);
         }
 
@@ -247,7 +310,7 @@ impl StateMachine {
         save(store, ColumnFamily::Meta, name, &self.state.staging);
     }
 
-    fn row(&self, kind: u8, queue: Queue, number: impl Into<u128>) -> Vec<u8> {
+    pub(super) fn row(&self, kind: u8, queue: Queue, number: impl Into<u128>) -> Vec<u8> {
         let mut name = names::staged(self.partition, self.state.staging.generation);
         name.push(kind);
 

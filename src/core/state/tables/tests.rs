@@ -161,7 +161,7 @@ fn transcript(log: impl IntoIterator<Item = Command>, tags: &[u8]) -> String {
     let mut text = String::new();
     let mut before = BTreeMap::<Vec<u8>, _>::new();
     for command in log {
-        let entry = codec::encode(1, &command).unwrap();
+        let entry = codec::encode(1, &command);
         replica.apply(&codec::decode(1, &entry).unwrap());
         let after = replica.rows(tags);
         writeln!(text, "{}", hex(&entry)).unwrap();
@@ -191,7 +191,7 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
         ActionResult::Invalid("why".to_owned()),
     ];
     let remember = |id, outcome: TableOutcome| {
-        Effect::Remember(id, 5, codec::encode(1, &(9_u64, outcome)).unwrap().into())
+        Effect::Remember(id, 5, codec::encode(1, &(9_u64, outcome)).into())
     };
     let log = [
         define(1),
@@ -223,7 +223,7 @@ fn log_entries_and_rows_have_their_recorded_bytes() {
 #[test]
 fn fills_and_the_redo_log_have_their_recorded_bytes() {
     fn line<T: Serialize + DeserializeOwned + PartialEq>(message: &T) -> String {
-        let bytes = codec::encode(1, message).unwrap();
+        let bytes = codec::encode(1, message);
         assert!(codec::decode::<T>(1, &bytes).unwrap() == *message);
         hex(&bytes) + "\n"
     }
@@ -326,7 +326,7 @@ fn the_redo_log_has_overwritten_items_and_admits_when_they_are_swept() {
     let entries = tail(&replica, Some(&query)).unwrap().entries;
     assert_eq!(entries[0].writes, [(key(0), None)]);
     assert_eq!(
-        hex(&codec::encode(1, &entries).unwrap()),
+        hex(&codec::encode(1, &entries)),
         "010101070101010201116f726465727300000000000000000153700d02420000"
     );
 

@@ -261,7 +261,7 @@ fn the_stored_and_sent_forms_stay() {
         changes.map(FieldTtlChange::encode),
         in_feed,
     );
-    let bytes = codec::encode(0, &forms).unwrap();
+    let bytes = codec::encode(0, &forms);
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let golden = include_str!("../../../../tests/fixtures/level-9-field-deadlines.txt");
     assert_eq!(hex, golden.trim_end());

@@ -583,3 +583,27 @@ fn a_transaction_that_trims_a_list_statement_by_statement_is_deferred_only_once(
     assert!(region.attempt(NOW, &trims).is_some());
     assert_eq!(region.copy().run(NOW, "LLEN l"), "2000");
 }
+
+#[test]
+fn an_empty_database_reads_no_keys_of_a_full_one() {
+    let Regions { mut a, now, .. } = Regions::new(Sizes::DEFAULT);
+    let moved = (0..3_000).flat_map(|key| [format!("SET {key} v"), format!("MOVE {key} 1")]);
+    a.finish(now, &pipeline(moved.map(|command| words(&command))));
+
+    for (command, reply) in [
+        ("RANDOMKEY", "(nil)"),
+        ("KEYS *", "(empty array)"),
+        ("FLUSHDB", "OK"),
+    ] {
+        a.reads.set(0);
+        assert_eq!(a.run(now, command), reply);
+        assert!(a.reads.get() < 10, "{command}: {}", a.reads.get());
+    }
+
+    // The census does not count this key yet.
+    let replies = a.finish(
+        now,
+        &pipeline(["SET new v", "RANDOMKEY", "FLUSHDB", "EXISTS new"].map(words)),
+    );
+    assert_eq!(&replies[..], b"+OK\r\n$3\r\nnew\r\n+OK\r\n:0\r\n");
+}

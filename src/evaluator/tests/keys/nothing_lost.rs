@@ -378,7 +378,7 @@ fn a_sum_with_a_fraction_and_a_sketch_keeps_its_stored_form() {
             sketch: Some("HYLL".into()),
         },
     }]);
-    let stored = codec::encode(1, &record).unwrap();
+    let stored = codec::encode(1, &record);
     assert_eq!(
         stored,
         b"\x01\x07\x01\0\0\0\x05\x02\0\0\0\x06\x01\x01\x04HYLL"
@@ -405,8 +405,22 @@ fn a_repair_reports_only_what_it_has_changed() {
 
 /// A repair that overtakes a delete is logged for the change feed, and so returns to the region of the delete.
 #[test]
-fn the_echo_of_a_repair_reports_nothing() {
+fn the_repair_of_a_removal_has_no_echo() {
     let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
+    a.run(now, "SADD k m n");
+    b.merge(&a);
+    let changes = b.machine.state().coverage.applied.clone();
+
+    a.run(now + 1_000, "SREM k m");
+    b.repair_last_change(&a);
+    assert_eq!(b.machine.state().coverage.applied, changes);
+    assert_eq!(b.run(now + 1_000, "SMEMBERS k"), "n");
+}
+
+#[test]
+fn the_echo_of_a_repair_reports_nothing() {
+    // Later cluster versions have no echo.
+    let Regions { mut a, mut b, now } = Regions::with_version(9);
     a.run(now, "SADD k m n");
     b.merge(&a);
     a.run(now + 1_000, "SREM k m");

@@ -476,6 +476,16 @@ impl Region {
     }
 
     pub(crate) fn merge_and_count(&mut self, other: &Self) -> Contention {
+        let applied = |region: &Self| region.machine.state().coverage.applied.get(other.origin);
+
+        let mut contention = self.merge_next_batch(other);
+        while applied(self) < applied(other) {
+            contention += self.merge_next_batch(other);
+        }
+        contention
+    }
+
+    fn merge_next_batch(&mut self, other: &Self) -> Contention {
         let query = PageQuery {
             origin: other.origin,
             after: self.machine.state().coverage.applied.get(other.origin),
@@ -581,6 +591,16 @@ impl Regions {
             a: Region::of(partition, REGIONS[0], sizes),
             b: Region::of(partition, REGIONS[1], sizes),
             now: 1_000_000_000_000,
+        }
+    }
+
+    pub(crate) fn with_version(cluster_version: u16) -> Self {
+        let region = |name| Region::with_version(PARTITION, name, Sizes::DEFAULT, cluster_version);
+        let [a, b] = REGIONS.map(region);
+        Self {
+            a,
+            b,
+            ..Self::new(Sizes::DEFAULT)
         }
     }
 

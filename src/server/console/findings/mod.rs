@@ -4,6 +4,7 @@ mod clients;
 mod contention;
 mod lag;
 mod split;
+mod stalls;
 mod strong;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,13 @@ fn of_all_nodes(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
     for region in &answering {
         found.extend(of_silent_nodes(cluster, region));
         found.extend(of_refusing_nodes(cluster, region));
+        found.extend(
+            region
+                .nodes
+                .iter()
+                .filter_map(|node| of_slowdown(cluster, node)),
+        );
+        found.extend(stalls::of_region(cluster, region));
     }
     let works = |name: &str| {
         let region = answering.iter().find(|region| region.name == name);
@@ -248,6 +256,19 @@ fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
         }
     }
     found
+}
+
+fn of_slowdown(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<Finding> {
+    let slowdown = cluster.survey.report(node.id)?.slowdown?;
+
+    let summary = format!(
+        "Node {} slows its writes to {} MiB a second, because {} MiB of its files wait to be merged.",
+        node.name,
+        slowdown.bytes_per_second.div_ceil(1 << 20),
+        slowdown.debt_bytes.div_ceil(1 << 20),
+    );
+    let advice = "This is normal during a bulk load. If it lasts, give the node a faster disk or more cores, or add nodes.";
+    Some(Finding::new(Warning, "writes_slowed", summary, advice).at_nodes(cluster, &[node]))
 }
 
 fn of_link(link: &Link<'_>) -> Vec<Finding> {

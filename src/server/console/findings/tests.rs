@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use sterna_core::replicate::{Stall, StallCause};
 use sterna_core::state::Contention;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::{Placement, Revision};
@@ -168,6 +169,56 @@ fn a_sender_of_an_earlier_release_leaves_the_time_unknown() {
         let links = links(cluster.topology, cluster.survey);
         assert_eq!(links[0].a_to_b.total.catch_up_ms, None);
         assert_eq!(links[0].b_to_a.total.catch_up_ms, Some(0));
+    });
+}
+
+#[test]
+fn a_stall_names_its_partitions_and_its_cause() {
+    let change = |answers: &mut Answers| {
+        for (index, report) in (0..).zip(reports(answers, "eu-west")) {
+            let keyspace = KeyspaceId::of("default");
+            let stall = Stall {
+                seconds: 30 + u64::from(index),
+                cause: StallCause::Clock,
+            };
+            report.stalls = vec![(
+                RegionId::of("us-east"),
+                PartitionId { keyspace, index },
+                stall,
+            )];
+        }
+    };
+
+    with_cluster(CLUSTER_VERSION, change, |cluster| {
+        let found = findings(cluster, &[]);
+        assert_eq!(
+            found[0].summary,
+            "Replication from us-east to eu-west has made no progress for 32 s in partitions default/0, default/1, default/2."
+        );
+        assert!(found[0].advice.contains("clocks in eu-west"), "{found:?}");
+    });
+}
+
+#[test]
+fn a_node_that_slows_its_writes_says_by_how_much_and_why() {
+    let change = |answers: &mut Answers| {
+        for report in reports(answers, "eu-west") {
+            report.slowdown = Some(crate::console::report::Slowdown {
+                debt_bytes: 2 << 30,
+                bytes_per_second: 16 << 20,
+            });
+        }
+    };
+
+    with_cluster(CLUSTER_VERSION, change, |cluster| {
+        let found = findings(cluster, &[]);
+        assert_eq!(found[0].kind, "writes_slowed");
+        assert!(
+            found[0]
+                .summary
+                .contains("to 16 MiB a second, because 2048 MiB"),
+            "{found:?}"
+        );
     });
 }
 

@@ -25,7 +25,7 @@ pub(super) fn encode(keyspace: KeyspaceId, key: &[u8], context: &VersionVector) 
     if context.is_empty() {
         return None;
     }
-    let payload = codec::encode(VERSION, context).ok()?;
+    let payload = codec::encode(VERSION, context);
     let raw = [checksum(keyspace, key, &payload).as_slice(), &payload].concat();
     Some(URL_SAFE_NO_PAD.encode(raw))
 }

@@ -90,8 +90,7 @@ impl CollectionQuery {
 
 /// The cursor of the page after this member or field.
 pub(super) fn encode_cursor(after: &Element, keyspace: KeyspaceId, key: &[u8]) -> String {
-    // Encoding cannot fail. An empty cursor would be refused.
-    let payload = codec::encode(VERSION, after).unwrap_or_default();
+    let payload = codec::encode(VERSION, after);
     let raw = [checksum(&payload, keyspace, key).as_slice(), &payload].concat();
     URL_SAFE_NO_PAD.encode(raw)
 }

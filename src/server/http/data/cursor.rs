@@ -18,8 +18,7 @@ pub(crate) fn encode(cursor: &Cursor, keyspace: KeyspaceId) -> String {
         Some(After::Record(record)) => codec::encode(VERSION, &(place, Some(record))),
         Some(After::Position(position)) => codec::encode(POSITION_VERSION, &(place, position)),
     };
-    // Encoding cannot fail. An empty cursor would be refused.
-    URL_SAFE_NO_PAD.encode(payload.unwrap_or_default())
+    URL_SAFE_NO_PAD.encode(payload)
 }
 
 /// `partitions` is the keyspace's number of partitions.

@@ -92,7 +92,7 @@ async fn a_client_learns_how_to_go_on_without_a_region() {
             },
         )],
     );
-    let token = SessionTokens::new("test").encode(&session).unwrap();
+    let token = SessionTokens::new("test").encode(&session);
     server.fake.script(Outcome::NotYet);
     let headers = [("sterna-session", str::from_utf8(&token).unwrap())];
     let answer = server.get_with(PATH, &headers).await;

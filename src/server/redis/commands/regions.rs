@@ -145,7 +145,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             self.invalidate_or_close(api).await;
             return Ok(Reply::OK);
         }
-        Ok(Reply::bulk_or_null(tokens.encode(&self.state.session)))
+        Ok(Reply::Bulk(tokens.encode(&self.state.session)))
     }
 }
 

@@ -296,7 +296,7 @@ impl Partitions for Keyspace {
             (false, Operation::Task(_, task)) => partition.evaluate(*task),
             (false, Operation::TableRead(_, read)) => {
                 let data = tables::read(partition.id, &read, &partition.store).unwrap();
-                let bytes = sterna_core::codec::encode(1, &data).unwrap().len();
+                let bytes = sterna_core::codec::encode(1, &data).len();
                 self.answered_bytes
                     .fetch_add(bytes as u64, Ordering::Relaxed);
                 Outcome::Read(Data::Table(data.into()), Observation::default())

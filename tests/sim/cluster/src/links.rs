@@ -1,7 +1,8 @@
 //! Links between regions that have a rate and a queue, and the QUIC connections that share them.
 //!
 //! Each lane of a connection is a reliable, ordered stream. The connections of a link take turns packet by packet, and each sends from its
-//! most urgent lane. Congestion control is ideal: it keeps the router's queue full, and loses nothing. Nothing is compressed.
+//! most urgent lane. The lanes from `Changes` on take turns. Congestion control is ideal: it keeps the router's queue full, and loses
+//! nothing. Nothing is compressed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -123,6 +124,7 @@ struct Connection {
     to: NodeId,
     /// None of them is empty.
     streams: BTreeMap<Lane, Stream>,
+    packets: u64,
 }
 
 #[derive(Default)]
@@ -130,6 +132,8 @@ struct Stream {
     /// Each with its unsent bytes.
     messages: VecDeque<(u64, Envelope)>,
     unsent_bytes: u64,
+    /// The number of its last packet in the connection.
+    last_packet: u64,
 }
 
 impl Links {
@@ -241,6 +245,7 @@ impl Link {
             from,
             to,
             streams: BTreeMap::new(),
+            packets: 0,
         };
         connection.push(bytes, envelope);
         self.turns.push_back(connection);
@@ -272,8 +277,12 @@ impl Connection {
 
     /// Returns the size of the next packet, and the message that it completes.
     fn take_packet(&mut self) -> Option<(u64, Option<Envelope>)> {
-        let mut most_urgent = self.streams.first_entry()?;
-        let stream = most_urgent.get_mut();
+        let streams = self.streams.iter_mut();
+        let (&lane, stream) =
+            streams.min_by_key(|(lane, stream)| (Lane::Changes.min(**lane), stream.last_packet))?;
+        self.packets += 1;
+        stream.last_packet = self.packets;
+
         let (unsent, _) = stream.messages.front_mut()?;
         let bytes = PACKET_BYTES.min(*unsent);
         *unsent -= bytes;
@@ -284,7 +293,7 @@ impl Connection {
 
         let (_, envelope) = stream.messages.pop_front()?;
         if stream.messages.is_empty() {
-            most_urgent.remove();
+            self.streams.remove(&lane);
         }
         Some((bytes, Some(envelope)))
     }
@@ -354,6 +363,12 @@ mod tests {
             (1, Lane::Feedback, 10),
         ];
         assert_eq!(arrivals(messages), [81, 81, 1]);
+    }
+
+    #[test]
+    fn changes_and_snapshots_share_a_connection_evenly() {
+        let messages = [(1, Lane::Changes, 3_000_000), (1, Lane::Bulk, 1_000_000)];
+        assert_eq!(arrivals(messages), [41, 21]);
     }
 
     #[test]

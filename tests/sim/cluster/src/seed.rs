@@ -41,7 +41,7 @@ impl Seed {
         let mut rng = Rng::with_seed(!number);
         let released = rng.choice(RELEASED_VERSIONS).unwrap_or(FULL_VERSION);
         let mut one_in = |count: u8| rng.u8(..count) == 0;
-        Self {
+        let mut seed = Self {
             number,
             is_strong: one_in(6),
             has_own_partitions: one_in(4),
@@ -54,7 +54,13 @@ impl Seed {
             has_rates: one_in(3),
             lowest_version: if one_in(2) { CLUSTER_VERSION } else { released },
             has_short_logs: one_in(2),
+        };
+
+        // Most upgrades begin with the last release.
+        if one_in(4) {
+            seed.lowest_version = seed.lowest_version.min(CLUSTER_VERSION - 1);
         }
+        seed
     }
 
     /// A short run for the streams of tables, with expiry. Half of these grow.

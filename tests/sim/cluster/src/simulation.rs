@@ -616,6 +616,7 @@ impl Simulation {
                     id.0, from.0
                 ));
             }
+            Report::Undecodable(.., error) => return Err(format!("a batch is refused: {error}")),
             Report::WrongClocks(_) => "reports of wrong clocks",
             Report::WithoutQuorum(_) => "reports of a lost quorum",
             Report::FetchingSnapshot(..) => "snapshots",
@@ -629,9 +630,8 @@ impl Simulation {
 
     pub(crate) fn send(&mut self, from: NodeId, to: NodeId, message: Message) -> SimResult {
         self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
-        if let Some(recorded) = &mut self.recorded
-            && let Ok(bytes) = codec::encode(1, &message)
-        {
+        if let Some(recorded) = &mut self.recorded {
+            let bytes = codec::encode(1, &message);
             let kind = if let Message::Request { request, .. } = &message {
                 codec::encode(2, request)
             } else if let Message::Forward(forward) = &message {
@@ -639,9 +639,8 @@ impl Simulation {
             } else if let Message::Response { answer, .. } = &message {
                 codec::encode(3, answer)
             } else {
-                Ok(bytes.iter().take(3).copied().collect())
+                bytes.iter().take(3).copied().collect()
             };
-            let kind = kind.unwrap_or_default();
             let kind = kind.into_iter().take(RECORDED_KIND_BYTES).collect();
             let hex = || bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             recorded.entry(kind).or_insert_with(hex);
@@ -824,6 +823,7 @@ impl Simulation {
             .iter()
             .filter(|done| done.state.last_applied.index > 0);
         for done in complete {
+            done.state.check_staging()?;
             if done.state.staging.is_revealing() {
                 self.count("steps of reveals");
             }
@@ -1009,6 +1009,7 @@ impl Simulation {
                 truncate_bytes_min: if self.has_short_logs { 500 } else { 1 << 20 },
                 outline_bytes_min: 100,
                 page_bytes_max: 1_000,
+                entry_bytes_max: 2_000,
                 reveal_step_bytes: 3_000,
                 // Disks may hang for longer than the default, and clients check that transactions are whole.
                 reveal_wait: sterna_core::Duration::MAX,

@@ -1,4 +1,4 @@
-//! The seeds that `cargo test` runs.
+//! The seeds that `cargo test-all` runs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -234,13 +234,13 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "8: a record travels with its floor and birth",
-        "core/state/merge.rs",
+        "core/state/outgoing.rs",
         "other != *key && self.sent.insert(other.clone())",
         "false",
     ),
     rule(
         "8: and with its expiry",
-        "core/state/merge.rs",
+        "core/state/outgoing.rs",
         "(self.sends_expiries || matches!(record, Record::Expired(_)))",
         "false",
     ),
@@ -351,6 +351,12 @@ const RULES: &[Rule] = &[
         "core/state/merge.rs",
         "if self.is_dropped(key, store)?",
         "if false",
+    ),
+    rule(
+        "an early removal is no change of the region that it reaches",
+        "core/state/merge.rs",
+        "Feature::EarlyRemovals.is_in(self.state.cluster_version)",
+        "false",
     ),
     rule(
         "tables: leaders repair definitions",

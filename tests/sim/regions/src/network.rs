@@ -66,13 +66,17 @@ pub(crate) struct Network {
 /// Small limits, so that logs are trimmed and pages are full.
 pub(crate) fn settings(rng: &Rng) -> Settings {
     // Above the limit of staging, records arrive early and in any order. The rules of merging must hold then, too.
-    let staged_bytes_max = rng.clone().choice([0, 2_000, u64::MAX]).unwrap_or(0);
+    let mut rng = rng.clone();
+    let staged_bytes_max = rng.choice([0, 2_000, u64::MAX]).unwrap_or(0);
+    // With the first limit, most transactions travel in parts.
+    let entry_bytes_max = rng.choice([150, 1_000, 1 << 20]).unwrap_or(0);
 
     Settings {
         log_bytes_max: 600,
         log_reserve_bytes: 0,
         outline_bytes_min: 0,
         page_bytes_max: 60,
+        entry_bytes_max,
         staged_bytes_max,
         pages_in_flight_max: 3,
         compare_every: Duration::from_secs(3),
@@ -236,6 +240,7 @@ impl Network {
         let reply = region.machine.apply(at, &command, &mut region.store);
         let reply = reply.map_err(text)?;
         region.machine.save(&mut region.store);
+        region.machine.state().check_staging()?;
         region.replicator.on_reply(&reply);
         let has_repaired = region.lasting_writes(&command)? != before;
         self.trace(|| format!("{} applies {command:?}: {reply:?}", id.0));
@@ -521,6 +526,8 @@ impl Region {
             LinkState {
                 round_trip: Some(Duration::from_millis(rng.u64(..300))),
                 load: rng.choice(loads).unwrap_or_default(),
+                inbound_cap: None,
+                is_outline_memory_full: rng.u8(..8) == 0,
             }
         });
         self.replicator

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::node::{Query, QueryAnswer, answer};
-use sterna_core::replicate::Settings;
+use sterna_core::replicate::{RegionMessage, Settings};
 use sterna_core::{
     CLUSTER_VERSION, Collection, Command, Data, Dot, Duration, Operation, Outcome, PartitionId,
     ReadWhat, RegionId, Reply, StateMachine, Timestamp, VersionVector, Wall, Write, WriteOp,
@@ -49,6 +49,8 @@ struct Simulation {
     has_overflowed: bool,
     /// The region that is lost for good.
     lost: Option<RegionId>,
+    /// A region that has no clients and stages nothing, like one that is being filled. It must not tear the others.
+    filling: Option<RegionId>,
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
@@ -97,7 +99,9 @@ impl Simulation {
 
         // These were sent before the upgrade.
         network.messages.clear();
+        let is_one_filling = count > 2 && network.rng.u8(..3) == 0;
         Ok(Self {
+            filling: is_one_filling.then_some(RegionId(count)),
             network,
             transactions: Vec::new(),
             may_overflow,
@@ -107,6 +111,8 @@ impl Simulation {
     }
 
     fn step(&mut self) -> SimResult {
+        self.keep_filling()?;
+
         let network = &mut self.network;
         network.now += network.rng.u64(..40_000);
         let id = network.any_region();
@@ -116,7 +122,10 @@ impl Simulation {
         }
 
         match network.rng.u32(..1_000) {
-            0..450 => (0..network.regions.len()).try_for_each(|_| network.deliver())?,
+            0..450 => (0..network.regions.len()).try_for_each(|_| {
+                self.keep_filling()?;
+                self.network.deliver()
+            })?,
             450..750 => drop(self.commit(id)?),
             750..850 => network.tick(id)?,
             850..950 => self.write(id)?,
@@ -127,13 +136,30 @@ impl Simulation {
                 self.lost = Some(id);
 
                 // A torn region may lack a member because of a clear that now never arrives. Anti-entropy brings it back.
-                network.may_need_repairs = self.may_overflow;
+                network.may_need_repairs = self.may_overflow || self.filling.is_some();
                 for other in network.ids() {
                     network.cuts.extend([(id, other), (other, id)]);
                 }
             }
             _ => {}
         }
+        Ok(())
+    }
+
+    /// A region that passes on the changes of others while it is torn is beyond the guarantee.
+    fn keep_filling(&mut self) -> SimResult {
+        let Some(id) = self.filling else {
+            return Ok(());
+        };
+        let region = self.network.region(id)?;
+        region.replicator.set_space_low(true);
+        let is_torn = region.machine.state().torn().next().is_some();
+
+        let is_passed_on = |(from, _, message): &(RegionId, RegionId, RegionMessage)| {
+            let is_batch = matches!(message, RegionMessage::Stream(it) if it.item.is_batch());
+            *from == id && is_batch && message.page().is_none_or(|it| it.origin.region != id)
+        };
+        self.has_overflowed |= is_torn && self.network.messages.iter().any(is_passed_on);
         Ok(())
     }
 
@@ -160,6 +186,9 @@ impl Simulation {
 
     fn write(&mut self, id: RegionId) -> SimResult {
         while self.commit(id)? {}
+        if self.filling == Some(id) {
+            return Ok(());
+        }
         let Some(mut before) = self.read(id)? else {
             return Ok(());
         };
@@ -169,7 +198,7 @@ impl Simulation {
         let unique = Bytes::from(self.transactions.len().to_string());
         let ops: Vec<_> = keys
             .iter()
-            .map(|key| (*key, draw(*key, &unique, rng)))
+            .map(|key| (*key, draw(*key, before.get(key), &unique, rng)))
             .collect();
 
         let writes = ops
@@ -242,6 +271,11 @@ impl Simulation {
     }
 
     fn check(&mut self, id: RegionId) -> SimResult {
+        self.keep_filling()?;
+        if self.filling == Some(id) {
+            return Ok(());
+        }
+
         let state = self.network.region(id)?.machine.state();
         let applied = state.coverage.applied.clone();
         self.has_overflowed |= self.may_overflow && state.torn().next().is_some();
@@ -283,7 +317,8 @@ impl Simulation {
                 shown.items.clear();
             } else if let WriteOp::Add(delta) = change.op {
                 shown.sum += i128::from(delta);
-            } else if let WriteOp::ChangeSet { add, .. } = &change.op {
+            } else if let WriteOp::ChangeSet { add, remove } = &change.op {
+                shown.items.retain(|it| !remove.contains(it));
                 shown.items.extend(add.iter().cloned());
             } else {
                 shown.items.retain(|it| !change.before.items.contains(it));
@@ -305,6 +340,7 @@ impl Simulation {
         for _ in 0..1_000 {
             self.network.now += 100_000;
             for _ in 0..self.network.messages.len() {
+                self.keep_filling()?;
                 self.network.deliver_oldest()?;
             }
 
@@ -333,7 +369,7 @@ impl Simulation {
     }
 }
 
-fn draw(key: u8, unique: &Bytes, rng: &mut Rng) -> WriteOp {
+fn draw(key: u8, before: Option<&Shown>, unique: &Bytes, rng: &mut Rng) -> WriteOp {
     let removes = rng.u8(..4) == 0;
     match key % 3 {
         0 if removes => WriteOp::Delete { context: None },
@@ -345,7 +381,12 @@ fn draw(key: u8, unique: &Bytes, rng: &mut Rng) -> WriteOp {
         _ if removes => WriteOp::Clear(Collection::Set),
         _ => WriteOp::ChangeSet {
             add: vec![unique.clone()],
-            remove: Vec::new(),
+            remove: Vec::from_iter(
+                before
+                    .and_then(|it| it.items.first())
+                    .filter(|_| rng.bool())
+                    .cloned(),
+            ),
         },
     }
 }

@@ -576,6 +576,10 @@ impl Evaluations {
         }
     }
 
+    pub(super) fn on_prefetched(&mut self, number: u64) {
+        self.release(|awaited| awaited == Awaited::Prefetch(number));
+    }
+
     /// Moves the deferred command batches whose wait is over to the front of the queue.
     fn release(&mut self, is_over: impl Fn(Awaited) -> bool) {
         let released = self.parked.release(is_over);

@@ -5,7 +5,7 @@ use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
 use crate::replicate::{Replicator, StreamMessage};
-use crate::{NodeId, RegionId};
+use crate::{NodeId, RegionId, Time};
 
 /// While the leader of a region is not known, its replicas forward a stream in turns of this many seconds. One of them may be cut off.
 const FORWARDER_SECONDS: u64 = 5;
@@ -61,6 +61,12 @@ impl Replica {
         {
             replicator.on_new_path(*region);
             self.request_watermark();
+        }
+    }
+
+    pub(in crate::node) fn on_undecodable(&mut self, from: RegionId, now: Time) {
+        if let Some(replicator) = &mut self.replicator {
+            replicator.on_undecodable(now, from);
         }
     }
 

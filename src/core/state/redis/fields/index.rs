@@ -57,7 +57,8 @@ impl StateMachine {
         store: &mut impl Store,
     ) {
         let [before, after]: [BTreeSet<Wall>; 2] = records.map(|record| {
-            let deadlines = FieldDeadline::all_of(record);
+            // Damage is left for the next reader to find.
+            let deadlines = FieldDeadline::all_of(record).unwrap_or_default();
             deadlines.iter().map(FieldDeadline::due_at).collect()
         });
         let entry = |&at: &Wall| {

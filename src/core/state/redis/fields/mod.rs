@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::codec;
 use crate::model::record::{Record, Sum, Version};
+use crate::model::store::StoreError;
+use crate::state::redis::deadlines::unreadable_deadline;
 use crate::{Dot, Timestamp, VersionVector, Wall};
 
 /// The deadline that `HPERSIST` writes, and that of a write which no deadline ends.
@@ -37,19 +39,18 @@ impl FieldDeadline {
     const FORMAT: u8 = 1;
 
     /// The deadlines in a record.
-    fn all_of(record: Option<&Record>) -> Vec<Self> {
+    fn all_of(record: Option<&Record>) -> Result<Vec<Self>, StoreError> {
         let Some(Record::Siblings(siblings)) = record else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
         let values = siblings.versions.iter().filter_map(|it| it.value.as_ref());
         values
-            .filter_map(|value| codec::decode(Self::FORMAT, value).ok())
+            .map(|value| codec::decode_stored(Self::FORMAT, value).map_err(unreadable_deadline))
             .collect()
     }
 
     fn encode(&self) -> Bytes {
-        // Encoding cannot fail.
-        codec::encode(Self::FORMAT, self).unwrap_or_default().into()
+        codec::encode(Self::FORMAT, self).into()
     }
 
     /// When the sweep looks at the field. `HPERSIST` and a fresh start are needed only until all regions have them.

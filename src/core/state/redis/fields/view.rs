@@ -205,7 +205,7 @@ impl KeyView {
             // Those of a key that has ended must not touch the next one.
             siblings.versions.retain(|version| !self.hides(version));
         }
-        Ok(FieldDeadline::all_of(record.as_ref()))
+        FieldDeadline::all_of(record.as_ref())
     }
 
     pub(super) fn stored_field(

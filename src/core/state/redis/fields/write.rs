@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec;
+use crate::model::codec::{self, CodingError};
 use crate::model::record::{Record, Siblings, Sum, Version};
 use crate::model::store::{Store, StoreError};
 use crate::state::read::clear_of;
+use crate::state::redis::deadlines::unreadable_deadline;
 use crate::state::write::Change;
 use crate::state::{KeyTime, KeyUpdate, KeyView, StateMachine, read_record};
 use crate::{Collection, Dot, Element, KeyChange, Wall};
@@ -33,10 +34,7 @@ impl FieldTtlChange {
 
     /// Its form in a [`KeyChange`].
     pub fn encode(self) -> Bytes {
-        // Encoding cannot fail.
-        codec::encode(Self::FORMAT, &self)
-            .unwrap_or_default()
-            .into()
+        codec::encode(Self::FORMAT, &self).into()
     }
 }
 
@@ -53,7 +51,7 @@ struct FieldWrite {
 }
 
 impl FieldWrite {
-    fn all_of(elements: &KeyChange) -> BTreeMap<&Bytes, Self> {
+    fn all_of(elements: &KeyChange) -> Result<BTreeMap<&Bytes, Self>, CodingError> {
         let removed = elements.remove.iter().map(|it| (it, None, true));
         let added = elements.add.iter().map(|(it, _)| (it, None, false));
         let put = elements
@@ -70,12 +68,13 @@ impl FieldWrite {
             write.is_replaced |= matches!(element, Element::Field(_));
             if matches!(element, Element::FieldDeadline(_)) {
                 write.is_swept = is_removed;
-                write.ttl = value.and_then(|it| codec::decode(FieldTtlChange::FORMAT, it).ok());
+                let ttl = value.map(|it| codec::decode_stored(FieldTtlChange::FORMAT, it));
+                write.ttl = ttl.transpose()?;
             } else {
                 write.is_written |= !is_removed;
             }
         }
-        writes
+        Ok(writes)
     }
 }
 
@@ -91,7 +90,7 @@ impl StateMachine {
         let (keyspace, key) = (self.partition.records(), change.key);
         let now = update.time.now;
 
-        let writes = FieldWrite::all_of(&update.elements);
+        let writes = FieldWrite::all_of(&update.elements).map_err(unreadable_deadline)?;
         let were_cleared = !writes.is_empty()
             && clear_of(keyspace, key, Collection::Map, store)?
                 .is_some_and(|it| it.has_field_deadlines());

@@ -335,6 +335,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the clocks of a region fall behind, slowly enough for it to go on trusting them.
+    pub(super) fn drift_behind(&mut self, region: RegionId, micros: u64) -> SimResult {
+        const DRIFT_PER_STEP: u64 = STEP / 5;
+
+        for _ in 0..micros / DRIFT_PER_STEP {
+            let machines = self.simulation.machines.values_mut();
+            for machine in machines.filter(|it| it.region == region) {
+                machine.skew -= DRIFT_PER_STEP.cast_signed();
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
     /// Cuts a link. Its nodes notice after [`IDLE_TIMEOUT`].
     pub(super) fn cut(&mut self, one: RegionId, other: RegionId) {
         if self.simulation.links.state((one, other)) == Some(LinkState::Up) {

@@ -1,4 +1,5 @@
 //! Random links, bursts and faults. When they end, the backlog must drain in about the time that the links need, with few bytes sent twice.
+//! Then clients write without end, and the lag must stay bounded.
 
 use fastrand::Rng;
 use sterna_core::RegionId;
@@ -28,7 +29,8 @@ pub(crate) fn run_seed(run: Run) -> Figures {
         for _ in 0..trial.rng.u8(1..=5) {
             trial.disturb(figures)?;
         }
-        trial.drain(figures)
+        trial.drain(figures)?;
+        trial.write_endlessly(figures)
     })
 }
 
@@ -164,7 +166,7 @@ impl Trial {
     }
 
     /// Ends the faults, lowers the load below the rate of the links, and judges what follows.
-    fn drain(mut self, figures: &mut Figures) -> SimResult {
+    fn drain(&mut self, figures: &mut Figures) -> SimResult {
         let bytes_per_second = self.rng.u64(..self.rate / 3);
         self.cluster.loads = vec![self.draw_load(bytes_per_second)];
         self.cluster.heal()?;
@@ -201,6 +203,41 @@ impl Trial {
             ratio(useful, MB) * TOLERANCE + ratio(self.overhead_bytes(), MB),
         );
         Ok(())
+    }
+
+    /// One key is written all the time, perhaps faster than a link carries it, and the clocks of a region may be behind.
+    fn write_endlessly(&mut self, figures: &mut Figures) -> SimResult {
+        let region = self.draw_region();
+        let drift = if self.rng.bool() {
+            self.rng.u64(SECOND..3 * SECOND)
+        } else {
+            0
+        };
+        self.cluster.drift_behind(region, drift)?;
+
+        let others = self.draw_load(self.rate / 10);
+        let is_large = self.rng.u8(..4) == 0;
+        let (value_bytes, per_second) = if is_large { (self.rate, 2) } else { (100, 20) };
+        let busy = Load {
+            keys: 1,
+            value_bytes,
+            bytes_per_second: value_bytes * per_second,
+            ..others
+        };
+        self.cluster.loads = vec![others, busy];
+        figures.note(format!(
+            "region {} drifts by {drift} µs; region {} keeps writing a key of {value_bytes} bytes",
+            region.0, busy.region.0
+        ));
+
+        let lag_max = drift + if is_large { 6 * SECOND } else { 2 * SECOND };
+        self.cluster.run(2 * lag_max)?;
+        figures.at_most(
+            "seconds of lag under endless writes",
+            seconds(self.cluster.lag()),
+            seconds(lag_max),
+        );
+        self.cluster.finish()
     }
 
     /// The bytes that the links may carry however little is written.

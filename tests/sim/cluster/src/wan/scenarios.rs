@@ -48,6 +48,10 @@ pub(crate) enum Scenario {
     Priority,
     /// First the sender of a scan is killed, and then its receiver.
     InterruptedScan,
+    /// A value of 6 MB changes twice a second on 10 Mbit/s, beside other writes.
+    BusyLargeKey,
+    /// The nearest source of a new region has 0.5 Mbit/s, and the other one 100.
+    SlowSource,
 }
 
 impl Scenario {
@@ -67,6 +71,8 @@ impl Scenario {
             Self::Cap => cap,
             Self::Priority => priority,
             Self::InterruptedScan => interrupted_scan,
+            Self::BusyLargeKey => busy_large_key,
+            Self::SlowSource => slow_source,
         };
         Figures::collect(|figures| script(run, figures))
     }
@@ -469,6 +475,43 @@ fn interrupted_scan(run: Run, figures: &mut Figures) -> SimResult {
         1.25,
     );
     figures.at_most("seconds until level", took, 35.0);
+    cluster.finish()
+}
+
+fn busy_large_key(run: Run, figures: &mut Figures) -> SimResult {
+    let mut cluster = Cluster::start(run, two_regions(10 * MBIT))?;
+    let busy = Load {
+        keys: 1,
+        value_bytes: 6 * MB,
+        ..Load::new(WRITER, 12 * MB)
+    };
+    cluster.loads = vec![busy, Load::new(WRITER, MBIT)];
+    cluster.run(30 * SECOND)?;
+
+    // A write waits for the copy that is under way, and for its own. Each takes five seconds.
+    let lag = seconds(cluster.ledger(READER)?.worst_lag(KEYSPACE));
+    figures.at_most("seconds of lag", lag, 12.0);
+    cluster.finish()
+}
+
+fn slow_source(run: Run, figures: &mut Figures) -> SimResult {
+    let mut cluster = Cluster::start(run, with_short_logs(1_000 * MBIT))?;
+    let thin = Shape {
+        bytes_per_second: MBIT / 2,
+        ..fast_link(20)
+    };
+    let links = &mut cluster.simulation.links;
+    links.set_shape(WRITER, THIRD, fast_link(200));
+    links.set_shape(READER, THIRD, thin);
+
+    cluster.import(values_of(16 * KB), 5 * MB)?;
+    cluster.finish()?;
+    cluster.overflow_logs(WRITER)?;
+
+    cluster.add_region(THIRD);
+    cluster.run_until(10 * SECOND, |it| it.sent_bytes(THIRD, WRITER) > 0)?;
+    let took = cluster.run_until(200 * SECOND, Cluster::is_level)?;
+    figures.at_most("seconds until level", took, 10.0);
     cluster.finish()
 }
 

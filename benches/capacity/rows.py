@@ -1,0 +1,223 @@
+"""The rows of the benchmark. Each has one node with one Redis partition."""
+
+import itertools
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from clients import Connection, Keys, Timing
+from servers import Kvrocks, Node, Server, wait
+
+SCALE = 1024
+CRASHES_PER_PASS = 4
+
+
+@dataclass
+class Options:
+    binary: Path
+    gigabytes: float | None
+    seconds: float
+
+    def size(self, usual_gigabytes: float) -> float:
+        return (self.gigabytes or usual_gigabytes) * 1e9
+
+
+@dataclass
+class Figure:
+    what: str
+    value: float
+    at_most: float | None = None
+    at_least: float | None = None
+
+
+Figures = Iterator[Figure]
+
+
+def full(options: Options) -> Figures:
+    """30 GB of values of 1 KiB are loaded and overwritten, then overwritten and read during a scrub; then kill -9"""
+    size = options.size(30)
+    with Node(options.binary, size) as node:
+        node.start()
+        keys = Keys(node.port, size)
+        yield from load_and_overwrite(node, keys, options, stall_max_s=2)
+        yield Figure("memory, GB", node.peak_memory_gb(), at_most=1.5)
+
+        def write_or_read(connection: Connection, batch: list[int]) -> None:
+            if random.getrandbits(1):
+                keys.write_batch(connection, batch, 3)
+            else:
+                keys.check_batch(connection, batch)
+
+        node.request("POST", "/v1/scrub")
+        with samples_of(node.disk_gb) as disk:
+            yield from timed("scrub", keys.run(keys.at_random(options.seconds), write_or_read), stall_max_s=2)
+        yield Figure("scrub: disk, GB", max(disk))
+        yield Figure("scrub: memory, GB", node.peak_memory_gb(), at_most=1.5)
+
+        yield from restart(node)
+        keys.run(keys.at_random(5), keys.check_batch)
+
+
+def kvrocks(options: Options) -> Figures:
+    """BINARY is Kvrocks, which syncs each write: 3 GB are loaded and overwritten"""
+    size = options.size(3)
+    with Kvrocks(options.binary, size) as server:
+        server.start()
+        yield from load_and_overwrite(server, Keys(server.port, size), options, stall_max_s=None)
+
+
+def bulk(options: Options) -> Figures:
+    """5 GB of values of 16 KiB are loaded; then kill -9"""
+    size = options.size(5)
+    with Node(options.binary, size) as node:
+        node.start()
+        keys = Keys(node.port, size, 16 << 10)
+        with samples_of(lambda: node.disk_gb("store/*.jnl")) as journals:
+            yield from timed("load", keys.write(keys.all, 1), stall_max_s=2)
+
+        yield Figure("journals, GB", max(journals), at_most=0.27)
+        yield Figure("memory, GB", node.peak_memory_gb(), at_most=1.5)
+        yield from restart(node)
+        keys.run(keys.at_random(5), keys.check_batch)
+
+
+def cold(options: Options) -> Figures:
+    """0.3 GB; each read of the disk takes 20 ms; 32 clients read random keys, and one reads a cached key"""
+    size = options.size(0.3)
+    with Node(options.binary, size) as node:
+        node.start()
+        keys = Keys(node.port, size)
+        keys.write(keys.all, 1)
+
+        node.kill()
+        node.replace_disk("SLOW_READ_MS", 20)
+        node.start()
+        keys.run(itertools.chain([0], keys.at_random(3)), keys.check_batch, clients=32, pipeline=1)
+
+        with ThreadPoolExecutor() as threads:
+            cached = threads.submit(keys.run, (0 for _ in keys.at_random(10)), keys.check_batch, clients=1, pipeline=1)
+            others = keys.run(keys.at_random(10), keys.check_batch, clients=32, pipeline=1)
+
+        yield Figure("cold keys a second", others.keys_per_s, at_least=190)
+        yield Figure("cached key: longest wait, s", cached.result().longest_s, at_most=0.2)
+
+
+def space(options: Options) -> Figures:
+    """half of 1.5 GB of values of 16 KiB is deleted"""
+    size = options.size(1.5)
+    with Node(options.binary, size) as node:
+        node.start()
+        keys = Keys(node.port, size, 16 << 10)
+        keys.write(keys.all, 1)
+        keys.write(keys.all[::2], 0)
+
+        with samples_of(node.disk_gb) as disk:
+            seconds = wait("the space returns", lambda: node.disk_gb("store/keyspaces/**/*") < 0.6 * size / 1e9)
+
+        yield Figure("tables have 1.2 times the values after, s", seconds)
+        yield Figure("disk after the deletes, GB", disk[0])
+        yield Figure("most disk since then, GB", max(disk), at_most=disk[0] + size / 2e9)
+        keys.run(keys.all, keys.check_batch)
+
+
+def scaled(options: Options) -> Figures:
+    """with all sizes divided by 1,024, the equivalent of 1,000 GB is loaded and overwritten, with kills and power failures"""
+    size = options.size(1000) / SCALE
+    with Node(options.binary, size) as node:
+        node.environment["STERNA_TEST_STORE_SCALE"] = str(SCALE)
+        node.replace_disk("UNSYNCED", node.unsynced)
+        node.start()
+        keys = Keys(node.port, size)
+
+        harmed_files = 0
+        for version in (1, 2):
+            for crash in range(CRASHES_PER_PASS):
+                write_until_killed(node, keys, version, count=len(keys.all) // (CRASHES_PER_PASS + 1))
+                if crash > 0:
+                    harmed_files += node.lose_unsynced()
+                node.keep_unsynced()
+                node.start()
+
+            # No acknowledged write is repeated, so the check finds what any crash has lost.
+            yield from timed(f"end of pass {version}", keys.write(lacking(keys, version), version), stall_max_s=None)
+            keys.run(keys.all, keys.check_batch)
+
+        node.request("POST", "/v1/scrub")
+        wait("the scrub has ended", lambda: node.metric("scrub_passes_total"), limit_s=300 + size / 1e6)
+        yield Figure("files that have lost unsynced writes", harmed_files)
+        yield Figure("bytes in tables for one", node.metric("store_bytes") / size)
+
+
+def write_until_killed(node: Node, keys: Keys, version: int, count: int) -> None:
+    killer = threading.Timer(random.uniform(0, 0.05), node.kill)
+
+    def keys_with_kill() -> Iterator[int]:
+        left = lacking(keys, version)
+        yield from itertools.islice(left, count)
+        killer.start()
+        yield from left
+
+    with suppress(ConnectionError):
+        keys.write(keys_with_kill(), version)
+
+    if not killer.ident:
+        raise RuntimeError("the node has ended before it was killed, or --gigabytes is too small")
+    killer.join()
+
+
+def lacking(keys: Keys, version: int) -> Iterator[int]:
+    return (key for key in keys.all if keys.acknowledged[key] != version)
+
+
+def load_and_overwrite(server: Server, keys: Keys, options: Options, stall_max_s: float | None) -> Figures:
+    # In the order of their numbers, keys would reach a server that sorts them almost sorted.
+    shuffled = (key * 2_654_435_761 % len(keys.all) for key in keys.all)
+    yield from timed("load", keys.write(shuffled, 1), stall_max_s)
+
+    written_before = server.counter("io", "write_bytes")
+    with samples_of(server.disk_gb) as disk:
+        timing = keys.write(keys.at_random(options.seconds), 2)
+    written = server.counter("io", "write_bytes") - written_before
+
+    yield from timed("overwrite", timing, stall_max_s)
+    yield Figure("overwrite: bytes written for one", written / (timing.keys_per_s * options.seconds * keys.value_bytes))
+    yield Figure("overwrite: disk, GB", max(disk))
+
+
+def restart(node: Node) -> Figures:
+    node.kill()
+    yield Figure("serves after kill -9, s", node.start(), at_most=15)
+    yield Figure("read by the start, GB", node.counter("io", "rchar") / 1e9, at_most=1)
+
+
+def timed(what: str, timing: Timing, stall_max_s: float | None) -> Figures:
+    yield Figure(f"{what}: keys a second", timing.keys_per_s)
+    yield Figure(f"{what}: p99, ms", timing.p99_s * 1000)
+    yield Figure(f"{what}: longest wait, s", timing.longest_s, at_most=stall_max_s)
+
+
+@contextmanager
+def samples_of(measure: Callable[[], float]) -> Iterator[list[float]]:
+    samples = [measure()]
+    stop = threading.Event()
+
+    def work() -> None:
+        while not stop.is_set():
+            time.sleep(0.25)
+            samples.append(measure())
+
+    with ThreadPoolExecutor() as threads:
+        sampling = threads.submit(work)
+        try:
+            yield samples
+        finally:
+            stop.set()
+        sampling.result()
+
+
+ALL: list[Callable[[Options], Figures]] = [full, kvrocks, bulk, cold, space, scaled]

@@ -1,0 +1,82 @@
+//! Names the records that work will read, so that a store can fetch them from its disk side by side. This changes no result.
+
+use crate::model::element::stored_key;
+use crate::model::store::{ColumnFamily, StoreError};
+use crate::model::tables::Effect;
+use crate::{Element, KeyspaceKind, PartitionId, Read, RecordKey};
+
+use super::command::Command;
+use super::heads::{Records, head_name};
+use super::staging::Inbound;
+use super::write_op::{Write, WriteOp};
+
+/// A record that will soon be read.
+#[derive(Clone, Debug)]
+pub struct Prefetch {
+    /// Its partition.
+    pub partition: PartitionId,
+    /// Its key.
+    pub key: RecordKey,
+}
+
+impl Prefetch {
+    /// The name of the first row that [`Prefetch::read`] needs.
+    pub fn first_row(&self) -> Vec<u8> {
+        let keyspace = self.partition.records();
+        match self.partition.kind() {
+            KeyspaceKind::Redis => head_name(&stored_key(keyspace, &self.key.key)),
+            KeyspaceKind::Http | KeyspaceKind::Tables => self.key.stored(keyspace),
+        }
+    }
+
+    /// Reads its rows, which brings them into the store's caches.
+    pub fn read(&self, rows: &dyn Read) -> Result<(), StoreError> {
+        let name = self.key.stored(self.partition.records());
+        let records = Records::open(self.partition, rows)?;
+        records.get(ColumnFamily::Records, &name).map(drop)
+    }
+
+    /// The records that a command replaces, as far as it names them.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "a record that is not named is only read later"
+    )]
+    pub(crate) fn of_command(partition: PartitionId, command: Command) -> Vec<Self> {
+        let prefetch = |key| Self { partition, key };
+
+        let records = match command {
+            Command::Write { writes, .. } => {
+                return writes
+                    .into_iter()
+                    .flat_map(written_keys)
+                    .map(prefetch)
+                    .collect();
+            }
+            Command::Merge { page, .. }
+            | Command::Receive {
+                inbound: Inbound::Changes(page, _),
+                ..
+            } => page.records,
+            Command::Repair { records, .. } => records,
+            _ => Vec::new(),
+        };
+        records.into_iter().map(|(key, _)| prefetch(key)).collect()
+    }
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a record that is not named is only read later"
+)]
+fn written_keys(write: Write) -> Vec<RecordKey> {
+    let item = |effect| match effect {
+        Effect::Item(key, _) | Effect::Expire(key) => Some(key),
+        _ => None,
+    };
+
+    match write.op {
+        WriteOp::Tables(effects) => effects.into_iter().filter_map(item).collect(),
+        WriteOp::Add(_) => vec![RecordKey::new(write.key, Element::Counter)],
+        _ => vec![RecordKey::new(write.key, Element::Value)],
+    }
+}

@@ -1,0 +1,123 @@
+//! Takes the tasks out of a round that would wait for the disk. The leader parks each until its rows are read, and the others go ahead.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use sterna_core::evaluation::{
+    Awaited, EvalRound, Evaluated, KeyRequest, KeyWrite, RoundOutcome, Task,
+};
+use sterna_core::node::Input;
+use sterna_core::state::Prefetch;
+use sterna_core::tables::TableTask;
+use sterna_core::{Element, PartitionId, RecordKey};
+use sterna_evaluator::{Evaluator, keys, stored_key};
+
+use super::prefetch::RECORDS_MAX;
+use super::store::StoreState;
+
+pub(super) struct ColdTasks {
+    partition: PartitionId,
+    tasks: Vec<ColdTask>,
+}
+
+struct ColdTask {
+    /// Its place in the round.
+    index: usize,
+    /// The number by which the leader parks it.
+    number: u64,
+    records: Vec<Prefetch>,
+}
+
+impl ColdTasks {
+    pub(super) fn take(
+        partition: PartitionId,
+        round: &mut EvalRound,
+        evaluator: &Evaluator,
+        shared: &StoreState,
+    ) -> Self {
+        let mut tasks = Vec::new();
+        if !shared.is_cold() {
+            return Self { partition, tasks };
+        }
+
+        let mut all_records = 0;
+        for (index, task) in std::mem::take(&mut round.tasks).into_iter().enumerate() {
+            let records: Vec<Prefetch> = named_records(&task)
+                .into_iter()
+                // The evaluator has not checked the keys yet, and the engine panics over a very long one.
+                .filter(|record| record.key.len() <= round.key_bytes_max)
+                .filter(|record| !evaluator.has_cached(partition, &record.key))
+                .map(|key| Prefetch { partition, key })
+                .filter(|record| shared.needs_disk(record))
+                .collect();
+
+            if records.is_empty() || !shared.prefetcher.has_room(all_records + records.len()) {
+                round.tasks.push(task);
+                continue;
+            }
+
+            all_records += records.len();
+            let number = shared.counters.deferred_tasks.fetch_add(1, Relaxed);
+            tasks.push(ColdTask {
+                index,
+                number,
+                records,
+            });
+        }
+        Self { partition, tasks }
+    }
+
+    /// Adds their results to those of the other tasks. Behind a task without a result there can be none, and the leader repeats all these.
+    pub(super) fn defer(&mut self, outcome: &mut RoundOutcome) {
+        let RoundOutcome::Evaluated(evaluation) = outcome else {
+            return self.tasks.clear();
+        };
+
+        self.tasks.retain(|task| {
+            let has_place = task.index <= evaluation.results.len();
+            if has_place {
+                let result = Evaluated::Deferred(Awaited::Prefetch(task.number));
+                evaluation.results.insert(task.index, result);
+            }
+            has_place
+        });
+    }
+
+    /// Reads their rows. The outcome of the round must be sent before, or the leader would hear of rows that nothing waits for yet.
+    pub(super) fn prefetch(self, shared: &Arc<StoreState>) {
+        let partition = self.partition;
+        for ColdTask {
+            number, records, ..
+        } in self.tasks
+        {
+            shared.prefetch(&records, move |shared| {
+                shared.send(Input::Prefetched(number, partition));
+            });
+        }
+    }
+}
+
+/// The first records that a task names. There are none for a task that must keep its place, as a blocking command does.
+fn named_records(task: &Task) -> Vec<RecordKey> {
+    let value = |database, key: &Bytes| RecordKey::new(stored_key(database, key), Element::Value);
+
+    match task {
+        Task::Commands {
+            batch, since: None, ..
+        } => {
+            let records = batch.statements.iter().flat_map(|statement| {
+                let named = statement.commands.iter().flat_map(|command| keys(command));
+                named.map(|key| value(statement.database, key))
+            });
+            records.take(RECORDS_MAX).collect()
+        }
+        Task::Key(KeyRequest::Read(key, _) | KeyRequest::Write(KeyWrite { key, .. })) => {
+            vec![value(0, key)]
+        }
+        Task::Table(TableTask::Write(actions, _)) => {
+            actions.iter().map(|it| it.key.record(&it.table)).collect()
+        }
+        Task::Commands { .. } | Task::Legacy(_) | Task::Key(_) | Task::Table(_) => Vec::new(),
+    }
+}

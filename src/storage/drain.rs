@@ -1,0 +1,155 @@
+//! Merges all levels of a column family into the last, which frees the space of deleted and overwritten rows. Each step needs room for a
+//! few tables, and not for a copy of the data.
+//!
+//! A pass takes each level down, part by part. That leaves the tables at both ends, and those whose few rows span much of the next level,
+//! as tombstones do. These are gathered, and cut into narrow tables for the next pass.
+
+use std::ops::RangeInclusive;
+
+use super::Error;
+use super::error::engine_error;
+use super::lsm::Merge;
+use super::merger::Merger;
+use super::shape::{LAST_LEVEL, Shape};
+
+/// Each pass leaves a fraction of the garbage.
+const PASSES_MAX: usize = 4;
+/// Two levels of up to so many tables are merged whole.
+const WHOLE_TABLES_MAX: u64 = 8;
+/// A table is wide if its part would have more tables.
+const PART_TABLES_MAX: u64 = 24;
+/// What a pass leaves is gathered and cut at once, if it is no larger than a part, or than this fraction of the column family.
+const LEFTOVER_DIVISOR: u64 = 8;
+/// Wide tables are cut into at least so many.
+const PIECES_MIN: u64 = 16;
+
+pub(super) struct Drain<'a> {
+    pub(super) merger: &'a Merger,
+    /// Whether a step may write so many bytes.
+    pub(super) may_write: &'a dyn Fn(u64) -> bool,
+}
+
+impl Drain<'_> {
+    /// Ends when there may be no more than `garbage_max`, or after a few passes.
+    pub(super) fn run(&self, garbage_max: u64) -> Result<(), Error> {
+        for _ in 0..PASSES_MAX {
+            self.merger.merge_early(|shape| self.top(shape))?;
+            for level in 1..LAST_LEVEL {
+                self.take_down(level)?;
+            }
+
+            if garbage_bytes(self.merger) <= garbage_max {
+                break;
+            }
+
+            for level in 1..LAST_LEVEL - 1 {
+                self.merger.merge_early(|shape| {
+                    self.whole(shape, level, self.leftover_tables_max(shape))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn take_down(&self, level: u8) -> Result<(), Error> {
+        // Writes may refill the level for ever.
+        let tables = self.merger.tree.shape().level(level).len();
+
+        for _ in 0..=tables {
+            let choose = |shape: &Shape| {
+                let whole = self.whole(shape, level, WHOLE_TABLES_MAX)?;
+                Ok(whole.or_else(|| self.part(shape, level)))
+            };
+            if !self.merger.merge_early(choose)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Empties the top level. Cuts its tables, or what an earlier pass has left, if they go straight to the level above the last.
+    fn top(&self, shape: &Shape) -> Result<Option<Merge>, Error> {
+        let table_bytes = self.merger.table_bytes(shape);
+        let is_empty = shape.level(0).is_empty();
+        let upper_bytes = shape.bytes(0..=LAST_LEVEL - 1);
+
+        let may_be_wide = if is_empty {
+            shape.first_level() == LAST_LEVEL - 1 && self.part(shape, LAST_LEVEL - 1).is_none()
+        } else {
+            shape.first_level() == LAST_LEVEL
+        };
+        let should_cut = may_be_wide
+            && upper_bytes <= self.leftover_tables_max(shape) * table_bytes
+            && shape.last_level_bytes() > upper_bytes.max(table_bytes);
+        if should_cut && (self.may_write)(upper_bytes) {
+            self.merger
+                .tree
+                .lift()
+                .map_err(engine_error("merge tables"))?;
+
+            // Each piece spans about two tables below.
+            let pieces = PIECES_MIN.max(shape.level(LAST_LEVEL).len() as u64 / 2);
+            return Ok(Some(Merge::Cut { pieces }));
+        }
+
+        let opens_level = shape.last_level_bytes() > table_bytes * shape.level(0).len() as u64;
+        let lowest = shape.first_level().min(LAST_LEVEL - u8::from(opens_level));
+        let is_possible = !is_empty && self.has_room(shape, 0..=lowest)?;
+        Ok(is_possible.then_some(Merge::Top { table_bytes }))
+    }
+
+    fn leftover_tables_max(&self, shape: &Shape) -> u64 {
+        let tables = shape.all_bytes() / self.merger.table_bytes(shape);
+        PART_TABLES_MAX.max(tables / LEFTOVER_DIVISOR)
+    }
+
+    fn whole(&self, shape: &Shape, level: u8, tables_max: u64) -> Result<Option<Merge>, Error> {
+        let both = level..=level + 1;
+
+        // Tombstones get into the last level when their table is only moved there.
+        let drops_tombstones =
+            level + 1 == LAST_LEVEL && shape.sum(both.clone(), |it| it.tombstones) > 0;
+        let is_useful = !shape.level(level).is_empty() || drops_tombstones;
+        let is_small = shape.bytes(both.clone()) <= tables_max * self.merger.table_bytes(shape);
+
+        let is_possible = is_useful && is_small && self.has_room(shape, both)?;
+        Ok(is_possible.then_some(Merge::Whole { level }))
+    }
+
+    /// Whether the result of merging whole levels may be written.
+    fn has_room(&self, shape: &Shape, levels: RangeInclusive<u8>) -> Result<bool, Error> {
+        if (self.may_write)(shape.bytes(levels.clone())) {
+            return Ok(true);
+        }
+        if !(self.may_write)(shape.merged_bytes(levels.clone())) {
+            return Ok(false);
+        }
+
+        // That was only an estimate: a tombstone may hit nothing, and a node whose disk runs full stops.
+        let measured = self.merger.tree.measure_merge(levels);
+        Ok((self.may_write)(
+            measured.map_err(engine_error("merge tables"))?,
+        ))
+    }
+
+    fn part(&self, shape: &Shape, level: u8) -> Option<Merge> {
+        let table_bytes = self.merger.table_bytes(shape);
+        let bytes = shape.cheapest_part(level)?;
+
+        let is_possible = bytes <= PART_TABLES_MAX * table_bytes && (self.may_write)(bytes);
+        is_possible.then_some(Merge::Part { level, table_bytes })
+    }
+}
+
+/// Estimates the most space that a drain could free. Each newer row may replace or delete one of the last level.
+pub(super) fn garbage_bytes(merger: &Merger) -> u64 {
+    let shape = merger.tree.shape();
+    let upper = 0..=LAST_LEVEL - 1;
+
+    let mut rows = shape.sum(upper.clone(), |it| it.rows) + merger.tree.memtable_rows();
+    if shape.last_level_bytes() <= WHOLE_TABLES_MAX * merger.table_bytes(&shape) {
+        rows += shape.sum(LAST_LEVEL..=LAST_LEVEL, |it| it.tombstones);
+    }
+
+    shape.bytes(upper) + merger.tree.memtable_bytes() + shape.bytes_of_old_rows(rows)
+}

@@ -1,0 +1,83 @@
+//! Makes the engine choose a certain merge.
+//!
+//! No other crate can implement a strategy of lsm-tree, because the types of its arguments are private. But its leveled strategy merges the
+//! level that exceeds its target the most, and we can choose the targets for each step. The top level has a number of tables as its target,
+//! the first level below it their size, and each further level a multiple of the one above.
+
+use std::sync::Arc;
+
+use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
+
+use crate::shape::{LAST_LEVEL, Shape};
+
+/// With this ratio, a level stays within its target. With its inverse, it never does.
+const UNREACHABLE: f32 = 1e15;
+
+/// One step of merging. It writes tables of `table_bytes`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Merge {
+    /// What is most overdue, if anything is.
+    Due {
+        table_bytes: u64,
+        top_tables: u8,
+        ratio: f32,
+    },
+    /// The top level into the first one below it. If that is the last level, and larger, into a new one.
+    Top { table_bytes: u64 },
+    /// The same, but into about so many tables.
+    Cut { pieces: u64 },
+    /// The [cheapest part](Shape::cheapest_part) of a level into the next.
+    Part { level: u8, table_bytes: u64 },
+    /// All of a level and all of the next, into tables of 64 MB.
+    Whole { level: u8 },
+}
+
+impl Merge {
+    pub(super) fn strategy(self, shape: &Shape) -> Arc<dyn CompactionStrategy> {
+        let first = shape.first_level();
+
+        match self {
+            Self::Due {
+                table_bytes,
+                top_tables,
+                ratio,
+            } => leveled(table_bytes, top_tables, vec![ratio]),
+            Self::Top { table_bytes } => {
+                let top_tables = u8::try_from(shape.level(0).len().max(1)).unwrap_or(u8::MAX);
+
+                // The first level must not exceed its target.
+                let table_bytes_min = shape.first_level_bytes() / u64::from(top_tables) + 1;
+                leveled(
+                    table_bytes.max(table_bytes_min),
+                    top_tables,
+                    vec![UNREACHABLE],
+                )
+            }
+            Self::Cut { pieces } => {
+                let table_bytes = shape.bytes(0..=0).div_ceil(pieces);
+                Self::Top { table_bytes }.strategy(shape)
+            }
+            // All targets are zero, and among equals the lowest level wins.
+            Self::Part { level, table_bytes } if level == LAST_LEVEL - 1 => {
+                leveled(table_bytes, 0, vec![1.0])
+            }
+            Self::Part { level, table_bytes } if level <= first => {
+                leveled(table_bytes, 1, vec![UNREACHABLE])
+            }
+            Self::Part { level, table_bytes } => {
+                let mut ratios = vec![1.0; usize::from(level - first - 1)];
+                ratios.extend([UNREACHABLE.recip(), UNREACHABLE * UNREACHABLE, 1.0]);
+                leveled(table_bytes, u8::MAX, ratios)
+            }
+            Self::Whole { level } => Arc::new(PullDown(level, level + 1)),
+        }
+    }
+}
+
+fn leveled(table_bytes: u64, top_tables: u8, ratios: Vec<f32>) -> Arc<dyn CompactionStrategy> {
+    let strategy = Leveled::default()
+        .with_table_target_size(table_bytes)
+        .with_l0_threshold(top_tables)
+        .with_level_ratio_policy(ratios);
+    Arc::new(strategy)
+}

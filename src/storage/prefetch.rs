@@ -1,0 +1,181 @@
+//! Reads rows on many threads while the store is *cold*, that is, while many lookups wait for the disk. A disk answers dozens of reads in
+//! about the time of one. While the data fits into memory, none of this runs, and the threads do not exist.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+
+use sterna_core::ColumnFamily;
+use sterna_core::state::Prefetch;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Error;
+use super::lock::lock;
+use super::store::StoreState;
+
+/// The reads that may wait for the disk at once.
+const THREADS: usize = 32;
+/// The most records that are fetched for one task, or for one wait of the writer.
+pub(super) const RECORDS_MAX: usize = 1_024;
+/// While more records wait, no task is deferred for further ones.
+const WAITING_MAX: usize = 16 * RECORDS_MAX;
+/// At least so many fetched rows are remembered. That must outlast the wait of a task, or it would be deferred again.
+const REMEMBERED_MIN: usize = 4 * WAITING_MAX;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub(super) struct Prefetcher {
+    pool: Mutex<Pool>,
+    queue: flume::Receiver<Job>,
+    waiting: AtomicUsize,
+    /// The hashes of the rows that were fetched lately, and before that. They are taken to be in some cache.
+    fetched: Mutex<[HashSet<u64>; 2]>,
+}
+
+struct Pool {
+    /// `None` once the store is stopped.
+    jobs: Option<flume::Sender<Job>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Prefetcher {
+    pub(super) fn new() -> Self {
+        let (jobs, queue) = flume::unbounded();
+        let pool = Pool {
+            jobs: Some(jobs),
+            threads: Vec::new(),
+        };
+
+        Self {
+            pool: Mutex::new(pool),
+            queue,
+            waiting: AtomicUsize::new(0),
+            fetched: Mutex::default(),
+        }
+    }
+
+    /// Whether tasks may be deferred for so many more records.
+    pub(super) fn has_room(&self, records: usize) -> bool {
+        self.waiting.load(Relaxed) + records <= WAITING_MAX
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.load(Relaxed) == 0
+    }
+
+    /// Drops the queued jobs and all later ones. Returns the threads, which end.
+    pub(super) fn stop(&self) -> Vec<JoinHandle<()>> {
+        let mut pool = lock(&self.pool);
+        pool.jobs = None;
+        self.queue.drain().for_each(drop);
+        std::mem::take(&mut pool.threads)
+    }
+
+    fn has_fetched(&self, name: &[u8]) -> bool {
+        let hash = xxh3_64(name);
+        lock(&self.fetched).iter().any(|it| it.contains(&hash))
+    }
+
+    fn on_fetched(&self, name: &[u8]) {
+        self.waiting.fetch_sub(1, Relaxed);
+
+        let [latest, earlier] = &mut *lock(&self.fetched);
+        if latest.len() >= REMEMBERED_MIN {
+            std::mem::swap(latest, earlier);
+            latest.clear();
+        }
+        latest.insert(xxh3_64(name));
+    }
+}
+
+impl StoreState {
+    pub(super) fn is_cold(&self) -> bool {
+        self.table_reads.are_cold()
+    }
+
+    /// Whether reading a record will probably wait for the disk.
+    pub(super) fn needs_disk(&self, record: &Prefetch) -> bool {
+        let name = record.first_row();
+        let snapshot = self.snapshots.load();
+
+        !self.prefetcher.has_fetched(&name)
+            && snapshot.buffered(ColumnFamily::Records, &name).is_none()
+            && snapshot
+                .database
+                .get_in_memory(ColumnFamily::Records, &name)
+                .is_none()
+    }
+
+    /// Reads records side by side, at least one. Then calls `done`, unless the store has stopped.
+    pub(super) fn prefetch(
+        self: &Arc<Self>,
+        records: &[Prefetch],
+        done: impl FnOnce(&Self) + Clone + Send + 'static,
+    ) {
+        self.prefetcher.waiting.fetch_add(records.len(), Relaxed);
+        let shares = records.chunks(records.len().div_ceil(THREADS).max(1));
+        let unfinished = Arc::new(AtomicUsize::new(shares.len()));
+
+        for share in shares.map(<[Prefetch]>::to_vec) {
+            let unfinished = Arc::clone(&unfinished);
+            let done = done.clone();
+
+            self.read_in_pool(move |shared| {
+                for record in share {
+                    if let Err(error) = record.read(&*shared.snapshots.load()) {
+                        return shared.fail(&error.into());
+                    }
+                    shared.prefetcher.on_fetched(&record.first_row());
+                }
+
+                if unfinished.fetch_sub(1, Relaxed) == 1 {
+                    done(shared);
+                }
+            });
+        }
+    }
+
+    /// Reads the records of the writer's next batch.
+    pub(super) fn prefetch_and_wait(self: &Arc<Self>, records: impl Iterator<Item = Prefetch>) {
+        let records: Vec<Prefetch> = records.filter(|it| self.needs_disk(it)).collect();
+
+        for records in records.chunks(RECORDS_MAX).filter(|it| it.len() > 1) {
+            // If the store stops meanwhile, the sender is dropped, and the writer reads the rows itself.
+            let (done, finished) = flume::bounded(1);
+            self.prefetch(records, move |_| _ = done.send(()));
+            _ = finished.recv();
+
+            self.watchdog.writer.set(Some(Instant::now()));
+        }
+    }
+
+    /// Runs a read on one of the threads. Each of the first calls starts one.
+    pub(super) fn read_in_pool(self: &Arc<Self>, read: impl FnOnce(&Self) + Send + 'static) {
+        let mut pool = lock(&self.prefetcher.pool);
+        let Some(jobs) = &pool.jobs else { return };
+
+        // This cannot fail, because `self` has a receiver.
+        let shared = Arc::clone(self);
+        _ = jobs.send(Box::new(move || read(&shared)));
+
+        if pool.threads.len() < THREADS {
+            let shared = Arc::clone(self);
+            let run = move || {
+                shared.watch_thread();
+                shared.prefetcher.queue.iter().for_each(|job| job());
+            };
+
+            match thread::Builder::new()
+                .name("sterna-prefetch".to_owned())
+                .spawn(run)
+            {
+                Ok(thread) => pool.threads.push(thread),
+                Err(cause) if pool.threads.is_empty() => self.fail(&Error::Thread(cause)),
+                Err(error) => tracing::debug!(%error, "cannot start another thread that reads"),
+            }
+        }
+    }
+}
