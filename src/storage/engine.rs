@@ -28,6 +28,7 @@ use super::pacing::Pace;
 use super::row_cache::RowCache;
 use super::table_reads::TableReads;
 use super::tail::{Tail, TailFile};
+use super::throttle::Throttle;
 use super::{CacheSize, Error, journal, release};
 
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
@@ -61,6 +62,7 @@ pub(super) struct Tables {
     /// One for each column family.
     pub(super) mergers: [Arc<Merger>; 3],
     pub(super) disposal: Disposal,
+    pub(super) throttle: Arc<Throttle>,
 }
 
 impl Engine {
@@ -116,7 +118,9 @@ impl Engine {
 
         // fdatasync also syncs the metadata that is needed to read the data, such as the length.
         let mut batch = database.batch().durability(Some(PersistMode::SyncData));
+        let mut changes_logs = false;
         for (space, (name, value)) in changes {
+            changes_logs |= space == ColumnFamily::Logs;
             newest.rows.forget(space, &name);
             if space == ColumnFamily::Records && value.is_some() {
                 newest.names.add(&name);
@@ -133,9 +137,12 @@ impl Engine {
         }
 
         // The engine deletes a journal when each column family has a later row in a table. Merges may have dropped all such rows.
-        if database.journal_count() > 1 {
-            for merger in mergers {
-                batch.remove(&merger.tree.keyspace, UNUSED_NAME);
+        let has_old_journal = database.journal_count() > 1;
+        for space in ColumnFamily::ALL {
+            // The small tables of a single change log would overlap nothing, so the engine would pile them up without merging them.
+            let needs_overlap = space == ColumnFamily::Logs && changes_logs;
+            if has_old_journal || needs_overlap {
+                batch.remove(&of_family(mergers, space).tree.keyspace, UNUSED_NAME);
             }
         }
         batch.commit().map_err(engine_error(COMMIT))?;
@@ -294,7 +301,9 @@ fn open_and_update(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
 }
 
 fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
-    let paces = ColumnFamily::ALL.map(|space| Pace::new(tables_directory(path, space)));
+    let throttle = Arc::default();
+    let paces = ColumnFamily::ALL
+        .map(|space| Pace::new(tables_directory(path, space), Arc::clone(&throttle)));
     let filters = paces.clone();
 
     let database = Database::builder(path)
@@ -352,6 +361,7 @@ fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
         database,
         mergers,
         disposal,
+        throttle,
     })
 }
 

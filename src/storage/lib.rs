@@ -55,6 +55,7 @@ mod tail;
 mod tests;
 #[cfg(test)]
 mod thread_tests;
+mod throttle;
 mod transfer;
 mod wal;
 mod watchdog;

@@ -1,12 +1,12 @@
 //! Merges the tables of a column family until nothing is due. The engine would take one step after each flush, and a deep tree needs more.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use sterna_core::ColumnFamily;
+use tokio::time::Instant;
 
-use super::debt::Debt;
+use super::debt::{Debt, MergeSpeed, Targets};
 use super::error::engine_error;
 use super::lock::lock;
 use super::lsm::{Merge, Tree};
@@ -14,16 +14,16 @@ use super::pacing::Pace;
 use super::shape::{LAST_LEVEL, Shape};
 use super::{CacheSize, Error, free_bytes};
 
-/// Tables grow with a very large store, so that there are about this many. The engine plans each step in quadratic time.
-const TABLES_MAX: u64 = 2_048;
+/// Tables grow with a very large store, so that there are about this many. The engine plans each step in cubic time.
+const TABLES_MAX: u64 = 512;
 /// The top level of the records is merged when it has so many tables. With fewer, the level below is rewritten more often.
 const TOP_TABLES: u8 = 12;
 /// The same where scans are common, which read each run, where a merge rewrites little, or where the disk has little room for a merge.
 const TOP_TABLES_FEW: u8 = 4;
 /// A disk has little room if fewer tables fit on it.
 const ROOMY_TABLES: u64 = 64;
-/// With so many runs, the top level is merged whatever else is due.
-const URGENT_RUNS: usize = 22;
+/// With so many runs in the top level, merges do not pause.
+const URGENT_RUNS: usize = 16;
 /// The limits of the ratio between the sizes of two levels. Beyond the upper one, the engine begins another level.
 const RATIO_MIN: f32 = 2.0;
 const RATIO_MAX: f32 = 8.0;
@@ -38,16 +38,20 @@ pub(super) struct Merger {
     pub(super) tree: Tree,
     pub(super) pace: Pace,
     space: ColumnFamily,
-    table_bytes_min: u64,
+    cache: CacheSize,
     /// Held during a step.
     turn: Mutex<()>,
-    /// Whether a due merge runs, or another one may follow.
-    is_busy: AtomicBool,
+    progress: Mutex<Progress>,
+    /// Follows from the progress and the shape. Those who read it must not wait for the tree's lock.
     debt: Mutex<Debt>,
-    /// Keeps an older debt from replacing a newer one. Those who read the debt must not wait for the tree's lock.
-    debt_update: Mutex<()>,
     wake: flume::Sender<()>,
     woken: flume::Receiver<()>,
+}
+
+struct Progress {
+    /// When the running step has begun. `None` once nothing is due.
+    step_began: Option<Instant>,
+    speed: MergeSpeed,
 }
 
 impl Merger {
@@ -57,11 +61,13 @@ impl Merger {
             tree,
             pace,
             space,
-            table_bytes_min: cache.table_bytes(),
+            cache,
             turn: Mutex::default(),
-            is_busy: AtomicBool::new(false),
+            progress: Mutex::new(Progress {
+                step_began: None,
+                speed: MergeSpeed::UNKNOWN,
+            }),
             debt: Mutex::default(),
-            debt_update: Mutex::default(),
             wake,
             woken,
         }
@@ -94,7 +100,7 @@ impl Merger {
 
     /// The usual size of new tables.
     pub(super) fn table_bytes(&self, shape: &Shape) -> u64 {
-        self.table_bytes_min.max(shape.all_bytes() / TABLES_MAX)
+        self.cache.table_bytes().max(shape.all_bytes() / TABLES_MAX)
     }
 
     /// Does the merge that `choose` returns, once nothing is due. Returns whether it has changed anything.
@@ -107,6 +113,10 @@ impl Merger {
         }
 
         let _turn = self.take_turn();
+
+        // After this step, the thread finds out whether anything is due, and clears the debt if not.
+        self.wake();
+
         let Some(merge) = choose(&self.tree.shape())? else {
             return Ok(false);
         };
@@ -118,12 +128,9 @@ impl Merger {
         for _ in 0..steps_max {
             let _turn = self.take_turn();
 
-            self.is_busy.store(true, Relaxed);
-            let has_merged = self.merge_next_due()?;
-            self.is_busy.store(has_merged, Relaxed);
-
-            self.update_debt();
-            if !has_merged {
+            if !self.merge_next_due()? {
+                lock(&self.progress).step_began = None;
+                self.update_debt();
                 return Ok(true);
             }
         }
@@ -134,7 +141,25 @@ impl Merger {
 
     fn merge_next_due(&self) -> Result<bool, Error> {
         let shape = self.tree.shape();
-        let table_bytes = self.table_bytes(&shape);
+        let targets = self.targets(&shape);
+
+        // The top level waits for levels that are more overdue. If it went first, they would grow, and with them each of its merges.
+        if self.merge(Merge::Due(targets))? {
+            return Ok(true);
+        }
+
+        // The engine does nothing at all if it finds no merge in the level that is most overdue.
+        if shape.top_runs >= usize::from(targets.top_tables) {
+            let has_merged = self.merge(Merge::Top {
+                table_bytes: targets.table_bytes,
+            })?;
+            return Ok(has_merged || !self.pace.is_stopped() && self.tree.is_merging());
+        }
+        Ok(false)
+    }
+
+    fn targets(&self, shape: &Shape) -> Targets {
+        let table_bytes = self.table_bytes(shape);
 
         let free = free_bytes(self.tree.keyspace.path()).unwrap_or(u64::MAX);
         let has_room = free / table_bytes >= ROOMY_TABLES;
@@ -151,21 +176,11 @@ impl Merger {
         let ratio =
             (growth.powf(f32::from(steps).recip()) * RATIO_MARGIN).clamp(RATIO_MIN, RATIO_MAX);
 
-        let due = Merge::Due {
+        Targets {
             table_bytes,
             top_tables,
             ratio,
-        };
-        if shape.top_runs < URGENT_RUNS && self.merge(due)? {
-            return Ok(true);
         }
-
-        // The engine does nothing at all if it finds no merge in the level that is most overdue.
-        if shape.top_runs >= usize::from(top_tables) {
-            let has_merged = self.merge(Merge::Top { table_bytes })?;
-            return Ok(has_merged || !self.pace.is_stopped() && self.tree.is_merging());
-        }
-        Ok(false)
     }
 
     fn merge(&self, merge: Merge) -> Result<bool, Error> {
@@ -173,15 +188,26 @@ impl Merger {
             return Ok(false);
         }
 
-        match self.tree.merge(merge, &self.tree.shape()) {
+        let shape = self.tree.shape();
+        let began = Instant::now();
+        let has_merged = match self.tree.merge(merge, &shape) {
             // That is how a merge is interrupted.
-            Err(_) if self.pace.is_stopped() => Ok(false),
-            result => result.map_err(engine_error("merge tables")),
-        }
+            Err(_) if self.pace.is_stopped() => false,
+            result => result.map_err(engine_error("merge tables"))?,
+        };
+
+        let bytes = shape.bytes_gone_in(&self.tree.shape());
+        lock(&self.progress)
+            .speed
+            .on_merge(bytes, began.elapsed(), self.table_bytes(&shape));
+        Ok(has_merged)
     }
 
     fn take_turn(&self) -> MutexGuard<'_, ()> {
         let turn = lock(&self.turn);
+        lock(&self.progress).step_began = Some(Instant::now());
+        self.update_debt();
+
         while self.tree.is_merging() && !self.pace.is_stopped() {
             std::thread::park_timeout(WORKER_PAUSE);
         }
@@ -189,22 +215,19 @@ impl Merger {
     }
 
     fn update_debt(&self) {
-        let _in_order = lock(&self.debt_update);
+        // This lock also keeps an older debt from replacing a newer one.
+        let progress = lock(&self.progress);
         let shape = self.tree.shape();
-        let full_top_bytes = self.table_bytes(&shape) * u64::from(TOP_TABLES);
 
-        // The most overdue level goes first, so a debt of lower levels shows in these two.
-        let top_bytes = shape.bytes(0..=0);
-        let excess_bytes = shape.first_level_bytes().saturating_sub(full_top_bytes);
-        let bytes = if self.is_busy.load(Relaxed) {
-            top_bytes + excess_bytes
-        } else {
-            0
-        };
+        let debt = progress.step_began.map(|began| {
+            let bytes = self.targets(&shape).debt_bytes(&shape);
 
-        let debt = Debt::new(bytes, full_top_bytes, shape.top_runs);
-        self.pace.set_has_time(debt.write_limit().is_none());
-        *lock(&self.debt) = debt;
+            // A step that is late, because it is an early merge or the disk has become slow, may well take as long again.
+            let time = progress.speed.time_for(bytes).max(began.elapsed());
+            Debt::new(bytes, time, shape.top_runs, self.cache.buffer_bytes())
+        });
+        *lock(&self.debt) = debt.unwrap_or_default();
+        self.pace.set_urgent(shape.top_runs >= URGENT_RUNS);
     }
 
     fn wake(&self) {

@@ -17,6 +17,7 @@ use fjall::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor
 use tokio::time::Instant;
 
 use super::supervise::ENGINE_THREAD;
+use super::throttle::Throttle;
 
 /// The rows of a step, before compression. A disk of 125 MB/s takes 17 ms for them.
 const STEP_BYTES: usize = 2 << 20;
@@ -28,21 +29,28 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 pub(super) struct Pace {
     /// The directory with its tables.
     tables: PathBuf,
-    has_time: Arc<AtomicBool>,
+    throttle: Arc<Throttle>,
+    is_urgent: Arc<AtomicBool>,
     is_stopped: Arc<AtomicBool>,
 }
 
 impl Pace {
-    pub(super) fn new(tables: PathBuf) -> Self {
+    pub(super) fn new(tables: PathBuf, throttle: Arc<Throttle>) -> Self {
         Self {
             tables,
-            has_time: Arc::default(),
+            throttle,
+            is_urgent: Arc::default(),
             is_stopped: Arc::default(),
         }
     }
 
-    pub(super) fn set_has_time(&self, has_time: bool) {
-        self.has_time.store(has_time, Relaxed);
+    pub(super) fn set_urgent(&self, is_urgent: bool) {
+        self.is_urgent.store(is_urgent, Relaxed);
+    }
+
+    /// A light load alone does not tell, because a writer that stands still causes none.
+    fn has_time(&self) -> bool {
+        !self.is_urgent.load(Relaxed) && self.throttle.is_load_light(Instant::now())
     }
 
     /// Makes our merges fail at their next step. The next start deletes what they have written.
@@ -130,7 +138,7 @@ impl CompactionFilter for PacedMerge {
         if self.pace.is_stopped() {
             return Err(io::Error::other("the store is being closed").into());
         }
-        if self.pace.has_time.load(Relaxed) {
+        if self.pace.has_time() {
             thread::park_timeout(self.step_began.elapsed().min(PAUSE_MAX));
         }
 

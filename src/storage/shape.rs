@@ -1,5 +1,6 @@
 //! The sizes and ranges of the tables of a column family, from which merges are planned.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use fjall::Slice;
@@ -61,6 +62,17 @@ impl Shape {
     /// The size of that level, or 0 if it is the last, which has no target.
     pub(super) fn first_level_bytes(&self) -> u64 {
         self.bytes(1..=self.first_level().min(LAST_LEVEL - 1))
+    }
+
+    /// The size of the tables that a later shape no longer has.
+    pub(super) fn bytes_gone_in(&self, later: &Self) -> u64 {
+        let kept: BTreeSet<u64> = later.levels.iter().flatten().map(|it| it.number).collect();
+
+        let tables = self.levels.iter().flatten();
+        tables
+            .filter(|it| !kept.contains(&it.number))
+            .map(|it| it.bytes)
+            .sum()
     }
 
     /// The size of so many average rows of the last level, but no more than it has.

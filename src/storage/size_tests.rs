@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
 use sterna_core::evaluation::{Awaited, Evaluated, RoundOutcome};
-use sterna_core::node::{Applier, Input, StoreOp, SyncId, encode};
+use sterna_core::node::{Applier, Input, Query, StoreOp, SyncId, encode};
 use sterna_core::state::{AuditCursor, audit_step};
 use sterna_core::{
-    CLUSTER_VERSION, ColumnFamily, Command, KeyspaceId, Memory, PartitionId, Read, Rules, Span,
-    Store as _, Timestamp, Write, WriteOp,
+    CLUSTER_VERSION, ColumnFamily, Command, KeyspaceId, Memory, Operation, PartitionId, Read,
+    ReadWhat, Rules, Span, Store as _, Timestamp, Wall, Write, WriteOp,
 };
 use tempfile::TempDir;
 use tokio::sync::mpsc::Receiver;
@@ -94,25 +94,29 @@ impl Model {
         self.rng.shuffle(&mut names);
 
         for names in names.chunks(if is_deletion { 500 } else { 50 }) {
-            let mut changes = vec![(ColumnFamily::Meta, ("state".into(), Some("".into())))];
-            for name in names {
-                let value = (!is_deletion).then(|| random_value(&mut self.rng, VALUE_BYTES));
-                changes.push((
-                    ColumnFamily::Records,
-                    (name.into(), value.as_deref().map(Into::into)),
-                ));
-                match value {
-                    Some(value) => self.rows.insert(name.to_vec(), value),
-                    None => self.rows.remove(&name[..]),
-                };
-            }
-
-            self.engine.commit(changes, Tail::default()).unwrap();
-            self.engine.flush().unwrap();
+            self.flush(names, is_deletion);
             for merger in self.engine.tables().mergers {
                 merger.merge_due(usize::MAX).unwrap();
             }
         }
+    }
+
+    fn flush(&mut self, names: &[[u8; NAME_BYTES]], is_deletion: bool) {
+        let mut changes = vec![(ColumnFamily::Meta, ("state".into(), Some("".into())))];
+        for name in names {
+            let value = (!is_deletion).then(|| random_value(&mut self.rng, VALUE_BYTES));
+            changes.push((
+                ColumnFamily::Records,
+                (name.into(), value.as_deref().map(Into::into)),
+            ));
+            match value {
+                Some(value) => self.rows.insert(name.to_vec(), value),
+                None => self.rows.remove(&name[..]),
+            };
+        }
+
+        self.engine.commit(changes, Tail::default()).unwrap();
+        self.engine.flush().unwrap();
     }
 
     /// Drains the records with room for so many tables. Returns the size of the tables in percent of the rows.
@@ -200,6 +204,48 @@ fn deleted_space_returns_without_room_for_a_copy() {
         assert!(percent < 135);
         model.reopened().check();
     }
+}
+
+#[test]
+fn a_backlog_of_merges_reaches_the_last_level_and_slows_writes_meanwhile() {
+    let mut model = Model::new();
+    model.write(0..2_000, false);
+    let merger = model.records();
+
+    // Writes ignore their limit, and fill the top level before each step.
+    let mut keys = 2_000..;
+    for _ in 0..30 {
+        while merger.tree.shape().top_runs < 24 {
+            let names = Vec::from_iter(keys.by_ref().take(25).map(name_of));
+            model.flush(&names, false);
+        }
+        assert!(!merger.merge_due(1).unwrap());
+        assert!(merger.debt().write_limit().is_some());
+
+        // That is twice its target, and one more top level.
+        assert!(merger.tree.shape().first_level_bytes() < 48 * TABLE_BYTES);
+    }
+
+    assert!(merger.merge_due(usize::MAX).unwrap());
+    assert_eq!(merger.debt().write_limit(), None);
+    model.check();
+}
+
+#[test]
+fn a_growing_change_log_does_not_keep_a_table_for_each_flush() {
+    let model = Model::new();
+    let [_, logs, _] = model.engine.tables().mergers;
+
+    for number in 1..=50_u32 {
+        let row = (number.to_be_bytes().into(), Some("change".into()));
+        model
+            .engine
+            .commit([(ColumnFamily::Logs, row)], Tail::default())
+            .unwrap();
+        model.engine.flush().unwrap();
+        logs.merge_due(usize::MAX).unwrap();
+    }
+    assert!(logs.tree.shape().sum(0..=LAST_LEVEL, |_| 1) < 20);
 }
 
 #[test]
@@ -551,6 +597,28 @@ fn cold_keys_are_read_side_by_side_and_a_cached_one_does_not_wait() {
     });
     wait_until(|| store.shared.prefetcher.is_idle());
     assert!(!evaluate(0..21).contains(&true));
+
+    let read = |number: u64, operation| {
+        (
+            number,
+            FIRST,
+            Query::Client(FIRST.keyspace, operation, Wall(1)),
+        )
+    };
+    let value = |key: u64| {
+        read(
+            key,
+            Operation::Read {
+                key: key.to_string().into(),
+                what: ReadWhat::Value,
+            },
+        )
+    };
+    hold(&mut || store.query((200..220).map(value).collect()));
+
+    let answers = std::iter::from_fn(|| events.blocking_recv())
+        .filter(|it| matches!(it, Input::Answered(..)));
+    assert_eq!(answers.take(20).count(), 20);
 
     // A follower reads the old rows only when it applies the writes.
     hold(&mut || store.submit(vec![puts(FIRST, 100..120, 100)]));

@@ -34,6 +34,7 @@ use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
 use super::supervise::watch_thread;
 use super::table_reads::TableReads;
+use super::throttle::Throttle;
 use super::transfer::SnapshotTransfer;
 use super::watchdog::{COMPACTION_THREAD, Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
@@ -118,7 +119,7 @@ pub struct StoreStats {
     pub expired_keys: u64,
     /// The size of the database's tables, plus the uncompressed size of the rows that are in no table yet.
     pub bytes: u64,
-    /// The size of the tables that wait to be merged.
+    /// What due merges still have to read.
     pub merge_debt_bytes: u64,
     /// The bytes a second to which that debt slows the writes, if it does.
     pub write_limit: Option<u64>,
@@ -151,6 +152,7 @@ pub(super) struct StoreState {
     pub(super) transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
     pub(super) pins: Pins,
     mergers: [Arc<Merger>; 3],
+    pub(super) throttle: Arc<Throttle>,
     pub(super) table_reads: Arc<TableReads>,
     pub(super) prefetcher: Prefetcher,
     pub(super) data_dir: PathBuf,
@@ -214,6 +216,7 @@ impl Store {
         let tables = files.engine.tables();
         let shared = Arc::new(StoreState {
             mergers: tables.mergers.clone(),
+            throttle: Arc::clone(&tables.throttle),
             table_reads: Arc::clone(&files.snapshot.table_reads),
             prefetcher: Prefetcher::new(),
             snapshots: SnapshotPublisher::new(files.snapshot),
@@ -264,6 +267,7 @@ impl Store {
         let writer = WriterThread {
             eraser,
             erasing: BTreeMap::new(),
+            unpaid_bytes: 0,
             applier,
             stagers,
             buffer_bytes: options.cache.buffer_bytes(),
@@ -415,9 +419,10 @@ impl Store {
     pub fn stats(&self) -> StoreStats {
         let (counters, snapshot) = (&self.shared.counters, self.shared.snapshots.load());
         let debt = self.shared.merge_debt();
+        let is_slowing = self.shared.throttle.is_slowing(Instant::now());
         StoreStats {
             merge_debt_bytes: debt.bytes,
-            write_limit: debt.write_limit(),
+            write_limit: debt.write_limit().filter(|_| is_slowing),
             commits: counters.commits.load(Relaxed),
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),

@@ -16,6 +16,7 @@ use sterna_core::{ColumnFamily, PartitionId};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
+use super::lsm;
 use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
 use super::store::StoreState;
@@ -55,6 +56,8 @@ pub(super) struct WriterThread {
     pub(super) stagers: Stagers,
     /// The size of a full write buffer.
     pub(super) buffer_bytes: u64,
+    /// What the batches since the last pause will take in memtables.
+    pub(super) unpaid_bytes: u64,
     pub(super) checkpoints: flume::Sender<Checkpoint>,
     /// Has a message while no checkpoint runs.
     pub(super) checkpoint_done: flume::Receiver<()>,
@@ -75,8 +78,6 @@ impl WriterThread {
         let mut is_stopping = false;
         while !is_stopping {
             let (first, mut work) = (self.next(queue), Vec::new());
-            let began = Instant::now();
-            let written_before = self.shared.counters.bytes.load(Relaxed);
 
             // Everything that is queued shares one batch.
             // The count is fixed first, because each step of an erasure brings another request.
@@ -103,10 +104,7 @@ impl WriterThread {
                 return self.shared.fail(&error);
             }
 
-            self.slow_down(
-                began,
-                self.shared.counters.bytes.load(Relaxed) - written_before,
-            );
+            self.slow_down();
         }
         if self.checkpoint_at.is_some() && self.checkpoint_done.recv().is_ok() {
             self.begin_checkpoint();
@@ -114,13 +112,14 @@ impl WriterThread {
     }
 
     /// Pauses after a batch while merges are behind.
-    fn slow_down(&self, began: Instant, bytes: u64) {
-        let Some(delay) = self.shared.merge_debt().delay(bytes) else {
-            return;
-        };
+    fn slow_down(&mut self) {
+        let bytes = std::mem::take(&mut self.unpaid_bytes);
+        let began = Instant::now();
+        let time = self.shared.merge_debt().time_for(bytes);
+        let delay = self.shared.throttle.on_batch(time, began);
 
-        while let Some(left) = delay.checked_sub(began.elapsed()) {
-            std::thread::park_timeout(left);
+        while began.elapsed() < delay {
+            std::thread::park_timeout(delay.saturating_sub(began.elapsed()));
         }
     }
 
@@ -247,6 +246,13 @@ impl WriterThread {
             .flatten()
             .map(size)
             .sum();
+        let rows: usize = parts
+            .iter()
+            .flat_map(Batch::values)
+            .map(BTreeMap::len)
+            .sum();
+        self.unpaid_bytes += (bytes + rows * lsm::MEMTABLE_ROW_BYTES) as u64;
+
         self.shared.snapshots.commit(parts);
         let written_bytes = self.shared.counters.bytes.fetch_add(bytes as u64, Relaxed);
         self.shared.pins.release(written_bytes);

@@ -270,7 +270,7 @@ impl Handle {
             ),
             (
                 "store_merge_debt_bytes",
-                "Bytes of tables that wait to be merged.",
+                "Bytes that due merges still have to read.",
                 store.merge_debt_bytes,
             ),
             (

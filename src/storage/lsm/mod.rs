@@ -24,6 +24,8 @@ pub(super) use settings::{has_partitioned_indexes, partition_indexes};
 pub(super) use strategy::Merge;
 pub(super) use view::View;
 
+/// What a memtable counts for a row beside its name and its value.
+pub(super) const MEMTABLE_ROW_BYTES: usize = size_of::<InternalValue>();
 /// Tells the engine that no reader needs an older version of anything.
 const NO_READERS: SeqNo = SeqNo::MAX;
 

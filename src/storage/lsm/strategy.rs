@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
+use crate::debt::Targets;
 use crate::shape::{LAST_LEVEL, Shape};
 
 /// With this ratio, a level stays within its target. With its inverse, it never does.
@@ -17,11 +18,7 @@ const UNREACHABLE: f32 = 1e15;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Merge {
     /// What is most overdue, if anything is.
-    Due {
-        table_bytes: u64,
-        top_tables: u8,
-        ratio: f32,
-    },
+    Due(Targets),
     /// The top level into the first one below it. If that is the last level, and larger, into a new one.
     Top { table_bytes: u64 },
     /// The same, but into about so many tables.
@@ -37,11 +34,9 @@ impl Merge {
         let first = shape.first_level();
 
         match self {
-            Self::Due {
-                table_bytes,
-                top_tables,
-                ratio,
-            } => leveled(table_bytes, top_tables, vec![ratio]),
+            Self::Due(targets) => {
+                leveled(targets.table_bytes, targets.top_tables, vec![targets.ratio])
+            }
             Self::Top { table_bytes } => {
                 let top_tables = u8::try_from(shape.level(0).len().max(1)).unwrap_or(u8::MAX);
 
