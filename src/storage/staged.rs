@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use super::watchdog::BusySince;
 
-/// This many changes count as progress for the watchdog. A large command does not mean a slow disk: it takes as long on every replica.
+/// This many changes, or rows of a scan, count as progress for the watchdog. A large command does not mean a slow disk: it takes as long
+/// on every replica.
 pub(super) const CHANGES_PER_STEP: usize = 1024;
 
 /// Changes by column family and name; `None` deletes.
@@ -99,7 +100,14 @@ impl<S: Read> Read for StagedStore<'_, S> {
         let staged = staged.flat_map(|changes| changes.range((from.as_ref(), to.as_ref())));
         let staged = staged.map(|(name, value)| (&name.1, value.clone()));
         overlay(order, order.arrange(staged), visit, |visit| {
-            self.base.scan(space, span, order, visit)
+            let mut rows = 0_usize;
+            self.base.scan(space, span, order, &mut |name, value| {
+                rows += 1;
+                if rows.is_multiple_of(CHANGES_PER_STEP) {
+                    self.busy.set(Some(Instant::now()));
+                }
+                visit(name, value)
+            })
         })
     }
 }

@@ -233,6 +233,29 @@ fn a_writer_that_gets_on_with_a_large_batch_is_not_slow() {
     assert!(watchdog.busy_for(Instant::now()) < WRITER_TIME_MAX);
 }
 
+#[test]
+fn a_writer_that_gets_on_with_a_long_scan_is_not_slow() {
+    let mut base = Memory::default();
+    for number in 0..CHANGES_PER_STEP {
+        base.set(
+            ColumnFamily::Records,
+            number.to_be_bytes().into(),
+            Some(Bytes::new()),
+        );
+    }
+
+    let watchdog = Watchdog::default();
+    watchdog.writer.set(Some(Instant::now() - WRITER_TIME_MAX));
+    let staged = StagedStore::new(&base, &watchdog.writer);
+    staged
+        .range(ColumnFamily::Records, &Span::prefix(&[]), &mut |_, _| {
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+
+    assert!(watchdog.busy_for(Instant::now()) < WRITER_TIME_MAX);
+}
+
 /// No table can be written for a while.
 #[test]
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {

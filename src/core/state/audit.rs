@@ -16,7 +16,7 @@ use super::heads::{Records, Recount};
 use super::live::{LiveSize, stored_live_bytes};
 use super::merge::leaves_span;
 use super::tables::RowAudit;
-use super::{StateMachine, hash, names, spans};
+use super::{State, hash, load_digest, names, spans};
 
 /// Where a step of an audit begins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -197,17 +197,19 @@ impl<'a> Tally<'a> {
 
     /// Compares the sums with the stored ones.
     fn compare(mut self, mut leaves: Range<u16>, is_whole: bool) -> Result<(), StoreError> {
-        let machine = StateMachine::open(self.partition, self.partitions, self.store)?;
-        if machine.state().last_applied.index == 0 {
+        let state = State::load(self.partition, self.store)?;
+        if state.last_applied.index == 0 {
             return Ok(());
         }
 
         self.counted?;
         self.recount.finish_key()?;
-        let mut is_equal = leaves.all(|leaf| self.digest.leaf(leaf) == machine.digest().leaf(leaf));
+
+        let digest = load_digest(self.partition, &leaves, self.store)?;
+        let mut is_equal = leaves.all(|leaf| self.digest.leaf(leaf) == digest.leaf(leaf));
         if is_whole {
             self.recount.finish(self.store)?;
-            is_equal &= self.live == machine.state().live && self.derived.is_equal();
+            is_equal &= self.live == state.live && self.derived.is_equal();
         }
         if is_equal {
             return Ok(());

@@ -16,7 +16,7 @@ use super::State;
 use super::inspect::Filter;
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_element, visible_value};
 use super::redis::view::{Gaps, KeyTime};
-use super::walk::{Next, walk};
+use super::walk::{Next, READ_BYTES_MAX, walk};
 
 /// What a listing shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -211,11 +211,15 @@ fn scan(
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut next) = (Vec::new(), None);
     let from = [&partition.records().0.to_be_bytes()[..], &query.from].concat();
+    let mut read_bytes = 0;
     let visit = |name: &[u8], stored: &Bytes, visits| {
-        if items.len() >= query.limit || bytes >= query.bytes_max || visits > query.visits_max {
+        let is_full = items.len() >= query.limit || bytes >= query.bytes_max;
+        if is_full || visits > query.visits_max || read_bytes >= READ_BYTES_MAX {
             next = Some(name.to_vec());
             return Ok(Next::Stop);
         }
+
+        read_bytes += stored.len();
         last.clear();
         last.extend_from_slice(name);
         let Some((key, element)) = split_stored(name) else {

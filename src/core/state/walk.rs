@@ -14,6 +14,8 @@ use crate::{PartitionId, Read, Token};
 use super::merge::{leaves_span, partition_span};
 use super::names;
 
+/// A page of a listing or of the feed ends when it has read this much, even if nothing of that belongs on it.
+pub(super) const READ_BYTES_MAX: usize = 32 << 20;
 /// After this many unneeded records, a walk seeks to the next one that it may need. Skipping a few is faster than a seek.
 const STEPS_MAX: usize = 32;
 /// The most leaves whose records are read with one search.

@@ -181,3 +181,35 @@ fn a_large_set_does_not_lengthen_listings() {
         assert_eq!((page.items.len(), page.next), (count, None), "{listed:?}");
     }
 }
+
+#[test]
+fn a_page_ends_among_large_values_that_do_not_belong_on_it() {
+    let mut cluster = Cluster::new(&[US], LWW);
+    let value = Bytes::from(vec![0; 1 << 20]);
+    for key in 0..40 {
+        let op = WriteOp::Put {
+            value: value.clone(),
+            context: None,
+        };
+        cluster.write(US, key.to_string().leak(), op);
+    }
+    let now = Wall(cluster.now);
+    let store = &cluster.region(US).store;
+
+    let mut listing = query(Listed::Values, b"other");
+    listing.from = keys(PARTITION, 1, &listing, now, store)
+        .unwrap()
+        .next
+        .unwrap();
+    assert_eq!(keys(PARTITION, 1, &listing, now, store).unwrap().next, None);
+
+    let feed = crate::FeedQuery {
+        position: crate::FeedPosition::START,
+        prefix: listing.prefix,
+        limit: listing.limit,
+        bytes_max: listing.bytes_max,
+        visits_max: listing.visits_max,
+    };
+    let answer = crate::state::feed(PARTITION, 1, feed, crate::FeedExpiry::Element, now, store);
+    assert!(matches!(answer, Ok(crate::FeedAnswer::Page(page)) if !page.is_current));
+}

@@ -7,7 +7,7 @@ use sterna_core::{Token, glob};
 use super::arguments::Arguments;
 use super::keys::type_name;
 use super::{Blocks, Command, Keys, Routing};
-use crate::db::{Databases, Db, Waiting};
+use crate::db::{Databases, Db};
 use crate::error::{Error, Result};
 use crate::types::hash_ordered::{CURSOR_SHIFT, cursor_of};
 
@@ -17,8 +17,6 @@ const PAGE: usize = 10_000;
 const NEIGHBOURS: usize = 64;
 /// Without a census, `DBSIZE` counts this many keys. If there are more, it estimates how many.
 const COUNTED_MAX: usize = 100_000;
-/// How many keys a flush deletes in one round.
-const CLEARED_MAX: usize = 5_000;
 /// A smaller hash or set is returned as a whole.
 const WHOLE_MAX: usize = 512;
 
@@ -207,13 +205,9 @@ fn dbsize(db: &mut Db<'_>, _: Arguments<'_>) -> Result<Reply> {
 fn flush(db: &mut Db<'_>, mut arguments: Arguments<'_>, databases: Databases) -> Result<Reply> {
     _ = arguments.accept("async") || arguments.accept("sync");
     arguments.end()?;
-    if db.waiting == Waiting::Possible {
-        if db.clear(databases, CLEARED_MAX)? {
-            return Err(Error::Again);
-        }
-    } else {
-        // In a transaction or script, the flush must be atomic.
-        db.clear(databases, usize::MAX)?;
+
+    if db.clear(databases)? {
+        return Err(Error::Again);
     }
     Ok(Reply::OK)
 }

@@ -8,7 +8,7 @@ use sterna_core::state::{
 };
 use sterna_core::{Feature, Token, VersionVector};
 
-use super::Db;
+use super::{Db, Waiting};
 use crate::databases::{NOTIFY_SETTING, client_key};
 use crate::error::Result;
 use crate::object::LoadScope;
@@ -22,6 +22,8 @@ const RECORDS_MIN: usize = 1_024;
 const RECORDS_PER_LISTED_KEY: usize = 4;
 /// The census gives up if more expired keys than this await the sweep.
 const EXPIRED_KEYS_MAX: usize = 4_096;
+/// How many keys a flush deletes in one round.
+const CLEARED_MAX: usize = 5_000;
 
 /// The databases to which a command applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,19 +74,19 @@ impl Db<'_> {
         Ok(Some(census))
     }
 
-    /// Deletes up to `limit` keys of the current database, or of all. Returns whether there may be more.
-    pub(crate) fn clear(&mut self, databases: Databases, limit: usize) -> Result<bool> {
+    /// Deletes some keys of the current database, or of all. Returns whether there may be more.
+    pub(crate) fn clear(&mut self, databases: Databases) -> Result<bool> {
         self.check_all_keys()?;
         self.cache.jobs.check_unlocked(|_| true)?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
-        let mut page = self.stored_names(databases, flush.next, limit)?;
-        // A page of long keys would be too large a change.
-        let bytes_max = self.effects_bytes_max / 2;
-        let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
-        if limit < usize::MAX && bytes > bytes_max {
-            page = self.stored_names(databases, flush.next, bytes_max / self.key_bytes_max)?;
-        }
+
+        // In a transaction or script, the flush must be atomic.
+        let page = if self.waiting == Waiting::Possible {
+            self.next_to_clear(databases, flush.next)?
+        } else {
+            self.all_to_clear(databases, flush.next)?
+        };
         let NamesPage {
             names,
             unknown,
@@ -105,14 +107,52 @@ impl Db<'_> {
             self.changes += 1;
         }
         for stored in all {
-            let is_selected = databases == Databases::All || self.unstored(&stored).is_some();
-            if is_selected && stored != NOTIFY_SETTING {
+            if self.is_in(databases, &stored) && stored != NOTIFY_SETTING {
                 self.cache
                     .end(&stored, if ends_unseen { End::Deleted } else { End::None });
                 self.touch(stored);
             }
         }
         Ok(next.is_some())
+    }
+
+    /// The keys that a flush deletes in one round.
+    fn next_to_clear(&self, databases: Databases, from: Token) -> Result<NamesPage> {
+        let page = self.stored_names(databases, from, CLEARED_MAX)?;
+
+        // A page of long keys would be too large a change.
+        let bytes_max = self.effects_bytes_max / 2;
+        let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
+        if bytes > bytes_max {
+            return self.stored_names(databases, from, bytes_max / self.key_bytes_max);
+        }
+        Ok(page)
+    }
+
+    /// All keys that a flush has yet to delete. It is refused before their names fill the memory.
+    fn all_to_clear(&self, databases: Databases, from: Token) -> Result<NamesPage> {
+        let mut all = NamesPage::default();
+        let mut bytes = 0;
+
+        let mut next = Some(from);
+        while let Some(from) = next {
+            let mut page = self.stored_names(databases, from, CLEARED_MAX)?;
+            page.names.retain(|name| self.is_in(databases, &name.key));
+            page.unknown.retain(|key| self.is_in(databases, key));
+
+            // The exact check follows the statement, whose deletions may replace earlier effects of the round.
+            bytes += page.names.iter().map(|name| name.key.len()).sum::<usize>();
+            self.check_effects(bytes / 2)?;
+
+            all.names.extend(page.names);
+            all.unknown.extend(page.unknown);
+            next = page.next;
+        }
+        Ok(all)
+    }
+
+    fn is_in(&self, databases: Databases, stored: &Bytes) -> bool {
+        databases == Databases::All || self.unstored(stored).is_some()
     }
 
     /// Up to `limit` keys of the current database in token order, starting at `from`. Returns the next token if there may be more. A page

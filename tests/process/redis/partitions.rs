@@ -260,3 +260,24 @@ async fn an_invalidation_follows_the_value_that_a_pipeline_has_read() {
         "{received}"
     );
 }
+
+#[tokio::test]
+async fn commands_on_all_keys_go_through_several_pages() {
+    let cluster = start(&[("us", 1)]).await;
+    let mut client = cluster.log_in("us-1", "whole");
+    for keys in names(21_000).chunks(3_000) {
+        client.ok(&mset(keys));
+    }
+
+    // The first string is the cursor.
+    let all = client.strings("SCAN 0 COUNT 1000000000");
+    assert_eq!((&all[0][..], all.len()), (&b"0"[..], 21_001));
+    assert_ne!(client.strings("SCAN 0 COUNT 10001")[0], "0");
+
+    let chosen = BTreeSet::from_iter((0..20).map(|_| client.call("RANDOMKEY")));
+    assert!(chosen.len() > 10, "{chosen:?}");
+    assert_eq!(
+        client.call("SELECT 1|RANDOMKEY|SET only 1|RANDOMKEY"),
+        "OK|nil|OK|only"
+    );
+}

@@ -27,6 +27,7 @@ use crate::{
 use super::merge::partition_span;
 use super::read::LiveValue;
 use super::redis::cleared_sums::is_cleared_counter;
+use super::walk::READ_BYTES_MAX;
 use super::{ChangeLogEntry, Gaps, KeyTime, State, entries, names};
 
 use objects::Object;
@@ -491,15 +492,19 @@ impl<S: Read> Page<'_, S> {
         }
 
         let mut last_key = None;
+        let mut read_bytes = 0;
         let (mut visits, mut next, mut failed) = (0, None, Ok(()));
         let store = self.store;
         store.range(ColumnFamily::Records, &span, &mut |name, stored| {
             visits += 1;
-            if self.items.len() >= limit || self.bytes >= bytes_max || visits > visits_max {
+            let is_full = self.items.len() >= limit || self.bytes >= bytes_max;
+            if is_full || visits > visits_max || read_bytes >= READ_BYTES_MAX {
                 next = name.get(KEYSPACE_BYTES..).map(Bytes::copy_from_slice);
                 last_key = RecordKey::of_stored(name).map(|record| record.key);
                 return ControlFlow::Break(());
             }
+
+            read_bytes += stored.len();
             failed = self.add_record(name, stored);
             continue_if(failed.is_ok())
         })?;

@@ -607,3 +607,20 @@ fn an_empty_database_reads_no_keys_of_a_full_one() {
     );
     assert_eq!(&replies[..], b"+OK\r\n$3\r\nnew\r\n+OK\r\n:0\r\n");
 }
+
+#[test]
+fn a_flush_that_is_too_large_for_a_transaction_is_refused_before_it_has_read_all_keys() {
+    let Regions { mut a, now, .. } = Regions::new(Sizes::DEFAULT);
+    fill(&mut a, "MSET", "key# v", ELEMENTS);
+    let flush = transaction(Vec::new(), vec![words("FLUSHDB")]);
+
+    let usual_limit = std::mem::replace(&mut a.effects_bytes_max, 1_000);
+    a.reads.set(0);
+    let refusal = a.finish(now, &flush);
+    assert!(String::from_utf8_lossy(&refusal).contains("too much at once"));
+    assert!(a.reads.get() < ELEMENTS, "{}", a.reads.get());
+
+    a.effects_bytes_max = usual_limit;
+    assert_eq!(&a.finish(now, &flush)[..], b"*1\r\n+OK\r\n");
+    assert_eq!(a.run(now, "RANDOMKEY"), "(nil)");
+}

@@ -38,6 +38,12 @@ const TAG_BITS: u32 = 4;
 const SCANNED_PARTITIONS_MAX: usize = 64;
 /// A reply to `SCAN` of this size does not continue in the next partition, whatever `COUNT` says.
 const SCAN_BYTES_FULL: usize = 1 << 20;
+/// One of this size does not even continue with the next page.
+const SCAN_BYTES_MAX: usize = 14 << 20;
+/// The most keys that a leader lists for one page. A `SCAN` with a larger `COUNT` takes several.
+const PAGE_KEYS_MAX: usize = 10_000;
+/// `RANDOMKEY` chooses one of this many neighbours.
+const NEIGHBOURS: &str = "64";
 
 /// A command that covers all keys of the keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,6 +92,22 @@ impl AllKeysCommand {
 fn can_count<N: NodeHandle>(state: &ClientState, api: &Api<N>) -> bool {
     Feature::Tasks.is_in(api.node.revision().cluster_version)
         && is_allowed(&state.caller.command_access(), &["dbsize".into()])
+}
+
+/// The `COUNT` in the options of `SCAN`, and the options for one page. The leader refuses those that are invalid.
+fn with_bounded_count(options: &[Bytes]) -> (usize, Vec<Bytes>) {
+    let mut count = 10;
+    let mut bounded = options.to_vec();
+
+    for [name, value] in bounded.as_chunks_mut().0 {
+        if name.eq_ignore_ascii_case(b"count")
+            && let Some(given) = parse_integer(value).and_then(|it| usize::try_from(it).ok())
+        {
+            count = given;
+            *value = given.min(PAGE_KEYS_MAX).to_string().into();
+        }
+    }
+    (count, bounded)
 }
 
 impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, S> {
@@ -210,33 +232,34 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         }
         let inner_bits = CURSOR_BITS - partition_bits;
         let start = |partition: u16| u64::from(partition) << inner_bits;
-        let mut pairs = options.as_chunks().0.iter();
-        let count = pairs.rfind(|[name, _]| name.eq_ignore_ascii_case(b"count"));
-        let count = count.and_then(|[_, count]| usize::try_from(parse_integer(count)?).ok());
+        let (count, options) = with_bounded_count(options);
         let mut keys = Vec::new();
+        let mut bytes = 0;
         let reply =
             |cursor: u64, keys| Reply::Array(vec![bulk(cursor.to_string()), Reply::Array(keys)]);
         let partitions = visible_partitions(self.state.slots, api).into_iter();
         let left = partitions.filter(|partition| u64::from(*partition) >= cursor >> inner_bits);
         for (scanned, partition) in left.enumerate() {
-            let is_full = keys.len() >= count.unwrap_or(10)
-                || keys.iter().map(Reply::size).sum::<usize>() >= SCAN_BYTES_FULL;
+            let is_full = keys.len() >= count || bytes >= SCAN_BYTES_FULL;
             if scanned == SCANNED_PARTITIONS_MAX || scanned > 0 && is_full {
                 return Ok(reply(tag + start(partition), keys));
             }
             let first = cursor.saturating_sub(start(partition));
             let mut from = first << partition_bits;
-            loop {
-                let (next, found) = match self.page(partition, from, options, api).await? {
+            for pages in 1.. {
+                let (next, found) = match self.page(partition, from, &options, api).await? {
                     Ok(page) => page,
                     Err(error) => return Ok(error),
                 };
+                bytes += found.iter().map(Reply::size).sum::<usize>();
                 keys.extend(found);
                 if next == 0 {
                     break;
                 }
+
                 // The client's cursor is coarser, and must advance, too.
-                if next >> partition_bits > first {
+                let is_enough = pages * PAGE_KEYS_MAX >= count || bytes >= SCAN_BYTES_MAX;
+                if is_enough && next >> partition_bits > first {
                     return Ok(reply(
                         tag + start(partition) + (next >> partition_bits),
                         keys,
@@ -250,16 +273,47 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 
     async fn random_key(&mut self, api: &Api<N>) -> Result<Reply, Error> {
         let mut partitions = visible_partitions(self.state.slots, api);
-        fastrand::Rng::with_seed(api.node.now().0).shuffle(&mut partitions);
+        let mut rng = fastrand::Rng::new();
+        rng.shuffle(&mut partitions);
+
         for partition in partitions {
-            let reply = self
-                .call_internal(Some(partition), vec!["RANDOMKEY".into()], api)
-                .await;
-            if reply != Reply::Null {
-                return Ok(reply);
+            let cursor = rng.u64(..1 << CURSOR_BITS);
+            let keys = match self.some_keys(partition, cursor, api).await? {
+                Ok(keys) => keys,
+                Err(error) => return Ok(error),
+            };
+            if let Some(key) = rng.choice(keys) {
+                return Ok(key);
             }
         }
         Ok(Reply::Null)
+    }
+
+    /// All keys of a small partition, or those at the cursor, or else the first ones. Returns none only if there are none.
+    async fn some_keys(
+        &mut self,
+        partition: u16,
+        cursor: u64,
+        api: &Api<N>,
+    ) -> Result<Result<Vec<Reply>, Reply>, Error> {
+        let few = ["COUNT".into(), NEIGHBOURS.into()];
+        let mut page = self.page(partition, 0, &few, api).await?;
+
+        if page.as_ref().is_ok_and(|(next, _)| *next > 0) {
+            let at_cursor = self.page(partition, cursor, &few, api).await?;
+            if !at_cursor.as_ref().is_ok_and(|(_, keys)| keys.is_empty()) {
+                page = at_cursor;
+            }
+        }
+
+        // Most keys may be in other databases.
+        let many = ["COUNT".into(), "1000".into()];
+        while let Ok((next @ 1.., keys)) = &page
+            && keys.is_empty()
+        {
+            page = self.page(partition, *next, &many, api).await?;
+        }
+        Ok(page.map(|(_, keys)| keys))
     }
 
     /// Counts keys exactly until `is_enough`. From then on, it extrapolates each partition from the pages read, at least one.
