@@ -140,6 +140,8 @@ fn main() -> ExitCode {
             founding::MUTANTS
         } else if failover {
             wan::failover::MUTANTS
+        } else if wan.is_some() {
+            wan::MUTANTS
         } else {
             mutants::MUTANTS
         };

@@ -67,6 +67,7 @@ const EVENTS: &[&str] = &[
 #[test]
 fn each_rule_stands_once_in_the_source() {
     assert_eq!(mutation::outdated(&mutants::MUTANTS), [""; 0]);
+    assert_eq!(mutation::outdated(&crate::wan::MUTANTS), [""; 0]);
 }
 
 #[test]

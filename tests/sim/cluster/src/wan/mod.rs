@@ -4,10 +4,12 @@ mod cluster;
 pub(crate) mod failover;
 mod figures;
 mod ledger;
+mod mutants;
 mod random;
 mod scenarios;
 
 pub(crate) use figures::Figures;
+pub(crate) use mutants::MUTANTS;
 pub(crate) use random::run_seed;
 pub(crate) use scenarios::Scenario;
 
