@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Prints docs/benchmarks.svg: the comparison with etcd, Redis, Valkey and Kvrocks, drawn from the tables of docs/benchmarks.md.
+"""Draws the tables of docs/benchmarks.md: the comparison with etcd, Redis, Valkey and Kvrocks, or one node with more and more data.
 
 Usage: benches/plot.py > docs/benchmarks.svg
+       benches/plot.py capacity > docs/capacity.svg
 """
 
+import argparse
 from html import escape
 from pathlib import Path
 
@@ -12,8 +14,9 @@ Bars = list[tuple[str, str]]
 ETCD = "requests a second"
 REDIS = "thousand commands a second"
 PIPELINED = "thousand commands a second, `-P 16`"
+SIZES = "server and data"
 # Title, table, column. Each row of the plot has two of them.
-PANELS = [
+COMPARISON = [
     ("Writes a second, 64 clients", ETCD, "writes, 64 clients"),
     ("Reads a second, 64 clients", ETCD, "reads, 64 clients"),
     ("SET, thousands a second", REDIS, "SET"),
@@ -21,6 +24,13 @@ PANELS = [
     ("SET in pipelines of 16, thousands a second", PIPELINED, "SET"),
     ("GET in pipelines of 16, thousands a second", PIPELINED, "GET"),
 ]
+CAPACITY = [
+    ("Values loaded a second", SIZES, "loaded a second"),
+    ("Values overwritten a second", SIZES, "overwritten a second"),
+    ("p99 of an overwrite, ms", SIZES, "p99 of an overwrite, ms"),
+    ("Bytes written to the disk for one", SIZES, "bytes written for one"),
+]
+PLOTS = {"benchmarks": COMPARISON, "capacity": CAPACITY}
 PANEL_WIDTH, PANEL_HEIGHT, LABEL_WIDTH, BAR_WIDTH, LINE = 450, 150, 195, 175, 22
 
 
@@ -46,11 +56,15 @@ def panel(title: str, bars: Bars) -> str:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("plot", nargs="?", choices=PLOTS, default="benchmarks")
+    panels = PLOTS[parser.parse_args().plot]
+
     page = (Path(__file__).parent.parent / "docs/benchmarks.md").read_text(encoding="utf-8")
-    size = f'width="{2 * PANEL_WIDTH + 20}" height="{len(PANELS) // 2 * PANEL_HEIGHT + 10}"'
+    size = f'width="{2 * PANEL_WIDTH + 20}" height="{len(panels) // 2 * PANEL_HEIGHT + 10}"'
     print(f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13" fill="#1c2127">')
     print(f'<rect {size} fill="#fff"/>')
-    for number, (title, table, name) in enumerate(PANELS):
+    for number, (title, table, name) in enumerate(panels):
         row, place = divmod(number, 2)
         print(f'<g transform="translate({20 + place * PANEL_WIDTH} {30 + row * PANEL_HEIGHT})">')
         print(panel(title, column(page, table, name)), "</g>", sep="\n")

@@ -192,7 +192,11 @@ def load_and_overwrite(server: Server, keys: Keys, options: Options, stall_max_s
 def restart(node: Node) -> Figures:
     node.kill()
     yield Figure("serves after kill -9, s", node.start(), at_most=15)
-    yield Figure("read by the start, GB", node.counter("io", "rchar") / 1e9, at_most=1)
+
+    # The start does not wait for these threads, and they read the more the longer it takes.
+    in_background = node.read_by_threads({"fjall:worker", "sterna-compact", "sterna-scrub"})
+    yield Figure("read by the start, GB", (node.counter("io", "rchar") - in_background) / 1e9, at_most=1)
+    yield Figure("read by merges and the scrub meanwhile, GB", in_background / 1e9)
 
 
 def timed(what: str, timing: Timing, stall_max_s: float | None) -> Figures:

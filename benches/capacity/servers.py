@@ -94,6 +94,15 @@ class Server:
             raise RuntimeError("the server has ended")
         return int(found[1])
 
+    def read_by_threads(self, names: set[str]) -> int:
+        read = 0
+        for thread in Path(f"/proc/{self.process.pid}/task").iterdir():
+            # A thread may end at any time.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                if (thread / "comm").read_text().strip() in names:
+                    read += self.counter(f"task/{thread.name}/io", "rchar")
+        return read
+
     def peak_memory_gb(self) -> float:
         """The most resident memory since the last call."""
         peak = self.counter("status", "VmHWM")
