@@ -125,6 +125,13 @@ mod tests {
     }
 
     #[test]
+    fn a_region_reports_the_part_of_a_lost_transaction_that_anti_entropy_brings() {
+        for seed in [27_011_058, 27_011_887] {
+            assert_eq!(whole_states::run_seed(seed, Output::Nothing), Ok(()));
+        }
+    }
+
+    #[test]
     fn regions_agree_on_a_swept_expiry_whose_change_is_lost() {
         assert_eq!(simulation::run_seed(99_526_309, Output::Nothing), Ok(()));
     }

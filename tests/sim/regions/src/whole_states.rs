@@ -276,6 +276,11 @@ impl Simulation {
             return Ok(());
         }
 
+        // If the rest of a transaction is lost, regions can become equal only by sharing the part. They must then report it.
+        if let Some(filling) = self.filling {
+            self.has_overflowed |= self.is_torn_by_loss(filling)? && self.is_torn_by_loss(id)?;
+        }
+
         let state = self.network.region(id)?.machine.state();
         let applied = state.coverage.applied.clone();
         self.has_overflowed |= self.may_overflow && state.torn().next().is_some();
@@ -300,6 +305,11 @@ impl Simulation {
             Some(origin) => Err(format!("{} reports a part of {origin:?}", id.0)),
             None => Ok(()),
         }
+    }
+
+    fn is_torn_by_loss(&mut self, id: RegionId) -> SimResult<bool> {
+        let mut origins = self.network.region(id)?.machine.state().torn();
+        Ok(origins.any(|it| Some(it.region) == self.lost))
     }
 
     /// A key after the whole of each transaction that has a change in a version vector.
