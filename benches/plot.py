@@ -27,8 +27,8 @@ COMPARISON = [
 CAPACITY = [
     ("Values loaded a second", SIZES, "loaded a second"),
     ("Values overwritten a second", SIZES, "overwritten a second"),
-    ("p99 of an overwrite, ms", SIZES, "p99 of an overwrite, ms"),
-    ("Bytes written to the disk for one", SIZES, "bytes written for one"),
+    ("p99 of an overwrite, ms (less is better)", SIZES, "p99 of an overwrite, ms"),
+    ("Bytes written per byte of values (less is better)", SIZES, "bytes written per byte"),
 ]
 PLOTS = {"benchmarks": COMPARISON, "capacity": CAPACITY}
 PANEL_WIDTH, PANEL_HEIGHT, LABEL_WIDTH, BAR_WIDTH, LINE = 450, 150, 195, 175, 22

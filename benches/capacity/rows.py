@@ -55,9 +55,9 @@ def full(options: Options) -> Figures:
 
         node.request("POST", "/v1/scrub")
         with samples_of(node.disk_gb) as disk:
-            yield from timed("scrub", keys.run(keys.at_random(options.seconds), write_or_read), stall_max_s=2)
-        yield Figure("scrub: disk, GB", max(disk))
-        yield Figure("scrub: memory, GB", node.peak_memory_gb(), at_most=1.5)
+            yield from timed("during a scrub", keys.run(keys.at_random(options.seconds), write_or_read), stall_max_s=2)
+        yield Figure("during a scrub: disk, GB", max(disk))
+        yield Figure("during a scrub: memory, GB", node.peak_memory_gb(), at_most=1.5)
 
         yield from restart(node)
         keys.run(keys.at_random(5), keys.check_batch)
@@ -150,7 +150,7 @@ def scaled(options: Options) -> Figures:
         node.request("POST", "/v1/scrub")
         wait("the scrub has ended", lambda: node.metric("scrub_passes_total"), limit_s=300 + size / 1e6)
         yield Figure("files that have lost unsynced writes", harmed_files)
-        yield Figure("bytes in tables for one", node.metric("store_bytes") / size)
+        yield Figure("bytes in tables per byte", node.metric("store_bytes") / size)
 
 
 def write_until_killed(node: Node, keys: Keys, version: int, count: int) -> None:
@@ -185,7 +185,7 @@ def load_and_overwrite(server: Server, keys: Keys, options: Options, stall_max_s
     written = server.counter("io", "write_bytes") - written_before
 
     yield from timed("overwrite", timing, stall_max_s)
-    yield Figure("overwrite: bytes written for one", written / (timing.keys_per_s * options.seconds * keys.value_bytes))
+    yield Figure("overwrite: bytes written per byte", written / (timing.keys_per_s * options.seconds * keys.value_bytes))
     yield Figure("overwrite: disk, GB", max(disk))
 
 

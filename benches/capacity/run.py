@@ -2,7 +2,8 @@
 """Measures one node with much data: its stalls, its memory, its disk, and its start after a crash.
 
 Needs Linux, Python 3.11 and a C compiler. Eight clients send pipelines of 32 commands with random values, and check what they read.
-The data is in TMPDIR. The exit code is 1 if a request fails, a value is wrong, or a goal is missed.
+The data is in TMPDIR, which needs 1.5 times its size plus 3 GB.
+The exit code is 1 if a request fails, a value is wrong, or a goal is missed.
 """
 
 import argparse
@@ -10,7 +11,10 @@ import os
 import random
 import shutil
 import signal
+import subprocess
 import sys
+import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 from rows import ALL, Figure, Options
@@ -26,6 +30,16 @@ def main() -> int:
     parser.add_argument("--gigabytes", type=positive, help="replaces the size of each row")
     parser.add_argument("--seconds", type=positive, default=120, help="the length of each phase of overwrites (default: 120)")
     given = parser.parse_args()
+
+    # Python would silently take another folder, and so measure another disk.
+    if (folder := os.environ.get("TMPDIR")) and os.path.abspath(folder) != tempfile.gettempdir():
+        parser.error(f"TMPDIR is {folder}, which is no writable folder")
+
+    version = subprocess.run([given.binary, "--version"], capture_output=True, check=False).stdout
+    for name in given.rows:
+        server = "kvrocks" if name == "kvrocks" else "sterna"
+        if not version.startswith(server.encode()):
+            parser.error(f"for the row {name}, BINARY must be {server}")
 
     # An exception stops the server, which the signal alone would leave running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -52,9 +66,10 @@ def program(text: str) -> Path:
 
 
 def positive(text: str) -> float:
-    if float(text) > 0:
-        return float(text)
-    raise argparse.ArgumentTypeError("it must be more than 0")
+    with suppress(ValueError):
+        if float(text) > 0:
+            return float(text)
+    raise argparse.ArgumentTypeError("it must be a number above 0, without a unit")
 
 
 def report(figure: Figure) -> bool:

@@ -267,7 +267,7 @@ fn of_slowdown(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<Finding> 
         slowdown.bytes_per_second.div_ceil(1 << 20),
         slowdown.debt_bytes.div_ceil(1 << 20),
     );
-    let advice = "This is normal during a bulk load. If it lasts, give the node a faster disk or more cores, or add nodes.";
+    let advice = "This is normal during a bulk load. If it lasts, give the node a faster disk, or spread the data over more nodes and partitions.";
     Some(Finding::new(Warning, "writes_slowed", summary, advice).at_nodes(cluster, &[node]))
 }
 
