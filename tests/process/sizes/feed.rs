@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::harness::{ProcessCluster, until};
 
+/// Several times as many as the largest sweep needs.
+const PAGES_MAX: usize = 30_000;
+
 pub(super) struct FeedReader {
     keyspace: &'static str,
     position: String,
@@ -61,26 +64,46 @@ impl FeedReader {
 
     /// Reads the changes since the last call. Panics if the position is lost.
     pub(super) async fn catch_up(&mut self, cluster: &ProcessCluster, node: &str) {
-        until("the reader catches up", async || {
-            let path = format!(
-                "/v1/changes/{}?limit=10000&after={}",
-                self.keyspace, self.position
-            );
-            let head = format!("GET {path}\nsterna-timeout: 60s\nsterna-consistency: regional");
-            let response = cluster.http(node, &head, "");
-            if response.status == 503 {
-                println!("the feed of {node}: {}", response.body);
-                return false;
-            }
+        // The time limit is for each page, because a sweep leaves millions of records.
+        let mut is_current = false;
+        for _ in 0..PAGES_MAX {
+            until("the reader gets on", async || {
+                let Some(page) = self.next_page(cluster, node) else {
+                    return false;
+                };
+                let has_moved = page.next != self.position;
 
-            let page: Page = serde_json::from_str(&response.success().body).unwrap();
-            for record in page.items {
-                self.apply(record);
+                for record in page.items {
+                    self.apply(record);
+                }
+                self.position = page.next;
+                is_current = page.is_current;
+
+                has_moved || is_current
+            })
+            .await;
+
+            if is_current {
+                return;
             }
-            self.position = page.next;
-            page.is_current
-        })
-        .await;
+        }
+        panic!("the feed of {} does not end", self.keyspace);
+    }
+
+    /// `None` if the node cannot answer now.
+    fn next_page(&self, cluster: &ProcessCluster, node: &str) -> Option<Page> {
+        let path = format!(
+            "/v1/changes/{}?limit=10000&after={}",
+            self.keyspace, self.position
+        );
+        let head = format!("GET {path}\nsterna-timeout: 60s\nsterna-consistency: regional");
+
+        let response = cluster.http(node, &head, "");
+        if response.status == 503 {
+            println!("the feed of {node}: {}", response.body);
+            return None;
+        }
+        Some(serde_json::from_str(&response.success().body).unwrap())
     }
 
     /// The number of records whose key begins with `prefix`.
