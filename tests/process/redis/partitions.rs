@@ -280,4 +280,9 @@ async fn commands_on_all_keys_go_through_several_pages() {
         client.call("SELECT 1|RANDOMKEY|SET only 1|RANDOMKEY"),
         "OK|nil|OK|only"
     );
+
+    // Also in a nearly empty database, it is not always the first key.
+    client.ok(&mset(&names(10)));
+    let chosen = BTreeSet::from_iter((0..60).map(|_| client.call("RANDOMKEY")));
+    assert!(chosen.len() > 4, "{chosen:?}");
 }

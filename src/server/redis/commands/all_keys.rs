@@ -289,7 +289,7 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         Ok(Reply::Null)
     }
 
-    /// All keys of a small partition, or those at the cursor, or else the first ones. Returns none only if there are none.
+    /// All keys of a small partition, or the next ones from the cursor, or else the first ones. Returns none only if there are none.
     async fn some_keys(
         &mut self,
         partition: u16,
@@ -297,23 +297,28 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         api: &Api<N>,
     ) -> Result<Result<Vec<Reply>, Reply>, Error> {
         let few = ["COUNT".into(), NEIGHBOURS.into()];
-        let mut page = self.page(partition, 0, &few, api).await?;
+        let many = ["COUNT".into(), "1000".into()];
 
-        if page.as_ref().is_ok_and(|(next, _)| *next > 0) {
-            let at_cursor = self.page(partition, cursor, &few, api).await?;
-            if !at_cursor.as_ref().is_ok_and(|(_, keys)| keys.is_empty()) {
-                page = at_cursor;
+        let first = self.page(partition, 0, &few, api).await?;
+        if !matches!(first, Ok((1.., _))) {
+            return Ok(first.map(|(_, keys)| keys));
+        }
+
+        let at_cursor = self.page(partition, cursor, &few, api).await?;
+        for mut page in [at_cursor, first] {
+            // Most keys may be in other databases.
+            while let Ok((next @ 1.., keys)) = &page
+                && keys.is_empty()
+            {
+                page = self.page(partition, *next, &many, api).await?;
+            }
+
+            let keys = page.map(|(_, keys)| keys);
+            if !keys.as_ref().is_ok_and(Vec::is_empty) {
+                return Ok(keys);
             }
         }
-
-        // Most keys may be in other databases.
-        let many = ["COUNT".into(), "1000".into()];
-        while let Ok((next @ 1.., keys)) = &page
-            && keys.is_empty()
-        {
-            page = self.page(partition, *next, &many, api).await?;
-        }
-        Ok(page.map(|(_, keys)| keys))
+        Ok(Ok(Vec::new()))
     }
 
     /// Counts keys exactly until `is_enough`. From then on, it extrapolates each partition from the pages read, at least one.
