@@ -1,0 +1,133 @@
+"""Lean clients for Redis and for tables, which read and write numbered keys in the same way."""
+
+import json
+import socket
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+from subprocess import TimeoutExpired
+from typing import Any
+
+from clients import HOST, Connection
+
+KEYSPACE = "data"
+TABLE = "items"
+INDEX = "by-shop"
+SHOPS = 1000
+TIMEOUT_S = 120
+# What a failing cluster can cause, unlike a mistake in this script.
+ERRORS = (OSError, RuntimeError, HTTPException, TimeoutExpired)
+
+
+def request(port: int, method: str, path: str) -> str:
+    with closing(HTTPConnection(HOST, port, timeout=30)) as connection:
+        connection.request(method, path)
+        response = connection.getresponse()
+        body = response.read().decode()
+
+    if response.status >= 300:
+        raise RuntimeError(f"{method} {path}: {body}")
+    return body
+
+
+class RedisClient(Connection):
+    def __init__(self, port: int, keyspace: str) -> None:
+        super().__init__(port)
+        self.call([(b"AUTH", keyspace.encode(), b"any")])
+
+    def write(self, values: dict[int, bytes]) -> None:
+        self.call([(b"SET", b"%d" % key, value) for key, value in values.items()])
+
+    def read(self, keys: Sequence[int]) -> list[bytes]:
+        return self.call([(b"GET", b"%d" % key) for key in keys])
+
+
+class TableClient:
+    """Speaks HTTP itself, because http.client would take too much of the processors that the nodes need."""
+
+    WRITES_MAX = 25
+
+    def __init__(self, port: int, keyspace: str) -> None:
+        self.head = f"POST /v1/dynamodb/{keyspace} HTTP/1.1\r\nhost: {HOST}\r\ncontent-type: application/x-amz-json-1.0\r\n"
+        self.socket = socket.create_connection((HOST, port), timeout=TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.responses = self.socket.makefile("rb")
+
+    def close(self) -> None:
+        self.responses.close()
+        self.socket.close()
+
+    def create_table(self) -> None:
+        index = {
+            "IndexName": INDEX,
+            "KeySchema": [{"AttributeName": "shop", "KeyType": "HASH"}],
+            "Projection": {"ProjectionType": "KEYS_ONLY"},
+        }
+        self._call(
+            "CreateTable",
+            TableName=TABLE,
+            BillingMode="PAY_PER_REQUEST",
+            AttributeDefinitions=[{"AttributeName": name, "AttributeType": "N"} for name in ("id", "shop")],
+            KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+            GlobalSecondaryIndexes=[index],
+            StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"},
+        )
+
+    def write(self, values: dict[int, bytes]) -> None:
+        # The shop follows the value, so that an overwrite also changes the index.
+        items = [
+            {"id": {"N": str(key)}, "shop": {"N": str(shop_of(value))}, "value": {"B": b64encode(value).decode()}}
+            for key, value in values.items()
+        ]
+        if len(items) == 1:
+            self._call("PutItem", TableName=TABLE, Item=items[0])
+            return
+
+        for start in range(0, len(items), self.WRITES_MAX):
+            puts = [{"PutRequest": {"Item": item}} for item in items[start : start + self.WRITES_MAX]]
+            if self._call("BatchWriteItem", RequestItems={TABLE: puts}).get("UnprocessedItems"):
+                raise RuntimeError("BatchWriteItem has left items unprocessed")
+
+    def read(self, keys: Sequence[int]) -> list[bytes]:
+        wanted = {"Keys": [{"id": {"N": str(key)}} for key in keys], "ConsistentRead": True}
+        response = self._call("BatchGetItem", RequestItems={TABLE: wanted})
+        if response.get("UnprocessedKeys"):
+            raise RuntimeError("BatchGetItem has left keys unprocessed")
+
+        values = {int(item["id"]["N"]): b64decode(item["value"]["B"]) for item in response["Responses"].get(TABLE, [])}
+        return [values.get(key, b"") for key in keys]
+
+    def count_index(self) -> int:
+        count = 0
+        position: dict[str, object] = {}
+        while True:
+            page = self._call("Scan", TableName=TABLE, IndexName=INDEX, Select="COUNT", **position)
+            count += int(page["Count"])
+            if "LastEvaluatedKey" not in page:
+                return count
+            position = {"ExclusiveStartKey": page["LastEvaluatedKey"]}
+
+    def _call(self, operation: str, **parameters: object) -> Any:
+        body = json.dumps(parameters)
+        self.socket.sendall(f"{self.head}x-amz-target: DynamoDB_20120810.{operation}\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+
+        status = self.responses.readline()
+        length = 0
+        while (line := self.responses.readline()).strip():
+            if line.startswith(b"content-length:"):
+                length = int(line.partition(b":")[2])
+
+        response = self.responses.read(length)
+        if not line or len(response) < length:
+            raise ConnectionError("the server has closed the connection")
+        if not status.startswith(b"HTTP/1.1 200"):
+            raise RuntimeError(f"{operation} has failed: {response.decode()}")
+        return json.loads(response)
+
+
+def shop_of(value: bytes) -> int:
+    return int.from_bytes(value[-4:]) % SHOPS
+
+
+Client = RedisClient | TableClient

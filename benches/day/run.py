@@ -1,0 +1,164 @@
+#!/usr/bin/env python3
+"""A day in the life of a cluster: three nodes with one large partition are restarted, repaired and grown while clients write.
+
+Needs Linux and Python 3.11. The data is in TMPDIR, which needs 8 times its size plus 5 GB, and more with --table.
+The exit code is 1 if a step fails, an acknowledged write is lost, a client gets an error outside the switch of the growth,
+a node takes more than 2 GiB of memory, or a goal of --compare is missed. benches/README.md explains the figures.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+
+# For its modules `clients` and `servers`.
+sys.path.append(str(Path(__file__).resolve().parent.parent / "capacity"))
+
+import steps
+from figures import HEADING, Figures, compare
+from ledger import VALUE_BYTES
+from load import Load
+from nodes import Cluster
+from protocols import ERRORS
+
+Step = Callable[[steps.Day], None]
+
+GIGABYTES_MIN = 0.001
+# Runs that differ in these cannot be compared.
+SETTINGS = ("table", "rate", "absence")
+
+
+def main() -> int:
+    given = parse_arguments()
+    plan = choose_steps(given)
+    earlier = read_earlier_run(given) if given.compare else None
+    check_space(given, plan)
+
+    # An exception stops the nodes, which the signal alone would leave running.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
+
+    merge = "tables" if given.table else "redis"
+    cluster = Cluster(given.upgrade_from or given.binary, merge, given.patience, deletes_early=bool(steps.DELETING.intersection(plan)))
+    has_passed = False
+    try:
+        results = take_steps(cluster, given, plan)
+        has_passed = not any(figures.faults for figures in results)
+
+        if earlier:
+            (small_gb, small), (large_gb, large) = sorted([earlier, (given.gigabytes, results)], key=lambda run: run[0])
+            has_passed &= compare(small, large, large_gb / small_gb)
+    finally:
+        cluster.close(keeps_logs=given.keep_logs or not has_passed)
+    return 0 if has_passed else 1
+
+
+def take_steps(cluster: Cluster, given: argparse.Namespace, plan: list[Step]) -> list[Figures]:
+    print(f"{given.gigabytes:g} GB, {given.rate:g} writes a second, in {cluster.folder}", HEADING, sep="\n", flush=True)
+    cluster.start()
+    load = Load(cluster.members, int(given.gigabytes * 1e9 / VALUE_BYTES), given.rate, is_table=given.table)
+    day = steps.Day(cluster, load, given.binary, given.absence)
+
+    results: list[Figures] = []
+    for step in plan:
+        if results and results[-1].faults and step is not steps.check and not all(node.is_ready() for node in cluster.members):
+            print(f"{step.__name__:9}skipped, because a node is not ready", flush=True)
+            continue
+
+        results.append(day.take(step))
+        results[-1].report()
+
+        # A run that is interrupted still leaves the figures of its finished steps.
+        if given.json:
+            settings = {name: getattr(given, name) for name in ("gigabytes", *SETTINGS)}
+            given.json.write_text(json.dumps(settings | {"steps": [asdict(figures) for figures in results]}, indent=2) + "\n")
+    return results
+
+
+def parse_arguments() -> argparse.Namespace:
+    epilog = "steps, which always run in this order:\n" + "\n".join(f"  {name:9}{step.__doc__}" for name, step in steps.SELECTABLE.items())
+    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", metavar="BINARY", type=program, help="a release build of sterna")
+    parser.add_argument("steps", metavar="STEP", nargs="*", default=[], help="default: all")
+    parser.add_argument("--gigabytes", type=float, help="the size of all values (default: 5, or 1 with --upgrade-from)")
+    parser.add_argument("--table", action="store_true", help="use a table with a global index and a stream instead of Redis keys")
+    parser.add_argument("--rate", type=float, default=1000, help="writes of 1 KiB a second (default: 1000)")
+    parser.add_argument("--absence", type=float, default=120, help="the seconds for which each restarted node is down (default: 120)")
+    parser.add_argument("--patience", type=float, default=1800, help="the seconds after which a wait or command fails (default: 1800)")
+    parser.add_argument("--upgrade-from", metavar="OLD_BINARY", type=program, help="instead of the steps, upgrade from this release")
+    parser.add_argument("--json", metavar="FILE", type=Path, help="save the figures")
+    parser.add_argument("--compare", metavar="FILE", type=Path, help="compare with the saved figures of another size")
+    parser.add_argument("--keep-logs", action="store_true", help="keep the logs even if nothing fails")
+    given = parser.parse_intermixed_args()
+
+    if given.gigabytes is None:
+        given.gigabytes = 1 if given.upgrade_from else 5
+
+    if unknown := [name for name in given.steps if name not in steps.SELECTABLE]:
+        parser.error(f"there is no step {unknown[0]}: choose from {', '.join(steps.SELECTABLE)}")
+    if given.steps and given.upgrade_from:
+        parser.error("--upgrade-from takes no steps")
+    if not (given.gigabytes >= GIGABYTES_MIN and given.rate > 0 and given.patience > 0 and given.absence >= 0):
+        parser.error(f"--gigabytes must be at least {GIGABYTES_MIN}, --rate and --patience above 0, and --absence at least 0")
+    if given.json and not given.json.parent.is_dir():
+        parser.error(f"there is no folder {given.json.parent}")
+    return given
+
+
+def program(text: str) -> Path:
+    if path := shutil.which(text):
+        return Path(path).resolve()
+    raise argparse.ArgumentTypeError(f"there is no program {text}")
+
+
+def choose_steps(given: argparse.Namespace) -> list[Step]:
+    if given.upgrade_from:
+        return [steps.fill, steps.upgrade, steps.check]
+
+    names = set(given.steps or steps.SELECTABLE)
+    if "drop" in names:
+        names.add("restore")
+    if "restore" in names:
+        names.add("backup")
+    return [steps.fill, *(step for name, step in steps.SELECTABLE.items() if name in names), steps.check]
+
+
+def read_earlier_run(given: argparse.Namespace) -> tuple[float, list[Figures]]:
+    """Its gigabytes, and its figures."""
+    try:
+        saved = json.loads(given.compare.read_text())
+        for name in SETTINGS:
+            if saved[name] != getattr(given, name):
+                raise RuntimeError(f"{given.compare} is from a run with another --{name}")
+        return saved["gigabytes"], [Figures(**step) for step in saved["steps"]]
+    except (ValueError, KeyError, TypeError) as error:
+        raise RuntimeError(f"{given.compare} was not written by --json") from error
+
+
+def check_space(given: argparse.Namespace, plan: list[Step]) -> None:
+    # Python would silently take another folder, and so fill another disk.
+    if (folder := os.environ.get("TMPDIR")) and os.path.abspath(folder) != tempfile.gettempdir():
+        raise RuntimeError(f"TMPDIR is {folder}, which is no writable folder")
+
+    # At the peak, there are two copies on three nodes each, a backup, and overwritten values. A stream keeps about 1 GB.
+    copies = 8 if steps.DOUBLING.intersection(plan) else 4
+    stream_gb = min(given.gigabytes, 1) if given.table else 0
+    needed_gb = copies * (given.gigabytes + stream_gb) + 5
+    if shutil.disk_usage(tempfile.gettempdir()).free < needed_gb * 1e9:
+        raise RuntimeError(f"{tempfile.gettempdir()} needs {needed_gb:.0f} GB of free space: set TMPDIR")
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except ERRORS as failure:
+        sys.exit(f"FAILED: {failure}")
+    except KeyboardInterrupt:
+        sys.exit("interrupted")
