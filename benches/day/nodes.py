@@ -15,7 +15,7 @@ from clients import HOST
 from protocols import ERRORS, KEYSPACE, request
 from servers import ENVIRONMENT, Server
 
-REMOVED_KEPT_MS = 5000
+DELETE_AFTER_S = 5  # instead of an hour
 STOP_LIMIT_S = 60
 POLL_S = 0.25  # more frequent requests would show in the CPU time of the nodes
 
@@ -29,6 +29,7 @@ class Node(Server):
         self.data = self.folder / "data"
         self.log = self.folder / "log"
         self.log.touch()
+        self.environment["STERNA_BENCH_DELETE_AFTER_SECONDS"] = str(DELETE_AFTER_S)
 
         self.name = folder.name
         self.region = self.name.split("-")[0]
@@ -111,11 +112,10 @@ class Node(Server):
 class Cluster:
     """`members` are the nodes of the topology, and `nodes` also has the removed ones."""
 
-    def __init__(self, binary: Path, merge: str, patience_s: float, *, deletes_early: bool) -> None:
+    def __init__(self, binary: Path, merge: str, patience_s: float) -> None:
         self.binary = binary
         self.merge = merge
         self.patience_s = patience_s
-        self.deletes_early = deletes_early
         self.folder = Path(tempfile.mkdtemp(prefix="sterna-day-"))
         self.backups = self.folder / "backups"
         self.scratch = self.folder / "scratch"
@@ -219,8 +219,6 @@ class Cluster:
                 lines += [f'{name} = "{HOST}:{port}"' for name, port in ports.items() if name != "redis" or self.merge == "redis"]
 
         lines += ["[[keyspace]]", f'name = "{KEYSPACE}"', f'merge = "{self.merge}"']
-        if self.deletes_early:
-            lines += ["[limits]", f"removed_kept_ms = {REMOVED_KEPT_MS}"]
 
         # A node that is starting must not read half a file.
         draft = self.folder / "topology.toml.new"

@@ -46,7 +46,7 @@ def main() -> int:
         signal.signal(signal.SIGHUP, signal.default_int_handler)
 
     merge = "tables" if given.table else "redis"
-    cluster = Cluster(given.upgrade_from or given.binary, merge, given.patience, deletes_early=bool(steps.DELETING.intersection(plan)))
+    cluster = Cluster(given.upgrade_from or given.binary, merge, given.patience)
     has_passed = False
     try:
         results = take_steps(cluster, given, plan)

@@ -12,7 +12,7 @@ from pathlib import Path
 from figures import Figures, measure_totals, watch_nodes
 from ledger import VALUE_BYTES, Ledger
 from load import Failure, Load, Tally
-from nodes import REMOVED_KEPT_MS, Cluster, Node
+from nodes import DELETE_AFTER_S, Cluster, Node
 from protocols import ERRORS, KEYSPACE, request
 
 RESTORED = "restored"
@@ -261,7 +261,7 @@ def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
     last_cpu = cpu_before
     worked_at = time.monotonic()
     # What the eraser does before this time may concern other replicas.
-    due_at = worked_at + REMOVED_KEPT_MS / 1000
+    due_at = worked_at + DELETE_AFTER_S
 
     def is_erased() -> bool:
         nonlocal last_cpu, worked_at
@@ -287,5 +287,4 @@ def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
 
 
 SELECTABLE = {step.__name__: step for step in (restart, disk, node, region, scrub, backup, growth, restore, drop)}
-DELETING = {node, growth, drop}
 DOUBLING = {node, region, backup, growth, restore}
