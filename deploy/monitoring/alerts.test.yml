@@ -464,6 +464,25 @@ tests:
               summary: "Replication from us to eu makes no progress in redis/0. Cause: clock."
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-is-stalled
 
+  - name: a replica stays stuck, unlike one that goes on after a break
+    interval: 1m
+    input_series:
+      - {series: 'sterna_replicas_stuck{instance="a"}', values: 0 1 1 1}
+      - {series: 'sterna_replicas_stuck{instance="b"}', values: 0 1 0 1}
+      - {series: 'sterna_replicas_behind{instance="a"}', values: 1x3}
+      - {series: 'sterna_partitions{instance="a"}', values: 16x3}
+      - {series: 'sterna_available_partitions{instance="a"}', values: 15x3}
+      - {series: 'sterna_unavailable_strong_partitions{instance="a"}', values: 0x3}
+    alert_rule_test:
+      - {alertname: SternaPartitionWithoutLeader, eval_time: 3m}
+      - alertname: SternaReplicaStuck
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: A replica on a cannot finish catching up.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-replica-does-not-catch-up
+
   - name: writes outrun a link, unlike one that is cut, drains a burst, or has more in flight
     interval: 1m
     input_series:

@@ -71,9 +71,10 @@ groups:
 
       - alert: SternaPartitionWithoutLeader
         # A node counts only the partitions that it stores, so one is enough. A node that is cut off from its region fires this, too.
-        # Strong partitions have their own alert; earlier releases do not count them.
+        # Strong partitions have their own alert; earlier releases do not count them. Nor do they count the replicas that are only catching up.
         expr: >-
-          max by (sterna_cluster, region) (sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions
+          max by (sterna_cluster, region) (sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions - sterna_replicas_behind
+          or sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions
           or sterna_partitions - sterna_available_partitions) > 0
         for: 1m
         labels: {severity: critical}
@@ -204,6 +205,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses requests or connections."
           runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+
+      - alert: SternaReplicaStuck
+        expr: sterna_replicas_stuck > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} cannot finish catching up."
+          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-replica-does-not-catch-up
 
       - alert: SternaDiskSlow
         expr: rate(sterna_fsync_micros_total[5m]) / rate(sterna_fsyncs_total[5m]) > 100e3

@@ -191,7 +191,7 @@ impl Raft {
             return Err(Error::Invalid("acknowledges entries that do not exist"));
         }
         if let Some(follower) = leader.on_response(from, round, self.now)? {
-            follower.on_accepted(accepted, durable, self.log.start_position().index);
+            follower.on_accepted(accepted, durable, self.log.available_after());
             self.update_commit();
         }
         Ok(())
@@ -211,7 +211,7 @@ impl Raft {
             return Err(Error::Invalid("rejects entries that do not exist"));
         }
         if let Some(follower) = leader.on_response(from, round, self.now)? {
-            follower.on_rejected(prev, retry_prev, self.log.start_position().index);
+            follower.on_rejected(prev, retry_prev, self.log.available_after());
         }
         Ok(())
     }

@@ -40,6 +40,7 @@
 //!   while they hear from a leader.
 //! - A leader steps down if a majority is silent, or if its own disk hangs.
 
+mod archive;
 mod election;
 mod error;
 mod follower;
@@ -53,6 +54,7 @@ mod read;
 #[cfg(test)]
 mod tests;
 
+pub use archive::LogSegment;
 pub use error::{Error, Refused};
 pub use log::{LogStart, LogWrite};
 pub use membership::Membership;

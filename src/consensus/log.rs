@@ -46,6 +46,8 @@ pub(crate) struct Log {
     /// The last entry that may be on disk.
     disk_end: LogIndex,
     start_is_unwritten: bool,
+    /// See [`Raft::set_archive_start`](crate::Raft::set_archive_start).
+    pub(crate) archive_start: Option<LogIndex>,
 }
 
 #[derive(Debug)]
@@ -83,6 +85,12 @@ impl Log {
     /// The position of the last entry that was compacted.
     pub(crate) fn start_position(&self) -> Position {
         self.start.position
+    }
+
+    /// The last entry that is neither in memory nor in the archive.
+    pub(crate) fn available_after(&self) -> LogIndex {
+        let start = self.start.position.index;
+        self.archive_start.map_or(start, |after| after.min(start))
     }
 
     pub(crate) fn last(&self) -> Position {

@@ -122,7 +122,7 @@ pub enum Body {
     SnapshotNeeded {
         /// The leader's heartbeat round, as in [`Body::AppendEntries`].
         round: u64,
-        /// The last entry that the leader has compacted. A follower that has this one needs no snapshot.
+        /// The last entry that the leader no longer has. A follower that has this one needs no snapshot.
         log_start: LogIndex,
     },
     /// The leader asks the receiver to start an election at once and take over.

@@ -1,5 +1,7 @@
 //! What a leader knows about one follower.
 
+use std::sync::Arc;
+
 use crate::log::Log;
 use crate::{Body, Config, LogIndex, Position};
 
@@ -32,6 +34,8 @@ pub struct Progress {
     /// The latest round that it replied to.
     pub(crate) round: u64,
     pub(crate) is_message_due: bool,
+    /// The archived entries that it is getting.
+    pub(crate) segment: Option<Arc<Log>>,
 }
 
 impl Progress {
@@ -43,6 +47,7 @@ impl Progress {
             last_contact: now,
             round: 0,
             is_message_due: true,
+            segment: None,
         }
     }
 
@@ -96,6 +101,23 @@ impl Progress {
         }
     }
 
+    /// The next entry to send, if it must be read from the archive now.
+    pub(crate) fn wanted_from_archive(&self, log: &Log) -> Option<LogIndex> {
+        let prev = self.next - 1;
+        let archived = log.available_after()..log.start_position().index;
+        if self.state == ProgressState::Snapshot || !archived.contains(&prev) {
+            return None;
+        }
+
+        // The bytes in flight are counted within a segment, so the next one waits until none are.
+        let has_unsynced = self.state == ProgressState::Replicate && self.durable < prev;
+        let is_used_up = |segment: &Arc<Log>| segment.get(self.next).is_none() && !has_unsynced;
+        self.segment
+            .as_ref()
+            .is_none_or(is_used_up)
+            .then_some(self.next)
+    }
+
     /// Returns the next message that is due.
     pub(crate) fn next_message(
         &mut self,
@@ -106,16 +128,24 @@ impl Progress {
     ) -> Option<Body> {
         let is_due = std::mem::take(&mut self.is_message_due);
         if self.state == ProgressState::Snapshot {
-            let log_start = log.start_position().index;
+            self.segment = None;
+            let log_start = log.available_after();
             return is_due.then_some(Body::SnapshotNeeded { round, log_start });
         }
-        // Skip compacted entries.
-        self.next = self.next.max(log.start_position().index + 1);
+
+        // Skip the entries that are gone.
+        self.next = self.next.max(log.available_after() + 1);
         let prev = self.next - 1;
+
+        let is_archived = prev < log.start_position().index;
+        self.segment
+            .take_if(|segment| !is_archived || segment.term_at(prev).is_none());
+        let log = self.segment.as_deref().unwrap_or(log);
+
         let may_send_entries = match self.state {
             ProgressState::Probe { is_waiting } => !is_waiting,
             ProgressState::Replicate => {
-                log.bytes_between(self.durable, prev) < config.max_in_flight_bytes
+                log.bytes_between(self.durable.min(prev), prev) < config.max_in_flight_bytes
             }
             ProgressState::Snapshot => false,
         };
@@ -132,9 +162,14 @@ impl Progress {
             ProgressState::Replicate => self.next += entries.len() as u64,
             ProgressState::Snapshot => {}
         }
-        let term = log.term_at(prev)?;
+
+        // Until the segment is read, the term of `prev` is unknown. A heartbeat that the follower rejects does its job, too.
+        let prev = match log.term_at(prev) {
+            Some(term) => Position { term, index: prev },
+            None => log.start_position(),
+        };
         Some(Body::AppendEntries {
-            prev: Position { term, index: prev },
+            prev,
             entries,
             commit,
             round,

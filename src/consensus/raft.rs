@@ -427,8 +427,8 @@ impl Raft {
     }
 
     /// Deletes entries up to this one from the log. The state machine must have applied and synced them. Does nothing if the
-    /// entry is not committed. A follower that still needs a deleted entry has to fetch a snapshot. Until it has, keep the
-    /// entries after that snapshot.
+    /// entry is not committed. A follower that still needs a deleted entry has to fetch a snapshot, unless the entry is
+    /// [archived](Raft::set_archive_start). Until it has, keep the entries after that snapshot.
     pub fn compact(&mut self, to: LogIndex) {
         if to > self.log.start_position().index
             && let Some(start) = self.snapshot_at(to)

@@ -71,6 +71,7 @@ impl Lane {
             | Message::Inventory(_)
             | Message::CloseTime(..)
             | Message::Report(_)
+            | Message::LogPositions(_)
             | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }
@@ -95,7 +96,9 @@ impl Lane {
                     Self::Requests
                 }
             },
-            Message::FetchSnapshot { .. } | Message::Snapshot { .. } => Self::Bulk,
+            Message::FetchSnapshot { .. }
+            | Message::Snapshot { .. }
+            | Message::SnapshotGone { .. } => Self::Bulk,
             Message::Published(_)
             | Message::Subscribers(_)
             | Message::Inquiry(_)
@@ -116,7 +119,8 @@ pub(super) struct LaneQueue {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    is_open: bool,
+    /// That of the connection, while there is one.
+    cluster_version: Option<u16>,
     frames: FrameBuffer,
     messages: usize,
 }
@@ -134,9 +138,11 @@ impl LaneQueue {
     /// Queues a message; never blocks.
     pub(super) fn push(&self, message: &Message) -> Result<(), DropReason> {
         let mut queue = self.lock();
-        if !queue.is_open {
-            return Err(DropReason::NotConnected);
+        let cluster_version = queue.cluster_version.ok_or(DropReason::NotConnected)?;
+        if message.is_left_out_at(cluster_version) {
+            return Ok(());
         }
+
         if queue.messages >= self.messages_max || queue.frames.len() >= self.bytes_max {
             return Err(DropReason::QueueFull);
         }
@@ -167,7 +173,7 @@ impl LaneQueue {
     /// Starts with an empty queue, for a connection of this cluster version.
     pub(super) fn open(&self, cluster_version: u16) {
         *self.lock() = QueueState {
-            is_open: true,
+            cluster_version: Some(cluster_version),
             frames: FrameBuffer::at_version(cluster_version),
             messages: 0,
         };

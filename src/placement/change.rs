@@ -354,6 +354,10 @@ impl Topology {
                 )],
             ));
         }
+        if self.even_placement != next.even_placement {
+            let value = next.even_placement.unwrap_or(false);
+            lines.push(format!("set even_placement to {value}"));
+        }
         if self.limits != next.limits || self.has_value_limit != next.has_value_limit {
             lines.push("change limits, for nodes that restart".to_owned());
         }

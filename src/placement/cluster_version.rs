@@ -33,6 +33,14 @@ pub(super) fn without_options_above(
     {
         *bytes = limit.min(*bytes);
     }
+    if !Feature::EvenPlacement.is_in(cluster_version) {
+        file.remove("even_placement");
+    }
+    if !Feature::ArchiveBudget.is_in(cluster_version)
+        && let Some(Value::Table(limits)) = file.get_mut("limits")
+    {
+        limits.remove("raft_archive_bytes_max");
+    }
     if !Feature::Streaming.is_in(cluster_version)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
     {

@@ -10,6 +10,7 @@ use toml::Spanned;
 pub(super) struct RawTopology {
     pub(super) cluster: Spanned<String>,
     pub(super) partitions: Spanned<i64>,
+    pub(super) even_placement: Option<bool>,
     #[serde(default)]
     pub(super) limits: RawLimits,
     #[serde(default)]
@@ -43,6 +44,7 @@ pub(super) struct RawLimits {
     pub(super) disk_low_bytes: Option<Spanned<i64>>,
     pub(super) disk_full_bytes: Option<Spanned<i64>>,
     pub(super) copy_bytes_per_second: Option<Spanned<i64>>,
+    pub(super) raft_archive_bytes_max: Option<Spanned<i64>>,
     pub(super) max_offset_ms: Option<Spanned<i64>>,
     pub(super) reconcile_every_ms: Option<Spanned<i64>>,
 }

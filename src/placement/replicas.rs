@@ -5,11 +5,11 @@
 //! node's id, its weight and the partition's index. So a new or removed node moves only its own share of the data, and partitions with
 //! the same index in different keyspaces are on the same nodes.
 //!
-//! Keyspaces with their own `partitions` are placed by [`even`] instead.
+//! Keyspaces with their own `partitions` are placed by [`even`] instead. With `even_placement`, all HTTP keyspaces are.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::{KeyspaceKind, NodeId, PartitionId, RegionId, Token};
+use sterna_core::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 
 use super::even;
 use super::score::Score;
@@ -21,6 +21,8 @@ pub struct Placement {
     nodes: BTreeMap<NodeId, RegionId>,
     replicas: BTreeMap<PartitionId, Vec<(RegionId, Vec<NodeId>)>>,
     partitions: BTreeMap<NodeId, Vec<PartitionId>>,
+    /// The keyspaces that [`even`] has placed, and whose leaders it has chosen.
+    even: BTreeSet<KeyspaceId>,
 }
 
 impl Placement {
@@ -64,7 +66,9 @@ impl Placement {
         }
         let regions = topology.regions.iter();
         let nodes = regions.flat_map(|region| region.nodes.iter().map(|node| (node.id, region.id)));
+        let even = topology.keyspaces.iter().filter(|it| is_even(it, topology));
         Self {
+            even: even.map(|it| it.id).collect(),
             nodes: nodes.collect(),
             replicas,
             partitions,
@@ -82,7 +86,7 @@ impl Placement {
     /// The replica in a region that should lead the partition. The replicas take turns, so that each node leads about as many
     /// partitions as the others.
     pub fn leader(&self, partition: PartitionId, region: RegionId) -> Option<NodeId> {
-        if partition.own_place().is_some() {
+        if self.even.contains(&partition.keyspace) {
             return self.replicas(partition, region).first().copied();
         }
         let mut nodes = self.replicas(partition, region).to_vec();
@@ -136,11 +140,18 @@ impl Placement {
     }
 }
 
-/// The replicas of each partition of a keyspace in each of its regions. Empty unless it has its own `partitions`.
+fn is_even(keyspace: &Keyspace, topology: &Topology) -> bool {
+    keyspace.own_partitions.is_some()
+        || topology.even_placement == Some(true) && keyspace.merge.kind() == KeyspaceKind::Http
+}
+
+/// The replicas of each partition of a keyspace in each of its regions. Empty unless it is placed evenly.
 fn even_replicas(keyspace: &Keyspace, topology: &Topology) -> Vec<Vec<(RegionId, Vec<NodeId>)>> {
-    let Some(count) = keyspace.own_partitions else {
+    if !is_even(keyspace, topology) {
         return Vec::new();
-    };
+    }
+
+    let count = keyspace.partition_count(topology.partitions);
     let mut partitions = vec![Vec::new(); count.into()];
     let regions = keyspace.regions.iter();
     for region in regions.filter_map(|id| topology.region(*id)) {
@@ -220,8 +231,6 @@ fn rank(topology: &Topology, region: &Region, index: u16) -> Vec<NodeId> {
 #[cfg(test)]
 mod tests {
     use std::fmt::Write as _;
-
-    use sterna_core::KeyspaceId;
 
     use super::*;
 

@@ -320,7 +320,7 @@ fn every_limit_of_the_file_reaches_its_place() {
         compress_between_zones = false\n\
         siblings_max = 14\nparts_max = 15\noperation_window_ms = 16\n\
         scrub_bytes_per_second = 17\nscrub_every_ms = 18\ndisk_low_bytes = 19\ndisk_full_bytes = 20\n\
-        copy_bytes_per_second = 21";
+        copy_bytes_per_second = 21\nraft_archive_bytes_max = 22000000";
     let text = GOOD.replacen("max_offset_ms = 250\nkey_bytes_max = 1024", text, 1);
     let wanted = Limits {
         key_bytes_max: 1,
@@ -342,6 +342,7 @@ fn every_limit_of_the_file_reaches_its_place() {
         disk_low_bytes: 19,
         disk_full_bytes: 20,
         copy_bytes_per_second: 21,
+        raft_archive_bytes_max: Some(22_000_000),
     };
     assert_eq!(Topology::parse("x.toml", &text).unwrap().limits, wanted);
 }

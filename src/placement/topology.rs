@@ -38,6 +38,8 @@ pub struct Topology {
     pub has_value_limit: bool,
     /// Whether a leaving node gives up its replicas even if that narrows their spread over zones. Depends on the cluster version.
     pub drains_zones: bool,
+    /// Whether HTTP keyspaces without their own `partitions` are placed evenly, too, if the file says so. By default they are not.
+    pub even_placement: Option<bool>,
     /// The growth of a keyspace, and that keyspace after it. The cluster sets it.
     pub growth: Option<(Growth, Keyspace)>,
 }
@@ -305,6 +307,12 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
+        if self.limits.raft_archive_bytes_max.is_some() {
+            return Feature::ArchiveBudget.cluster_version();
+        }
+        if self.even_placement.is_some() {
+            return Feature::EvenPlacement.cluster_version();
+        }
         if self.limits.staged_bytes_max.is_some()
             || self.limits.reveal_wait.is_some()
             || self.limits.compress_between_zones.is_some()

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use flume::RecvTimeoutError;
 use sterna_core::node::{Input, SyncId};
-use sterna_core::{ColumnFamily, Order, Span};
+use sterna_core::{ArchiveOp, ColumnFamily, Order, Span};
 use tokio::time::Instant;
 
 use super::Error;
+use super::disposal::Disposal;
 use super::engine::Engine;
 use super::identity::StoreIdent;
 use super::snapshot::Snapshot;
@@ -23,6 +24,8 @@ const READERS_WAIT: Duration = Duration::from_millis(10);
 /// The requests that wait for a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
+    /// They are done before the syncs are reported, after which the write-ahead log gives up the same entries.
+    pub(super) archive_ops: Vec<ArchiveOp>,
     pub(super) syncs: Vec<SyncId>,
     /// Requests that also flush all memtables. They are answered when that is done.
     pub(super) flushes: Vec<flume::Sender<()>>,
@@ -39,6 +42,7 @@ pub(super) struct Checkpoint {
 pub(super) struct CheckpointThread {
     pub(super) engine: Engine,
     pub(super) identity: StoreIdent,
+    pub(super) disposal: Disposal,
     /// Gets a message at the start, and after each checkpoint.
     pub(super) done: flume::Sender<()>,
     pub(super) shared: Arc<StoreState>,
@@ -91,6 +95,10 @@ impl CheckpointThread {
         let changes = changes.chain([self.identity.change()]);
         self.engine.commit(changes, self.identity.tail())?;
         self.publish();
+
+        self.shared
+            .archive
+            .change(waiters.archive_ops, &self.disposal);
         if !waiters.syncs.is_empty() {
             self.shared.send(Input::StoreSynced(waiters.syncs));
         }

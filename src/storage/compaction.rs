@@ -100,7 +100,6 @@ impl CompactionThread {
     /// Drains the column families that are worth it.
     fn reclaim(&self, is_idle: bool) -> Result<(), Error> {
         // These snapshots would keep old tables.
-        self.shared.end_idle_transfers();
         self.shared.pins.release(self.written_bytes());
 
         let mergers = &self.tables.mergers;
@@ -173,7 +172,7 @@ impl CompactionThread {
 
     /// Waits until the merged tables are nearly gone, and returns whether they are. Under an old snapshot, each step would cost space.
     fn await_deletions(&self, merger: &Merger, table_bytes: u64) -> bool {
-        self.shared.end_idle_transfers();
+        self.shared.pins.release(self.written_bytes());
         let deadline = Instant::now() + DELETIONS_WAIT_MAX;
 
         while merged_bytes(merger) > table_bytes / 2 {

@@ -6,6 +6,7 @@
 //!
 //! Invariant: what was reported as synced survives a power failure. Readers see all committed data, synced or not.
 
+mod archive;
 mod buffer;
 mod checkpoint;
 mod cold_tasks;
@@ -56,7 +57,6 @@ mod tests;
 #[cfg(test)]
 mod thread_tests;
 mod throttle;
-mod transfer;
 mod wal;
 mod watchdog;
 mod writer;

@@ -6,8 +6,11 @@ use std::path::Path;
 use bytes::Bytes;
 use sterna_consensus::Saved;
 use sterna_core::node::DiskId;
-use sterna_core::{ColumnFamily, Disk, NodeId, Order, PartitionId, Read, Span, StoreError, Visit};
+use sterna_core::{
+    ColumnFamily, Disk, NodeId, Order, PartitionId, Read, SegmentId, Span, StoreError, Visit,
+};
 
+use super::archive::ArchiveFiles;
 use super::engine::Engine;
 use super::engine_snapshot::EngineSnapshot;
 use super::file::STORE;
@@ -20,6 +23,7 @@ pub struct StoreFiles {
     pub(super) engine: Engine,
     pub(super) snapshot: EngineSnapshot,
     pub(super) wal: Wal,
+    segments: Vec<SegmentId>,
     pub(super) identity: StoreIdent,
     /// The partitions whose data this node has lost with an earlier store, and not received again.
     pub lost: BTreeSet<PartitionId>,
@@ -82,6 +86,7 @@ impl StoreFiles {
             snapshot: engine.snapshot(),
             engine,
             wal,
+            segments: ArchiveFiles::new(data).list()?,
             identity,
             lost: BTreeSet::new(),
         })
@@ -122,5 +127,9 @@ impl Disk for StoreFiles {
 
     fn partitions(&self) -> Vec<PartitionId> {
         self.wal.groups().keys().copied().collect()
+    }
+
+    fn segments(&self) -> Vec<SegmentId> {
+        self.segments.clone()
     }
 }

@@ -1,4 +1,4 @@
-//! Bounds the memory of the snapshots from which backlogs are sent to other regions.
+//! Frees the snapshots that outlive a query, and bounds the memory of those from which backlogs are sent to other regions.
 
 use std::sync::Mutex;
 
@@ -11,19 +11,32 @@ const GENERATION_BYTES: u64 = 128 << 20;
 /// It also keeps its tables on the disk. It is revoked when this many bytes have been written after it.
 const WRITTEN_BYTES_MAX: u64 = 4 << 30;
 
-/// The pinned snapshots, each with the bytes that had been written before it.
 #[derive(Default)]
-pub(super) struct Pins(Mutex<Vec<(Pinned, u64)>>);
+pub(super) struct Pins {
+    /// Each with the bytes that had been written before it.
+    backlogs: Mutex<Vec<(Pinned, u64)>>,
+    /// The snapshots that other replicas are fetching. They are never revoked, and only here so that the event loop does not free them.
+    copies: Mutex<Vec<Pinned>>,
+}
 
 impl Pins {
     pub(super) fn add(&self, snapshot: Pinned, written_bytes: u64) {
-        lock(&self.0).push((snapshot, written_bytes));
+        lock(&self.backlogs).push((snapshot, written_bytes));
+    }
+
+    pub(super) fn add_for_copy(&self, snapshot: &Pinned) {
+        let mut copies = lock(&self.copies);
+        if !copies.contains(snapshot) {
+            copies.push(snapshot.clone());
+        }
     }
 
     /// Frees the snapshots that are unused or too old, and all between the oldest generation and the newest.
     ///
     /// The oldest stays, because large values that keep changing may outrun a link. Then a backlog ends only if its snapshot lasts.
     pub(super) fn release(&self, written_bytes: u64) {
+        lock(&self.copies).retain(Pinned::is_shared);
+
         let mut oldest = None;
         let is_over = |(snapshot, before): &mut (Pinned, u64)| {
             if !snapshot.is_shared() || written_bytes > *before + WRITTEN_BYTES_MAX {
@@ -34,7 +47,7 @@ impl Pins {
             !is_oldest && written_bytes > *before + GENERATION_BYTES
         };
 
-        for (snapshot, _) in lock(&self.0).extract_if(.., is_over) {
+        for (snapshot, _) in lock(&self.backlogs).extract_if(.., is_over) {
             snapshot.revoke();
         }
     }
@@ -70,7 +83,7 @@ mod tests {
         pins.add(Pinned::new(Memory::default()), 7);
 
         pins.release(7 + WRITTEN_BYTES_MAX);
-        assert_eq!(lock(&pins.0).len(), 1);
+        assert_eq!(lock(&pins.backlogs).len(), 1);
         assert!(used.get().is_some());
 
         pins.release(8 + WRITTEN_BYTES_MAX);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use sterna_core::node::{self, Input, Query, QueryAnswer};
 use sterna_core::replicate::StreamRead;
 use sterna_core::state::Prefetch;
-use sterna_core::{NodeId, PartitionId};
+use sterna_core::{PartitionId, SegmentId};
 
 use super::short_read::{Caching, InMemory};
 use super::store::StoreState;
@@ -15,8 +15,7 @@ use super::store::StoreState;
 #[derive(Debug)]
 pub(super) enum ReadRequest {
     Queries(Vec<(u64, PartitionId, Query)>),
-    /// Read a part of a snapshot for another replica: the part's number, and its size in bytes.
-    SnapshotPart(PartitionId, NodeId, u32, usize),
+    Segment(SegmentId),
     Stop,
 }
 
@@ -27,12 +26,8 @@ impl StoreState {
             match request {
                 ReadRequest::Stop => return,
                 ReadRequest::Queries(queries) => self.answer(queries),
-                ReadRequest::SnapshotPart(partition, to, part, bytes) => {
-                    match self.next_chunk(partition, to, part, bytes) {
-                        Ok(Some(event)) => self.send(event),
-                        Ok(None) => {}
-                        Err(error) => self.fail(&error.into()),
-                    }
+                ReadRequest::Segment(id) => {
+                    self.send(Input::SegmentRead(id, self.archive.read(id)));
                 }
             }
         }
@@ -105,6 +100,11 @@ impl StoreState {
             if let QueryAnswer::Stream(StreamRead::Pinned(Some(pinned))) = &answer {
                 let written_bytes = self.counters.bytes.load(Relaxed);
                 self.pins.add(pinned.store.clone(), written_bytes);
+            }
+            if let QueryAnswer::Chunk(chunk) = &answer
+                && let Some(rest) = &chunk.rest
+            {
+                self.pins.add_for_copy(&rest.store);
             }
             answers.push(Input::Answered(number, partition, answer));
         }

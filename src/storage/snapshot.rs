@@ -69,6 +69,10 @@ impl Read for Snapshot {
         Some(Pinned::new(self.clone()))
     }
 
+    fn stored_bytes(&self, space: ColumnFamily, span: &Span) -> u64 {
+        self.database.table_bytes(space, span).start
+    }
+
     fn get(&self, space: ColumnFamily, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.accesses.lookups.fetch_add(1, Relaxed);
         match self.buffered(space, name) {

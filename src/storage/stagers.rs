@@ -140,7 +140,7 @@ fn size(op: &StoreOp) -> usize {
     };
     match op {
         StoreOp::Apply(_, _, entries) => entries.iter().map(bytes).sum(),
-        StoreOp::Clear(_) | StoreOp::Install(..) | StoreOp::Sync(_) => 0,
+        StoreOp::Clear(_) | StoreOp::Install(..) | StoreOp::Archive(_) | StoreOp::Sync(_) => 0,
     }
 }
 

@@ -11,10 +11,13 @@ use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
 use sterna_core::node::{Applier, Input, Query, QueryAnswer, StoreOp};
 use sterna_core::state::{Records, Size, estimate_size, spans};
-use sterna_core::{ColumnFamily, Limits, NodeId, PartitionId, StoreError, Wall, evaluation};
+use sterna_core::{
+    ColumnFamily, Limits, NodeId, PartitionId, SegmentId, StoreError, Wall, evaluation,
+};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
+use super::archive::ArchiveFiles;
 use super::checkpoint::{CheckpointThread, Waiters};
 use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
@@ -35,7 +38,6 @@ use super::stagers::Stagers;
 use super::supervise::watch_thread;
 use super::table_reads::TableReads;
 use super::throttle::Throttle;
-use super::transfer::SnapshotTransfer;
 use super::watchdog::{COMPACTION_THREAD, Watchdog, merge_calls};
 use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
 use super::{CacheSize, Cores, DataDir, Error, recover, release};
@@ -149,7 +151,7 @@ pub(super) struct StoreState {
     pub(super) counters: Counters,
     pub(super) watchdog: Watchdog,
     events: Sender<Input>,
-    pub(super) transfers: Mutex<BTreeMap<(PartitionId, NodeId), SnapshotTransfer>>,
+    pub(super) archive: ArchiveFiles,
     pub(super) pins: Pins,
     mergers: [Arc<Merger>; 3],
     pub(super) throttle: Arc<Throttle>,
@@ -225,7 +227,7 @@ impl Store {
             counters: Counters::default(),
             watchdog: Watchdog::default(),
             events,
-            transfers: Mutex::default(),
+            archive: ArchiveFiles::new(data.path()),
             pins: Pins::default(),
             data_dir: data.path().to_owned(),
             on_failure: options.on_failure,
@@ -282,6 +284,7 @@ impl Store {
             engine: files.engine,
             done,
             identity: files.identity,
+            disposal: tables.disposal.clone(),
             shared: Arc::clone(&shared),
         };
         let log_thread = LogThread {
@@ -385,16 +388,9 @@ impl Store {
         self.evaluators.retain(leads);
     }
 
-    /// Queues a read of a snapshot chunk of about `bytes` bytes, for the replica on the node `to`.
-    pub fn read_snapshot_chunk(
-        &self,
-        partition: PartitionId,
-        to: NodeId,
-        chunk: u32,
-        bytes: usize,
-    ) {
-        let request = ReadRequest::SnapshotPart(partition, to, chunk, bytes);
-        _ = self.requests.send(request);
+    /// Queues a read from the archive of a Raft log.
+    pub fn read_segment(&self, id: SegmentId) {
+        _ = self.requests.send(ReadRequest::Segment(id));
     }
 
     /// How long the writer or the write-ahead log has been busy without progress. A wait for a checkpoint makes the disk slow, but

@@ -180,6 +180,9 @@ impl WriterThread {
 
                 // The eraser ends early only after a failure, and then the process or the node stops.
                 _ = self.eraser.send(self.applier.begin_erasure(partition)?);
+            } else if let StoreOp::Archive(op) = op {
+                self.waiters.archive_ops.push(op);
+                self.checkpoint_within(CHECKPOINT_AFTER);
             } else {
                 syncs.extend(op.sync());
                 group.push(op);

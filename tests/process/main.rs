@@ -5,6 +5,7 @@
 
 mod backup;
 mod cache;
+mod catch_up;
 mod cli;
 mod client;
 mod cluster;

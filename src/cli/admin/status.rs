@@ -197,7 +197,7 @@ impl Overview {
 
     /// The findings that the status of one node does not show.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        const KINDS: [&str; 11] = [
+        const KINDS: [&str; 14] = [
             "keyspace_full",
             "keyspace_nearly_full",
             "requests_fail",
@@ -205,6 +205,9 @@ impl Overview {
             "no_majority",
             "disk_low",
             "writes_slowed",
+            "replica_behind",
+            "replica_stuck",
+            "partition_large",
             "link_outrun",
             "replication_stalled",
             "writes_overwritten",

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use clap::Parser;
 use sterna_net::Identity;
-use sterna_placement::Topology;
+use sterna_placement::{Placement, Topology};
 use x509_parser::pem::parse_x509_pem;
 
 use super::hosts::{self, RegionHosts};
@@ -334,4 +334,29 @@ fn it_asks_again_after_a_wrong_answer() {
         ["us=a,b@z", "eu=c"].map(|text| text.parse::<RegionHosts>().unwrap())
     );
     assert!(ask("us\n").is_err());
+}
+
+#[test]
+fn nine_nodes_differ_by_at_most_one_replica_of_each_keyspace() {
+    let hosts = Vec::from_iter((1..=9).map(|number| format!("10.0.1.{number}"))).join(",");
+
+    for partitions in [10, 16, 64] {
+        let dir = tempfile::tempdir().unwrap();
+        init(
+            dir.path(),
+            &format!("--region us={hosts} --partitions {partitions}"),
+        )
+        .unwrap();
+        let topology = Topology::parse("", &files(dir.path())["topology.toml"]).unwrap();
+        let placement = Placement::new(&topology);
+
+        for keyspace in &topology.keyspaces {
+            let counts = Vec::from_iter(topology.nodes().map(|node| {
+                let held = placement.partitions_of(node.id).iter();
+                held.filter(|it| it.keyspace == keyspace.id).count()
+            }));
+            let spread = counts.iter().max().unwrap() - counts.iter().min().unwrap();
+            assert!(spread <= 1, "{}: {counts:?}", keyspace.name);
+        }
+    }
 }

@@ -77,7 +77,7 @@ struct RegionSpans {
 pub(super) fn head(cluster: &str, partitions: u16) -> String {
     format!(
         "# After an edit, `sterna topology apply` changes the running cluster, and `sterna init --add` updates the folders in nodes/.\n\
-         cluster = {}\npartitions = {partitions}\n{KEYSPACES}",
+         cluster = {}\npartitions = {partitions}\neven_placement = true\n{KEYSPACES}",
         Value::from(cluster)
     )
 }

@@ -172,6 +172,13 @@ pub enum Feature {
     /// What a region has received ahead of its version vector does not become a change of its own. A removal that does arrive early
     /// makes a partition torn, and statuses say so.
     EarlyRemovals,
+    /// Replicas tell each other how much of the Raft log they have, and a copy goes on after a break. This depends on the version of the
+    /// connection, so that it already helps during the upgrade.
+    LogPositions,
+    /// `raft_archive_bytes_max` in the topology file.
+    ArchiveBudget,
+    /// `even_placement` in the topology file.
+    EvenPlacement,
 }
 
 impl Feature {
@@ -243,7 +250,11 @@ impl Feature {
             | Self::StreamCompression
             | Self::CounterBases
             | Self::BulkSiblings => 9,
-            Self::BatchParts | Self::EarlyRemovals => 10,
+            Self::BatchParts
+            | Self::EarlyRemovals
+            | Self::LogPositions
+            | Self::ArchiveBudget
+            | Self::EvenPlacement => 10,
         }
     }
 

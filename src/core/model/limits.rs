@@ -50,6 +50,8 @@ pub struct Limits {
     pub disk_full_bytes: u64,
     /// How fast a node copies replicas from others, in bytes per second.
     pub copy_bytes_per_second: u64,
+    /// The most bytes of Raft logs that a node keeps for replicas that are behind. With `None`, only its free disk space limits them.
+    pub raft_archive_bytes_max: Option<u64>,
     /// How far a timestamp may be ahead of this node's clock.
     pub max_offset: Duration,
     /// How long a partition's digest must differ from that of another region before anti-entropy begins.
@@ -96,6 +98,7 @@ impl Default for Limits {
             disk_low_bytes: 1 << 30,
             disk_full_bytes: 256 << 20,
             copy_bytes_per_second: 64 << 20,
+            raft_archive_bytes_max: None,
             max_offset: Duration::from_millis(500),
             reconcile_every: Duration::from_secs(10),
         }

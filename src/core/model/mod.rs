@@ -1,6 +1,7 @@
 //! The lowest layer: ids, clocks, records and how they merge, their encoding, and the interface of the store.
 
 pub(crate) mod addition;
+pub(crate) mod archive;
 pub(crate) mod capacity;
 pub(crate) mod causality;
 pub(crate) mod clear;

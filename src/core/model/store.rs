@@ -8,10 +8,11 @@ use std::sync::{Arc, Mutex};
 use bytes::{BufMut as _, Bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sterna_consensus::{Persist, Saved};
+use sterna_consensus::{LogSegment, Persist, Saved};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::PartitionId;
+use crate::model::archive::{ArchiveOp, SegmentId};
 use crate::model::codec;
 
 /// The format version of stored values, unless they have one of their own.
@@ -211,6 +212,11 @@ pub trait Read {
     fn pin(&self) -> Option<Pinned> {
         None
     }
+
+    /// A lower bound of the disk space that a span takes. It reads no rows.
+    fn stored_bytes(&self, _space: ColumnFamily, _span: &Span) -> u64 {
+        0
+    }
 }
 
 type SharedRead = Arc<dyn Read + Send + Sync>;
@@ -296,6 +302,9 @@ pub trait Disk: Read {
 
     /// The partitions with a Raft state.
     fn partitions(&self) -> Vec<PartitionId>;
+
+    /// The archived segments of all Raft logs, in order.
+    fn segments(&self) -> Vec<SegmentId>;
 }
 
 /// Reads and writes. Reads see earlier writes.
@@ -312,6 +321,7 @@ pub trait Store: Read {
 pub struct Memory {
     values: BTreeMap<ColumnFamily, BTreeMap<Vec<u8>, Bytes>>,
     logs: BTreeMap<PartitionId, Saved>,
+    archive: BTreeMap<SegmentId, Arc<LogSegment>>,
 }
 
 impl Disk for Memory {
@@ -321,6 +331,10 @@ impl Disk for Memory {
 
     fn partitions(&self) -> Vec<PartitionId> {
         self.logs.keys().copied().collect()
+    }
+
+    fn segments(&self) -> Vec<SegmentId> {
+        self.archive.keys().copied().collect()
     }
 }
 
@@ -371,6 +385,19 @@ impl Memory {
     /// Changes the Raft log of a partition.
     pub fn write_log(&mut self, partition: PartitionId, write: Persist) {
         self.logs.entry(partition).or_default().write(write);
+    }
+
+    /// Changes the archive of a Raft log.
+    pub fn change_archive(&mut self, op: ArchiveOp) {
+        match op {
+            ArchiveOp::Add(id, segment) => self.archive.insert(id, Arc::new(segment)),
+            ArchiveOp::Delete(id) => self.archive.remove(&id),
+        };
+    }
+
+    /// Reads an archived segment.
+    pub fn segment(&self, id: SegmentId) -> Option<LogSegment> {
+        self.archive.get(&id).map(|it| LogSegment::clone(it))
     }
 }
 

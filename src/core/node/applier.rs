@@ -1,7 +1,6 @@
 //! What the writer thread does: it applies committed entries. One writer serves all partitions, so that they share batches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
@@ -12,10 +11,10 @@ use crate::model::store::{ColumnFamily, Disk, Memory, Read, Store, StoreError};
 use crate::replicate::LocalState;
 use crate::state::growth::Journal;
 use crate::state::{
-    Command, Erasure, HEAD_BYTES_MAX, Prefetch, Records, Reply, SWEEP_BUDGET, State, StateMachine,
+    Command, Erasure, HEAD_BYTES_MAX, Prefetch, Reply, SWEEP_BUDGET, State, StateMachine,
     SweepProgress,
 };
-use crate::{PartitionId, Wall};
+use crate::{ArchiveOp, PartitionId, Wall};
 
 /// The version of the encoding of commands.
 const COMMAND_VERSION: u8 = 1;
@@ -40,6 +39,8 @@ pub enum StoreOp {
     Clear(PartitionId),
     /// Write a chunk of a snapshot.
     Install(PartitionId, Vec<SnapshotItem>),
+    /// Change the archive of a Raft log. The caller of [`Applier::stage`] does that, before it reports a later sync.
+    Archive(ArchiveOp),
     /// Sync everything up to here, then report it with [`Input::StoreSynced`](crate::node::Input::StoreSynced).
     Sync(SyncId),
 }
@@ -51,6 +52,7 @@ impl StoreOp {
             Self::Apply(partition, ..) | Self::Clear(partition) | Self::Install(partition, _) => {
                 *partition
             }
+            Self::Archive(op) => op.id().partition,
             Self::Sync(id) => id.partition,
         }
     }
@@ -77,7 +79,7 @@ impl StoreOp {
     pub fn sync(&self) -> Option<SyncId> {
         match self {
             Self::Sync(id) => Some(*id),
-            Self::Apply(..) | Self::Clear(_) | Self::Install(..) => None,
+            Self::Apply(..) | Self::Clear(_) | Self::Install(..) | Self::Archive(_) => None,
         }
     }
 }
@@ -280,7 +282,7 @@ impl Applier {
                     self.reopen(partition, store)?;
                     applied.entry(partition).or_default();
                 }
-                StoreOp::Sync(_) => {}
+                StoreOp::Archive(_) | StoreOp::Sync(_) => {}
             }
         }
         let mut done = Vec::with_capacity(applied.len());
@@ -366,84 +368,5 @@ impl Applier {
         machine.limit_rebuilds(self.rebuild_budget);
         self.machines.insert(partition, machine);
         Ok(())
-    }
-}
-
-/// The position in a snapshot. The default is its beginning.
-#[derive(Clone, Debug, Default)]
-pub struct SnapshotCursor {
-    /// The number of spans that were read completely.
-    spans: usize,
-    /// The last name that was read in the next span.
-    after: Option<Vec<u8>>,
-}
-
-/// Reads the next chunk of a snapshot: everything that a replica stores, except its Raft log. Returns no cursor with the last chunk.
-pub fn snapshot_chunk(
-    partition: PartitionId,
-    partitions: u16,
-    cursor: SnapshotCursor,
-    bytes_max: usize,
-    rows: &impl Read,
-) -> Result<(Vec<SnapshotItem>, Option<SnapshotCursor>), StoreError> {
-    let store = Records::open(partition, rows)?;
-    let SnapshotCursor { spans, mut after } = cursor;
-    let (mut items, mut bytes) = (Vec::new(), 0);
-    for (number, (space, span)) in crate::state::spans(partition, partitions)
-        .into_iter()
-        .enumerate()
-        .skip(spans)
-    {
-        let span = match after.take() {
-            Some(after) => span.after(&after),
-            None => span,
-        };
-        // End a chunk only when another item follows. So the last chunk is never empty: it contains the state, which comes last, and
-        // arrives together with the start of the log.
-        let (mut last, mut is_full) = (None, false);
-        store.range(space, &span, &mut |name, value| {
-            is_full = bytes >= bytes_max;
-            if is_full {
-                return ControlFlow::Break(());
-            }
-            bytes += name.len() + value.len();
-            let copy = bytes::Bytes::copy_from_slice(name);
-            items.push((space as u8, copy, value.clone()));
-            last = Some(name.to_vec());
-            ControlFlow::Continue(())
-        })?;
-        if is_full {
-            let next = SnapshotCursor {
-                spans: number,
-                after: last,
-            };
-            return Ok((items, Some(next)));
-        }
-    }
-    Ok((items, None))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::KeyspaceId;
-
-    #[test]
-    fn the_last_chunk_of_a_snapshot_has_the_state() {
-        let partition = PartitionId {
-            keyspace: KeyspaceId(1),
-            index: 0,
-        };
-        let mut store = Memory::default();
-        StateMachine::open(partition, 1, &store)
-            .unwrap()
-            .save(&mut store);
-        for bytes_max in 1..200 {
-            let (mut cursor, mut last) = (Some(SnapshotCursor::default()), Vec::new());
-            while let Some(next) = cursor {
-                (last, cursor) = snapshot_chunk(partition, 1, next, bytes_max, &store).unwrap();
-            }
-            assert!(!last.is_empty(), "in chunks of {bytes_max} bytes");
-        }
     }
 }

@@ -17,8 +17,12 @@ use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
 pub const LOG_ENTRIES_MAX: u64 = 4_096;
 /// The default for [`NodeConfig::log_bytes_max`].
 pub const LOG_BYTES_MAX: u64 = 16 << 20;
+/// The default for [`NodeConfig::chunk_bytes`].
+pub const CHUNK_BYTES: usize = 1 << 20;
 /// The default for [`NodeConfig::unapplied_bytes_max`].
 pub const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
+/// The default for [`NodeConfig::delete_after`]. The undoing of a drop relies on it.
+pub const DELETE_AFTER: Duration = Duration::from_hours(1);
 /// A node that has sent nothing for this long gets no requests, even if its connection is open: its process may be
 /// frozen. This is noticed at the next tick, early enough for a client that waits 0.6 s.
 const NODE_TIMEOUT: Duration = Duration::from_millis(450);
@@ -47,14 +51,18 @@ pub struct NodeConfig {
     pub consensus: Config,
     /// Timeouts and limits of the replication between regions.
     pub regions: Settings,
-    /// A Raft log with more entries than this is compacted, unless its keyspace is strong: each short outage of a link would cost
-    /// snapshots.
+    /// A Raft log with more entries than this is compacted, unless its keyspace is strong: a distant follower always lacks many.
     pub log_entries_max: u64,
     /// A Raft log with more bytes than this is compacted.
     pub log_bytes_max: u64,
+    /// The size of a chunk of a snapshot. Each takes a round trip.
+    pub chunk_bytes: usize,
     /// New log entries wait while this many bytes of committed ones are not applied yet. Otherwise a follower that applies them slowly
     /// would keep ever more of them.
     pub unapplied_bytes_max: u64,
+    /// The data of a replica that was removed from its group is deleted after this time. Until then the change can be undone
+    /// without copying the data again.
+    pub delete_after: Duration,
     /// Partitions that had data which is not here: this node has lost it, or has seen a strong partition work elsewhere. They may only be
     /// copied from other replicas, never begin empty.
     pub lost: BTreeSet<PartitionId>,
@@ -119,6 +127,8 @@ pub(super) struct Context {
     /// The nodes to which a connection is open.
     pub(super) connected: BTreeSet<NodeId>,
     pub(super) disk_space: DiskSpace,
+    /// See [`Input::ArchiveBudget`](super::Input::ArchiveBudget).
+    pub(super) archive_budget: u64,
     pub(super) is_disk_slow: bool,
     pub(super) is_stopping: bool,
     /// A cluster version that all nodes of the region are known to have stored.
@@ -137,6 +147,7 @@ impl Context {
             neighbours: BTreeMap::new(),
             connected: BTreeSet::new(),
             disk_space: DiskSpace::Enough,
+            archive_budget: u64::MAX,
             is_disk_slow: false,
             is_stopping: false,
             region_version: 0,

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use sterna_consensus::{Persist, WriteId};
+use sterna_consensus::{LogSegment, Persist, WriteId};
 
 use crate::evaluation::{EvalRound, RoundOutcome};
 use crate::model::codec::CodingError;
-use crate::node::applier::{Applied, SnapshotItem, StoreOp, SyncId};
+use crate::node::applier::{Applied, StoreOp, SyncId};
 use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
 use crate::node::layout::Layout;
 use crate::node::link::TransportReport;
-use crate::node::message::Message;
+use crate::node::message::{Message, RestartCause};
 use crate::node::pubsub::Publication;
 use crate::node::query::{Query, QueryAnswer};
 use crate::request::{Outcome, Request};
-use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{KeyspaceId, NodeId, PartitionId, RegionId, SegmentId, Time, Wall};
 
 /// Identifies a request of a client of this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -66,21 +66,10 @@ pub enum Input {
     Evaluated(u64, PartitionId, RoundOutcome),
     /// The store has read the rows of [`Awaited::Prefetch`](crate::evaluation::Awaited::Prefetch). It follows the round that has deferred the task.
     Prefetched(u64, PartitionId),
-    /// The store has answered [`Output::ReadSnapshot`].
-    SnapshotRead {
-        /// The partition.
-        partition: PartitionId,
-        /// The node that fetches the snapshot.
-        to: NodeId,
-        /// The number of the chunk.
-        chunk: u32,
-        /// Stored values.
-        items: Vec<SnapshotItem>,
-        /// The last log entry that the snapshot contains.
-        applied: u64,
-        /// Whether this is the last chunk.
-        is_last: bool,
-    },
+    /// The store has answered [`Output::ReadSegment`]. `None` if the segment is missing or damaged.
+    SegmentRead(SegmentId, Option<LogSegment>),
+    /// From now on, the archives of all Raft logs together may have so many bytes.
+    ArchiveBudget(u64),
     /// Free disk space has crossed a threshold.
     Disk(DiskSpace),
     /// The cluster has a new layout.
@@ -118,8 +107,8 @@ pub enum Output {
     Query(u64, PartitionId, Query),
     /// Evaluate a round on the applied state. The number comes back with the result.
     Evaluate(u64, PartitionId, Box<EvalRound>),
-    /// Read a chunk of a snapshot for this node: its number, and about how many bytes. Chunk 0 begins a new snapshot.
-    ReadSnapshot(PartitionId, NodeId, (u32, usize)),
+    /// Read a segment from the archive of a Raft log.
+    ReadSegment(SegmentId),
     /// Deliver a message that a command has published to the subscribers of its channel.
     Publish(Publication),
     /// Tell the clients that cache keys of this keyspace, before any later reply.
@@ -145,6 +134,8 @@ pub enum Report {
     WrongClocks(ClockDifferences),
     /// This replica fetches a snapshot from that node, because the log no longer reaches back far enough.
     FetchingSnapshot(PartitionId, NodeId),
+    /// This replica gives up its snapshot, and fetches another.
+    SnapshotRestarted(PartitionId, RestartCause),
     /// The disk of a node in this region was replaced. Its new replica is being filled.
     Replaced(PartitionId, NodeId),
     /// The partition had lost its quorum and was recovered from this replica alone.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sterna_consensus::{LeaderClaim, LogStart, Position, Term};
+use sterna_consensus::{LeaderClaim, LogIndex, LogStart, Position, Term};
 
 use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
@@ -16,7 +16,7 @@ use crate::node::pubsub::{Parcel, Publication, Topic};
 use crate::node::stages::WriteTimes;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
-use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall};
+use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall};
 
 /// A message between two nodes. It may be lost.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -138,9 +138,26 @@ pub enum Message {
     Parcel(Box<Parcel>),
     /// The nodes to which the sender can relay parcels. Since cluster version 9.
     Connections(BTreeSet<NodeId>),
+    /// How far some replicas of the sender are. Only between nodes that know cluster version 10.
+    LogPositions(Vec<(PartitionId, LogPosition)>),
+    /// The sender cannot answer [`Message::FetchSnapshot`]. Only between nodes that know cluster version 10.
+    SnapshotGone {
+        /// The partition.
+        partition: PartitionId,
+        /// The chunk that was requested.
+        chunk: u32,
+        /// Why.
+        cause: RestartCause,
+    },
 }
 
 impl Message {
+    /// Whether a connection of this cluster version leaves it out. The node sends it regardless, and copes with peers that never do.
+    pub fn is_left_out_at(&self, cluster_version: u16) -> bool {
+        matches!(self, Self::LogPositions(_) | Self::SnapshotGone { .. })
+            && !Feature::LogPositions.is_in(cluster_version)
+    }
+
     /// Whether it steers or describes the streams between regions, and so must not wait behind them.
     pub fn is_feedback(&self) -> bool {
         if let Self::Region { message, .. } = self {
@@ -193,6 +210,43 @@ pub struct NodeReport {
     pub incomplete: BTreeSet<PartitionId>,
     /// The partitions for which its [stranded](super::Layout::stranded) replicas may have writes.
     pub stranded_for: BTreeSet<PartitionId>,
+}
+
+/// What a replica tells the others of its group, so that they keep the log entries which it lacks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// It needs the entries after this one: its commit index, or the end of the snapshot that it fetches. 0 if it has neither.
+    pub index: LogIndex,
+    /// It fetches a snapshot, or the entries that were written meanwhile.
+    pub is_copying: bool,
+    /// It is seconds behind with applying the log.
+    pub is_behind: bool,
+    /// While it sends a snapshot: the estimated size of that.
+    pub snapshot_bytes: Option<u64>,
+}
+
+/// Why the copy of a replica began again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestartCause {
+    /// The sender did not answer for long.
+    SenderSilent,
+    /// The sender no longer has the snapshot: it has restarted, its disk has become nearly full, or the break was too long.
+    SnapshotDropped,
+    /// The log entries after the snapshot were not kept.
+    LogTooShort,
+}
+
+impl std::fmt::Display for RestartCause {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(match self {
+            Self::SenderSilent => "its sender did not answer",
+            Self::SnapshotDropped => {
+                "its sender has restarted, run short of disk space, or waited for over ten minutes"
+            }
+            Self::LogTooShort => "the other nodes could not keep all that was written meanwhile",
+        })
+    }
 }
 
 /// A question that one node asks another for its console, or the answer. A third node may relay both.

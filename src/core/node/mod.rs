@@ -4,7 +4,9 @@
 //! arrive together share a log entry, a round of messages and a sync. The server and the simulators run the same code.
 
 mod applier;
+mod archives;
 mod changed_keys;
+mod chunks;
 mod clock;
 mod closing;
 mod context;
@@ -45,21 +47,21 @@ use sterna_consensus::HardState;
 use crate::replicate::{RegionMessage, Replicator};
 use crate::{Disk, Duration, NodeId, PartitionId, RegionId, StoreError, Time};
 
-pub use applier::{
-    Applied, Applier, SnapshotCursor, SnapshotItem, StoreOp, StoredPartition, SyncId, encode,
-    snapshot_chunk,
-};
+pub use applier::{Applied, Applier, SnapshotItem, StoreOp, StoredPartition, SyncId, encode};
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
+pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
 pub use clock::ClockDifferences;
-pub use context::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX};
+pub use context::{
+    CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
+};
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Fence, Fenced, ProcessId};
 pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use message::{
-    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, Message, NodeReport, ReadClaim,
-    VersionReport,
+    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, LogPosition, Message, NodeReport,
+    ReadClaim, RestartCause, VersionReport,
 };
 pub use pubsub::{
     Audience, Gateway, GatewayAction, Parcel, PeerChange, Probe, Publication, Subscriptions, Topic,
@@ -68,7 +70,7 @@ pub use pubsub::{
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
-pub use view::{FlowView, RegionView, View};
+pub use view::{CatchUpStage, CatchUpView, FlowView, RegionView, View};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;
@@ -164,6 +166,7 @@ impl Node {
             let replica = Replica::new(saved, applied, step);
             node.replicas.insert(partition, replica);
         }
+        node.open_archives(clocks, &store.segments());
         node.find_stranded();
         node.update_region_version();
         Ok((node, applier))
@@ -235,18 +238,12 @@ impl Node {
                     replica.on_prefetched(number);
                 });
             }
-            Input::SnapshotRead {
-                partition,
-                to,
-                chunk,
-                items,
-                applied,
-                is_last,
-            } => {
-                self.with_replica(partition, clocks, |replica, step| {
-                    replica.on_snapshot_read(to, chunk, items, applied, is_last, step);
+            Input::SegmentRead(id, segment) => {
+                self.with_replica(id.partition, clocks, |replica, step| {
+                    replica.on_segment_read(id, segment, step);
                 });
             }
+            Input::ArchiveBudget(bytes) => self.context.archive_budget = bytes,
             Input::Disk(space) => {
                 self.context.disk_space = space;
                 self.transfer_leaderships(clocks.time);
@@ -449,6 +446,7 @@ impl Node {
             let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
             self.send_hello(clocks.time, is_far_due || !self.only_follows());
             self.send_leader_hints(clocks.time);
+            self.send_changed_positions();
             self.tick_witnessing(clocks);
             self.report_foreign_group(clocks.time);
         }
@@ -459,6 +457,11 @@ impl Node {
         let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
         self.services.far_chunks = fetching.filter(is_far).count();
+        let copying = self
+            .replicas
+            .values()
+            .filter(|it| it.copies_nearby(clocks.time, &self.context));
+        self.services.near_copies = copying.count();
         self.update_region_version();
         self.delete_removed(clocks);
         self.tick_links(clocks.time);
@@ -469,6 +472,7 @@ impl Node {
             replica.maintain(step);
         }
         step.with_tracking(Tracking::on_tick);
+        self.limit_archives(clocks);
         self.give_up_silent_nodes(clocks);
         self.count_isolation(clocks.time);
         self.retry(clocks);
@@ -549,10 +553,18 @@ impl Node {
                 }
             }
             Message::FetchSnapshot { partition, chunk } => {
-                let bytes = tuning::CHUNK_BYTES;
-                let read = Output::ReadSnapshot(partition, from, (chunk, bytes));
-                self.services.outputs.push(read);
+                self.on_fetch_snapshot(clocks, from, partition, chunk);
             }
+            Message::SnapshotGone {
+                partition,
+                chunk,
+                cause,
+            } => {
+                self.with_replica(partition, clocks, |replica, step| {
+                    replica.on_snapshot_gone(from, chunk, cause, step);
+                });
+            }
+            Message::LogPositions(positions) => self.on_positions(clocks.time, from, positions),
             Message::Snapshot {
                 partition,
                 chunk,
@@ -593,6 +605,27 @@ impl Node {
             | Message::Parcel(_)
             | Message::Connections(_)
             | Message::Inquiry(_) => {}
+        }
+    }
+
+    fn on_fetch_snapshot(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        partition: PartitionId,
+        chunk: u32,
+    ) {
+        let sent = self.with_replica(partition, clocks, |replica, step| {
+            replica.send_chunk(from, chunk, step)
+        });
+
+        if let Err(cause) = sent.unwrap_or(Err(RestartCause::SnapshotDropped)) {
+            let refusal = Message::SnapshotGone {
+                partition,
+                chunk,
+                cause,
+            };
+            self.services.outputs.push(Output::Send(from, refusal));
         }
     }
 

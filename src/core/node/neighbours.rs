@@ -157,11 +157,13 @@ impl Node {
     pub(super) fn on_connected(&mut self, now: Time, peer: NodeId) {
         self.context.connected.insert(peer);
         self.greet(now, peer);
+        self.send_all_positions(peer);
         self.send_inventory(peer);
 
         self.services.links.forget(peer);
         for replica in self.replicas.values_mut() {
             replica.on_new_connection(peer);
+            replica.await_position(now, peer);
         }
     }
 
@@ -190,6 +192,7 @@ impl Node {
         if self.context.neighbours.insert(from, neighbour).is_none() {
             let answer = self.hello(clocks.time, from);
             self.services.outputs.push(Output::Send(from, answer));
+            self.send_all_positions(from);
         }
 
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);

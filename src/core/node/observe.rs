@@ -87,7 +87,9 @@ impl Node {
             if let Some(leader) = leader {
                 view.leaders.insert(replica.partition(), leader);
             }
-            let is_complete = leader.is_some() && replica.can_serve_reads(&self.context);
+            let is_complete = leader.is_some()
+                && replica.can_serve_reads(&self.context)
+                && !replica.is_returning();
             if is_complete && replica.partition().keyspace == METADATA {
                 view.metadata_version = Some(replica.applied().state.last_applied.index);
             }
@@ -172,6 +174,7 @@ impl Node {
             }
         }
         self.add_link_totals(&mut view);
+        self.add_catch_ups(&mut view, clocks.time);
         let steady = self
             .leader_hints
             .steady(clocks.time)
@@ -180,6 +183,24 @@ impl Node {
             });
         view.steady_leaders = steady.collect();
         view
+    }
+
+    fn add_catch_ups(&self, view: &mut View, now: Time) {
+        view.archive_bytes = self.replicas.values().map(Replica::archive_bytes).sum();
+
+        for (partition, replica) in self.replicas.iter().filter(|(_, it)| !it.is_leaving()) {
+            if let Some(catch_up) = replica.catch_up_view(now, &self.context) {
+                view.catching_up.insert(*partition, catch_up);
+            }
+
+            if let Some(bytes) = replica.snapshot_bytes() {
+                let largest = view
+                    .largest_partitions
+                    .entry(partition.keyspace)
+                    .or_default();
+                *largest = bytes.max(*largest);
+            }
+        }
     }
 
     fn add_outages<'a>(&self, view: &mut View, own: impl Iterator<Item = &'a Replica>) {

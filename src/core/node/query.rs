@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::model::store::{Read, StoreError};
 use crate::model::tables::TableRead;
+use crate::node::chunks::{ChunkRead, SnapshotRest, read_chunk, snapshot_bytes};
 use crate::replicate::{
     CompareResponse, DigestRequest, DigestResponse, StreamQuery, StreamRead, StreamSnapshot,
     read_digests,
@@ -35,6 +36,10 @@ pub enum Query {
     Expired(ExpiredQuery),
     /// Keys that could be evicted.
     Candidates(CandidatesQuery),
+    /// About so many bytes of a snapshot: of the rest of one, or else of a new one.
+    Chunk(usize, Option<SnapshotRest>),
+    /// An estimate of the size of a snapshot.
+    SnapshotBytes,
     /// Keys that expire, in order.
     Deadlines {
         /// The range of deadlines.
@@ -48,6 +53,10 @@ pub enum Query {
 
 impl Query {
     fn pinned(&self) -> Option<&Pinned> {
+        if let Self::Chunk(_, Some(rest)) = self {
+            return Some(&rest.store);
+        }
+
         let Self::Stream(StreamQuery::PinnedChanges(_, pinned)) = self else {
             return None;
         };
@@ -91,6 +100,10 @@ pub enum QueryAnswer {
     Expired(ExpiredPage),
     /// Keys that could be evicted.
     Candidates(CandidatesPage),
+    /// A chunk of a snapshot.
+    Chunk(ChunkRead),
+    /// The estimated size of a snapshot.
+    SnapshotBytes(u64),
     /// Keys that expire.
     Deadlines(Vec<Deadline>),
     /// A client must wait, because the partition is between two whole states.
@@ -131,6 +144,12 @@ pub fn answer(
         }
         Query::Candidates(query) => {
             state::candidates(partition, &query, store).map(QueryAnswer::Candidates)
+        }
+        Query::Chunk(bytes, rest) => {
+            read_chunk(partition, partitions, rest, bytes, rows).map(QueryAnswer::Chunk)
+        }
+        Query::SnapshotBytes => {
+            snapshot_bytes(partition, partitions, rows).map(QueryAnswer::SnapshotBytes)
         }
         Query::Deadlines {
             between,

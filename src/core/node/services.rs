@@ -46,6 +46,8 @@ pub(super) struct Services {
     pub(super) unapplied: u64,
     /// Chunks of snapshots that were requested from other regions, and have not arrived. Counted anew at each tick.
     pub(super) far_chunks: usize,
+    /// Snapshots that are being fetched from this region. Counted anew at each tick.
+    pub(super) near_copies: usize,
     hlc: Hlc,
     /// The number of the last query or sync.
     last_number: u64,
@@ -72,6 +74,7 @@ impl Services {
             unacknowledged: 0,
             unapplied: 0,
             far_chunks: 0,
+            near_copies: 0,
             hlc: Hlc::new(Timestamp::ZERO, max_offset),
             last_number: 0,
             moving: BTreeSet::new(),

@@ -4,9 +4,6 @@ use crate::evaluation::EFFECTS_BYTES_MAX;
 use crate::node::layout::Layout;
 use crate::{Duration, Limits, PartitionId};
 
-/// The size of a chunk of a snapshot. Each takes a round trip.
-pub(super) const CHUNK_BYTES: usize = 1 << 20;
-
 #[derive(Debug)]
 pub(super) struct GroupTuning {
     /// The election timeout, as a multiple of the configured one.
@@ -24,7 +21,7 @@ pub(super) struct GroupTuning {
     pub(super) round_statements_full: usize,
     /// The most unanswered evaluation rounds.
     pub(super) running_max: usize,
-    /// If a chunk of a snapshot does not arrive for this long, the replica starts again.
+    /// If a chunk of a snapshot does not arrive for this long, the replica requests it again.
     pub(super) chunk_timeout: Duration,
 }
 

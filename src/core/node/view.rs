@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::inventory::WitnessRecord;
+use crate::node::message::RestartCause;
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
 use crate::replicate::Stall;
@@ -68,6 +71,12 @@ pub struct View {
     pub evicted: BTreeMap<KeyspaceId, u64>,
     /// The size of the batches of other regions that the replicas here have staged.
     pub staged_bytes: u64,
+    /// The replicas here that are behind their leaders, or copying.
+    pub catching_up: BTreeMap<PartitionId, CatchUpView>,
+    /// The size of the log entries that this node keeps on disk for other replicas.
+    pub archive_bytes: u64,
+    /// For each keyspace, the estimated size of a copy of its largest partition here.
+    pub largest_partitions: BTreeMap<KeyspaceId, u64>,
     /// Where the time of writes has gone.
     pub stages: Stages,
 }
@@ -79,6 +88,41 @@ impl View {
         self.with_leader + self.strong_unavailable + self.without_data_unavailable
             >= self.partitions
     }
+}
+
+/// How far a replica is that is behind its leader, or copying.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CatchUpView {
+    /// What it is doing.
+    pub stage: CatchUpStage,
+    /// While it copies: the bytes that have arrived.
+    pub copied_bytes: u64,
+    /// While it copies: the sender's estimate of all bytes, unless more have arrived.
+    pub total_bytes: Option<u64>,
+    /// While it replays: the log entries that it lacks.
+    pub entries_behind: u64,
+    /// The time until the end of the stage. `None` if that is unknown, or the replica does not gain.
+    pub seconds_left: Option<u64>,
+    /// How often its copy has begun again.
+    pub restarts: u32,
+    /// Why it last did.
+    pub restart_cause: Option<RestartCause>,
+    /// Whether it will not finish unless something changes.
+    pub is_stuck: bool,
+}
+
+/// The stages of catching up, in their order. After a short absence, there is only the last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CatchUpStage {
+    /// The replica deletes its old data.
+    #[default]
+    Erasing,
+    /// It fetches a snapshot.
+    Copying,
+    /// It fetches and applies log entries.
+    Replaying,
 }
 
 /// The replication between this region and another.

@@ -52,6 +52,11 @@ pub(super) fn limits(source: &Source<'_>, raw: &RawLimits) -> Result<Limits, Top
     source.set("disk_full_bytes", at, 1 << 50, &mut to.disk_full_bytes)?;
     let (at, rate) = (&raw.copy_bytes_per_second, &mut to.copy_bytes_per_second);
     source.set("copy_bytes_per_second", at, 1 << 40, rate)?;
+    if let Some(at) = &raw.raft_archive_bytes_max {
+        // Without an archive, no copy would end while clients write.
+        let bytes = source.integer("raft_archive_bytes_max", at, 16 << 20, 1 << 50)?;
+        to.raft_archive_bytes_max = Some(bytes);
+    }
     let at = &raw.max_offset_ms;
     source.set_ms("max_offset_ms", at, 60_000, &mut to.max_offset)?;
     let at = &raw.reconcile_every_ms;

@@ -51,6 +51,7 @@ impl Topology {
             limits,
             has_value_limit: raw.limits.value_bytes_max.is_some(),
             drains_zones: true,
+            even_placement: raw.even_placement,
             growth: None,
         })
     }

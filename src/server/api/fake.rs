@@ -79,6 +79,8 @@ impl MemoryNode {
             },
             log_entries_max: node::LOG_ENTRIES_MAX,
             log_bytes_max: node::LOG_BYTES_MAX,
+            chunk_bytes: node::CHUNK_BYTES,
+            delete_after: node::DELETE_AFTER,
             unapplied_bytes_max: node::UNAPPLIED_BYTES_MAX,
             lost: BTreeSet::new(),
             process: ProcessId(1),
@@ -165,7 +167,7 @@ impl MemoryNode {
                     | Output::Publish(_)
                     | Output::Invalidate(..)
                     | Output::Send(..)
-                    | Output::ReadSnapshot(..)
+                    | Output::ReadSegment(_)
                     | Output::Report(_) => {}
                 }
             }
@@ -533,6 +535,7 @@ fn topology(limits: Limits) -> Topology {
         partitions: PARTITIONS,
         has_value_limit: true,
         drains_zones: true,
+        even_placement: None,
         growth: None,
         regions: vec![region("us", "us-1"), region("eu", "eu-1")],
         keyspaces: vec![

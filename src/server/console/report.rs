@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::node::{METADATA, RegionView};
+use sterna_core::node::{CatchUpView, METADATA, RegionView};
 use sterna_core::replicate::Stall;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::Keyspace;
@@ -23,6 +23,10 @@ const BUSIEST_REPORTED: usize = 30;
 const SLOW_REPORTED: usize = 20;
 /// How many keyspaces, and how many stalls, a node reports one by one for each region, so that the report fits into a message.
 const FLOWS_REPORTED: usize = 100;
+/// How many replicas that catch up a node reports.
+pub(super) const CATCH_UPS_REPORTED: usize = 100;
+/// A partition is too large if its copy takes longer. Meanwhile it has one replica less.
+const COPY_SECONDS_MAX: u64 = 3_600;
 
 /// The answer to [`Question::Report`](super::questions::Question::Report).
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -56,6 +60,12 @@ pub(super) struct Report {
     pub(super) stalls: Vec<(RegionId, PartitionId, Stall)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) slowdown: Option<Slowdown>,
+    /// The node's replicas that are behind their leaders, or copying. The worst come first, and the rest may be left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) catching_up: Vec<(PartitionId, CatchUpView)>,
+    /// The keyspaces with a partition whose copy would take over [`COPY_SECONDS_MAX`], and the size of that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) large_partitions: Vec<(KeyspaceId, u64)>,
 }
 
 /// Says that a store slows its writes, because it is behind with merging its tables.
@@ -189,6 +199,15 @@ impl Report {
             debt_bytes: stats.value("store_merge_debt_bytes").unwrap_or(0),
             bytes_per_second,
         });
+
+        let mut catching_up = Vec::from_iter(view.catching_up.clone());
+        catching_up.sort_by_key(|(_, it)| Reverse((it.is_stuck, it.restarts, it.seconds_left)));
+        catching_up.truncate(CATCH_UPS_REPORTED);
+
+        let copy_rate = api.topology.limits.copy_bytes_per_second;
+        let mut large_partitions = Vec::from_iter(view.largest_partitions.clone());
+        large_partitions.retain(|(_, bytes)| bytes / copy_rate > COPY_SECONDS_MAX);
+
         let others = api.node.split().into_iter().flat_map(|it| it.other.members);
         let recording = recorder.lock();
         let [earlier_stages, ..] = &recording.stages;
@@ -206,6 +225,8 @@ impl Report {
             contention: recording.contention.recent(),
             stalls: stalls.collect(),
             slowdown,
+            catching_up,
+            large_partitions,
             apart_from: others.map(|member| member.node).collect(),
             strong_leading: strong_leading
                 .map(|(it, _)| (it.keyspace, it.index))

@@ -302,6 +302,14 @@ impl Scrape {
         gauge("sterna_pending_requests", help, view.requests);
         let help = "Bytes of requests and responses in flight.";
         gauge("sterna_bytes_in_flight", help, data.bytes_in_flight);
+
+        let help = "Replicas on this node that are seconds behind their leaders, or copying.";
+        gauge("sterna_replicas_behind", help, view.catching_up.len());
+        let stuck = view.catching_up.values().filter(|it| it.is_stuck);
+        let help = "Replicas on this node that will not catch up unless something changes.";
+        gauge("sterna_replicas_stuck", help, stuck.count());
+        let help = "Bytes of Raft logs that this node keeps on disk for replicas that lack them.";
+        self.count("sterna_raft_archive_bytes", help, &[], view.archive_bytes);
     }
 
     /// What the topology expects, so that queries can count the nodes and leaders that are missing.

@@ -6,13 +6,27 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
-use sterna_core::Duration;
+use sterna_core::{Duration, Limits};
 
 use super::handle::NodeState;
 use super::tasks::Tasks;
 
 /// The interval of the checks. The limits must leave as much space as the disk can write in this time, about a gigabyte.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The budget of the Raft archives on a disk that is low, but not full. A copy must still end while clients delete.
+const ARCHIVE_BYTES_LOW: u64 = 16 << 20;
+
+/// The most bytes that the Raft archives may have, if they have `archived` now.
+///
+/// They take half of the space that is left for them and the data. So they shrink as the data grows, before any write is refused.
+pub(super) fn archive_budget(limits: &Limits, free: u64, archived: u64) -> u64 {
+    let half_above = |limit| free.saturating_add(archived).saturating_sub(limit) / 2;
+
+    let least = half_above(limits.disk_full_bytes).min(ARCHIVE_BYTES_LOW);
+    let room = half_above(limits.disk_low_bytes).max(least);
+    room.min(limits.raft_archive_bytes_max.unwrap_or(u64::MAX))
+}
 
 /// The bytes that this process can still write. `None` if the system does not say.
 pub(super) async fn free_bytes(data: PathBuf) -> Option<u64> {
@@ -58,4 +72,27 @@ pub(super) async fn watch(shared: Arc<NodeState>, data: PathBuf, stop: Cancellat
 pub(super) async fn next_check(shared: &NodeState, stop: &CancellationToken) -> bool {
     let due = shared.clock.next_multiple_of(CHECK_EVERY);
     stop.run_until_cancelled(due).await.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_archives_leave_half_of_the_room_to_the_data() {
+        let mut limits = Limits::default();
+        for (free_mib, archived_mib, budget_mib) in [
+            (3_024, 0, 1_000),
+            (2_024, 1_000, 1_000),
+            (1_224, 1_000, 600),
+            (1_000, 0, 16),
+            (200, 16, 0),
+        ] {
+            let budget = archive_budget(&limits, free_mib << 20, archived_mib << 20);
+            assert_eq!(budget >> 20, budget_mib, "{free_mib} {archived_mib}");
+        }
+
+        limits.raft_archive_bytes_max = Some(7);
+        assert_eq!(archive_budget(&limits, u64::MAX, 1), 7);
+    }
 }

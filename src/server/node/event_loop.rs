@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
+use super::disk::archive_budget;
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
 use super::outage::{Outage, OutageDetector, present_outages};
 use super::ready::{DiskShortage, space};
@@ -310,10 +311,7 @@ impl EventLoop {
                 Output::Evaluate(number, partition, round) => {
                     self.shared.store.evaluate(number, partition, round);
                 }
-                Output::ReadSnapshot(partition, to, (chunk, bytes)) => {
-                    let store = &self.shared.store;
-                    store.read_snapshot_chunk(partition, to, chunk, bytes);
-                }
+                Output::ReadSegment(id) => self.shared.store.read_segment(id),
                 Output::Publish(publication) => {
                     self.shared.publish_evaluated(publication);
                 }
@@ -404,6 +402,13 @@ impl EventLoop {
         let topology = self.shared.topology.load();
         let limits = &topology.limits;
         let free = self.shared.disk_free.load(Ordering::Relaxed);
+
+        let archived = self.shared.view.load().archive_bytes;
+        self.node.step(
+            now,
+            Input::ArchiveBudget(archive_budget(limits, free, archived)),
+        );
+
         let space = space(limits, free);
         if space == self.state.space {
             return;
@@ -581,6 +586,11 @@ fn log_report(shared: &NodeState, report: &Report) {
             partition = name_partition(partition),
             peer = name(*peer),
             "this replica is too far behind and fetches a snapshot"
+        ),
+        Report::SnapshotRestarted(partition, cause) => tracing::warn!(
+            node,
+            partition = name_partition(partition),
+            "the copy of this replica begins again, because {cause}"
         ),
         Report::Replaced(partition, peer) => tracing::info!(
             node,

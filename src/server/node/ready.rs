@@ -74,7 +74,7 @@ impl fmt::Display for NotReady {
             Self::Partitions { all, with_leader } => write!(
                 f,
                 "{with_leader} of {all} partitions are available: a majority of the replicas in the region must be up, and a node \
-                 with a new disk gets its data first"
+                 that was away or has a new disk gets its data first"
             ),
             Self::Founding => f.write_str(
                 "the node is new, and waits for the cluster's version and topology: start all nodes, or add this one to a running \

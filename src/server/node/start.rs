@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use quinn::AsyncUdpSocket;
 use sterna_core::node::{
-    LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId, UNAPPLIED_BYTES_MAX,
+    CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId,
+    UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::{Disk, Duration, KeyspaceKind, Limits, NO_CLUSTER_VERSION, NodeId};
@@ -202,6 +203,8 @@ impl RunningNode {
                     regions: settings(&store_options.limits),
                     log_entries_max: LOG_ENTRIES_MAX,
                     log_bytes_max: LOG_BYTES_MAX,
+                    chunk_bytes: CHUNK_BYTES,
+                    delete_after: delete_after(),
                     unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
                     layout: node_layout.clone(),
                     lost: files.lost.clone(),
@@ -481,4 +484,17 @@ fn settings(limits: &Limits) -> Settings {
         max_offset: limits.max_offset,
         ..Settings::default()
     }
+}
+
+/// A benchmark cannot wait an hour for each deletion. This is no option for operators, because it breaks the undoing of a drop.
+fn delete_after() -> Duration {
+    const VARIABLE: &str = "STERNA_BENCH_DELETE_AFTER_SECONDS";
+
+    let Some(seconds) = std::env::var(VARIABLE).ok().and_then(|it| it.parse().ok()) else {
+        return DELETE_AFTER;
+    };
+    tracing::warn!(
+        "{VARIABLE} is set: the data of a dropped keyspace is deleted after {seconds} s"
+    );
+    Duration::from_secs(seconds)
 }

@@ -1,5 +1,6 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
+mod catch_up;
 mod cluster_version;
 mod evaluation;
 mod eviction;
@@ -26,6 +27,7 @@ use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
 use crate::node::fence::{Fence, Fenced, SeenFences};
 use crate::node::layout::{METADATA, node_of, replica_id};
+use crate::node::message::LogPosition;
 use crate::node::pending::{Pending, SEND_AGAIN};
 use crate::node::query::Query;
 use crate::node::services::StepContext;
@@ -35,17 +37,19 @@ use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavaila
 use crate::state::{Command, Rules, State, Written};
 use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
+use catch_up::CatchUp;
 use evaluation::Evaluations;
 use eviction::Evictions;
 use group::foreign::first_term;
 use group::leadership::Handover;
-#[cfg(test)]
-pub(super) use group::leaving::DELETE_AFTER;
 use group::leaving::Leaving;
 use log::apply_delay::ApplyDelay;
+use log::archive::Archive;
 use log::compaction::LogCompaction;
 use log::disk_order::{AfterSync, DiskOrder};
 use log::marks::LogMarks;
+use log::positions::MemberPositions;
+use log::retention::SizeEstimate;
 use queries::{Queries, QueryPurpose};
 use reads::Reads;
 use regions::change_times::ChangeTimes;
@@ -55,6 +59,7 @@ use regions::waits::RegionWaits;
 use regions::watermarks::WatermarkExchange;
 pub(super) use snapshot::fetch::SnapshotChunk;
 use snapshot::fetch::SnapshotFetch;
+use snapshot::send::SnapshotSends;
 use tracking::expiries::Expiries;
 use writes::Writes;
 
@@ -92,7 +97,14 @@ pub(super) struct Replica {
     disk: DiskOrder,
     log_compaction: LogCompaction,
     log_marks: LogMarks,
+    archive: Archive,
+    positions: MemberPositions,
+    /// What this replica last told the other members.
+    announced: LogPosition,
+    size: SizeEstimate,
+    catch_up: CatchUp,
     handover: Handover,
+    snapshot_sends: SnapshotSends,
     snapshot_fetch: Option<SnapshotFetch>,
     /// Exists while this replica leads.
     replicator: Option<Replicator>,
@@ -142,7 +154,13 @@ impl Replica {
             disk: DiskOrder::new(partition),
             log_compaction: LogCompaction::default(),
             log_marks: LogMarks::default(),
+            archive: Archive::default(),
+            positions: MemberPositions::default(),
+            announced: LogPosition::default(),
+            size: SizeEstimate::default(),
+            catch_up: CatchUp::default(),
             handover: Handover::default(),
+            snapshot_sends: SnapshotSends::default(),
             snapshot_fetch: None,
             replicator: None,
             change_times: ChangeTimes::default(),
@@ -277,6 +295,7 @@ impl Replica {
         });
         self.start_raft(saved, step);
         self.readiness.begin_anew();
+        self.positions = MemberPositions::default();
         true
     }
 
@@ -395,6 +414,9 @@ impl Replica {
     fn clear(&mut self, log_deletion: Option<Persist>, step: &mut StepContext<'_>) {
         self.applied = Applied::empty(self.partition);
         self.given_to_applier = 0;
+        self.shrink_archive(0, step);
+        self.drop_sent_snapshots();
+
         match log_deletion {
             Some(deletion) => {
                 let outputs = &mut step.services.outputs;
@@ -633,6 +655,7 @@ impl Replica {
         has_seen_all
             && self.can_serve_reads(context)
             && !self.is_replaying(context)
+            && !self.is_returning()
             && !self.may_lack_copy(context)
             && !self.may_be_revealing()
     }
@@ -692,6 +715,7 @@ impl Replica {
         self.writes.record_stage_times(raft, step.clocks.time);
         self.evaluations.record_stage_times(raft, step.clocks.time);
         let ready = raft.take_ready();
+        self.archive.read_wanted(raft, &mut step.services.outputs);
         if let Some(write) = ready.persist {
             self.disk.write_log(write);
         }
@@ -986,6 +1010,7 @@ impl Replica {
         let applied = self.applied.state.last_applied.index;
         let end = self.log_compaction.end(self.partition, raft, applied, step);
         if let Some(end) = end.filter(|_| !self.disk.is_compacting()) {
+            self.archive_until(end, step);
             self.disk
                 .sync_store(AfterSync::CompactLog(end), step.services);
         }
@@ -1004,6 +1029,12 @@ impl Replica {
             self.advance(step);
             self.maintain_watermarks(step);
         }
+
+        self.measure_lag(step.clocks.time);
+        self.release_archive(step);
+        self.snapshot_sends
+            .drop_idle(step.clocks.time, step.context.disk_space);
+        self.positions.forget_unconfirmed(step.clocks.time);
 
         self.leave(step);
         if !step.services.settled.partitions.contains(&self.partition)

@@ -6,7 +6,7 @@ use crate::node::event::Output;
 use crate::node::pending::Pending;
 use crate::node::query::Query;
 use crate::node::services::StepContext;
-use crate::{PageQuery, PartitionId, RegionId, Wall};
+use crate::{NodeId, PageQuery, PartitionId, RegionId, Wall};
 
 /// What the answer to a query is for.
 #[derive(Debug)]
@@ -20,6 +20,9 @@ pub(super) enum QueryPurpose {
     /// The keys that have expired up to this time, for clients that cache them.
     Deadlines(Wall),
     Candidates,
+    /// The chunk with this number, for that node.
+    Chunk(u32, NodeId),
+    SnapshotBytes,
 }
 
 #[derive(Debug)]

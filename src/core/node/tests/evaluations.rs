@@ -345,6 +345,7 @@ fn a_round_below_an_installed_snapshot_is_unknown() {
     let request = cluster.send_batch(A);
     cluster.evaluate(A, adds(1));
     let leader = cluster.replace_leader();
+    cluster.limit_archives(0);
     for number in 0..20_u8 {
         let (value, context) = (Bytes::from(vec![0; 1_000_000]), None);
         let put = WriteOp::Put { value, context };

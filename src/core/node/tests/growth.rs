@@ -3,7 +3,6 @@
 use super::*;
 use crate::growth::{Copier, Step};
 use crate::node::Growth;
-use crate::node::replica::DELETE_AFTER;
 use crate::state::growth::{CopyPosition, GrowthData, GrowthRequest, PageQuery};
 use crate::{CLUSTER_VERSION, KeyspaceKind, Refusal, VersionVector};
 

@@ -1,6 +1,7 @@
 //! Scripted tests of nodes in one or two regions, each for a known failure mode. `tests/sim/cluster` searches for others at
 //! random.
 
+mod archives;
 mod away;
 mod clocks;
 mod evaluations;
@@ -64,7 +65,6 @@ struct Machine {
     unsynced: Vec<(PartitionId, WriteId)>,
     /// Log entries that are not applied yet. `None` if the writer applies them at once.
     unapplied: Option<Vec<StoreOp>>,
-    snapshots: BTreeMap<NodeId, (Memory, SnapshotCursor, u64)>,
     /// The rounds, with their numbers, that the test has yet to evaluate.
     rounds: VecDeque<(u64, EvalRound)>,
     /// Whether the test also evaluates rounds without tasks.
@@ -218,6 +218,8 @@ impl Cluster {
             regions: Settings::default(),
             log_entries_max: LOG_ENTRIES_MAX,
             log_bytes_max: LOG_BYTES_MAX,
+            chunk_bytes: 1_000_000,
+            delete_after: DELETE_AFTER,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             lost: self.lost.clone(),
             starts_empty: self.starts_empty,
@@ -233,7 +235,6 @@ impl Cluster {
             is_hung: false,
             unsynced: Vec::new(),
             unapplied: None,
-            snapshots: BTreeMap::new(),
             rounds: VecDeque::new(),
             runs_jobs: false,
         };
@@ -365,6 +366,7 @@ impl Cluster {
                     machine.unsynced.push((partition, write.id));
                     machine.store.write_log(partition, write);
                 }
+                Output::Store(StoreOp::Archive(op)) => machine.store.change_archive(op),
                 Output::Store(op) => ops.push(op),
                 Output::Query(number, partition, query) => {
                     let found = answer(partition, 1, query, &machine.store);
@@ -380,8 +382,8 @@ impl Cluster {
                 Output::Evaluate(number, _, round) => machine.rounds.push_back((number, *round)),
                 Output::Publish(publication) => self.published.push(publication),
                 Output::Invalidate(_, what) => self.invalidations.push((id, what)),
-                Output::ReadSnapshot(partition, to, (chunk, _)) => {
-                    next.extend(machine.read_snapshot(partition, to, chunk));
+                Output::ReadSegment(id) => {
+                    next.push(Input::SegmentRead(id, machine.store.segment(id)));
                 }
                 Output::Reply(request, outcome) => {
                     let before = self.outcomes.insert(request, outcome);
@@ -516,6 +518,24 @@ impl Cluster {
         }
     }
 
+    /// From now on, the running nodes keep so many bytes of compacted entries.
+    fn limit_archives(&mut self, bytes: u64) {
+        for id in Vec::from_iter(self.machines.keys().copied()) {
+            self.input(id, Input::ArchiveBudget(bytes));
+        }
+    }
+
+    /// Writes until a node that is away needs a snapshot.
+    fn overflow_logs(&mut self, id: NodeId) {
+        self.limit_archives(0);
+        self.fill(id);
+        self.limit_archives(u64::MAX);
+    }
+
+    fn view_of(&self, id: NodeId) -> View {
+        self.machines[&id].node.view(present(self.now, 0))
+    }
+
     /// Writes until the leader compacts its log.
     fn fill(&mut self, id: NodeId) {
         for number in 0..20 {
@@ -548,27 +568,5 @@ impl Machine {
             unapplied.extend(ops.extract_if(.., |op| matches!(op, StoreOp::Apply(..))));
         }
         self.applier.stage(ops, &mut self.store).unwrap()
-    }
-
-    fn read_snapshot(&mut self, partition: PartitionId, to: NodeId, chunk: u32) -> Option<Input> {
-        if chunk == 0 {
-            let applied = self.applier.applied(partition);
-            let begin = (self.store.clone(), SnapshotCursor::default(), applied);
-            self.snapshots.insert(to, begin);
-        }
-        let (store, cursor, applied) = self.snapshots.remove(&to)?;
-        let (items, next) = snapshot_chunk(partition, 1, cursor, 1_000_000, &store).unwrap();
-        let is_last = next.is_none();
-        if let Some(next) = next {
-            self.snapshots.insert(to, (store, next, applied));
-        }
-        Some(Input::SnapshotRead {
-            partition,
-            to,
-            chunk,
-            items,
-            applied,
-            is_last,
-        })
     }
 }

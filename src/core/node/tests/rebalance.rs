@@ -3,7 +3,6 @@
 use sterna_consensus::{HardState, Persist};
 
 use super::*;
-use crate::node::replica::DELETE_AFTER;
 
 impl Cluster {
     /// Gives the partition other replicas, and tells the running nodes.

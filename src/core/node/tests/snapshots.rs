@@ -18,7 +18,7 @@ fn is_fetching(report: &Report) -> bool {
 fn with_late_node() -> Cluster {
     let mut cluster = Cluster::new(&[A, B, C]);
     let (disk, store) = cluster.stop(C);
-    cluster.fill(A);
+    cluster.overflow_logs(A);
     cluster.is_held = is_snapshot;
     cluster.start_on(C, disk, store);
     cluster.advance(500 * MILLISECOND);
@@ -53,7 +53,7 @@ fn a_write_below_an_installed_snapshot_is_unknown() {
     cluster.cut(A, &[B, C]);
     let write = cluster.put(A, "k", "v");
     cluster.advance(2 * SECOND);
-    cluster.fill(B);
+    cluster.overflow_logs(B);
     assert_eq!(cluster.outcomes.get(&write), None);
     cluster.cuts.clear();
     cluster.advance(2 * SECOND);
@@ -72,9 +72,13 @@ fn chunks_of_two_snapshots_are_not_mixed() {
         cluster.put(A, &format!("large-{number}"), vec![1; 1_000_000]);
         cluster.deliver_messages();
     }
-    cluster.advance(3 * SECOND);
+    cluster.restart(C);
+    cluster.advance(SECOND);
     deliver(&mut cluster);
     cluster.held.push_front(old);
+    deliver_all(&mut cluster);
+    assert_eq!(restarts(&cluster), [RestartCause::SnapshotDropped]);
+
     deliver_all(&mut cluster);
     assert!(cluster.is_equal());
     assert!(is_whole(&cluster, C));
@@ -88,6 +92,12 @@ fn a_late_first_chunk_does_not_begin_another_snapshot() {
         cluster.put(A, &format!("large-{number}"), vec![1; 1_000_000]);
         cluster.deliver_messages();
     }
+    cluster
+        .machine(A)
+        .node
+        .replicas
+        .values_mut()
+        .for_each(Replica::drop_sent_snapshots);
     cluster.advance(3 * SECOND);
     assert!(cluster.held.len() > 1);
     deliver_all(&mut cluster);
@@ -111,6 +121,103 @@ fn the_log_waits_for_whoever_fetches_a_snapshot() {
     cluster.advance(500 * MILLISECOND);
     assert!(cluster.is_equal());
     assert_eq!(cluster.count(is_fetching), 1);
+}
+
+fn restarts(cluster: &Cluster) -> Vec<RestartCause> {
+    let causes = cluster.reports.iter().filter_map(|(_, report)| {
+        let Report::SnapshotRestarted(_, cause) = report else {
+            return None;
+        };
+        Some(*cause)
+    });
+    causes.collect()
+}
+
+/// The third node has 14 of 20 chunks, and the next one is lost.
+fn at_70_percent() -> Cluster {
+    let mut cluster = with_late_node();
+    for _ in 0..14 {
+        deliver(&mut cluster);
+    }
+    cluster.held.clear();
+    cluster
+}
+
+#[test]
+fn a_copy_goes_on_after_a_cut_unless_its_sender_has_given_up() {
+    for (seconds, wanted) in [
+        (3, &[][..]),
+        (590, &[]),
+        (610, &[RestartCause::SnapshotDropped]),
+    ] {
+        let mut cluster = at_70_percent();
+        cluster.cut(C, &[A, B]);
+        cluster.now += (seconds - 3) * SECOND;
+        cluster.advance(3 * SECOND);
+
+        cluster.cuts.clear();
+        cluster.advance(SECOND);
+        deliver_all(&mut cluster);
+        assert_eq!(restarts(&cluster), wanted, "{seconds} s");
+        assert!(cluster.is_equal() && is_whole(&cluster, C));
+    }
+}
+
+/// The writes meanwhile are three times the partition, and the new leader has to keep them.
+#[test]
+fn a_copy_goes_on_under_a_new_leader() {
+    let mut cluster = at_70_percent();
+    cluster.advance(SECOND);
+    for _ in 0..3 {
+        cluster.fill(A);
+    }
+
+    cluster.input(A, Input::DiskSlow(true));
+    cluster.advance(11 * SECOND);
+    assert_eq!(cluster.leader(), Some(B));
+
+    deliver_all(&mut cluster);
+    assert_eq!(restarts(&cluster), []);
+    assert!(cluster.is_equal() && is_whole(&cluster, C));
+}
+
+#[test]
+fn few_chunks_are_repeated_on_a_link_that_needs_five_seconds_for_each() {
+    let mut cluster = with_late_node();
+    let mut chunks = 0;
+    while !cluster.held.is_empty() {
+        cluster.advance(5 * SECOND);
+        deliver(&mut cluster);
+        chunks += 1;
+        assert!(chunks <= 25);
+    }
+
+    cluster.advance(SECOND);
+    assert_eq!(restarts(&cluster), []);
+    assert!(cluster.is_equal());
+}
+
+#[test]
+fn a_copy_shows_its_progress_and_why_it_cannot_end() {
+    let mut cluster = at_70_percent();
+    cluster.advance(SECOND);
+    let shown = cluster.view_of(C).catching_up[&PARTITION];
+    assert_eq!(
+        (shown.copied_bytes / 1_000_000, shown.is_stuck),
+        (14, false)
+    );
+
+    cluster.overflow_logs(A);
+    cluster.advance(3 * SECOND);
+    let shown = cluster.view_of(C).catching_up[&PARTITION];
+    assert_eq!(
+        (shown.restarts, shown.restart_cause),
+        (1, Some(RestartCause::LogTooShort))
+    );
+    assert!(shown.is_stuck);
+
+    deliver_all(&mut cluster);
+    assert!(cluster.view_of(C).catching_up.is_empty());
 }
 
 /// The leader sent the message before it knew that the replica has a snapshot.

@@ -153,7 +153,7 @@ fn a_keyspace_that_comes_back_in_another_region_has_its_data() {
     cluster.announce();
     cluster.advance(SECOND);
     // The old replica stays as long as the new one is away.
-    cluster.now += u64::try_from(replica::DELETE_AFTER.as_micros()).unwrap();
+    cluster.now += u64::try_from(DELETE_AFTER.as_micros()).unwrap();
     cluster.advance(SECOND);
     cluster.start_on(B, disk, store);
     cluster.advance(5 * SECOND);
@@ -307,6 +307,7 @@ fn a_far_replica_catches_up_from_the_log_under_load_and_takes_over() {
 fn a_slow_chunk_of_a_snapshot_does_not_begin_it_again() {
     let mut cluster = three_regions();
     let (disk, store) = cluster.stop(C);
+    cluster.limit_archives(0);
     cluster.fill(A);
     cluster.advance(SECOND);
     cluster.is_held = |message| matches!(message, Message::Snapshot { .. });

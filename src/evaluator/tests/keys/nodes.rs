@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 use sterna_consensus::Config;
 use sterna_core::evaluation::{CommandBatch, Evaluate as _, Reply, Task, TaskOutcome};
 use sterna_core::node::{
-    Applier, ClockReading, DiskId, Input, Invalidation, Keyspace, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
-    Layout, Message, Node, NodeConfig, Output, Publication, Report, RequestId, RequestLimits,
-    StoreOp, UNAPPLIED_BYTES_MAX, answer,
+    Applier, CHUNK_BYTES, ClockReading, DELETE_AFTER, DiskId, Input, Invalidation, Keyspace,
+    LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Message, Node, NodeConfig, Output, Publication, Report,
+    RequestId, RequestLimits, StoreOp, UNAPPLIED_BYTES_MAX, answer,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{Records, audit};
@@ -162,6 +162,8 @@ impl Nodes {
             },
             log_entries_max: LOG_ENTRIES_MAX,
             log_bytes_max: LOG_BYTES_MAX,
+            chunk_bytes: CHUNK_BYTES,
+            delete_after: DELETE_AFTER,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             lost: BTreeSet::new(),
             starts_empty: false,
@@ -262,7 +264,7 @@ impl Nodes {
             Output::Publish(publication) => self.published.push(publication),
             Output::Invalidate(_, invalidation) => self.invalidations.push(invalidation),
             Output::Report(report) => self.reports.push((region, report)),
-            Output::Reply(..) | Output::ReadSnapshot(..) => panic!("{output:?}"),
+            Output::Reply(..) | Output::ReadSegment(_) => panic!("{output:?}"),
         }
         Vec::new()
     }

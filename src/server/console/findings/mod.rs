@@ -3,6 +3,7 @@
 mod clients;
 mod contention;
 mod lag;
+mod replicas;
 mod split;
 mod stalls;
 mod strong;
@@ -67,6 +68,12 @@ fn of_all_nodes(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
                 .iter()
                 .filter_map(|node| of_slowdown(cluster, node)),
         );
+        found.extend(
+            region
+                .nodes
+                .iter()
+                .filter_map(|node| replicas::of_catching_up(cluster, node)),
+        );
         found.extend(stalls::of_region(cluster, region));
     }
     let works = |name: &str| {
@@ -93,6 +100,7 @@ fn of_all_nodes(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
         found.extend(clients::of_errors(cluster, region, &found));
     }
     for keyspace in &cluster.topology.keyspaces {
+        found.extend(replicas::of_large_partition(cluster, keyspace));
         found.extend(contention::of_keyspace(cluster, keyspace));
     }
     found.extend(of_versions(cluster));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use sterna_core::node::{CatchUpStage, CatchUpView, RestartCause};
 use sterna_core::replicate::{Stall, StallCause};
 use sterna_core::state::Contention;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
@@ -481,4 +482,38 @@ fn only_lasting_collisions_outside_of_caches_are_reported() {
     assert!(at_all_nodes("redis", 3, 3, 0b111).is_empty());
     assert!(at_all_nodes("redis", 900, 900, 0b110).is_empty());
     assert!(at_all_nodes("cache", 900, 900, 0b111).is_empty());
+}
+
+#[test]
+fn a_copy_that_began_again_says_why_and_what_helps() {
+    let copy = CatchUpView {
+        stage: CatchUpStage::Copying,
+        copied_bytes: 1_000_000_000,
+        total_bytes: Some(5_000_000_000),
+        seconds_left: Some(240),
+        restarts: 2,
+        restart_cause: Some(RestartCause::LogTooShort),
+        is_stuck: true,
+        ..CatchUpView::default()
+    };
+    let partition = PartitionId {
+        keyspace: KeyspaceId::of("default"),
+        index: 1,
+    };
+    let change = |answers: &mut Answers| {
+        for report in reports(answers, "eu-west-1") {
+            report.catching_up = vec![(partition, copy)];
+        }
+    };
+
+    with_cluster(CLUSTER_VERSION, change, |cluster| {
+        let found = findings(cluster, &[]);
+        assert_eq!(found[0].kind, "replica_stuck");
+        assert_eq!(
+            found[0].summary,
+            "Node eu-west-1 has copied 1.00 GB of about 5.00 GB of default/1, and needs about 4 minutes more. The copy began again 2 \
+             times, the last time because the other nodes could not keep all that was written meanwhile."
+        );
+        assert!(found[0].advice.contains("`raft_archive_bytes_max`"));
+    });
 }

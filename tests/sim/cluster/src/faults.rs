@@ -80,6 +80,7 @@ pub(crate) struct Faults {
     /// The longest duration of a sync, in microseconds.
     sync_max: u64,
     pub(crate) log_entries_max: u64,
+    pub(crate) archive_bytes_max: Option<u64>,
 }
 
 impl Faults {
@@ -119,6 +120,7 @@ impl Faults {
             many_lost_until: 0,
             sync_max: one_of([500, 5 * MILLISECOND, 50 * MILLISECOND]),
             log_entries_max: one_of([20, 100, 4_096]),
+            archive_bytes_max: rng.choice([Some(0), Some(10_000), None]).flatten(),
             lost: if rng.bool() { 0 } else { rng.u8(0..8) },
             wiped: BTreeSet::new(),
             bad_clocks: BTreeMap::new(),

@@ -41,6 +41,7 @@ impl Lane {
             | Message::Inventory(_)
             | Message::CloseTime(..)
             | Message::Report(_)
+            | Message::LogPositions(_)
             | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }
@@ -64,7 +65,9 @@ impl Lane {
                     Self::Requests
                 }
             },
-            Message::FetchSnapshot { .. } | Message::Snapshot { .. } => Self::Bulk,
+            Message::FetchSnapshot { .. }
+            | Message::Snapshot { .. }
+            | Message::SnapshotGone { .. } => Self::Bulk,
             Message::Published(_)
             | Message::Subscribers(_)
             | Message::Inquiry(_)

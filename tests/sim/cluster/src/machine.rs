@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_consensus::{Persist, Saved};
-use sterna_core::node::{Applier, DiskId, Layout, Node, SnapshotCursor, StoreOp};
+use sterna_consensus::{LogSegment, Persist, Saved};
+use sterna_core::node::{Applier, DiskId, Layout, Node, StoreOp};
 use sterna_core::{
-    ColumnFamily, Memory, NodeId, Order, PartitionId, Read, RegionId, Span, Store, StoreError,
-    Visit,
+    ArchiveOp, ColumnFamily, Memory, NodeId, Order, PartitionId, Read, RegionId, SegmentId, Span,
+    Store, StoreError, Visit,
 };
 
 use sterna_evaluator::Evaluator;
@@ -52,6 +52,18 @@ impl Disk {
         self.unsynced_logs.push_back((partition, write));
     }
 
+    /// Archives are not synced, so a crash may undo any change.
+    pub(crate) fn change_archive(&mut self, op: ArchiveOp, survives_crash: bool) {
+        if survives_crash {
+            self.synced.change_archive(op.clone());
+        }
+        self.written.change_archive(op);
+    }
+
+    pub(crate) fn segment(&self, id: SegmentId) -> Option<LogSegment> {
+        self.written.segment(id)
+    }
+
     /// All values that were written are on disk now.
     pub(crate) fn sync_values(&mut self) {
         self.keep(self.unsynced.len());
@@ -78,11 +90,6 @@ impl Disk {
         self.unsynced_logs.truncate(logs);
         self.sync_logs();
         self.written = self.synced.clone();
-    }
-
-    /// A snapshot for readers.
-    pub(crate) fn snapshot(&self) -> Memory {
-        self.written.clone()
     }
 }
 
@@ -123,14 +130,10 @@ impl sterna_core::Disk for Disk {
     fn partitions(&self) -> Vec<PartitionId> {
         self.written.partitions()
     }
-}
 
-/// A snapshot that another replica is fetching.
-pub(crate) struct Transfer {
-    pub(crate) store: Memory,
-    pub(crate) cursor: SnapshotCursor,
-    pub(crate) chunk: u32,
-    pub(crate) applied: u64,
+    fn segments(&self) -> Vec<SegmentId> {
+        self.written.segments()
+    }
 }
 
 /// A running node.
@@ -150,7 +153,6 @@ pub(crate) struct Process {
     pub(crate) is_disk_slow: bool,
     /// The partitions that this process has ever led, and whether it did at its last tick.
     pub(crate) leaderships: BTreeMap<PartitionId, bool>,
-    pub(crate) transfers: BTreeMap<(PartitionId, NodeId), Transfer>,
 }
 
 impl Process {

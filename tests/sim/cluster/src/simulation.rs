@@ -10,14 +10,14 @@ use sterna_core::codec;
 use sterna_core::evaluation::{EvalRound, Evaluate};
 use sterna_core::node::{
     self, Applied, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Message,
-    Node, NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, RequestId, SnapshotCursor,
-    StoreOp, SyncId, TICK, UNAPPLIED_BYTES_MAX,
+    Node, NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, RequestId, StoreOp, SyncId,
+    TICK, UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
 use sterna_core::{
-    CLUSTER_VERSION, Feature, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Reply, Time,
-    Wall,
+    CLUSTER_VERSION, Feature, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Reply,
+    SegmentId, Time, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 use sterna_test_support::history::SimResult;
@@ -28,7 +28,7 @@ use crate::faults::{Faults, LONGEST};
 use crate::growth::Growths;
 use crate::layout::{QUEUES, TABLES, TASKS, draw_layout, partitions, partitions_of};
 use crate::links::{Envelope, Lane, LinkState, Links, Shape};
-use crate::machine::{Machine, Process, Transfer};
+use crate::machine::{Machine, Process};
 use crate::regions::RegionChanges;
 use crate::seed::Seed;
 use crate::strong::Strong;
@@ -64,7 +64,7 @@ enum Event {
     Answer(u64, PartitionId, Query),
     /// The evaluator takes a round.
     Evaluate(u64, PartitionId, Box<EvalRound>),
-    ReadSnapshot(PartitionId, NodeId, u32),
+    ReadSegment(SegmentId),
     /// The Redis connection with this number goes on.
     Connection(usize),
     /// The coordinators of tables go on.
@@ -506,8 +506,14 @@ impl Simulation {
                 let evaluation = evaluation.map_err(|error| error.to_string())?;
                 self.input(id, Input::Evaluated(number, partition, evaluation))
             }
-            Event::ReadSnapshot(partition, to, chunk) => {
-                self.read_snapshot(id, partition, to, chunk)
+            Event::ReadSegment(segment) => {
+                self.count("archived segments");
+                let is_damaged = self.faults.are_on() && self.rng.u8(..64) == 0;
+                let found = self.machine(id)?.disk.segment(segment);
+                self.input(
+                    id,
+                    Input::SegmentRead(segment, found.filter(|_| !is_damaged)),
+                )
             }
             Event::Connection(number) => self.drive_connection(number),
             Event::Copiers => self.continue_copiers(id),
@@ -555,6 +561,10 @@ impl Simulation {
                         process.log_queue.push((partition, write));
                     }
                 }
+                Output::Store(StoreOp::Archive(op)) => {
+                    let survives_crash = self.rng.u8(..64) > 0;
+                    self.machine(id)?.disk.change_archive(op, survives_crash);
+                }
                 Output::Store(op) => self.submit(id, op),
                 Output::Query(number, partition, query) => {
                     self.schedule_within(500, id, Event::Answer(number, partition, query));
@@ -570,9 +580,8 @@ impl Simulation {
                         Event::Evaluate(number, partition, batch),
                     );
                 }
-                Output::ReadSnapshot(partition, to, (chunk, _)) => {
-                    let event = Event::ReadSnapshot(partition, to, chunk);
-                    self.schedule_within(MILLISECOND, id, event);
+                Output::ReadSegment(segment) => {
+                    self.schedule_within(MILLISECOND, id, Event::ReadSegment(segment));
                 }
                 Output::Reply(attempt, outcome) if self.connections.has_attempt(attempt) => {
                     self.on_attempt_ended(id, attempt, outcome);
@@ -620,6 +629,7 @@ impl Simulation {
             Report::WrongClocks(_) => "reports of wrong clocks",
             Report::WithoutQuorum(_) => "reports of a lost quorum",
             Report::FetchingSnapshot(..) => "snapshots",
+            Report::SnapshotRestarted(..) => "restarted snapshots",
             Report::Replaced(..) => "replaced",
             Report::Recovered(_) => "recovered",
             Report::GivenUp(..) => "regions given up",
@@ -654,6 +664,14 @@ impl Simulation {
             || self.strong.as_ref().is_some_and(is_broken)
             || self.faults.loses(self.now, (from, to), &mut self.rng)
         {
+            return Ok(());
+        }
+
+        let common_version = self
+            .machine(from)?
+            .cluster_version
+            .min(self.machine(to)?.cluster_version);
+        if message.is_left_out_at(common_version) {
             return Ok(());
         }
 
@@ -846,52 +864,6 @@ impl Simulation {
         Ok(())
     }
 
-    fn read_snapshot(
-        &mut self,
-        id: NodeId,
-        partition: PartitionId,
-        to: NodeId,
-        chunk: u32,
-    ) -> SimResult {
-        let partitions = self.layout.partitions;
-        let machine = self.machine(id)?;
-        let Some(process) = &mut machine.process else {
-            return Ok(());
-        };
-        let transfer = if chunk == 0 {
-            Some(Transfer {
-                store: machine.disk.snapshot(),
-                cursor: SnapshotCursor::default(),
-                chunk,
-                applied: process.applier.applied(partition),
-            })
-        } else {
-            process.transfers.remove(&(partition, to))
-        };
-        let Some(mut transfer) = transfer.filter(|transfer| transfer.chunk == chunk) else {
-            return Ok(());
-        };
-        let cursor = std::mem::take(&mut transfer.cursor);
-        let read = node::snapshot_chunk(partition, partitions, cursor, 1_000, &transfer.store);
-        let (items, next) = read.map_err(|error| error.to_string())?;
-        let (applied, is_last) = (transfer.applied, next.is_none());
-        if let Some(next) = next {
-            (transfer.cursor, transfer.chunk) = (next, chunk + 1);
-            process.transfers.insert((partition, to), transfer);
-        }
-        self.input(
-            id,
-            Input::SnapshotRead {
-                partition,
-                to,
-                chunk,
-                items,
-                applied,
-                is_last,
-            },
-        )
-    }
-
     fn start(&mut self, id: NodeId) -> SimResult {
         self.set_clocks_right(self.region_of(id));
         let present = self.present(id);
@@ -954,7 +926,6 @@ impl Simulation {
             log_busy_since: None,
             is_disk_slow: false,
             leaderships: BTreeMap::new(),
-            transfers: BTreeMap::new(),
         });
         self.trace(|| format!("{} starts", id.0));
         if let Some(script) = &mut self.script {
@@ -987,6 +958,13 @@ impl Simulation {
             let earliest = ended.map_or(self.now, |((at, _), _)| *at);
             let at = earliest.max(self.now + self.rng.u64(0..=MILLISECOND));
             self.schedule(at, peer, Event::Input(Input::Connected(id)));
+        }
+
+        // With room for all that they miss, few replicas would need a snapshot.
+        if self.script.is_none()
+            && let Some(bytes) = self.faults.archive_bytes_max
+        {
+            self.input(id, Input::ArchiveBudget(bytes))?;
         }
         self.connect(id)
     }
@@ -1023,7 +1001,9 @@ impl Simulation {
                 Some(_) => self.faults.log_entries_max * 100,
                 None => LOG_BYTES_MAX,
             },
+            chunk_bytes: 1_000,
             unapplied_bytes_max: 5_000,
+            delete_after: node::DELETE_AFTER,
             lost: self.machine(id)?.lost.clone(),
             starts_empty: false,
             recovers_without_quorum: false,
@@ -1037,6 +1017,7 @@ impl Simulation {
             regions: script.settings.clone(),
             log_entries_max: LOG_ENTRIES_MAX,
             log_bytes_max: LOG_BYTES_MAX,
+            chunk_bytes: node::CHUNK_BYTES,
             unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
             ..tiny
         })

@@ -16,6 +16,7 @@ type Counts = BTreeMap<&'static str, u64>;
 /// The kinds of events that the fixed seeds must have.
 const EVENTS: &[&str] = &[
     "answers of table feeds",
+    "archived segments",
     "broken connections",
     "bursts of loss",
     "busy leaders",
@@ -48,8 +49,8 @@ const EVENTS: &[&str] = &[
     "regions without stores",
     "renewed leases",
     "replaced",
+    "restarted snapshots",
     "retried table writes",
-    "scanned batches",
     "snapshots",
     "stalled links",
     "stopped nodes",
@@ -184,6 +185,16 @@ fn tables_expire_and_are_fed_across_a_growth() {
             ..growing(TABLES, number)
         },
     );
+}
+
+/// Scans are so rare that a fixed list of seeds has one only by chance.
+#[test]
+fn a_region_is_filled_by_a_scan() {
+    holds_with(&["scanned batches"], |number| Seed {
+        has_short_logs: true,
+        lowest_version: CLUSTER_VERSION,
+        ..plain(number)
+    });
 }
 
 /// In the first, reads meet writers while their table keeps changing. In the second, a scan ends while clients are blocked. In the

@@ -22,6 +22,7 @@ pub(crate) enum Event {
     Transfer,
     ChangeMembers,
     FetchSnapshot,
+    ReadSegment,
 }
 
 impl Event {
@@ -80,6 +81,7 @@ impl EventMix {
             (Event::Transfer, 3, true),
             (Event::ChangeMembers, 6, true),
             (Event::FetchSnapshot, 20, false),
+            (Event::ReadSegment, 40, false),
         ] {
             let factor = match (is_fault, rng.u8(0..8)) {
                 (true, 0..=1) => 0,

@@ -129,6 +129,7 @@ mod tests {
             "cuts",
             "hung disks",
             "snapshots",
+            "archived segments",
             "membership changes",
             "transfers",
             "trials",

@@ -6,8 +6,8 @@ use std::fmt;
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_consensus::{
-    Body, Config, LeaderClaim, LogIndex, LogStart, Message, PendingRead, Position, Progress,
-    ProgressState, Raft, ReadState, ReplicaId, Saved, Term,
+    Body, Config, LeaderClaim, LogIndex, LogSegment, LogStart, Message, PendingRead, Position,
+    Progress, ProgressState, Raft, ReadState, ReplicaId, Saved, Term,
 };
 
 use crate::check::{History, SimResult, check_logs, is_durable};
@@ -57,6 +57,8 @@ pub(crate) struct Replica {
     reads: Vec<Read>,
     /// A snapshot that is being fetched.
     snapshot: Option<(LogStart, Term)>,
+    /// Compacted entries, the oldest first.
+    archive: VecDeque<LogSegment>,
 }
 
 /// A read on a leader.
@@ -148,6 +150,7 @@ impl<'a> Simulation<'a> {
                 commands: Vec::new(),
                 reads: Vec::new(),
                 snapshot: None,
+                archive: VecDeque::new(),
             };
             replicas.insert(id, replica);
         }
@@ -241,6 +244,7 @@ impl<'a> Simulation<'a> {
             }
             Event::ChangeMembers => self.change_members(id)?,
             Event::FetchSnapshot => self.install_snapshot(id),
+            Event::ReadSegment => self.read_segment(id),
         }
         // Sometimes several events are processed together.
         if self.rng.bool() {
@@ -297,6 +301,7 @@ impl<'a> Simulation<'a> {
         {
             replica.snapshot = Some(snapshot);
             replica.applied = 0;
+            replica.archive.clear();
             replica.disk.write(raft.forget_log(), 0);
         }
         self.answer_clients(id)?;
@@ -481,7 +486,32 @@ impl<'a> Simulation<'a> {
         };
         if let Some(raft) = &mut replica.raft {
             let first = raft.log_start().index;
-            raft.compact(self.rng.u64(first..=replica.applied.max(first)));
+            let end = self.rng.u64(first..=replica.applied.max(first));
+
+            let mut after = first;
+            while let Some(segment) = raft.segment(after, end, self.rng.u64(..2_000)) {
+                after = segment.last().index;
+                replica.archive.push_back(segment);
+            }
+            match self.rng.u8(..4) {
+                0 => replica.archive.clear(),
+                1 => drop(replica.archive.pop_front()),
+                _ => {}
+            }
+
+            raft.set_archive_start(replica.archive.front().map(|it| it.prev.index));
+            raft.compact(end);
+        }
+    }
+
+    pub(crate) fn read_segment(&mut self, id: ReplicaId) {
+        if let Some(replica) = self.replicas.get_mut(&id)
+            && let Some(raft) = &mut replica.raft
+            && let Some(wanted) = raft.wanted_from_archive()
+            && let Some(segment) = replica.archive.iter().find(|it| wanted <= it.last().index)
+        {
+            raft.on_segment_read(segment.clone());
+            self.counts.count("archived segments");
         }
     }
 
@@ -492,6 +522,8 @@ impl<'a> Simulation<'a> {
             && let Some(raft) = &mut replica.raft
             && !raft.followers().any(|(_, progress)| is_fetching(progress))
         {
+            replica.archive.clear();
+            raft.set_archive_start(None);
             raft.compact(replica.applied);
         }
     }
@@ -506,6 +538,8 @@ impl<'a> Simulation<'a> {
             let index = start.position.index;
             if raft.install_snapshot(start, term) {
                 replica.applied = index;
+                replica.archive.clear();
+                raft.set_archive_start(None);
                 self.counts.count("snapshots");
             }
         }
@@ -522,6 +556,7 @@ impl<'a> Simulation<'a> {
         replica.commands.clear();
         replica.reads.clear();
         replica.snapshot = None;
+        replica.archive.clear();
         self.trace(|| format!("{} crashes", id.0));
         self.counts.count("crashes");
         for other in (1..=self.mix.replicas).map(ReplicaId) {

@@ -322,6 +322,7 @@ impl Simulation<'_> {
                 raft.tick();
             }
             self.install_snapshot(id);
+            self.read_segment(id);
             self.handle_ready(id)?;
         }
         for _ in 0..EXCHANGES {

@@ -3,9 +3,6 @@
 use crate::node::layout::Layout;
 use crate::{Duration, PartitionId, Time};
 
-/// The data of a replica that was removed from its group is deleted after this time. Until then the change can be undone
-/// without copying the data again.
-pub(in crate::node) const DELETE_AFTER: Duration = Duration::from_hours(1);
 /// How often a replica that should leave asks whether it has been removed.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
@@ -50,7 +47,7 @@ impl Leaving {
     }
 
     /// Whether the data can be deleted.
-    pub(super) fn is_over(&self, now: Time) -> bool {
-        matches!(self, Self::Removed(at) | Self::Dropped(at) if now.since(*at) >= DELETE_AFTER)
+    pub(super) fn is_over(&self, now: Time, delete_after: Duration) -> bool {
+        matches!(self, Self::Removed(at) | Self::Dropped(at) if now.since(*at) >= delete_after)
     }
 }

@@ -312,7 +312,11 @@ impl Replica {
 
     /// Deletes the data if this replica was removed from its group long ago.
     pub(in crate::node) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
-        if self.disk.is_clearing() || !self.leaving.is_over(step.clocks.time) {
+        if self.disk.is_clearing()
+            || !self
+                .leaving
+                .is_over(step.clocks.time, step.context.config.delete_after)
+        {
             return;
         }
         let deletion = match &mut self.raft {

@@ -1,4 +1,4 @@
-//! Decides when the older entries of a Raft log can go.
+//! Decides when the older entries of a Raft log leave the memory and the write-ahead log.
 
 use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
@@ -40,7 +40,6 @@ impl LogCompaction {
         // A follower that fetches a snapshot needs the entries after it.
         let is_fetching = |progress: &Progress| progress.state == ProgressState::Snapshot;
         let is_needed = raft.followers().any(|(_, progress)| is_fetching(progress));
-        let factor = if is_needed { 16 } else { 1 };
         let is_disk_low = context.disk_space != DiskSpace::Enough;
         let bytes_max = if is_disk_low {
             LOG_BYTES_MAX_LOW
@@ -48,13 +47,12 @@ impl LogCompaction {
             context.config.log_bytes_of(partition)
         };
         let (layout, keyspace) = (&context.config.layout, partition.keyspace);
-        let has_many = applied - start > context.config.log_entries_max * factor;
-        let is_long =
-            has_many && !layout.is_strong(keyspace) || raft.log_bytes() > bytes_max * factor;
+        let has_many = applied - start > context.config.log_entries_max;
+        let is_long = has_many && !layout.is_strong(keyspace) || raft.log_bytes() > bytes_max;
         let is_idle = !is_needed
             && now.since(self.applied_at) >= LOG_IDLE
             && raft.log_bytes() > LOG_BYTES_KEPT;
-        // A node that is away would have to fetch a snapshot when it returns.
+        // For a node that is away, the entries would only move to the archive.
         let is_here = |node: NodeId| {
             let neighbour = context.neighbours.get(&node);
             neighbour.is_some_and(|neighbour| now.since(neighbour.stable_since) >= LOG_IDLE)

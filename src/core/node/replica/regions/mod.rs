@@ -466,9 +466,17 @@ impl Replica {
                 self.evictions.on_page(page);
             }
             (QueryPurpose::Candidates, _, _) => self.evictions.on_page_failed(step.clocks.time),
+            (QueryPurpose::Chunk(chunk, to), QueryAnswer::Chunk(read), _) => {
+                self.on_chunk_read(to, chunk, read, step);
+            }
+            (QueryPurpose::SnapshotBytes, QueryAnswer::SnapshotBytes(bytes), _) => {
+                self.on_size_estimated(bytes, step);
+            }
             // The replica no longer leads, or its data is damaged.
             (
-                QueryPurpose::Stream(_)
+                QueryPurpose::Chunk(..)
+                | QueryPurpose::SnapshotBytes
+                | QueryPurpose::Stream(_)
                 | QueryPurpose::SendPage(..)
                 | QueryPurpose::AnswerRegion(_)
                 | QueryPurpose::Compare

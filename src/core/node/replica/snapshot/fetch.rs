@@ -4,7 +4,16 @@
 use sterna_consensus::{LogIndex, LogStart};
 
 use crate::node::applier::SnapshotItem;
+use crate::node::replica::catch_up::{STUCK_AFTER, seconds_left};
+use crate::node::view::{CatchUpStage, CatchUpView};
 use crate::{Duration, NodeId, Time};
+
+/// The longest time until a chunk is requested again.
+const RETRY_MAX: Duration = Duration::from_mins(1);
+/// While another node could send a new snapshot, a silent sender gets as long as the copy has taken, within these limits. Without the
+/// sender, the group may need this replica for its majority.
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const PATIENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct SnapshotFetch {
@@ -14,6 +23,15 @@ pub(crate) struct SnapshotFetch {
     /// The last log entry in the snapshot; known with the first chunk.
     applied: LogIndex,
     step: Step,
+    bytes: u64,
+    /// When the first chunk was requested.
+    began_at: Time,
+    /// When the next chunk was first requested.
+    awaited_since: Time,
+    /// How long the last chunk took.
+    last_wait: Duration,
+    /// Since when the sender has been silent, while another node leads.
+    replaceable_since: Option<Time>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +40,7 @@ enum Step {
     Clearing,
     /// The chunk can be requested.
     Ready,
-    /// The chunk was requested at this time.
+    /// The chunk was last requested at this time.
     Requested(Time),
     /// The connection has closed before the chunk arrived.
     Lost,
@@ -43,6 +61,15 @@ pub(in crate::node) struct SnapshotChunk {
     pub(in crate::node) end: Option<LogStart>,
 }
 
+impl SnapshotChunk {
+    pub(super) fn bytes(&self) -> usize {
+        self.items
+            .iter()
+            .map(|(_, name, value)| name.len() + value.len())
+            .sum()
+    }
+}
+
 impl SnapshotFetch {
     pub(super) fn new(from: NodeId) -> Self {
         Self {
@@ -50,6 +77,11 @@ impl SnapshotFetch {
             chunk: 0,
             applied: 0,
             step: Step::Clearing,
+            bytes: 0,
+            began_at: Time(0),
+            awaited_since: Time(0),
+            last_wait: Duration::ZERO,
+            replaceable_since: None,
         }
     }
 
@@ -71,7 +103,7 @@ impl SnapshotFetch {
     }
 
     /// The node that sends the chunks.
-    pub(super) fn sender(&self) -> NodeId {
+    pub(crate) fn sender(&self) -> NodeId {
         self.from
     }
 
@@ -86,35 +118,94 @@ impl SnapshotFetch {
         }
     }
 
-    /// Whether a chunk is late: its sender may have restarted, or be gone.
-    pub(super) fn has_stopped(&self, now: Time, timeout: Duration) -> bool {
-        self.step == Step::Lost
-            || matches!(self.step, Step::Requested(at) if now.since(at) > timeout)
+    /// The last log entry in the snapshot, or 0 before the first chunk.
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.applied
     }
 
-    /// Returns the chunk to request next, and the node that sends it, unless something else comes first.
-    pub(super) fn request(&mut self, now: Time) -> Option<(NodeId, u32)> {
-        let is_ready = self.step == Step::Ready;
-        is_ready.then(|| {
-            self.step = Step::Requested(now);
-            (self.from, self.chunk)
-        })
+    pub(super) fn has_chunks(&self) -> bool {
+        self.chunk > 0
     }
 
-    /// Whether a chunk is the one that was requested. Then it has to be written.
-    pub(super) fn accept(&mut self, arrived: &SnapshotChunk) -> bool {
-        let is_same_snapshot = arrived.chunk == 0 || self.applied == arrived.applied;
-        let is_next = self.is_waiting()
-            && (self.from, self.chunk) == (arrived.from, arrived.chunk)
-            && is_same_snapshot;
-        if is_next {
-            (self.chunk, self.applied) = (arrived.chunk + 1, arrived.applied);
-            self.step = if arrived.end.is_some() {
-                Step::Complete
-            } else {
-                Step::Writing
-            };
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_chunks() || self.is_waiting()
+    }
+
+    /// Whether this is the chunk that was requested.
+    pub(super) fn awaits(&self, from: NodeId, chunk: u32) -> bool {
+        matches!(self.step, Step::Requested(_) | Step::Lost)
+            && (self.from, self.chunk) == (from, chunk)
+    }
+
+    /// Whether the request or its chunk seems lost. The timeout follows the link, or repeated chunks would crowd a slow one.
+    pub(super) fn is_late(&self, now: Time, timeout_min: Duration) -> bool {
+        let Step::Requested(at) = self.step else {
+            return self.step == Step::Lost;
+        };
+
+        let timeout = (self.last_wait * 2).max(at.since(self.awaited_since));
+        now.since(at) > timeout.clamp(timeout_min, RETRY_MAX)
+    }
+
+    /// Notes whether the sender is silent while another node leads. Returns whether that has lasted too long.
+    pub(super) fn gives_up(&mut self, now: Time, is_replaceable: bool) -> bool {
+        if !is_replaceable || !self.has_chunks() || self.step == Step::Complete {
+            self.replaceable_since = None;
+            return false;
         }
-        is_next
+
+        let since = *self.replaceable_since.get_or_insert(now);
+        now.since(since) > since.since(self.began_at).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.step == Step::Ready
+    }
+
+    /// Notes that the next chunk is requested from this node, and returns its number.
+    pub(super) fn request(&mut self, now: Time, from: NodeId) -> u32 {
+        if !self.is_waiting() {
+            self.awaited_since = now;
+        }
+        if !self.has_chunks() {
+            self.began_at = now;
+        }
+
+        self.from = from;
+        self.step = Step::Requested(now);
+        self.chunk
+    }
+
+    /// The awaited chunk has arrived, and is being written.
+    pub(super) fn accept(&mut self, now: Time, arrived: &SnapshotChunk) {
+        self.chunk += 1;
+        self.applied = arrived.applied;
+        self.bytes += arrived.bytes() as u64;
+        self.last_wait = now.since(self.awaited_since);
+
+        self.step = if arrived.end.is_some() {
+            Step::Complete
+        } else {
+            Step::Writing
+        };
+    }
+
+    pub(crate) fn view(&self, now: Time, estimated_bytes: Option<u64>) -> CatchUpView {
+        if self.step == Step::Clearing {
+            return CatchUpView::default();
+        }
+
+        let total_bytes = estimated_bytes.filter(|total| *total > self.bytes);
+        let time_for =
+            |total| seconds_left(self.bytes, now.since(self.began_at), total - self.bytes);
+        CatchUpView {
+            stage: CatchUpStage::Copying,
+            copied_bytes: self.bytes,
+            total_bytes,
+            seconds_left: total_bytes.and_then(time_for),
+            is_stuck: self.awaits(self.from, self.chunk)
+                && now.since(self.awaited_since) >= STUCK_AFTER,
+            ..CatchUpView::default()
+        }
     }
 }

@@ -1,15 +1,17 @@
 //! Snapshots: a replica that needs entries which the leader's log no longer has gets the leader's whole state, in chunks.
 
 pub(super) mod fetch;
+pub(super) mod send;
 
-use sterna_consensus::{LogIndex, LogStart};
+use sterna_consensus::LogStart;
 
-use crate::NodeId;
-use crate::node::applier::{SnapshotItem, StoreOp};
+use crate::node::applier::StoreOp;
+use crate::node::context::Context;
 use crate::node::event::{Output, Report};
-use crate::node::message::Message;
+use crate::node::message::{Message, RestartCause};
 use crate::node::services::StepContext;
 use crate::node::tuning::GroupTuning;
+use crate::{Duration, NodeId, Time};
 
 use super::Replica;
 use super::log::disk_order::AfterSync;
@@ -17,12 +19,25 @@ use fetch::{SnapshotChunk, SnapshotFetch};
 
 /// The most chunks that a node requests from other regions at the same time. More would be late on a slow link.
 const FAR_CHUNKS_MAX: usize = 2;
+/// The most snapshots that a node fetches from its region at the same time. Each takes memory at its sender.
+const NEAR_COPIES_MAX: usize = 4;
+/// A copy goes on after a break of up to this length.
+pub(super) const BREAK_MAX: Duration = Duration::from_mins(10);
 
 impl Replica {
     /// The node from which this replica awaits a chunk.
     pub(in crate::node) fn awaited_sender(&self) -> Option<NodeId> {
         let fetch = self.snapshot_fetch.as_ref()?;
         fetch.is_waiting().then(|| fetch.sender())
+    }
+
+    /// Whether it counts towards [`NEAR_COPIES_MAX`]. A copy whose sender is away must not hold up the others.
+    pub(in crate::node) fn copies_nearby(&self, now: Time, context: &Context) -> bool {
+        self.snapshot_fetch.as_ref().is_some_and(|fetch| {
+            fetch.has_begun()
+                && context.config.layout.is_near(fetch.sender())
+                && context.is_alive(fetch.sender(), now)
+        })
     }
 
     /// Deletes this replica's state, and fetches that of another.
@@ -32,6 +47,26 @@ impl Replica {
         self.clear(Some(deletion), step);
         self.snapshot_fetch = Some(SnapshotFetch::new(from));
         step.report(Report::FetchingSnapshot(self.partition, from));
+
+        // The last snapshot was complete, but the entries after it are gone.
+        if self.catch_up.is_copying() {
+            self.report_restart(RestartCause::LogTooShort, step);
+        }
+        self.catch_up.on_copy_begun();
+    }
+
+    fn restart_snapshot(&mut self, cause: RestartCause, step: &mut StepContext<'_>) {
+        let leader = self.leader();
+        if let Some(fetch) = &mut self.snapshot_fetch {
+            fetch.restart(leader);
+            self.clear(None, step);
+            self.report_restart(cause, step);
+        }
+    }
+
+    fn report_restart(&mut self, cause: RestartCause, step: &mut StepContext<'_>) {
+        self.catch_up.on_copy_restarted(cause);
+        step.report(Report::SnapshotRestarted(self.partition, cause));
     }
 
     /// A new leader may still have the whole log, and send it. Then no snapshot is needed.
@@ -42,52 +77,68 @@ impl Replica {
         }
     }
 
-    /// Requests the next chunk when the limit for copies allows it. Starts again if a chunk is late.
+    /// Requests the next chunk when the limit for copies allows it, or a late one again.
     pub(super) fn continue_snapshot(&mut self, step: &mut StepContext<'_>) {
         let leader = self.leader();
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        let tuning = GroupTuning::of(step.layout(), self.partition);
-        let is_far = !step.layout().is_near(fetch.sender());
-        if fetch.has_stopped(step.clocks.time, tuning.chunk_timeout) {
-            fetch.restart(leader);
-            self.clear(None, step);
-        } else if step.services.may_copy(step.clocks.time)
-            && (!is_far || step.services.far_chunks < FAR_CHUNKS_MAX)
-            && let Some((from, chunk)) = fetch.request(step.clocks.time)
-        {
-            step.services.far_chunks += usize::from(is_far);
+        let now = step.clocks.time;
+        let is_alive = |node| step.context.is_alive(node, now);
+
+        // Until the first chunk has arrived, another sender costs nothing.
+        let from = leader
+            .filter(|_| !fetch.has_chunks())
+            .unwrap_or(fetch.sender());
+        let timeout = GroupTuning::of(step.layout(), self.partition).chunk_timeout;
+        let is_late = is_alive(from) && fetch.is_late(now, timeout);
+
+        // An earlier release reports no positions. It neither repeats a chunk, nor says that it cannot.
+        let sender = step.context.replica_on(from);
+        let can_repeat = sender.is_some_and(|it| self.positions.of(it).is_some());
+        let is_replaceable = !is_alive(from) && leader.is_some_and(is_alive);
+        if fetch.gives_up(now, is_replaceable) || is_late && fetch.has_chunks() && !can_repeat {
+            return self.restart_snapshot(RestartCause::SenderSilent, step);
+        }
+
+        if !(fetch.is_ready() || is_late) || !step.services.may_copy(now) {
+            return;
+        }
+
+        let (has_turn, turns, turns_max) = if step.layout().is_near(from) {
+            (
+                fetch.has_begun(),
+                &mut step.services.near_copies,
+                NEAR_COPIES_MAX,
+            )
+        } else {
+            (
+                fetch.is_waiting(),
+                &mut step.services.far_chunks,
+                FAR_CHUNKS_MAX,
+            )
+        };
+        if has_turn || *turns < turns_max {
+            *turns += usize::from(!has_turn);
+
             let partition = self.partition;
-            let request = Message::FetchSnapshot { partition, chunk };
-            step.send(from, request);
+            let chunk = fetch.request(now, from);
+            step.send(from, Message::FetchSnapshot { partition, chunk });
         }
     }
 
-    /// Sends a chunk that the store has read to the replica that fetches it.
-    pub(in crate::node) fn on_snapshot_read(
+    /// The sender cannot go on. A first chunk is simply requested again when it is late.
+    pub(in crate::node) fn on_snapshot_gone(
         &mut self,
-        to: NodeId,
+        from: NodeId,
         chunk: u32,
-        items: Vec<SnapshotItem>,
-        applied: LogIndex,
-        is_last: bool,
+        cause: RestartCause,
         step: &mut StepContext<'_>,
     ) {
-        // A snapshot is useless if the log no longer reaches back to it.
-        let start = self
-            .raft
-            .as_ref()
-            .and_then(|raft| raft.snapshot_at(applied));
-        let Some(start) = start else { return };
-        let message = Message::Snapshot {
-            partition: self.partition,
-            chunk,
-            applied,
-            items,
-            end: is_last.then_some(start),
-        };
-        step.send(to, message);
+        let fetch = self.snapshot_fetch.as_ref();
+        if fetch.is_some_and(|it| it.has_chunks() && it.awaits(from, chunk)) {
+            self.restart_snapshot(cause, step);
+        }
     }
 
     /// Installs a chunk.
@@ -99,19 +150,21 @@ impl Replica {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        if !fetch.accept(&chunk) {
+        if !fetch.awaits(chunk.from, chunk.chunk) {
             return;
         }
+        if fetch.has_chunks() && fetch.applied() != chunk.applied {
+            return self.restart_snapshot(RestartCause::SnapshotDropped, step);
+        }
+        fetch.accept(step.clocks.time, &chunk);
+
         if !step.layout().is_near(chunk.from) {
             step.services.far_chunks = step.services.far_chunks.saturating_sub(1);
         }
-        let sizes = chunk
-            .items
-            .iter()
-            .map(|(_, name, value)| name.len() + value.len());
         let rate = step.layout().limits.copy_bytes_per_second;
         step.services
-            .count_copied(step.clocks.time, sizes.sum(), rate);
+            .count_copied(step.clocks.time, chunk.bytes(), rate);
+
         let install = StoreOp::Install(self.partition, chunk.items);
         step.services.outputs.push(Output::Store(install));
         if let Some(start) = chunk.end {

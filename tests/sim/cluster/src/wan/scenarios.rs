@@ -10,6 +10,7 @@ use super::figures::{Figures, ratio, seconds};
 use super::{KB, MB, MBIT, Run};
 use crate::layout::{KEYSPACE, NEIGHBOUR};
 use crate::links::Shape;
+use crate::machine::Disk;
 use crate::simulation::{MILLISECOND, SECOND};
 
 /// The region whose clients write.
@@ -52,6 +53,8 @@ pub(crate) enum Scenario {
     BusyLargeKey,
     /// The nearest source of a new region has 0.5 Mbit/s, and the other one 100.
     SlowSource,
+    /// A new disk needs 170 s for its copy, under 3.3 MB/s of writes. The sender pauses at 70 %.
+    LongCopy,
 }
 
 impl Scenario {
@@ -73,6 +76,7 @@ impl Scenario {
             Self::InterruptedScan => interrupted_scan,
             Self::BusyLargeKey => busy_large_key,
             Self::SlowSource => slow_source,
+            Self::LongCopy => long_copy,
         };
         Figures::collect(|figures| script(run, figures))
     }
@@ -435,6 +439,51 @@ fn priority(run: Run, figures: &mut Figures) -> SimResult {
         5.0,
     );
     figures.at_least("useful Mbit/s", ratio((high + normal) / 20, MBIT), 8.5);
+    cluster.finish()
+}
+
+fn long_copy(run: Run, figures: &mut Figures) -> SimResult {
+    let setup = Setup {
+        regions: 1,
+        nodes_per_region: 3,
+        ..two_regions(MBIT)
+    };
+    let mut cluster = Cluster::start(run, setup)?;
+    cluster.simulation.layout.limits.copy_bytes_per_second = 200 * KB;
+    cluster.simulation.announce_layout();
+
+    let overwrites = Load {
+        value_bytes: 100 * KB,
+        keys: 340,
+        ..Load::new(WRITER, 3_300 * KB)
+    };
+    cluster.loads = vec![overwrites];
+    cluster.run(12 * SECOND)?;
+
+    let partition = PartitionId {
+        keyspace: KEYSPACE,
+        index: 0,
+    };
+    let sender = cluster
+        .leader(WRITER, partition)
+        .ok_or("there is no leader")?;
+    let mut nodes = cluster.nodes(WRITER).into_iter();
+    let receiver = nodes
+        .find(|it| *it != sender)
+        .ok_or("there is no follower")?;
+
+    cluster.kill(receiver)?;
+    let simulation = &mut cluster.simulation;
+    simulation.machine(receiver)?.disk = Disk::new(&mut simulation.rng);
+    cluster.run(120 * SECOND)?;
+
+    let simulation = &mut cluster.simulation;
+    simulation.machine(sender)?.frozen_until = simulation.now + 3 * SECOND;
+    let took = 120.0 + cluster.run_until(80 * SECOND, |it| it.simulation.is_equal())?;
+
+    let restarts = cluster.simulation.counts.get("restarted snapshots");
+    figures.between("seconds until level", took, 160.0, 187.0);
+    figures.at_most("restarts", ratio(*restarts.unwrap_or(&0), 1), 0.0);
     cluster.finish()
 }
 

@@ -1,0 +1,148 @@
+//! Compacted log entries that are kept for a member which is away.
+
+use super::*;
+use crate::ArchiveOp;
+
+const MB: u64 = 1_000_000;
+
+fn copies(cluster: &Cluster) -> usize {
+    cluster.count(|report| matches!(report, Report::FetchingSnapshot(..)))
+}
+
+fn stored_bytes(cluster: &Cluster, id: NodeId) -> u64 {
+    let segments = cluster.machines[&id].store.segments();
+    segments.iter().map(|it| it.bytes).sum()
+}
+
+/// Three nodes, and the disk of the third, which has missed 20 MB.
+fn with_absent_node() -> (Cluster, (DiskId, Memory)) {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    let absent = cluster.stop(C);
+    cluster.fill(A);
+    assert!(stored_bytes(&cluster, A) > 5 * MB);
+    (cluster, absent)
+}
+
+fn come_back(cluster: &mut Cluster, (disk, store): (DiskId, Memory)) {
+    cluster.start_on(C, disk, store);
+    cluster.advance(2 * SECOND);
+    assert!(cluster.is_equal());
+}
+
+#[test]
+fn a_node_gets_what_it_has_missed_from_any_leader_also_after_restarts() {
+    let (mut cluster, absent) = with_absent_node();
+    cluster.restart(A);
+    cluster.restart(B);
+    cluster.input(A, Input::DiskSlow(true));
+    cluster.advance(40 * SECOND);
+    cluster.input(A, Input::DiskSlow(true));
+    cluster.advance(SECOND);
+    assert_eq!(cluster.leader(), Some(B));
+
+    come_back(&mut cluster, absent);
+    assert_eq!(copies(&cluster), 0);
+    assert_eq!([A, B, C].map(|id| stored_bytes(&cluster, id)), [0; 3]);
+}
+
+#[test]
+fn nothing_is_archived_while_all_members_follow() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    for _ in 0..20 {
+        cluster.put(A, "k", vec![0; 1_000_000]);
+        cluster.deliver_messages();
+        assert_eq!([A, B, C].map(|id| stored_bytes(&cluster, id)), [0; 3]);
+        cluster.advance(100 * MILLISECOND);
+    }
+}
+
+#[test]
+fn an_archive_goes_when_a_copy_is_cheaper() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    let absent = cluster.stop(C);
+    for _ in 0..40 {
+        cluster.must_put(A, "k", vec![0; 1_000_000]);
+    }
+
+    cluster.advance(30 * SECOND);
+    assert_eq!([A, B].map(|id| stored_bytes(&cluster, id)), [0; 2]);
+
+    come_back(&mut cluster, absent);
+    assert_eq!(copies(&cluster), 1);
+}
+
+#[test]
+fn an_archive_lasts_exactly_as_far_as_its_budget() {
+    for (lacking, wanted_copies) in [(0, 0), (1, 1)] {
+        let (mut cluster, absent) = with_absent_node();
+        let budget = stored_bytes(&cluster, A) - lacking;
+        cluster.limit_archives(budget);
+        cluster.advance(200 * MILLISECOND);
+        assert!(stored_bytes(&cluster, A) <= budget);
+
+        come_back(&mut cluster, absent);
+        assert_eq!(copies(&cluster), wanted_copies);
+    }
+}
+
+#[test]
+fn a_missing_segment_costs_a_copy() {
+    for is_restarted in [false, true] {
+        let (mut cluster, absent) = with_absent_node();
+        for id in [A, B] {
+            let store = &mut cluster.machine(id).store;
+            store.change_archive(ArchiveOp::Delete(store.segments()[1]));
+            if is_restarted {
+                cluster.restart(id);
+            }
+        }
+
+        come_back(&mut cluster, absent);
+        assert_eq!(copies(&cluster), 1);
+        assert_eq!(stored_bytes(&cluster, A), 0);
+    }
+}
+
+/// A rolling restart waits for readiness before it stops the next node.
+#[test]
+fn a_node_is_ready_only_when_it_has_applied_what_it_has_missed() {
+    let (mut cluster, (disk, store)) = with_absent_node();
+    cluster.start_on(C, disk, store);
+    cluster.pause_writer(C);
+
+    for (seconds, is_stuck) in [(5, false), (30, true)] {
+        cluster.advance(seconds * SECOND);
+        let view = cluster.view_of(C);
+        let shown = view.catching_up[&PARTITION];
+        assert!(!view.is_available());
+        assert!(shown.entries_behind >= 20, "{shown:?}");
+        assert_eq!(
+            (shown.stage, shown.is_stuck),
+            (CatchUpStage::Replaying, is_stuck)
+        );
+    }
+
+    cluster.apply(C);
+    cluster.advance(SECOND);
+    let view = cluster.view_of(C);
+    assert!(view.is_available() && view.catching_up.is_empty());
+}
+
+/// It was away until its entries were given up, and returns with a release that reports no positions.
+#[test]
+fn the_log_is_kept_for_a_node_that_was_rolled_back() {
+    let (mut cluster, (disk, store)) = with_absent_node();
+    cluster.overflow_logs(A);
+    cluster.advance(31 * SECOND);
+
+    cluster.is_held = |message| message.is_left_out_at(9);
+    cluster.start_on(C, disk, store);
+    cluster.connect(A, C);
+    cluster.advance(31 * SECOND);
+    assert_eq!(copies(&cluster), 1);
+
+    let absent = cluster.stop(C);
+    cluster.fill(A);
+    come_back(&mut cluster, absent);
+    assert_eq!(copies(&cluster), 1);
+}

@@ -1,0 +1,105 @@
+//! Findings about replicas that are behind their leaders or copying, and about partitions whose copy would take too long.
+
+use indicatif::{DecimalBytes, HumanCount, HumanDuration};
+use sterna_core::Duration;
+use sterna_core::node::{CatchUpStage, CatchUpView, RestartCause};
+use sterna_placement::{Keyspace, NodeDescriptor};
+
+use crate::console::report::CATCH_UPS_REPORTED;
+
+use super::Severity::{Info, Warning};
+use super::{Cluster, Finding};
+
+/// Describes the worst replica of a node, and counts the others.
+pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<Finding> {
+    let all = &cluster.survey.report(node.id)?.catching_up;
+    let (partition, worst) = all.first()?;
+    let partition = cluster.topology.partition_name(*partition);
+
+    let mut sentences = vec![format!(
+        "Node {} {}.",
+        node.name,
+        progress(worst, &partition)
+    )];
+    sentences.extend(worst.restart_cause.map(|cause| match worst.restarts {
+        1 => format!("The copy began again, because {cause}."),
+        count => format!("The copy began again {count} times, the last time because {cause}."),
+    }));
+    sentences.extend(match all.len() {
+        1 => None,
+        CATCH_UPS_REPORTED => Some(format!(
+            "At least {CATCH_UPS_REPORTED} of its replicas are catching up."
+        )),
+        count => Some(format!("In all, {count} of its replicas are catching up.")),
+    });
+
+    let kind = if worst.is_stuck {
+        "replica_stuck"
+    } else {
+        "replica_behind"
+    };
+    let severity = if worst.is_stuck { Warning } else { Info };
+    let finding = Finding::new(severity, kind, sentences.join(" "), advice(worst));
+    Some(finding.at_nodes(cluster, &[node]))
+}
+
+fn progress(view: &CatchUpView, partition: &str) -> String {
+    let copied = DecimalBytes(view.copied_bytes);
+    let state = match (view.stage, view.total_bytes) {
+        (CatchUpStage::Erasing, _) => {
+            format!("erases its replica of {partition} before it copies a new one")
+        }
+        (CatchUpStage::Copying, None) => format!("has copied {copied} of {partition}"),
+        (CatchUpStage::Copying, Some(total)) => format!(
+            "has copied {copied} of about {} of {partition}",
+            DecimalBytes(total)
+        ),
+        (CatchUpStage::Replaying, _) => format!(
+            "is {} log entries behind in {partition}",
+            HumanCount(view.entries_behind)
+        ),
+    };
+
+    match view.seconds_left {
+        Some(seconds) => format!(
+            "{state}, and needs about {} more",
+            HumanDuration(Duration::from_secs(seconds))
+        ),
+        None => state,
+    }
+}
+
+fn advice(view: &CatchUpView) -> &'static str {
+    if !view.is_stuck {
+        "Keep the other nodes running until it has caught up."
+    } else if view.restart_cause == Some(RestartCause::LogTooShort) {
+        "It may never finish. Free disk space on the other nodes, raise `raft_archive_bytes_max` or `copy_bytes_per_second`, or write less."
+    } else if view.stage == CatchUpStage::Replaying {
+        "It does not gain on its leader. Check its disk, its processors and its network, or write less."
+    } else {
+        "The copy does not get through. Check the other nodes of the partition, and the network to them."
+    }
+}
+
+pub(super) fn of_large_partition(cluster: &Cluster<'_>, keyspace: &Keyspace) -> Option<Finding> {
+    let reports = cluster
+        .topology
+        .nodes()
+        .filter_map(|node| cluster.survey.report(node.id));
+    let (_, bytes) = reports
+        .flat_map(|report| &report.large_partitions)
+        .filter(|(id, _)| *id == keyspace.id)
+        .max()?;
+
+    let name = &keyspace.name;
+    let seconds = bytes / cluster.topology.limits.copy_bytes_per_second;
+    let summary = format!(
+        "A partition of keyspace {name} has about {}, so its copy to a new disk or node would take {} or more.",
+        DecimalBytes(*bytes),
+        HumanDuration(Duration::from_secs(seconds))
+    );
+    let advice = format!(
+        "Divide it with `sterna keyspace grow {name} --partitions N`, or raise `copy_bytes_per_second`."
+    );
+    Some(Finding::new(Warning, "partition_large", summary, advice))
+}
