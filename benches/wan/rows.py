@@ -565,10 +565,11 @@ def strong_outage_s(options: Options, backlog_bytes: float) -> float:
         cluster.cut()
         writer.fill(6e6 * options.scale)
 
-        # A Raft log keeps 16 MiB. Of a pipeline, it may get only the last value.
+        # A Raft log keeps 16 MiB, and its archive 16 MiB more than the data. Of a pipeline, it may get only the last value.
         writer.make_value = bytes
-        for _ in range(20):
+        for _ in range(80):
             writer.write([0], 1_000_000)
+        require("a gives up its archive", lambda: not any(cluster.metric("a", "sterna_raft_archive_bytes")))
         Writer(cluster).fill(backlog_bytes)
 
         cluster.relay.shape("b", mbit=10)

@@ -114,7 +114,7 @@ pub struct Settings {
     pub max_offset: Duration,
     /// Up to cluster version 8: the partition's number, and how many its keyspace has.
     pub place: (u16, u16),
-    /// Fewer changes than these take no detour. Up to cluster version 8, they do not wait for their partition's turn after an outage.
+    /// Fewer changes than these are not left to a scan. Up to cluster version 8, they do not wait for their partition's turn after an outage.
     pub backlog_min: u64,
     /// In a cache that may forget any key: with more bytes of tombstones, regions that are away are given up.
     pub garbage_bytes_max: Option<u64>,

@@ -11,6 +11,8 @@ use super::{LinkLoad, Peer, ReplicationContext, Replicator, Standing};
 
 /// A detour that works lasts at least this long. Only a new try shows whether the direct link has recovered.
 const DETOUR_MIN: Duration = Duration::from_secs(10);
+/// A single change is probably on its way. A higher limit would keep partitions with few but large values on a slow link.
+const MISSING_MIN: u64 = 2;
 /// A detour begins through a region that has this percentage of the missing changes.
 const LEAD_TO_BEGIN: u64 = 75;
 /// It ends if that region has less than this.
@@ -105,7 +107,7 @@ impl Replicator {
             .applied(origin)
             .saturating_sub(self.accepted(origin, state));
         if direct.detour.is_some()
-            || missing < self.settings.backlog_min
+            || missing < MISSING_MIN
             || !self.is_direct(moment.time, origin, state)
             || !self.is_behind(moment, origin.region)
         {

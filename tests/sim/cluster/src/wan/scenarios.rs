@@ -31,6 +31,8 @@ pub(crate) enum Scenario {
     SlowRegion,
     /// Clients write 8 Mbit/s. The direct link has 2, and the way through a third region 100.
     Detour,
+    /// The same with values of 50 KB in 16 partitions, so that each has only a few changes.
+    SparseDetour,
     /// One keyspace imports 30 MB over 20 Mbit/s, while another writes little.
     NoisyKeyspace,
     /// A value of 300 KB changes 300 times during a cut.
@@ -65,6 +67,7 @@ impl Scenario {
             Self::StuckRepair => stuck_repair,
             Self::SlowRegion => slow_region,
             Self::Detour => detour,
+            Self::SparseDetour => sparse_detour,
             Self::NoisyKeyspace => noisy_keyspace,
             Self::SameRecord => same_record,
             Self::NewRegion => new_region,
@@ -201,6 +204,29 @@ fn detour(run: Run, figures: &mut Figures) -> SimResult {
         1.3,
     );
     Ok(())
+}
+
+fn sparse_detour(run: Run, figures: &mut Figures) -> SimResult {
+    let setup = Setup {
+        regions: 3,
+        partitions: 16,
+        ..two_regions(100 * MBIT)
+    };
+    let mut cluster = Cluster::start(run, setup)?;
+    cluster
+        .simulation
+        .links
+        .set_shape(WRITER, READER, link(2 * MBIT));
+
+    cluster.loads = vec![Load {
+        value_bytes: 50 * KB,
+        ..Load::new(WRITER, 8 * MBIT)
+    }];
+    cluster.run(40 * SECOND)?;
+
+    let lag = seconds(cluster.ledger(READER)?.worst_lag(KEYSPACE));
+    figures.at_most("seconds of lag", lag, 15.0);
+    cluster.finish()
 }
 
 fn noisy_keyspace(run: Run, figures: &mut Figures) -> SimResult {
