@@ -561,6 +561,7 @@ def strong_outage_s(options: Options, backlog_bytes: float) -> float:
         writer = Writer(cluster, keyspace="strong")
         writer.write([0], 100)
         require("a leads", lambda: any(cluster.metric("a", 'sterna_raft_groups_led{scope="cluster"')))
+        cluster.run("verify --wait 1m")
 
         cluster.cut()
         writer.fill(6e6 * options.scale)

@@ -11,9 +11,10 @@ use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
 use crate::node::layout::Layout;
 use crate::node::link::TransportReport;
-use crate::node::message::{Message, RestartCause};
+use crate::node::message::Message;
 use crate::node::pubsub::Publication;
 use crate::node::query::{Query, QueryAnswer};
+use crate::node::view::RestartCause;
 use crate::request::{Outcome, Request};
 use crate::{KeyspaceId, NodeId, PartitionId, RegionId, SegmentId, Time, Wall};
 

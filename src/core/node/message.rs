@@ -14,6 +14,7 @@ use crate::node::layout::DiskId;
 use crate::node::link::LinkMessage;
 use crate::node::pubsub::{Parcel, Publication, Topic};
 use crate::node::stages::WriteTimes;
+use crate::node::view::RestartCause;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
 use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall};
@@ -223,30 +224,6 @@ pub struct LogPosition {
     pub is_behind: bool,
     /// While it sends a snapshot: the estimated size of that.
     pub snapshot_bytes: Option<u64>,
-}
-
-/// Why the copy of a replica began again.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RestartCause {
-    /// The sender did not answer for long.
-    SenderSilent,
-    /// The sender no longer has the snapshot: it has restarted, its disk has become nearly full, or the break was too long.
-    SnapshotDropped,
-    /// The log entries after the snapshot were not kept.
-    LogTooShort,
-}
-
-impl std::fmt::Display for RestartCause {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(match self {
-            Self::SenderSilent => "its sender did not answer",
-            Self::SnapshotDropped => {
-                "its sender has restarted, run short of disk space, or waited for over ten minutes"
-            }
-            Self::LogTooShort => "the other nodes could not keep all that was written meanwhile",
-        })
-    }
 }
 
 /// A question that one node asks another for its console, or the answer. A third node may relay both.

@@ -61,7 +61,7 @@ pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use message::{
     Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, LogPosition, Message, NodeReport,
-    ReadClaim, RestartCause, VersionReport,
+    ReadClaim, VersionReport,
 };
 pub use pubsub::{
     Audience, Gateway, GatewayAction, Parcel, PeerChange, Probe, Publication, Subscriptions, Topic,
@@ -70,7 +70,7 @@ pub use pubsub::{
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
-pub use view::{CatchUpStage, CatchUpView, FlowView, RegionView, View};
+pub use view::{CatchUpStage, CatchUpView, FlowView, RegionView, RestartCause, View};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;

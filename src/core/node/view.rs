@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::node::inventory::WitnessRecord;
-use crate::node::message::RestartCause;
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
 use crate::replicate::Stall;
@@ -123,6 +122,30 @@ pub enum CatchUpStage {
     Copying,
     /// It fetches and applies log entries.
     Replaying,
+}
+
+/// Why the copy of a replica began again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestartCause {
+    /// The sender did not answer for long.
+    SenderSilent,
+    /// The sender no longer has the snapshot: it has restarted, its disk has become nearly full, or the break was too long.
+    SnapshotDropped,
+    /// The log entries after the snapshot were not kept.
+    LogTooShort,
+}
+
+impl std::fmt::Display for RestartCause {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(match self {
+            Self::SenderSilent => "its sender did not answer",
+            Self::SnapshotDropped => {
+                "its sender has restarted, run short of disk space, or waited for over ten minutes"
+            }
+            Self::LogTooShort => "the other nodes could not keep all that was written meanwhile",
+        })
+    }
 }
 
 /// The replication between this region and another.

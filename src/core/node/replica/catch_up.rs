@@ -3,8 +3,7 @@
 use sterna_consensus::LogIndex;
 
 use crate::node::context::Context;
-use crate::node::message::RestartCause;
-use crate::node::view::{CatchUpStage, CatchUpView};
+use crate::node::view::{CatchUpStage, CatchUpView, RestartCause};
 use crate::{Duration, Time};
 
 use super::Replica;

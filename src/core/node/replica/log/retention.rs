@@ -19,9 +19,9 @@ const SEGMENTS_PER_LOG: u64 = 4;
 #[derive(Debug, Default)]
 pub(crate) struct SizeEstimate {
     bytes: Option<u64>,
-    /// When the store was last asked, and which entry was applied then.
+    /// When the store was last asked, with the applied entry and the size of the archive at that time.
     asked_at: Time,
-    applied: LogIndex,
+    basis: (LogIndex, u64),
 }
 
 impl Replica {
@@ -133,14 +133,16 @@ impl Replica {
     /// When the size was last estimated, if that is due again.
     pub(in crate::node) fn size_outdated_since(&self, now: Time) -> Option<Time> {
         let applied = self.applied.state.last_applied.index;
-        let has_changed = applied > 0 && applied != self.size.applied;
+
+        // The archive still grows after the last write, and only an estimate limits it.
+        let has_changed = applied > 0 && (applied, self.archive.bytes()) != self.size.basis;
         let is_due = has_changed && now.since(self.size.asked_at) >= ESTIMATE_EVERY;
         is_due.then_some(self.size.asked_at)
     }
 
     pub(in crate::node) fn estimate_size(&mut self, step: &mut StepContext<'_>) {
         self.size.asked_at = step.clocks.time;
-        self.size.applied = self.applied.state.last_applied.index;
+        self.size.basis = (self.applied.state.last_applied.index, self.archive.bytes());
         self.queries
             .send(QueryPurpose::SnapshotBytes, Query::SnapshotBytes, step);
     }

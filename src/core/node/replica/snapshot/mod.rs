@@ -8,9 +8,10 @@ use sterna_consensus::LogStart;
 use crate::node::applier::StoreOp;
 use crate::node::context::Context;
 use crate::node::event::{Output, Report};
-use crate::node::message::{Message, RestartCause};
+use crate::node::message::Message;
 use crate::node::services::StepContext;
 use crate::node::tuning::GroupTuning;
+use crate::node::view::RestartCause;
 use crate::{Duration, NodeId, Time};
 
 use super::Replica;

@@ -6,11 +6,12 @@ use sterna_consensus::LogStart;
 
 use crate::node::chunks::{ChunkRead, SnapshotRest};
 use crate::node::event::DiskSpace;
-use crate::node::message::{LogPosition, Message, RestartCause};
+use crate::node::message::{LogPosition, Message};
 use crate::node::query::Query;
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
+use crate::node::view::RestartCause;
 use crate::{Duration, NodeId, Time};
 
 use super::BREAK_MAX;
