@@ -8,7 +8,7 @@ use sterna_placement::{Keyspace, NodeDescriptor};
 use crate::console::report::CATCH_UPS_REPORTED;
 
 use super::Severity::{Info, Warning};
-use super::{Cluster, Finding};
+use super::{Cluster, Finding, names};
 
 /// Describes the worst replica of a node, and counts the others.
 pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<Finding> {
@@ -39,7 +39,19 @@ pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Op
         "replica_behind"
     };
     let severity = if worst.is_stuck { Warning } else { Info };
-    let finding = Finding::new(severity, kind, sentences.join(" "), advice(worst));
+
+    let neighbours = cluster.topology.region_of(node.id)?.nodes.iter();
+    let silent = Vec::from_iter(neighbours.filter(|it| cluster.survey.report(it.id).is_none()));
+    let advice = if silent.is_empty() {
+        advice(worst).to_owned()
+    } else {
+        format!(
+            "It does not count towards a majority yet, so the partition may refuse clients without {}. Start the nodes that are down.",
+            names(&silent)
+        )
+    };
+
+    let finding = Finding::new(severity, kind, sentences.join(" "), advice);
     Some(finding.at_nodes(cluster, &[node]))
 }
 
@@ -73,7 +85,7 @@ fn advice(view: &CatchUpView) -> &'static str {
     if !view.is_stuck {
         "Keep the other nodes running until it has caught up."
     } else if view.restart_cause == Some(RestartCause::LogTooShort) {
-        "It may never finish. Free disk space on the other nodes, raise `raft_archive_bytes_max` or `copy_bytes_per_second`, or write less."
+        "That will happen again unless they have more room now. Check `raft_archive_bytes_max` and their free disk space, or write less."
     } else if view.stage == CatchUpStage::Replaying {
         "It does not gain on its leader. Check its disk, its processors and its network, or write less."
     } else {

@@ -516,4 +516,18 @@ fn a_copy_that_began_again_says_why_and_what_helps() {
         );
         assert!(found[0].advice.contains("`raft_archive_bytes_max`"));
     });
+
+    let without_sender = |answers: &mut Answers| {
+        change(answers);
+        kill(answers, &["eu-west-2"]);
+    };
+    with_cluster(CLUSTER_VERSION, without_sender, |cluster| {
+        let found = findings(cluster, &[]);
+        assert!(
+            found
+                .iter()
+                .any(|it| it.advice.contains("refuse clients without eu-west-2")),
+            "{found:?}"
+        );
+    });
 }
