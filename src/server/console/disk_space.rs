@@ -17,8 +17,6 @@ use super::survey::ANSWER_TIMEOUT;
 
 /// A node reads a sample of its replicas before it answers.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
-/// While it is written, a copy takes up to as much again in logs and in merges, but no more than this.
-const WORKING_BYTES_MAX: u64 = 1_000_000_000;
 
 /// The answer to [`Question::DiskSpace`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,14 +84,11 @@ fn shortages(
         let needed = *needs.get(&node.id)?;
         let free = reports.get(&node.id)?.free_bytes?;
         let usable = free.saturating_sub(topology.limits.disk_low_bytes);
-        let working = needed.min(WORKING_BYTES_MAX);
-
-        (needed.saturating_add(working) > usable).then(|| {
+        (needed > usable).then(|| {
             format!(
-                "`{}` needs about {}, plus {} for logs and merges, and has {} free",
+                "`{}` needs about {} and has {} free",
                 node.name,
                 DecimalBytes(needed),
-                DecimalBytes(working),
                 DecimalBytes(free)
             )
         })
@@ -166,28 +161,22 @@ replication = 1
             .unwrap();
         let topology = growing.topology().unwrap();
 
-        let with_free = |megabytes: u64| {
+        let with_free = |free_bytes| {
             let holder = DiskReport {
-                free_bytes: Some(u64::MAX),
-                replica_bytes: BTreeMap::from([(0, 1_600_000_000)]),
+                free_bytes: Some(5_000),
+                replica_bytes: BTreeMap::from([(0, 8_000)]),
             };
             let other = DiskReport {
-                free_bytes: Some(1_000 + megabytes * 1_000_000),
+                free_bytes: Some(free_bytes),
                 replica_bytes: BTreeMap::new(),
             };
             let reports = [(NodeId::of("us-1"), holder), (NodeId::of("us-2"), other)];
             shortages(&growing, &topology, &reports.into())
         };
-        assert!(with_free(1_600).is_empty());
+        assert!(with_free(5_000).is_empty());
         assert_eq!(
-            with_free(450),
-            [
-                "`us-2` needs about 800.00 MB, plus 800.00 MB for logs and merges, and has 450.00 MB free"
-            ]
+            with_free(4_900),
+            ["`us-2` needs about 4.00 kB and has 4.90 kB free"]
         );
-
-        // Soon after a load, a finished merge may return so much that the copy alone would fit.
-        assert_eq!(with_free(1_000).len(), 1);
-        assert_eq!(with_free(1_599).len(), 1);
     }
 }
