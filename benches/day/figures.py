@@ -12,7 +12,7 @@ from nodes import Cluster
 SAMPLE_EVERY_S = 1
 MEMORY_MAX_GB = 2 * 2**30 / 1e9  # from docs/sizing.md
 CPU_PER_SIZE_MAX = 1.5  # 15 times the CPU at ten times the size
-# A node also misses the writes while it stops and starts, and that time varies.
+# The share of the writes that a returning node gets varies a little.
 RESTART_BYTES_RATIO_MAX = 1.1
 EXAMPLES = 3
 HEADING = "step      seconds    CPU s       MB  memory GB  disk GB  writes/s  errors  wait s  lost  copies"
@@ -113,7 +113,10 @@ def compare(small: list[Figures], large: list[Figures], size_ratio: float) -> bo
         if before := small_steps.get(after.step):
             rows.append((f"{after.step}, CPU s", before.cpu_s, after.cpu_s, CPU_PER_SIZE_MAX * size_ratio))
             if before.returning_bytes is not None and after.returning_bytes is not None:
-                rows.append((f"{after.step}, MB", before.returning_bytes / 1e6, after.returning_bytes / 1e6, RESTART_BYTES_RATIO_MAX))
+                # A node also gets the new writes while it catches up, and so more of them if that takes longer.
+                bytes_before = before.returning_bytes / max(1, before.writes_per_s * before.seconds)
+                bytes_after = after.returning_bytes / max(1, after.writes_per_s * after.seconds)
+                rows.append((f"{after.step}, B/write", bytes_before, bytes_after, RESTART_BYTES_RATIO_MAX))
 
     if not rows:
         raise RuntimeError("the two runs have no step in common")
