@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{Duration, Eviction, FIRST_CLUSTER_VERSION, NodeId, PartitionId, RegionId};
+use sterna_core::{
+    Duration, Eviction, FIRST_CLUSTER_VERSION, Limits, NodeId, PartitionId, RegionId,
+};
 
 use super::{Cap, CapChange, Keyspace, Placement, Topology, layout};
 
@@ -358,8 +360,16 @@ impl Topology {
             let value = next.even_placement.unwrap_or(false);
             lines.push(format!("set even_placement to {value}"));
         }
-        if self.limits != next.limits || self.has_value_limit != next.has_value_limit {
+
+        let without_restart = Limits {
+            copy_bytes_per_second: next.limits.copy_bytes_per_second,
+            raft_archive_bytes_max: next.limits.raft_archive_bytes_max,
+            ..self.limits.clone()
+        };
+        if without_restart != next.limits || self.has_value_limit != next.has_value_limit {
             lines.push("change limits, for nodes that restart".to_owned());
+        } else if self.limits != next.limits {
+            lines.push("change limits".to_owned());
         }
         lines
     }
