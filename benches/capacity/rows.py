@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +16,7 @@ from servers import Kvrocks, Node, Server, wait
 
 SCALE = 1024
 CRASHES_PER_PASS = 4
+DISK_RESERVE_BYTES = 768 << 20  # between the defaults of disk_low_bytes and disk_full_bytes
 
 
 @dataclass
@@ -125,6 +127,43 @@ def space(options: Options) -> Figures:
         keys.run(keys.all, keys.check_batch)
 
 
+def room(options: Options) -> Figures:
+    """0.8 GB are to grow without room, and then with hardly enough, while a client writes. Nothing else may use the disk"""
+    size = options.size(0.8)
+    with Node(options.binary, size) as node:
+        node.start()
+        keys = Keys(node.port, size, 4000)
+        keys.write(keys.all, 1)
+
+        def write_slowly(connection: Connection, batch: list[int]) -> None:
+            keys.write_batch(connection, batch, 2)
+            time.sleep(0.05)
+
+        keys.run(keys.at_random(30), write_slowly, clients=1, pipeline=1)
+        topology = (node.folder / "topology.toml").read_text()
+
+        for share in (0.5625, 1.1):
+            low = int(shutil.disk_usage(node.folder).free - share * size)
+            limits = f"[limits]\ndisk_low_bytes = {low}\ndisk_full_bytes = {low - DISK_RESERVE_BYTES}\n"
+            (node.folder / "topology.toml").write_text(topology + limits)
+            node.command("topology apply --yes topology.toml").check_returncode()
+
+            # The store reads its limits at the start.
+            node.kill()
+            node.start()
+
+            with ThreadPoolExecutor() as threads, samples_of(lambda: shutil.disk_usage(node.folder).free) as free:
+                growth = threads.submit(node.command, "keyspace grow redis --partitions 16 --yes")
+                keys.run(keys.at_random(options.seconds), write_slowly, clients=1, pipeline=1)
+
+            ending = growth.result().stdout.strip().splitlines()[-1]
+            print(f"  with {share * size / 1e6:.0f} MB above disk_low_bytes: {ending}")
+            yield Figure("least space above the limit, MB", (min(free) - low) / 1e6)
+            yield Figure("space above it in the end, MB", (free[-1] - low) / 1e6, at_least=0)
+
+        keys.run(keys.all, keys.check_batch)
+
+
 def scaled(options: Options) -> Figures:
     """with all sizes divided by 1,024, the equivalent of 1,000 GB is loaded and overwritten, with kills and power failures"""
     size = options.size(1000) / SCALE
@@ -224,4 +263,4 @@ def samples_of(measure: Callable[[], float]) -> Iterator[list[float]]:
         sampling.result()
 
 
-ALL: list[Callable[[Options], Figures]] = [full, kvrocks, bulk, cold, space, scaled]
+ALL: list[Callable[[Options], Figures]] = [full, kvrocks, bulk, cold, space, room, scaled]

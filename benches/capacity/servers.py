@@ -148,6 +148,14 @@ class Node(Server):
     def arguments(self) -> str:
         return "serve --topology topology.toml --certs certs --node a-1 --data data"
 
+    def command(self, words: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of `sterna` at this node."""
+        environment = ENVIRONMENT | {"STERNA_ENDPOINT": f"http://{HOST}:{self.http}"}
+        arguments = [str(self.binary), *words.split()]
+        return subprocess.run(
+            arguments, cwd=self.folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+        )
+
     def request(self, method: str, path: str) -> str:
         with closing(HTTPConnection(HOST, self.http, timeout=30)) as connection:
             connection.request(method, path)

@@ -89,6 +89,8 @@ pub enum DiskSpace {
     /// Enough for everything.
     #[default]
     Enough,
+    /// A growth has taken a part of the reserve. It must give that back, and clients go on writing.
+    Borrowed,
     /// Only writes that free space are accepted.
     Low,
     /// The node takes no part in consensus until there is space again.

@@ -206,7 +206,7 @@ impl Node {
             // The cluster's metadata is small, and a change of the topology may bring space.
             let needs_space = request.keyspace != METADATA
                 && (request.operation.write()).is_some_and(|write| !write.op.frees_space());
-            let is_space_low = self.context.disk_space > DiskSpace::Enough;
+            let is_space_low = self.context.disk_space >= DiskSpace::Low;
             if is_space_low && needs_space && replica.leader() == Some(me) {
                 return pending.fail(Unavailable::DiskFull, &mut step.services.outputs);
             }

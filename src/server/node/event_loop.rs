@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sterna_core::node::{
-    ClockDifferences, ClockReading, DiskSpace, Input, Layout, METADATA, Message, Node, Output,
-    Report, RequestId, TICK,
+    ClockDifferences, ClockReading, DELETE_AFTER, DiskSpace, Input, Layout, METADATA, Message,
+    Node, Output, Report, RequestId, TICK,
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use sterna_net::{Lane, NetEvent};
@@ -35,6 +35,8 @@ const SLOW: Duration = Duration::from_millis(500);
 const HUNG: Duration = sterna_core::evaluation::WRITER_TIME_MAX;
 /// Replaces [`HUNG`] for a checkpoint, which may have to wait for a compaction.
 const CHECKPOINT_HUNG: Duration = Duration::from_mins(5);
+/// After a growth, its obsolete copy is kept for a while, and then takes time to erase.
+const GROWTH_COPY_GONE_AFTER: Duration = DELETE_AFTER.saturating_mul(2);
 /// A stop waits at most this long for requests in flight.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
@@ -67,6 +69,8 @@ pub(super) struct LoopState {
     last_view: Time,
     outages: OutageDetector,
     space: DiskSpace,
+    /// When a keyspace was last seen growing.
+    growing_at: Option<Time>,
     is_slow: bool,
     /// The keyspaces with `CLIENT TRACKING`, as last reported to the [`Node`].
     tracked: BTreeSet<KeyspaceId>,
@@ -399,6 +403,11 @@ impl EventLoop {
             }
             self.node.step(now, Input::DiskSlow(self.state.is_slow));
         }
+
+        self.check_space(now);
+    }
+
+    fn check_space(&mut self, now: ClockReading) {
         let topology = self.shared.topology.load();
         let limits = &topology.limits;
         let free = self.shared.disk_free.load(Ordering::Relaxed);
@@ -409,12 +418,25 @@ impl EventLoop {
             Input::ArchiveBudget(archive_budget(limits, free, archived)),
         );
 
-        let space = space(limits, free);
+        if topology.growth.is_some() {
+            self.state.growing_at = Some(now.time);
+        }
+        let growing_at = self.state.growing_at;
+        let has_copy = growing_at.is_some_and(|at| now.time.since(at) < GROWTH_COPY_GONE_AFTER);
+        self.shared
+            .has_growth_copy
+            .store(has_copy, Ordering::Relaxed);
+
+        let space = space(limits, free, has_copy);
         if space == self.state.space {
             return;
         }
         self.state.space = space;
-        match DiskShortage::of(limits, free) {
+        match DiskShortage::of(limits, free, has_copy) {
+            None if space == DiskSpace::Borrowed => tracing::warn!(
+                free,
+                "the disk is below `disk_low_bytes` during or after a growth: writes are still accepted"
+            ),
             None => tracing::info!(free, "the disk has free space again: writes are accepted"),
             Some(shortage) => tracing::error!("writes are refused: {shortage}"),
         }

@@ -72,6 +72,8 @@ pub(super) struct NodeState {
     pub(super) store: Arc<Store>,
     /// Free bytes of the data directory's file system at the last check.
     pub(super) disk_free: AtomicU64,
+    /// Whether a keyspace is growing, or has done so recently enough to have two copies.
+    pub(super) has_growth_copy: AtomicBool,
     pub(super) view: ArcSwap<View>,
     /// See [`Handle::outage`]. Refreshed together with `view`.
     pub(super) outages: ArcSwap<BTreeMap<KeyspaceId, Outage>>,
@@ -515,11 +517,17 @@ impl Handle {
             self.hold().map(NotReady::Held),
             (!view.is_available()).then_some(partitions),
             self.is_founding(&view).then_some(NotReady::Founding),
-            DiskShortage::of(limits, self.disk_free()).map(NotReady::Disk),
+            self.disk_shortage().map(NotReady::Disk),
             is_outdated.then_some(NotReady::Topology),
             is_overloaded.then_some(overloaded),
         ];
         reasons.into_iter().flatten().collect()
+    }
+
+    /// `None` while the disk has room for the writes of clients.
+    pub(super) fn disk_shortage(&self) -> Option<DiskShortage> {
+        let has_copy = self.shared.has_growth_copy.load(Ordering::Relaxed);
+        DiskShortage::of(&self.topology().limits, self.disk_free(), has_copy)
     }
 
     /// Whether the node is still asking for the cluster version, or a partition has not reached the founding version yet.

@@ -45,10 +45,10 @@ pub struct DiskShortage {
 }
 
 impl DiskShortage {
-    /// The lowest limit that the free bytes are below. `None` if there is enough space.
-    pub(super) fn of(limits: &Limits, free: u64) -> Option<Self> {
-        let (name, limit) = match space(limits, free) {
-            DiskSpace::Enough => return None,
+    /// The lowest limit that the free bytes are below. `None` if clients may write; see [`space`].
+    pub(super) fn of(limits: &Limits, free: u64, has_copy: bool) -> Option<Self> {
+        let (name, limit) = match space(limits, free, has_copy) {
+            DiskSpace::Enough | DiskSpace::Borrowed => return None,
             DiskSpace::Low => ("disk_low_bytes", limits.disk_low_bytes),
             DiskSpace::Full => ("disk_full_bytes", limits.disk_full_bytes),
         };
@@ -77,8 +77,8 @@ impl fmt::Display for NotReady {
                  that was away or has a new disk gets its data first"
             ),
             Self::Founding => f.write_str(
-                "the node is new, and waits for the cluster's version and topology: start all nodes, or add this one to a running \
-                 cluster with `sterna topology apply` at another node",
+                "the node is new, and waits for the cluster's version and topology. If this lasts, start all nodes, or add this one \
+                 to a running cluster with `sterna topology apply` at another node",
             ),
             Self::Held(hold) => hold.fmt(f),
             Self::Disk(shortage) => write!(f, "clients' writes are refused: {shortage}"),
@@ -95,12 +95,38 @@ impl fmt::Display for NotReady {
 }
 
 /// Compares the free bytes with the limits.
-pub(super) fn space(limits: &Limits, free: u64) -> DiskSpace {
+///
+/// No estimate can foresee the merges of a growth. So while the disk may have a growth's second copy, which goes away by itself,
+/// clients may also use half of the reserve between the two limits.
+pub(super) fn space(limits: &Limits, free: u64, has_copy: bool) -> DiskSpace {
     if free < limits.disk_full_bytes {
         DiskSpace::Full
-    } else if free < limits.disk_low_bytes {
-        DiskSpace::Low
-    } else {
+    } else if free >= limits.disk_low_bytes {
         DiskSpace::Enough
+    } else if has_copy && free >= limits.disk_full_bytes.midpoint(limits.disk_low_bytes) {
+        DiskSpace::Borrowed
+    } else {
+        DiskSpace::Low
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_growth_may_borrow_half_of_the_reserve() {
+        use DiskSpace::{Borrowed, Enough, Full, Low};
+
+        for (free_mib, expected) in [
+            (1_024, [Enough, Enough]),
+            (1_023, [Low, Borrowed]),
+            (640, [Low, Borrowed]),
+            (639, [Low, Low]),
+            (255, [Full, Full]),
+        ] {
+            let found = [false, true].map(|it| space(&Limits::default(), free_mib << 20, it));
+            assert_eq!(found, expected, "{free_mib}");
+        }
     }
 }

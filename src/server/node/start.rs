@@ -276,6 +276,7 @@ impl RunningNode {
             view: ArcSwap::from_pointee(node.view(now)),
             outages: ArcSwap::default(),
             digests: sync::watch::Sender::default(),
+            has_growth_copy: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             warnings: Mutex::default(),
             in_flight: Quota::default(),

@@ -5,7 +5,7 @@ use sterna_consensus::{LogIndex, Raft};
 use crate::node::context::Context;
 use crate::node::event::DiskSpace;
 use crate::state::growth::GrowthRequest;
-use crate::{Command, Feature, Operation, Request, Unavailable};
+use crate::{Command, Duration, Feature, Operation, Request, Unavailable};
 
 use super::Replica;
 use super::regions::has_incarnation;
@@ -82,6 +82,17 @@ impl Replica {
         let first_ids = &context.config.layout.first_ids;
         self.applied.state.coverage.applied.is_empty()
             && first_ids.contains_key(&self.partition.keyspace)
+    }
+
+    /// How long the data stays after the replica has left. A copy without a seal has nothing that an operator could want back.
+    pub(super) fn deletion_delay(&self, context: &Context) -> Duration {
+        let is_unsealed_copy = self.was_copy && self.applied.state.coverage.applied.is_empty();
+
+        if is_unsealed_copy && context.disk_space > DiskSpace::Enough {
+            Duration::ZERO
+        } else {
+            context.config.delete_after
+        }
     }
 
     /// Deletes the journal of a growth that was aborted.

@@ -136,6 +136,10 @@ pub(super) struct Replica {
     /// When this replica last ignored the leader of a [foreign group](group::foreign).
     foreign_heard_at: Option<Time>,
     leaving: Leaving,
+    /// Whether the last layout that had this replica had it in the copy of a growth.
+    was_copy: bool,
+    /// The value of [`Replica::is_complete_voter`] at the last tick.
+    was_complete_voter: bool,
 }
 
 impl Replica {
@@ -183,6 +187,8 @@ impl Replica {
             leaderless_since: Time(0),
             foreign_heard_at: None,
             leaving: Leaving::No,
+            was_copy: false,
+            was_complete_voter: false,
         };
         // Without a log, the store may have half a snapshot, or what is left of a deleted replica.
         if saved.as_ref().is_none_or(Saved::has_no_log) {
@@ -414,6 +420,7 @@ impl Replica {
     fn clear(&mut self, log_deletion: Option<Persist>, step: &mut StepContext<'_>) {
         self.applied = Applied::empty(self.partition);
         self.given_to_applier = 0;
+        self.was_complete_voter = false;
         self.shrink_archive(0, step);
         self.drop_sent_snapshots();
 
@@ -660,20 +667,27 @@ impl Replica {
             && !self.may_be_revealing()
     }
 
-    /// Whether this replica can answer `eventual` reads. One on a new disk becomes a voter when it has the log, and can answer when
-    /// it has applied it, too.
-    pub(super) fn can_serve_reads(&self, context: &Context) -> bool {
+    /// A replica on a new disk becomes a voter when it has the log, and is complete when it has applied that, too. It stays complete
+    /// while other members come and go.
+    fn is_complete_voter(&self, context: &Context) -> bool {
         let me = replica_id(context.config.layout.me, context.config.disk);
         let applied = self.applied.state.last_applied.index;
-        let is_complete =
-            |raft: &Raft| raft.membership().is_voter(me) && applied >= raft.membership_index();
+
+        self.raft.as_ref().is_some_and(|raft| {
+            raft.membership().is_voter(me)
+                && (self.was_complete_voter || applied >= raft.membership_index())
+        })
+    }
+
+    /// Whether this replica can answer `eventual` reads.
+    pub(super) fn can_serve_reads(&self, context: &Context) -> bool {
         self.snapshot_fetch.is_none()
             && !self.disk.is_clearing()
             && !self.readiness.is_new()
             && !self.has_lost_data(context)
             && self.leader_serves(context) != Some(false)
             && context.config.layout.is_own(self.partition)
-            && self.raft.as_ref().is_some_and(is_complete)
+            && self.is_complete_voter(context)
     }
 
     /// Whether this replica may show older data than before its node started. Without a leader it cannot catch up, and old data is
@@ -1030,6 +1044,7 @@ impl Replica {
             self.maintain_watermarks(step);
         }
 
+        self.was_complete_voter = self.is_complete_voter(step.context);
         self.measure_lag(step.clocks.time);
         self.release_archive(step);
         self.snapshot_sends

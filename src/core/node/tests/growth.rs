@@ -119,6 +119,52 @@ fn a_parent_that_restarts_before_its_first_checkpoint_keeps_its_incarnation() {
 
 const GROWN: KeyspaceId = KeyspaceId(2);
 
+#[test]
+fn a_growth_without_room_gives_its_space_back_while_clients_write() {
+    let mut cluster = Cluster::down(&[A]);
+    cluster.layout.cluster_version = CLUSTER_VERSION;
+    cluster.start(A);
+    cluster.advance(4 * SECOND);
+    cluster.must_put(A, "k", "before");
+
+    let layout = &mut cluster.layout;
+    let mut copy = layout.keyspaces[&PARTITION.keyspace].clone();
+    copy.replicas = PartitionId::indexes(KeyspaceKind::Http, 2)
+        .map(|index| (index, BTreeMap::from([(US, vec![A])])))
+        .collect();
+    layout.keyspaces.insert(GROWN, copy);
+    layout.growth = Some(Growth {
+        source: PARTITION.keyspace,
+        copy: GROWN,
+        stage: 1,
+        is_closed: false,
+    });
+    cluster.announce();
+    cluster.advance(4 * SECOND);
+
+    cluster.input(A, Input::Disk(DiskSpace::Borrowed));
+    let mut copier = Copier::new(&cluster.layout_of(A), PARTITION, 100).unwrap();
+    let mut step = copier.next(Vec::new());
+    while let Step::Send(requests) = step {
+        step = copier.next(requests.into_iter().map(|it| cluster.call(A, it)).collect());
+    }
+    assert_eq!(step, Step::Abort("a disk is nearly full"));
+    cluster.must_put(A, "k", "meanwhile");
+
+    // The source is dropped, too. That can be undone, so its data must stay.
+    let partitions = cluster.layout_of(A).own_partitions();
+    cluster.layout.growth = None;
+    cluster.layout.keyspaces.clear();
+    cluster.announce();
+    cluster.advance(4 * SECOND);
+
+    let node = &cluster.machine(A).node;
+    let kept = partitions
+        .into_iter()
+        .filter(|it| node.applied(*it).is_some());
+    assert_eq!(kept.collect::<Vec<_>>(), [PARTITION]);
+}
+
 /// A and B have a write in the partition that the cluster has replaced by two on C. `told` know that.
 fn stranded(told: &[NodeId], cluster_version: u16) -> Cluster {
     let mut cluster = Cluster::down(&[A, B]);

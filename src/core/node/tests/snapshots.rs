@@ -329,3 +329,19 @@ fn a_snapshot_has_everything_that_commands_read() {
     }
     assert!(names.is_empty(), "{names:?}");
 }
+
+#[test]
+fn a_node_stays_ready_while_the_disk_of_another_is_replaced() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    cluster.stop(C);
+
+    // B has the changes of the members in its log, but has yet to apply them.
+    cluster.pause_writer(B);
+    cluster.start_on(C, DiskId(99), Memory::default());
+    for _ in 0..30 {
+        cluster.advance(100 * MILLISECOND);
+        assert!(cluster.view_of(B).is_available());
+    }
+    assert!(cluster.view_of(C).is_available());
+}

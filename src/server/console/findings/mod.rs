@@ -237,9 +237,19 @@ fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
             continue;
         };
         let (name, free) = (&node.name, report.state.disk_free_bytes.unwrap_or(u64::MAX));
+
+        // Around a growth, a node accepts writes below the limit.
+        let mut reasons = report.state.not_ready.iter();
+        let refuses_writes = free < limit && reasons.any(|why| why.contains("the disk"));
+
         if free < limit.saturating_mul(DISK_WARNING_FACTOR) {
-            let (severity, when) = if free < limit {
+            let (severity, when) = if refuses_writes {
                 (Critical, "refuses")
+            } else if free < limit {
+                (
+                    Warning,
+                    "draws on its reserve for a growth, and otherwise refuses",
+                )
             } else {
                 (Warning, "will refuse")
             };
@@ -255,7 +265,7 @@ fn of_refusing_nodes(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> {
                 Finding::new(severity, "disk_low", summary, advice).at_nodes(cluster, &[node]),
             );
         }
-        if free >= limit && has_majority && !report.state.not_ready.is_empty() {
+        if !refuses_writes && has_majority && !report.state.not_ready.is_empty() {
             let summary = format!("Node {name} is not ready.");
             let advice = sentence(&report.state.not_ready.join("; "));
             found.push(

@@ -438,7 +438,7 @@ impl Evaluations {
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || self.jobs.contains(Job::Sweep) && !is_closed),
             is_single_region: replicator.regions().next().is_none(),
-            is_space_low: step.context.disk_space > DiskSpace::Enough,
+            is_space_low: step.context.disk_space >= DiskSpace::Low,
             key_bytes_max: layout.limits.key_bytes_max,
             value_bytes_max: layout.limits.value_bytes_max,
             effects_bytes_max: tuning.effects_bytes_max,

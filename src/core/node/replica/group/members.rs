@@ -288,6 +288,10 @@ impl Replica {
     /// Follows the layout: a replica that should not be here asks the others whether it was removed from the group.
     pub(crate) fn leave(&mut self, step: &mut StepContext<'_>) {
         let layout = step.layout();
+        if layout.is_own(self.partition) {
+            self.was_copy = layout.is_copy(self.partition);
+        }
+
         if self
             .leaving
             .follow(step.clocks.time, layout, self.partition)
@@ -312,13 +316,11 @@ impl Replica {
 
     /// Deletes the data if this replica was removed from its group long ago.
     pub(in crate::node) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
-        if self.disk.is_clearing()
-            || !self
-                .leaving
-                .is_over(step.clocks.time, step.context.config.delete_after)
-        {
+        let delay = self.deletion_delay(step.context);
+        if self.disk.is_clearing() || !self.leaving.is_over(step.clocks.time, delay) {
             return;
         }
+
         let deletion = match &mut self.raft {
             Some(raft) => Some(raft.forget_log()),
             None if self.is_uninitialized => None,

@@ -138,7 +138,7 @@ impl Replica {
                     .update(now, self.partition, replicator, state, context);
 
                 replicator.set_new(now, self.readiness.is_new(), state);
-                replicator.set_space_low(context.disk_space > DiskSpace::Enough);
+                replicator.set_space_low(context.disk_space >= DiskSpace::Low);
 
                 let is_urgent = state.staging.is_revealing()
                     && (self.region_waits.has_urgent(now) || self.evaluations.is_round_urgent(now));
