@@ -86,7 +86,7 @@ impl Replica {
 
     /// How long the data stays after the replica has left. A copy without a seal has nothing that an operator could want back.
     pub(super) fn deletion_delay(&self, context: &Context) -> Duration {
-        let is_unsealed_copy = self.was_copy && self.applied.state.coverage.applied.is_empty();
+        let is_unsealed_copy = self.past.was_copy && self.applied.state.coverage.applied.is_empty();
 
         if is_unsealed_copy && context.disk_space > DiskSpace::Enough {
             Duration::ZERO

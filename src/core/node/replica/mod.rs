@@ -136,6 +136,12 @@ pub(super) struct Replica {
     /// When this replica last ignored the leader of a [foreign group](group::foreign).
     foreign_heard_at: Option<Time>,
     leaving: Leaving,
+    past: PastRole,
+}
+
+/// What a replica has been, as far as its layout and its log no longer say.
+#[derive(Debug, Default)]
+struct PastRole {
     /// Whether the last layout that had this replica had it in the copy of a growth.
     was_copy: bool,
     /// The value of [`Replica::is_complete_voter`] at the last tick.
@@ -187,8 +193,7 @@ impl Replica {
             leaderless_since: Time(0),
             foreign_heard_at: None,
             leaving: Leaving::No,
-            was_copy: false,
-            was_complete_voter: false,
+            past: PastRole::default(),
         };
         // Without a log, the store may have half a snapshot, or what is left of a deleted replica.
         if saved.as_ref().is_none_or(Saved::has_no_log) {
@@ -420,7 +425,7 @@ impl Replica {
     fn clear(&mut self, log_deletion: Option<Persist>, step: &mut StepContext<'_>) {
         self.applied = Applied::empty(self.partition);
         self.given_to_applier = 0;
-        self.was_complete_voter = false;
+        self.past.was_complete_voter = false;
         self.shrink_archive(0, step);
         self.drop_sent_snapshots();
 
@@ -675,7 +680,7 @@ impl Replica {
 
         self.raft.as_ref().is_some_and(|raft| {
             raft.membership().is_voter(me)
-                && (self.was_complete_voter || applied >= raft.membership_index())
+                && (self.past.was_complete_voter || applied >= raft.membership_index())
         })
     }
 
@@ -1044,7 +1049,7 @@ impl Replica {
             self.maintain_watermarks(step);
         }
 
-        self.was_complete_voter = self.is_complete_voter(step.context);
+        self.past.was_complete_voter = self.is_complete_voter(step.context);
         self.measure_lag(step.clocks.time);
         self.release_archive(step);
         self.snapshot_sends

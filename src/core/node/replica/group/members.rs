@@ -289,7 +289,7 @@ impl Replica {
     pub(crate) fn leave(&mut self, step: &mut StepContext<'_>) {
         let layout = step.layout();
         if layout.is_own(self.partition) {
-            self.was_copy = layout.is_copy(self.partition);
+            self.past.was_copy = layout.is_copy(self.partition);
         }
 
         if self
