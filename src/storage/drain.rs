@@ -32,8 +32,16 @@ pub(super) struct Drain<'a> {
 impl Drain<'_> {
     /// Ends when there may be no more than `garbage_max`, or after a few passes.
     pub(super) fn run(&self, garbage_max: u64) -> Result<(), Error> {
-        for _ in 0..PASSES_MAX {
-            self.merger.merge_early(|shape| self.top(shape))?;
+        for pass in 0..PASSES_MAX {
+            let has_leftover = pass > 0;
+
+            // Only an empty top level can take the leftover, and clients may have filled it during the last pass.
+            if has_leftover && !self.merger.tree.shape().level(0).is_empty() {
+                self.merger.merge_early(|shape| self.top(shape, false))?;
+            }
+
+            self.merger
+                .merge_early(|shape| self.top(shape, has_leftover))?;
             for level in 1..LAST_LEVEL {
                 self.take_down(level)?;
             }
@@ -68,13 +76,15 @@ impl Drain<'_> {
     }
 
     /// Empties the top level. Cuts its tables, or what an earlier pass has left, if they go straight to the level above the last.
-    fn top(&self, shape: &Shape) -> Result<Option<Merge>, Error> {
+    fn top(&self, shape: &Shape, has_leftover: bool) -> Result<Option<Merge>, Error> {
         let table_bytes = self.merger.table_bytes(shape);
         let is_empty = shape.level(0).is_empty();
         let upper_bytes = shape.bytes(0..=LAST_LEVEL - 1);
 
         let may_be_wide = if is_empty {
-            shape.first_level() == LAST_LEVEL - 1 && self.part(shape, LAST_LEVEL - 1).is_none()
+            // New writes bring narrow tables, which say nothing about the leftover beside them.
+            shape.first_level() == LAST_LEVEL - 1
+                && (has_leftover || self.part(shape, LAST_LEVEL - 1).is_none())
         } else {
             shape.first_level() == LAST_LEVEL
         };
