@@ -75,16 +75,14 @@ impl Handle {
     }
 
     /// Aborts the growth before its copy fills this node's disk. Copiers notice that only of leaders, and a node without room hands over.
-    async fn guard_disk(&self, growth: Growth, stored: &StoredGrowth, layout: &Layout) {
+    async fn guard_disk(&self, growth: Growth, stored: &StoredGrowth, layout: &Layout) -> ! {
         let own = layout.own_partitions();
-        if growth.is_closed || own.iter().all(|it| it.keyspace != growth.copy) {
-            return;
-        }
+        let is_copying = !growth.is_closed && own.iter().any(|it| it.keyspace == growth.copy);
 
         loop {
             sleep(PAUSE).await;
 
-            if self.disk_shortage().is_some() {
+            if is_copying && self.disk_shortage().is_some() {
                 let abort = MetadataChange::AbortGrowth(stored.began, "a disk is nearly full");
                 self.change_growth(abort).await;
             }
