@@ -66,27 +66,7 @@ impl Handle {
         let copiers = parents
             .filter(|it| it.keyspace == growth.source)
             .map(|it| self.copy(it, layout, stored, turns));
-        tokio::join!(
-            self.decide(growth, stored, layout),
-            self.guard_disk(growth, stored, layout),
-            join_all(copiers),
-        )
-        .0
-    }
-
-    /// Aborts the growth before its copy fills this node's disk. Copiers notice that only of leaders, and a node without room hands over.
-    async fn guard_disk(&self, growth: Growth, stored: &StoredGrowth, layout: &Layout) -> ! {
-        let own = layout.own_partitions();
-        let is_copying = !growth.is_closed && own.iter().any(|it| it.keyspace == growth.copy);
-
-        loop {
-            sleep(PAUSE).await;
-
-            if is_copying && self.disk_shortage().is_some() {
-                let abort = MetadataChange::AbortGrowth(stored.began, "a disk is nearly full");
-                self.change_growth(abort).await;
-            }
-        }
+        tokio::join!(join_all(copiers), self.decide(growth, stored, layout)).1
     }
 
     /// Copies a parent whenever this node leads it.

@@ -525,7 +525,7 @@ impl Handle {
     }
 
     /// `None` while the disk has room for the writes of clients.
-    pub(super) fn disk_shortage(&self) -> Option<DiskShortage> {
+    fn disk_shortage(&self) -> Option<DiskShortage> {
         let has_copy = self.shared.has_growth_copy.load(Ordering::Relaxed);
         DiskShortage::of(&self.topology().limits, self.disk_free(), has_copy)
     }
