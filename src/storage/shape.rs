@@ -64,6 +64,12 @@ impl Shape {
         self.bytes(1..=self.first_level().min(LAST_LEVEL - 1))
     }
 
+    /// The lowest level that has tables while the next has none, apart from the top.
+    pub(super) fn level_above_gap(&self) -> Option<u8> {
+        let has_tables = |level| !self.level(level).is_empty();
+        (1..LAST_LEVEL).rfind(|level| has_tables(*level) && !has_tables(level + 1))
+    }
+
     /// The size of the tables that a later shape no longer has.
     pub(super) fn bytes_gone_in(&self, later: &Self) -> u64 {
         let kept: BTreeSet<u64> = later.levels.iter().flatten().map(|it| it.number).collect();

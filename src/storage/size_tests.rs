@@ -24,6 +24,7 @@ use tokio::sync::mpsc::Receiver;
 use super::compaction::merged_bytes;
 use super::drain::Drain;
 use super::engine::{Engine, Tables};
+use super::lsm::Merge;
 use super::merger::Merger;
 use super::shape::LAST_LEVEL;
 use super::tail::Tail;
@@ -209,9 +210,7 @@ fn deleted_space_returns_without_room_for_a_copy() {
 
 #[test]
 fn the_space_of_a_deleted_range_returns_while_clients_write_to_another() {
-    // This seed leaves wide tombstones. Some others trip a debug assertion of the engine, which takes an empty level for an unsorted one.
     let mut model = Model::new();
-    model.rng.seed(1);
     model.write(0..6_000, false);
     model.drain(28);
 
@@ -244,7 +243,26 @@ fn the_space_of_a_deleted_range_returns_while_clients_write_to_another() {
     let model = model.into_inner();
     let live_bytes = (model.rows.len() * (NAME_BYTES + VALUE_BYTES)) as u64;
     let percent = 100 * merger.tree.shape().all_bytes() / live_bytes;
-    assert!(percent < 125, "{percent} %");
+    println!("{percent} %");
+    assert!(percent < 125);
+    model.check();
+}
+
+#[test]
+fn merges_go_on_when_a_level_between_two_others_is_empty() {
+    let mut model = Model::new();
+    let tree = &model.records().tree;
+    let mut keys = 0..;
+    while tree.shape().first_level() >= LAST_LEVEL - 1 {
+        model.write(keys.by_ref().take(50), false);
+    }
+
+    let level = LAST_LEVEL - 1;
+    tree.merge(Merge::Whole { level }, &tree.shape()).unwrap();
+    assert_eq!(tree.shape().level_above_gap(), Some(level - 1));
+
+    model.write(0..1_000, false);
+    assert_eq!(tree.shape().level_above_gap(), None);
     model.check();
 }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
+use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
 use crate::debt::Targets;
 use crate::shape::{LAST_LEVEL, Shape};
@@ -31,6 +31,11 @@ pub(crate) enum Merge {
 
 impl Merge {
     pub(super) fn strategy(self, shape: &Shape) -> Arc<dyn CompactionStrategy> {
+        // The leveled strategy asserts that the next level has tables. So a gap is closed instead of any merge, which writes nothing.
+        if let Some(level) = shape.level_above_gap() {
+            return Arc::new(MoveDown(level, level + 1));
+        }
+
         let first = shape.first_level();
 
         match self {
