@@ -3,6 +3,9 @@
 //!
 //! A pass takes each level down, part by part. That leaves the tables at both ends, and those whose few rows span much of the next level,
 //! as tombstones do. These are gathered, and cut into narrow tables for the next pass.
+//!
+//! Some shapes allow no small step: after keys were written in order, one table may span dozens in the level above. So each pass may take
+//! steps that are twice as large as those of the last, if the disk has room.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +19,7 @@ use super::shape::{LAST_LEVEL, Shape};
 const PASSES_MAX: usize = 4;
 /// Two levels of up to so many tables are merged whole.
 const WHOLE_TABLES_MAX: u64 = 8;
-/// A table is wide if its part would have more tables.
+/// In the first pass, a table is wide if its part would have more tables.
 const PART_TABLES_MAX: u64 = 24;
 /// What a pass leaves is gathered and cut at once, if it is no larger than a part, or than this fraction of the column family.
 const LEFTOVER_DIVISOR: u64 = 8;
@@ -33,17 +36,14 @@ impl Drain<'_> {
     /// Ends when there may be no more than `garbage_max`, or after a few passes.
     pub(super) fn run(&self, garbage_max: u64) -> Result<(), Error> {
         for pass in 0..PASSES_MAX {
-            let has_leftover = pass > 0;
-
             // Only an empty top level can take the leftover, and clients may have filled it during the last pass.
-            if has_leftover && !self.merger.tree.shape().level(0).is_empty() {
-                self.merger.merge_early(|shape| self.top(shape, false))?;
+            if pass > 0 && !self.merger.tree.shape().level(0).is_empty() {
+                self.merger.merge_early(|shape| self.top(shape, 0))?;
             }
 
-            self.merger
-                .merge_early(|shape| self.top(shape, has_leftover))?;
+            self.merger.merge_early(|shape| self.top(shape, pass))?;
             for level in 1..LAST_LEVEL {
-                self.take_down(level)?;
+                self.take_down(level, pass)?;
             }
 
             if garbage_bytes(self.merger) <= garbage_max {
@@ -52,21 +52,21 @@ impl Drain<'_> {
 
             for level in 1..LAST_LEVEL - 1 {
                 self.merger.merge_early(|shape| {
-                    self.whole(shape, level, self.leftover_tables_max(shape))
+                    self.whole(shape, level, self.leftover_tables_max(shape, pass))
                 })?;
             }
         }
         Ok(())
     }
 
-    fn take_down(&self, level: u8) -> Result<(), Error> {
+    fn take_down(&self, level: u8, pass: usize) -> Result<(), Error> {
         // Writes may refill the level for ever.
         let tables = self.merger.tree.shape().level(level).len();
 
         for _ in 0..=tables {
             let choose = |shape: &Shape| {
                 let whole = self.whole(shape, level, WHOLE_TABLES_MAX)?;
-                Ok(whole.or_else(|| self.part(shape, level)))
+                Ok(whole.or_else(|| self.part(shape, level, pass)))
             };
             if !self.merger.merge_early(choose)? {
                 break;
@@ -76,7 +76,7 @@ impl Drain<'_> {
     }
 
     /// Empties the top level. Cuts its tables, or what an earlier pass has left, if they go straight to the level above the last.
-    fn top(&self, shape: &Shape, has_leftover: bool) -> Result<Option<Merge>, Error> {
+    fn top(&self, shape: &Shape, pass: usize) -> Result<Option<Merge>, Error> {
         let table_bytes = self.merger.table_bytes(shape);
         let is_empty = shape.level(0).is_empty();
         let upper_bytes = shape.bytes(0..=LAST_LEVEL - 1);
@@ -84,12 +84,12 @@ impl Drain<'_> {
         let may_be_wide = if is_empty {
             // New writes bring narrow tables, which say nothing about the leftover beside them.
             shape.first_level() == LAST_LEVEL - 1
-                && (has_leftover || self.part(shape, LAST_LEVEL - 1).is_none())
+                && (pass > 0 || self.part(shape, LAST_LEVEL - 1, pass).is_none())
         } else {
             shape.first_level() == LAST_LEVEL
         };
         let should_cut = may_be_wide
-            && upper_bytes <= self.leftover_tables_max(shape) * table_bytes
+            && upper_bytes <= self.leftover_tables_max(shape, pass) * table_bytes
             && shape.last_level_bytes() > upper_bytes.max(table_bytes);
         if should_cut && (self.may_write)(upper_bytes) {
             self.merger
@@ -108,9 +108,9 @@ impl Drain<'_> {
         Ok(is_possible.then_some(Merge::Top { table_bytes }))
     }
 
-    fn leftover_tables_max(&self, shape: &Shape) -> u64 {
+    fn leftover_tables_max(&self, shape: &Shape, pass: usize) -> u64 {
         let tables = shape.all_bytes() / self.merger.table_bytes(shape);
-        PART_TABLES_MAX.max(tables / LEFTOVER_DIVISOR)
+        PART_TABLES_MAX.max(tables / LEFTOVER_DIVISOR) << pass
     }
 
     fn whole(&self, shape: &Shape, level: u8, tables_max: u64) -> Result<Option<Merge>, Error> {
@@ -142,11 +142,12 @@ impl Drain<'_> {
         ))
     }
 
-    fn part(&self, shape: &Shape, level: u8) -> Option<Merge> {
+    fn part(&self, shape: &Shape, level: u8, pass: usize) -> Option<Merge> {
         let table_bytes = self.merger.table_bytes(shape);
         let bytes = shape.cheapest_part(level)?;
 
-        let is_possible = bytes <= PART_TABLES_MAX * table_bytes && (self.may_write)(bytes);
+        let is_possible =
+            bytes <= (PART_TABLES_MAX << pass) * table_bytes && (self.may_write)(bytes);
         is_possible.then_some(Merge::Part { level, table_bytes })
     }
 }

@@ -249,6 +249,24 @@ fn the_space_of_a_deleted_range_returns_while_clients_write_to_another() {
 }
 
 #[test]
+fn a_drain_takes_down_many_tables_that_lie_within_one_of_the_last_level() {
+    let mut model = Model::new();
+    let is_in_gap = |key: &u32| (100..146).contains(&name_of(*key)[0]);
+    model.write((0..6_000).filter(|key| !is_in_gap(key)), false);
+    model.drain(1_000);
+
+    let names = Vec::from_iter((0..6_000).filter(is_in_gap).map(name_of));
+    for names in names.chunks(600) {
+        model.flush(names, false);
+    }
+
+    model.drain(1_000);
+    let left = model.records().tree.shape().bytes(0..=LAST_LEVEL - 1);
+    assert!(left < 12 * TABLE_BYTES, "{} tables", left / TABLE_BYTES);
+    model.check();
+}
+
+#[test]
 fn merges_go_on_when_a_level_between_two_others_is_empty() {
     let mut model = Model::new();
     let tree = &model.records().tree;
