@@ -122,6 +122,8 @@ class Cluster:
         self.scratch.mkdir()
         self.nodes: list[Node] = []
         self.members: list[Node] = []
+        self.partitions = 1
+        self.keyspaces = {KEYSPACE: merge}
 
     def start(self) -> None:
         nodes = self.add_region("a")
@@ -210,7 +212,7 @@ class Cluster:
             raise RuntimeError(f"`sterna {command}` has failed: {output.strip()[-600:]}")
 
     def _write_topology(self) -> None:
-        lines = ['cluster = "day"', "partitions = 1"]
+        lines = ['cluster = "day"', f"partitions = {self.partitions}"]
         for region in sorted({node.region for node in self.members}):
             lines += ["[[region]]", f'name = "{region}"']
             for node in (node for node in self.members if node.region == region):
@@ -218,7 +220,8 @@ class Cluster:
                 lines += ["[[region.node]]", f'id = "{node.name}"', f'zone = "{node.zone}"', f"weight = {node.weight}"]
                 lines += [f'{name} = "{HOST}:{port}"' for name, port in ports.items() if name != "redis" or self.merge == "redis"]
 
-        lines += ["[[keyspace]]", f'name = "{KEYSPACE}"', f'merge = "{self.merge}"']
+        for name, merge in self.keyspaces.items():
+            lines += ["[[keyspace]]", f'name = "{name}"', f'merge = "{merge}"']
 
         # A node that is starting must not read half a file.
         draft = self.folder / "topology.toml.new"

@@ -7,7 +7,39 @@ use crate::leader::Leader;
 use crate::raft::Role;
 use crate::{Body, ElectionPhase, Payload, Position, Raft, ReplicaId};
 
+/// Each failed election gives the next one a further timeout, up to so many.
+const BACKOFF_MAX: u64 = 4;
+
 impl Raft {
+    /// Starts an election when the timeout has passed.
+    pub(crate) fn tick_election(&mut self) {
+        // Nobody can answer a replica whose messages still wait for its own disk.
+        if !self.is_hard_state_durable() {
+            self.election_at += 1;
+            return;
+        }
+
+        let is_candidate = self.is_in_election();
+        let has_voted = self.voted_for().is_some_and(|id| id != self.me);
+        let awaits_result = matches!(&self.role, Role::Follower(it) if it.leader.is_none());
+        let allowance = if is_candidate || has_voted && awaits_result {
+            let backoff = self.failed_elections.min(BACKOFF_MAX) * self.config.election_ticks;
+            backoff + self.disk_allowance()
+        } else {
+            0
+        };
+
+        if self.now >= self.election_at + allowance {
+            self.failed_elections += u64::from(is_candidate);
+            self.campaign(ElectionPhase::PreVote);
+        }
+    }
+
+    /// Whether this replica asks for real votes.
+    fn is_in_election(&self) -> bool {
+        matches!(self.role, Role::Candidate { phase, .. } if phase == ElectionPhase::Vote)
+    }
+
     /// Asks all other replicas for their votes. Only voters count.
     pub(crate) fn campaign(&mut self, phase: ElectionPhase) {
         self.reset_election_timer();
@@ -115,6 +147,8 @@ impl Raft {
     }
 
     fn become_leader(&mut self) {
+        self.failed_elections = 0;
+
         let first_index = self.log.last().index + 1;
         self.role = Role::Leader(Leader::new(self.me, first_index));
         self.update_followers(first_index);
@@ -129,11 +163,7 @@ impl Raft {
 
     /// Starts an election because the leader hands over to this replica.
     pub(crate) fn on_timeout_now(&mut self) {
-        let is_in_election = matches!(
-            self.role,
-            Role::Candidate { phase, .. } if phase == ElectionPhase::Vote
-        );
-        if !self.is_leader() && !is_in_election {
+        if !self.is_leader() && !self.is_in_election() {
             self.campaign(ElectionPhase::Vote);
         }
     }

@@ -49,6 +49,7 @@ impl Raft {
         if let Role::Candidate { .. } = self.role {
             self.become_follower();
         }
+        self.failed_elections = 0;
         self.reset_election_timer();
         let Role::Follower(follower) = &mut self.role else {
             // Unreachable: a leader has returned an error above.

@@ -18,14 +18,16 @@ const MAX_TERM_STEP: Term = 1 << 40;
 /// The most messages that may wait until the hard state is on disk.
 const MAX_OUTBOX_MESSAGES: usize = 64;
 
+/// A step of an election may wait for a sync that is under way, and then for its own. The third is a margin.
+const SYNCS_PER_STEP: u64 = 3;
+
 /// Times and limits. A tick is the interval at which the caller calls [`Raft::tick`].
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The interval of heartbeats, in ticks.
     pub heartbeat_ticks: u64,
     /// The election timeout, in ticks. Followers wait up to a quarter longer, candidates up to half. A leader steps down if a
-    /// majority is silent for longer, or if one sync takes longer. An election needs two syncs, so one should take less than
-    /// half of this time.
+    /// majority is silent for longer, or if one sync takes longer. See [`Raft::set_sync_ticks`] for slow disks.
     pub election_ticks: u64,
     /// The most bytes of entries in one message. A larger entry is sent alone.
     pub max_message_bytes: u64,
@@ -151,6 +153,10 @@ pub struct Raft {
     pub(crate) election_at: u64,
     /// How often the election timer was reset. Each time the timeout is slightly different.
     pub(crate) timer_resets: u64,
+    /// The elections in which this replica has stood without a result, since it last knew a leader.
+    pub(crate) failed_elections: u64,
+    /// See [`Raft::set_sync_ticks`].
+    sync_ticks: u64,
     pub(crate) snapshot_from: Option<ReplicaId>,
     /// The term that follows term 0.
     first_term: Term,
@@ -203,6 +209,8 @@ impl Raft {
             commit,
             election_at: 0,
             timer_resets: 0,
+            failed_elections: 0,
+            sync_ticks: 0,
             snapshot_from: None,
             first_term: 1,
             hard_state,
@@ -218,6 +226,17 @@ impl Raft {
     /// Uses other times and limits from now on.
     pub fn reconfigure(&mut self, config: Config) {
         self.config = config;
+    }
+
+    /// Says how long a majority of the voters needs for a sync. Votes, transfers and the leader's own disk get more time by that.
+    /// Heartbeats need no disk, so a silent leader is noticed as quickly as ever.
+    pub fn set_sync_ticks(&mut self, ticks: u64) {
+        self.sync_ticks = ticks;
+    }
+
+    /// What a timeout gets on top if it waits for disks, in ticks.
+    pub(crate) fn disk_allowance(&self) -> u64 {
+        SYNCS_PER_STEP * self.sync_ticks
     }
 
     /// The log entry with the current membership. A replica that has applied it has everything from before it joined.
@@ -247,10 +266,7 @@ impl Raft {
     pub fn tick(&mut self) {
         self.now += 1;
         let Role::Leader(leader) = &mut self.role else {
-            if self.now >= self.election_at {
-                self.campaign(ElectionPhase::PreVote);
-            }
-            return;
+            return self.tick_election();
         };
         if self.now.is_multiple_of(self.config.heartbeat_ticks) {
             leader.begin_round();
@@ -265,7 +281,7 @@ impl Raft {
         let has_no_majority =
             self.now - leader.last_majority_contact(membership, self.now) > timeout;
         let writing_since = self.log.writing_since().unwrap_or(self.now);
-        let disk_hangs = self.now - writing_since > timeout;
+        let disk_hangs = self.now - writing_since > timeout + self.disk_allowance();
         if has_no_majority || disk_hangs {
             self.step_down();
         }
@@ -374,6 +390,8 @@ impl Raft {
             // The successor may not have the new members yet.
             return Err(Refused::ChangeInProgress);
         }
+
+        let deadline = self.now + self.config.election_ticks + self.disk_allowance();
         let Role::Leader(leader) = &mut self.role else {
             return Err(Refused::NotLeader);
         };
@@ -384,7 +402,6 @@ impl Raft {
         if to == self.me || !membership.voters.contains(&to) {
             return Err(Refused::InvalidTarget);
         }
-        let deadline = self.now + self.config.election_ticks;
         leader.transfer = Some(Transfer {
             to,
             deadline,
@@ -658,7 +675,7 @@ impl Raft {
         }
     }
 
-    fn is_hard_state_durable(&self) -> bool {
+    pub(crate) fn is_hard_state_durable(&self) -> bool {
         self.hard_state_write
             .is_some_and(|id| id <= self.synced_write)
     }

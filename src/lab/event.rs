@@ -1,13 +1,16 @@
 //! The events of an experiment, such as a cut or a killed node.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 /// The keys of all actions, in the order in which those of one `[[event]]` happen. So `kill` and `start` together restart a node.
-const ACTIONS: [&str; 7] = ["heal", "link", "cut", "kill", "start", "join", "rate"];
+const ACTIONS: [&str; 9] = [
+    "heal", "link", "cut", "disk", "kill", "start", "join", "rate", "pause",
+];
 
 /// Something that happens during a run.
 #[derive(Clone, Debug)]
@@ -34,6 +37,27 @@ pub(super) enum Action {
     Join(String),
     /// Change the requests per second of all loads.
     Rate(f64),
+    /// Stop the process of a node, or those of a region, for a while.
+    Pause(Pause),
+    /// Change the speed of a node's disk, or of those of a region.
+    Disk(Disk),
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Pause {
+    pub(super) of: String,
+    pub(super) ms: u16,
+}
+
+/// Without numbers, the disk has its own speed again.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Disk {
+    pub(super) of: String,
+    #[serde(default)]
+    pub(super) sync_ms: u16,
+    pub(super) mb_per_s: Option<NonZeroU32>,
 }
 
 impl Action {
@@ -51,7 +75,12 @@ impl Action {
                 change.remove("between");
                 return Some((a.as_str()?, b.as_str()?, json!(change)));
             }
-            Self::Kill(_) | Self::Start(_) | Self::Join(_) | Self::Rate(_) => return None,
+            Self::Kill(_)
+            | Self::Start(_)
+            | Self::Join(_)
+            | Self::Rate(_)
+            | Self::Pause(_)
+            | Self::Disk(_) => return None,
         };
         let other = regions.get(1).map_or("*", String::as_str);
         Some((regions.first()?, other, change))
@@ -68,6 +97,15 @@ impl std::fmt::Display for Action {
             Self::Start(node) => write!(f, "start {node}"),
             Self::Join(region) => write!(f, "join {region}"),
             Self::Rate(rate) => write!(f, "rate {rate}"),
+            Self::Pause(Pause { of, ms }) => write!(f, "pause {of} for {ms} ms"),
+            Self::Disk(Disk {
+                of,
+                sync_ms,
+                mb_per_s,
+            }) => {
+                write!(f, "disk of {of}: {sync_ms} ms")?;
+                mb_per_s.map_or(Ok(()), |rate| write!(f, ", {rate} MB/s"))
+            }
         }
     }
 }

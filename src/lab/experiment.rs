@@ -11,7 +11,7 @@ use sterna_command::{CommandError, Result};
 use sterna_placement::{Region, Topology};
 
 use super::catch_up::{CatchUpOptions, Watcher};
-use super::event::{self, Action, Event};
+use super::event::{self, Action, Disk, Event, Pause};
 use super::load::Load;
 use super::round_trips::GLOBAL;
 use super::topology_file::{with_limits, without_regions};
@@ -19,7 +19,7 @@ use crate::bench::load::{Plan, RateChange};
 
 /// The experiments of `benches/experiments`, by name.
 #[rustfmt::skip]
-pub(super) const BUILT_IN: [(&str, &str); 13] = [
+pub(super) const BUILT_IN: [(&str, &str); 15] = [
     ("steady", include_str!("embedded/experiments/steady.toml")),
     ("region-cut", include_str!("embedded/experiments/region-cut.toml")),
     ("packet-loss", include_str!("embedded/experiments/packet-loss.toml")),
@@ -33,6 +33,8 @@ pub(super) const BUILT_IN: [(&str, &str); 13] = [
     ("burst", include_str!("embedded/experiments/burst.toml")),
     ("long-cut", include_str!("embedded/experiments/long-cut.toml")),
     ("new-region", include_str!("embedded/experiments/new-region.toml")),
+    ("overload", include_str!("embedded/experiments/overload.toml")),
+    ("slow-machines", include_str!("embedded/experiments/slow-machines.toml")),
 ];
 
 /// The topologies that an experiment can name.
@@ -192,7 +194,11 @@ impl Experiment {
             let link = action.link_change();
             if *at_s > self.duration_s {
                 tracing::warn!("the run ends before the event `{action}`");
-            } else if let Action::Kill(name) | Action::Start(name) = action {
+            } else if let Action::Kill(name)
+            | Action::Start(name)
+            | Action::Pause(Pause { of: name, .. })
+            | Action::Disk(Disk { of: name, .. }) = action
+            {
                 nodes_named(topology, name)?;
             } else if let Action::Join(name) = action {
                 region_named(topology, name)?;
@@ -239,6 +245,26 @@ impl Experiment {
         self.load.iter().map(plan).collect()
     }
 
+    /// The requests of all loads that are due in each second after the warm-up. `None` if a load has no rate.
+    pub(super) fn offered(&self, plans: &[Plan]) -> Option<Vec<f64>> {
+        let changes = self.rate_changes();
+        let end = self.warmup_s + self.duration_s;
+
+        let rate_at = |load: &Load, second: u64| {
+            let change = changes.iter().rfind(|it| it.at.as_secs() <= second);
+            let rate = change.map(|it| it.rate).or(load.rate)?;
+            let rise = load.rate_end.map_or(0.0, |last| (last - rate).max(0.0));
+            Some(rate + rise * (second as f64 + 0.5) / end as f64)
+        };
+        let all_at = |second| -> Option<f64> {
+            let loads = self.load.iter().zip(plans);
+            loads
+                .map(|(load, plan)| Some(rate_at(load, second)? * plan.regions.len() as f64))
+                .sum()
+        };
+        (self.warmup_s..end).map(all_at).collect()
+    }
+
     fn rate_changes(&self) -> Vec<RateChange> {
         let mut changes = Vec::new();
         for event in &self.event {
@@ -271,6 +297,19 @@ mod tests {
             }
             experiment.check(&topology).unwrap();
         }
+    }
+
+    #[test]
+    fn the_offered_load_follows_the_events() {
+        let (_, mut experiment) = Experiment::load("overload").unwrap();
+        let topology = Topology::parse("t", &experiment.topology_text().unwrap()).unwrap();
+        let plans = experiment.plans(&topology).unwrap();
+
+        let offered = experiment.offered(&plans).unwrap();
+        assert_eq!(offered[9..11], [25.0, 40.0]);
+
+        experiment.set_rate(Rate::Highest);
+        assert_eq!(experiment.offered(&plans), None);
     }
 
     #[test]

@@ -6,12 +6,14 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use sterna_client::Client;
 use sterna_command::{CommandError, Result};
 use sterna_core::Duration;
 use sterna_placement::Topology;
 use tokio::time::Instant;
 
+use super::event::Disk;
 use super::topology_file::without_regions;
 
 /// Added to the ports of the topology, so that a cluster on the usual ports does not disturb. If they are taken, the next
@@ -199,6 +201,7 @@ impl Processes {
         Command::new(&program)
             .current_dir(&self.dir)
             .args(arguments)
+            .env("STERNA_EMULATED_DISK", format!("data/{log_name}.disk"))
             .stdin(Stdio::null())
             .stdout(open)
             .stderr(copy)
@@ -212,6 +215,25 @@ impl Processes {
             _ = child.kill();
             _ = child.wait();
         }
+    }
+
+    /// Sends a signal to those of the nodes that run.
+    pub(super) fn signal(&self, nodes: &[String], signal: Signal) -> Result<()> {
+        for child in nodes.iter().filter_map(|name| self.running.get(name)) {
+            let sent = kill_process(Pid::from_child(child), signal);
+            sent.map_err(|error| CommandError::Runtime(error.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the file that a node reads at each sync: the microseconds for a sync, and for a megabyte.
+    pub(super) fn set_disk(&self, node: &str, disk: &Disk) -> Result<()> {
+        let per_sync = u32::from(disk.sync_ms) * 1_000;
+        let per_megabyte = disk.mb_per_s.map_or(0, |rate| 1_000_000 / rate);
+
+        let file = self.data().join(format!("{node}.disk"));
+        fs::write(&file, format!("{per_sync} {per_megabyte}"))
+            .map_err(CommandError::file("write", &file))
     }
 
     pub(super) fn client(&self) -> Result<Client> {

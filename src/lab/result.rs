@@ -34,6 +34,9 @@ pub(super) struct Results {
     pub(super) operations: Vec<OpSummary>,
     /// Throughput and latency for each second, region and kind of operation.
     pub(super) series: Vec<Point>,
+    /// The requests that were due in each second. Empty unless all loads have rates.
+    #[serde(default)]
+    pub(super) offered: Vec<f64>,
     /// Replication lag for each pair of regions.
     pub(super) lags: Vec<LagSummary>,
     pub(super) links: Vec<LinkPoint>,

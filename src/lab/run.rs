@@ -4,6 +4,7 @@ use std::future::pending;
 
 use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
+use rustix::process::Signal;
 use serde_json::Value;
 use sterna_client::Client;
 use sterna_client::internal::segment;
@@ -101,6 +102,7 @@ pub(super) async fn run(
         events,
         operations: Vec::new(),
         series: Vec::new(),
+        offered: experiment.offered(&plans).unwrap_or_default(),
         lags: Vec::new(),
         links: sampler.links,
         nodes: sampler.nodes,
@@ -149,6 +151,17 @@ async fn apply_action(
         Action::Join(region) => {
             processes.join(region)?;
             start_nodes(processes, region)?;
+        }
+        Action::Pause(pause) => {
+            let nodes = nodes_named(&processes.topology, &pause.of)?;
+            processes.signal(&nodes, Signal::STOP)?;
+            tokio::time::sleep(Duration::from_millis(pause.ms.into())).await;
+            processes.signal(&nodes, Signal::CONT)?;
+        }
+        Action::Disk(disk) => {
+            for node in nodes_named(&processes.topology, &disk.of)? {
+                processes.set_disk(&node, disk)?;
+            }
         }
         // The plans of the loads have their rates.
         Action::Rate(_) => {}

@@ -99,7 +99,7 @@ struct Deletion(PathBuf);
 impl Drop for Deletion {
     fn drop(&mut self) {
         if let Err(error) = file::ignore_missing(fs::remove_file(&self.0)) {
-            tracing::warn!(%error, file = %self.0.display(), "cannot delete old log entries");
+            tracing::warn!(%error, file = %crate::real_path(&self.0).display(), "cannot delete old log entries");
         }
     }
 }

@@ -179,7 +179,9 @@ pub(super) fn remove_mark(data: &Path) -> Result<(), Error> {
 pub(super) fn set_aside(data: &Path, reason: &str) -> Result<PathBuf, Error> {
     let paths = || (1..=KEPT_MAX).map(|n| data.join(format!("{STORE}.damaged-{n}")));
     let Some(aside) = paths().find(|path| !path.exists()) else {
-        let names: Vec<String> = paths().map(|path| path.display().to_string()).collect();
+        let names: Vec<String> = paths()
+            .map(|path| crate::real_path(&path).display().to_string())
+            .collect();
         return Err(Error::Damaged {
             reason: reason.to_owned(),
             advice: format!(

@@ -82,7 +82,7 @@ pub enum Error {
         cause: fjall::Error,
     },
     /// A file operation failed.
-    #[error("cannot {action} {}: {cause}", .path.display())]
+    #[error("cannot {action} {}: {cause}", crate::real_path(.path).display())]
     File {
         /// What failed.
         action: &'static str,

@@ -1,8 +1,9 @@
 //! The threads that evaluate command batches. Scripts may take long, so no other work runs on these threads.
 //!
 //! A partition stays on one thread while the node leads it, because that thread remembers effects that the store does not have yet.
+//! Each keyspace has its own *lane* of threads, so that its long scripts hold up no other keyspace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -17,6 +18,9 @@ use super::cold_tasks::ColdTasks;
 use super::lock::lock;
 use super::store::StoreState;
 use super::{CacheSize, Cores};
+
+/// Further keyspaces share lanes.
+const LANES: usize = 8;
 
 /// Work for an [`EvaluatorThread`].
 #[derive(Debug)]
@@ -33,6 +37,7 @@ pub(super) struct Evaluators {
     threads: Vec<flume::Sender<Request>>,
     /// The thread of each partition that has had a round since the node leads it.
     assigned: Mutex<BTreeMap<PartitionId, usize>>,
+    threads_per_lane: usize,
     sizes: Sizes,
     pub(super) budget: Arc<CacheBudget>,
 }
@@ -47,13 +52,18 @@ impl Evaluators {
         Self {
             threads: Vec::new(),
             assigned: Mutex::default(),
+            threads_per_lane: cores.evaluators(),
             sizes,
             budget: Arc::new(CacheBudget {
                 bytes_max: sizes.cache_bytes(),
-                threads: cores.evaluators(),
+                threads: AtomicUsize::new(1),
                 used: AtomicUsize::new(0),
             }),
         }
+    }
+
+    pub(super) fn thread_count(&self) -> usize {
+        LANES * self.threads_per_lane
     }
 
     /// Registers a thread, and returns its main function.
@@ -70,13 +80,13 @@ impl Evaluators {
         move || thread.run(&requests)
     }
 
-    /// Queues a round. A partition's first round assigns it to the thread with the fewest partitions.
+    /// Queues a round. A partition's first round assigns it to a thread.
     pub(super) fn evaluate(&self, number: u64, partition: PartitionId, round: Box<EvalRound>) {
         let mut assigned = lock(&self.assigned);
         let thread = assigned.get(&partition).copied().unwrap_or_else(|| {
-            let count = |thread: &usize| assigned.values().filter(|it| *it == thread).count();
-            let thread = (0..self.threads.len()).min_by_key(count).unwrap_or(0);
+            let thread = choose_thread(&assigned, partition, self.threads_per_lane);
             assigned.insert(partition, thread);
+            self.budget.share_among(&assigned);
             thread
         });
         self.send(thread, Request::Evaluate(number, partition, round));
@@ -85,8 +95,13 @@ impl Evaluators {
     /// Drops the cached state of the partitions that the node no longer leads.
     pub(super) fn retain(&self, leads: impl Fn(PartitionId) -> bool) {
         let mut assigned = lock(&self.assigned);
+        let before = assigned.len();
         for (partition, thread) in assigned.extract_if(.., |partition, _| !leads(*partition)) {
             self.send(thread, Request::Forget(partition));
+        }
+
+        if assigned.len() < before {
+            self.budget.share_among(&assigned);
         }
     }
 
@@ -102,20 +117,51 @@ impl Evaluators {
     }
 }
 
+/// The thread with the fewest partitions in the keyspace's lane. A new keyspace gets the lane with the fewest partitions.
+fn choose_thread(
+    assigned: &BTreeMap<PartitionId, usize>,
+    partition: PartitionId,
+    per_lane: usize,
+) -> usize {
+    let in_lane = |lane: &usize| {
+        assigned
+            .values()
+            .filter(|it| *it / per_lane == *lane)
+            .count()
+    };
+    let sibling = assigned
+        .iter()
+        .find(|(id, _)| id.keyspace == partition.keyspace);
+    let lane = match sibling {
+        Some((_, thread)) => thread / per_lane,
+        None => (0..LANES).min_by_key(in_lane).unwrap_or(0),
+    };
+
+    let on_thread = |thread: &usize| assigned.values().filter(|it| *it == thread).count();
+    let threads = lane * per_lane..(lane + 1) * per_lane;
+    threads.min_by_key(on_thread).unwrap_or(0)
+}
+
 /// The memory budget that the object caches of all threads share.
 pub(super) struct CacheBudget {
     bytes_max: usize,
-    threads: usize,
+    /// The number of threads that have partitions, at least 1.
+    threads: AtomicUsize,
     pub(super) used: AtomicUsize,
 }
 
 impl CacheBudget {
+    fn share_among(&self, assigned: &BTreeMap<PartitionId, usize>) {
+        let threads = BTreeSet::from_iter(assigned.values());
+        self.threads.store(threads.len().max(1), Relaxed);
+    }
+
     /// The limit of a thread that now uses `own_bytes`: what the other threads leave, and at least an equal share. If it needs its share,
     /// the others shrink their caches in their next rounds.
     fn limit(&self, own_bytes: usize) -> usize {
         let others = self.used.load(Relaxed).saturating_sub(own_bytes);
         let left = self.bytes_max.saturating_sub(others);
-        left.max(self.bytes_max / self.threads)
+        left.max(self.bytes_max / self.threads.load(Relaxed))
     }
 }
 
@@ -202,11 +248,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn keyspaces_share_threads_only_when_all_lanes_are_taken() {
+        let mut assigned = BTreeMap::new();
+        for keyspace in (0..9).map(sterna_core::KeyspaceId) {
+            for index in 0..3 {
+                let partition = PartitionId { keyspace, index };
+                assigned.insert(partition, choose_thread(&assigned, partition, 2));
+            }
+        }
+
+        let threads = Vec::from_iter(assigned.into_values());
+        assert_eq!(threads[..6], [0, 1, 0, 2, 3, 2]);
+        assert_eq!(threads[21..], [14, 15, 14, 1, 0, 1]);
+    }
+
+    #[test]
     fn a_thread_may_use_what_the_others_leave_and_at_least_its_share() {
         for (own_bytes, others, limit) in [(0, 0, 100), (90, 0, 100), (90, 25, 75), (10, 90, 25)] {
             let budget = CacheBudget {
                 bytes_max: 100,
-                threads: 4,
+                threads: AtomicUsize::new(4),
                 used: AtomicUsize::new(own_bytes + others),
             };
             assert_eq!(budget.limit(own_bytes), limit);

@@ -1,6 +1,9 @@
 //! Locks the data directory of a node. Nothing in it is read or changed without the lock. Also a helper for mutexes.
 
 use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -13,6 +16,8 @@ use super::file::STORE;
 
 /// The file that is locked. It is empty.
 const NAME: &str = "lock";
+/// On Linux, this has a link for each open file. It leads to the same directory whatever is mounted there later.
+const OPEN_FILES: &str = "/proc/self/fd";
 /// A node that has stopped in this process may still keep its database open for a moment.
 const CLOSED_WITHIN: Duration = Duration::from_millis(500);
 
@@ -20,6 +25,7 @@ const CLOSED_WITHIN: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub struct DataDir {
     path: PathBuf,
+    directory: Arc<File>,
     _lock: Arc<File>,
 }
 
@@ -41,6 +47,7 @@ impl DataDir {
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),
+                directory: Arc::new(File::open(path).map_err(failed)?),
                 _lock: Arc::new(lock),
             }),
             Err(TryLockError::WouldBlock) => Err(Error::InUse),
@@ -48,10 +55,42 @@ impl DataDir {
         }
     }
 
-    /// Its path.
+    /// Makes [`Self::path`] independent of later mounts, if the system can do that. Otherwise the node would overwrite the files on a
+    /// volume that is mounted too late. This takes a file descriptor for good, because other threads keep copies of the path.
+    #[must_use]
+    pub fn pinned(mut self) -> Self {
+        let link = Path::new(OPEN_FILES).join(self.directory.as_raw_fd().to_string());
+        if link.join(NAME).exists() {
+            Box::leak(Box::new(Arc::clone(&self.directory)));
+            self.path = link;
+        }
+        self
+    }
+
+    /// Whether the path with which it was locked now leads elsewhere.
+    pub fn is_replaced_at(&self, path: &Path) -> bool {
+        match (self.directory.metadata(), fs::metadata(path)) {
+            (Ok(own), Ok(found)) => (own.dev(), own.ino()) != (found.dev(), found.ino()),
+            (_, Err(error)) => error.kind() == ErrorKind::NotFound,
+            (Err(_), Ok(_)) => false,
+        }
+    }
+
+    /// Its path. Messages show the [`real_path`] of that.
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Turns a path in a [pinned](DataDir::pinned) directory into one that an operator can use.
+pub fn real_path(path: &Path) -> PathBuf {
+    let resolve = || {
+        let mut parts = path.strip_prefix(OPEN_FILES).ok()?.iter();
+        let mut real = fs::read_link(Path::new(OPEN_FILES).join(parts.next()?)).ok()?;
+        real.extend(parts);
+        Some(real)
+    };
+    resolve().unwrap_or_else(|| path.to_owned())
 }
 
 /// Checks that no process has the database open. Builds that predate [`DataDir`] lock only the database.
@@ -93,6 +132,22 @@ mod tests {
         assert!(matches!(DataDir::lock(&data), Err(Error::InUse)));
         drop(copy);
         DataDir::lock(&data).unwrap();
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_pinned_directory_keeps_its_writes_when_another_takes_its_place() {
+        let parent = tempfile::tempdir().unwrap();
+        let [path, hidden] =
+            ["data", "hidden"].map(|it| parent.path().canonicalize().unwrap().join(it));
+        let data = DataDir::lock(&path).unwrap().pinned();
+        assert!(!data.is_replaced_at(&path));
+        assert_eq!(real_path(&data.path().join("a/b")), path.join("a/b"));
+
+        fs::rename(&path, &hidden).unwrap();
+        fs::create_dir(&path).unwrap();
+        fs::write(data.path().join("new"), "").unwrap();
+        assert!(data.is_replaced_at(&path) && hidden.join("new").exists());
     }
 
     #[test]

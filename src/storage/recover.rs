@@ -26,7 +26,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
     lock::check_database(data)?;
     if options.when_damaged != WhenDamaged::StartEmpty && is_store_gone(data)? {
         tracing::error!(
-            directory = %data.display(),
+            directory = %lock::real_path(data).display(),
             "the store is gone: this node starts empty and copies the data from its peers"
         );
         lost::add(data, &options.own_partitions)?;
@@ -35,7 +35,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
         Some(mark) if mark.state == DataState::Damaged => replace(data, options, &mark.reason)?,
         Some(mark) => {
             tracing::warn!(
-                directory = %data.display(),
+                directory = %lock::real_path(data).display(),
                 found = mark.reason,
                 "the store may be damaged: all data is verified before it is used"
             );
@@ -111,7 +111,7 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
         WhenDamaged::Refuse => Some(format!(
             "no other node of its region has all of its partitions, so it is not replaced automatically. Start once with --start-empty \
              to set the store aside and lose what only this node had. If memory or a cable was to blame, remove {}/damage to try again",
-            data.display()
+            lock::real_path(data).display()
         )),
         WhenDamaged::Replace => {
             lost::add(data, &options.own_partitions)?;
@@ -127,7 +127,7 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
     let aside = damage::set_aside(data, reason)?;
     tracing::error!(
         found = reason,
-        aside = %aside.display(),
+        aside = %lock::real_path(&aside).display(),
         "the store is damaged: it was set aside, and this node starts empty and copies the data from its peers. Keep \
          the old store until `sterna verify` succeeds"
     );

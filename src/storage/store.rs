@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
-use sterna_core::node::{Applier, Input, Query, QueryAnswer, StoreOp};
+use sterna_core::node::{Applier, DiskReading, Input, Query, QueryAnswer, StoreOp};
 use sterna_core::state::{Records, Size, estimate_size, spans};
 use sterna_core::{
     ColumnFamily, Limits, NodeId, PartitionId, SegmentId, StoreError, Wall, evaluation,
@@ -23,6 +23,7 @@ use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
 use super::debt::Debt;
 use super::disposal::Disposal;
+use super::emulated_disk::EmulatedDisk;
 use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::file::STORE;
@@ -134,6 +135,7 @@ pub(super) struct Counters {
     pub(super) bytes: AtomicU64,
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
+    pub(super) sync_bytes: AtomicU64,
     pub(super) queries: AtomicU64,
     pub(super) memory_queries: AtomicU64,
     pub(super) rounds: AtomicU64,
@@ -270,6 +272,8 @@ impl Store {
             eraser,
             erasing: BTreeMap::new(),
             unpaid_bytes: 0,
+            checkpoint_began: Instant::now(),
+            buffer_throttle: Throttle::default(),
             applier,
             stagers,
             buffer_bytes: options.cache.buffer_bytes(),
@@ -288,6 +292,7 @@ impl Store {
             shared: Arc::clone(&shared),
         };
         let log_thread = LogThread {
+            emulated_disk: EmulatedDisk::from_environment(),
             wal: files.wal,
             shared: Arc::clone(&shared),
         };
@@ -311,7 +316,7 @@ impl Store {
             })?);
         }
         let mut evaluators = Evaluators::new(options.cores, options.cache);
-        for _ in 0..options.cores.evaluators() {
+        for _ in 0..evaluators.thread_count() {
             let run = evaluators.add_thread(Arc::clone(&shared));
             threads.push(spawn("sterna-evaluate", data, run)?);
         }
@@ -397,6 +402,17 @@ impl Store {
     /// does not mean that it hangs: it counts as at most [`evaluation::WRITER_TIME_MAX`].
     pub fn busy_for(&self) -> Duration {
         self.shared.watchdog.busy_for(Instant::now())
+    }
+
+    /// What the node needs to know of the disk's speed.
+    pub fn disk_reading(&self) -> DiskReading {
+        let counters = &self.shared.counters;
+        DiskReading {
+            syncs: counters.syncs.load(Relaxed),
+            sync_time: Duration::from_micros(counters.sync_micros.load(Relaxed)),
+            sync_bytes: counters.sync_bytes.load(Relaxed),
+            busy_for: self.busy_for(),
+        }
     }
 
     /// How long the current checkpoint has been running since a compaction, for which it may wait, last made progress.

@@ -73,7 +73,7 @@ impl Tail {
         let bytes = file::read(directory, NAME)?.unwrap_or_default();
         let tail = Self::parse(&bytes)?;
         if tail.is_none() && !bytes.is_empty() {
-            tracing::warn!(directory = %directory.display(), "the file `{NAME}` is damaged and is ignored");
+            tracing::warn!(directory = %crate::real_path(directory).display(), "the file `{NAME}` is damaged and is ignored");
         }
         Ok(tail)
     }

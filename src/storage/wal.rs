@@ -153,13 +153,16 @@ impl Wal {
     }
 
     /// Appends writes and syncs them.
-    pub(super) fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<(), Error> {
+    /// Returns how many bytes they took.
+    pub(super) fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<u64, Error> {
         let mut bytes = std::mem::take(&mut self.buffer);
         for (partition, persist) in writes {
             self.add(partition, &persist, &mut bytes);
             self.groups.entry(partition).or_default().write(persist);
         }
         self.sync(&bytes)?;
+
+        let length = bytes.len() as u64;
         if bytes.capacity() <= BUFFER_BYTES_KEPT {
             bytes.clear();
             self.buffer = bytes;
@@ -167,7 +170,7 @@ impl Wal {
         if self.length >= self.file_bytes_full {
             self.next_file()?;
         }
-        Ok(())
+        Ok(length)
     }
 
     fn add(&mut self, partition: PartitionId, persist: &Persist, out: &mut BytesMut) {

@@ -16,10 +16,12 @@ use sterna_core::{ColumnFamily, PartitionId};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
+use super::emulated_disk::EmulatedDisk;
 use super::lsm;
 use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
 use super::store::StoreState;
+use super::throttle::Throttle;
 use super::wal::Wal;
 use super::{Error, free_bytes};
 
@@ -29,6 +31,8 @@ const GROUP_COMMIT_MAX: usize = 1024;
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
 /// If a checkpoint is due while the last one runs, the writer checks again after this time.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(5);
+/// A checkpoint that has run for longer slows the writes.
+const CHECKPOINT_SLOW: Duration = Duration::from_secs(1);
 /// Records in one step of the conversion to head rows. A record counts once more for each KiB.
 const CONVERTED_RECORDS: usize = 1_024;
 /// After a step, the conversion pauses for this multiple of its time.
@@ -63,6 +67,10 @@ pub(super) struct WriterThread {
     pub(super) checkpoint_done: flume::Receiver<()>,
     /// When the next checkpoint is due. `None` if there is no need for one.
     pub(super) checkpoint_at: Option<Instant>,
+    /// When the last checkpoint has begun.
+    pub(super) checkpoint_began: Instant,
+    /// Keeps the write buffer from filling before a slow checkpoint has ended.
+    pub(super) buffer_throttle: Throttle,
     /// The earliest time for the next step of the conversion to head rows.
     pub(super) convert_at: Instant,
     pub(super) waiters: Waiters,
@@ -111,16 +119,33 @@ impl WriterThread {
         }
     }
 
-    /// Pauses after a batch while merges are behind.
+    /// Pauses after a batch while merges or checkpoints are behind.
     fn slow_down(&mut self) {
         let bytes = std::mem::take(&mut self.unpaid_bytes);
         let began = Instant::now();
         let time = self.shared.merge_debt().time_for(bytes);
-        let delay = self.shared.throttle.on_batch(time, began);
+        let for_merges = self.shared.throttle.on_batch(time, began);
+        let for_checkpoint = self
+            .buffer_throttle
+            .on_batch(self.buffer_time_for(bytes), began);
 
+        let delay = for_merges.max(for_checkpoint);
         while began.elapsed() < delay {
             std::thread::park_timeout(delay.saturating_sub(began.elapsed()));
         }
+    }
+
+    /// How long writes of this size must take, so that the buffer lasts if the running checkpoint takes as long again. A full buffer
+    /// would stop all clients until its end.
+    fn buffer_time_for(&self, bytes: u64) -> Duration {
+        let running_for = self.checkpoint_began.elapsed();
+        if bytes == 0 || running_for < CHECKPOINT_SLOW || !self.checkpoint_done.is_empty() {
+            return Duration::ZERO;
+        }
+
+        let used = self.shared.snapshots.load().active.bytes() as u64;
+        let room = self.buffer_bytes.saturating_sub(used).max(bytes);
+        running_for.mul_f64(bytes as f64 / room as f64)
     }
 
     /// Begins the checkpoint that is due, and waits for a request. Returns `None` when a checkpoint or the conversion may be due.
@@ -289,6 +314,7 @@ impl WriterThread {
     /// Seals the write buffer and passes it to the checkpoint thread. The last checkpoint must be done.
     fn begin_checkpoint(&mut self) {
         self.checkpoint_at = None;
+        self.checkpoint_began = Instant::now();
         _ = self.checkpoints.send(Checkpoint {
             snapshot: self.shared.snapshots.seal(),
             waiters: std::mem::take(&mut self.waiters),
@@ -310,6 +336,7 @@ pub(super) enum LogRequest {
 /// Appends to the write-ahead log.
 pub(super) struct LogThread {
     pub(super) wal: Wal,
+    pub(super) emulated_disk: Option<EmulatedDisk>,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -347,11 +374,16 @@ impl LogThread {
         let id = |(partition, persist): &(PartitionId, Persist)| (*partition, persist.id);
         let ids = writes.iter().map(id).collect();
         let started = Instant::now();
-        self.wal.append(writes)?;
+        let bytes = self.wal.append(writes)?;
+        if let Some(disk) = &self.emulated_disk {
+            disk.finish_sync(started, bytes);
+        }
+
         let micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let counters = &self.shared.counters;
         counters.syncs.fetch_add(1, Relaxed);
         counters.sync_micros.fetch_add(micros, Relaxed);
+        counters.sync_bytes.fetch_add(bytes, Relaxed);
         self.shared.send(Input::LogSynced(ids));
         Ok(())
     }

@@ -213,13 +213,13 @@ impl Overview {
             "writes_overwritten",
             "items_taken_twice",
         ];
-        // A node that waits for data itself has a warning of its own.
+        // A node that waits for data or for its disk has a warning of its own.
         let waits_elsewhere = |finding: &Finding| {
             let is_own = self
                 .node
                 .as_ref()
                 .is_some_and(|it| finding.nodes.contains(it));
-            finding.kind == "data_unavailable" && !is_own
+            matches!(finding.kind.as_str(), "data_unavailable" | "disk_slow") && !is_own
         };
         let shown = self
             .findings

@@ -6,6 +6,7 @@ pub(super) mod file_limit;
 pub(super) mod nodes;
 pub(super) mod renewal;
 mod roster;
+mod volume;
 pub(super) mod web_pages;
 
 use std::collections::BTreeSet;
@@ -99,6 +100,10 @@ pub(super) struct ServeArgs {
     /// Close client connections that are idle for this long. Load balancers must close theirs earlier
     #[arg(long, default_value = "11m", value_parser = duration, value_name = "TIME")]
     idle_timeout: Duration,
+    /// Let PING, GET / and /servingz also fail while the region refuses writes for lack of disk space, or is still far behind after an
+    /// absence. Use it if clients can fail over to another region
+    #[arg(long, env = "STERNA_STRICT_HEALTH", value_parser = clap::builder::FalseyValueParser::new())]
+    strict_health: bool,
     /// Serve /metrics and /v1/status without a token
     #[arg(long)]
     open_metrics: bool,
@@ -181,7 +186,7 @@ impl ServeArgs {
     }
 
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
-        let data = lock(&self.data)?;
+        let data = lock(&self.data)?.pinned();
         let mut stop = pin!(stop_signal()?);
         while self.run_node(data.clone(), stop.as_mut(), out).await? == Ending::Restart {
             writeln!(
@@ -247,7 +252,7 @@ impl ServeArgs {
             revision: &revision,
             file: &file,
             port_offset: 0,
-            data,
+            data: data.clone(),
             cache: self.cache_mib,
             mode: self.mode(),
             roster: self.roster(&text, &file)?,
@@ -273,6 +278,7 @@ impl ServeArgs {
             () = &mut stop => return Ok(Ending::Stop),
         };
         let handle = running.handle();
+        handle.set_strict_health(self.strict_health);
         handle.set_warning("UDP buffers", small_buffers());
         let certificates = Certificates {
             dir: self.certs.clone(),
@@ -297,6 +303,7 @@ impl ServeArgs {
             tokio::select! {
                 () = stop => {}
                 () = handle.removed() => {}
+                () = volume::replaced(&data, &self.data) => {}
                 () = handle.restart_needed() => ending = Ending::Restart,
             }
         };
@@ -313,6 +320,7 @@ impl ServeArgs {
         };
         let view = async |_: &mut dyn Write, _: &mut Vec<RunningNode>| std::future::pending().await;
         run(out, vec![running], &greeting, stop, view).await?;
+        volume::check(&data, &self.data)?;
         if handle.is_removed() {
             writeln!(out, "this node was removed from the cluster")?;
             writeln!(out, "{}", self.after_removal())?;

@@ -82,7 +82,7 @@ pub(super) struct ApplyArgs {
     /// are lost. `sterna topology lost REGION` shows what may be missing. If the home region is lost, all others must answer
     #[arg(long)]
     force: bool,
-    /// Do not ask if the file undoes earlier changes
+    /// Do not ask if the file undoes earlier changes, or if --force removes a region that answers
     #[arg(long, short)]
     yes: bool,
 }
@@ -252,6 +252,9 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
             "nothing was changed: the file is older than the cluster's topology, and lacks a keyspace. Type `sterna topology get` again, \
              and remove what is lost from that file",
         ));
+    }
+    if args.force {
+        plan.confirm_force(args.yes, out)?;
     }
     if !args.yes {
         plan.confirm(out)?;

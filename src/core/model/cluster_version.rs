@@ -175,6 +175,10 @@ pub enum Feature {
     /// Replicas tell each other how much of the Raft log they have, and a copy goes on after a break. This depends on the version of the
     /// connection, so that it already helps during the upgrade.
     LogPositions,
+    /// Nodes tell each other how slow their disks are, and which keyspaces have handicaps. This depends on the version of the connection.
+    HealthReports,
+    /// A node finds out whether a forwarded write has run, and learns that another node does not hear it.
+    Traces,
     /// `raft_archive_bytes_max` in the topology file.
     ArchiveBudget,
     /// `even_placement` in the topology file.
@@ -253,6 +257,8 @@ impl Feature {
             Self::BatchParts
             | Self::EarlyRemovals
             | Self::LogPositions
+            | Self::HealthReports
+            | Self::Traces
             | Self::ArchiveBudget
             | Self::EvenPlacement => 10,
         }

@@ -8,6 +8,7 @@ use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
 use crate::model::codec;
 use crate::model::codec::CodingError;
 use crate::model::store::{ColumnFamily, Disk, Memory, Read, Store, StoreError};
+use crate::node::fence::EndedTerm;
 use crate::replicate::LocalState;
 use crate::state::growth::Journal;
 use crate::state::{
@@ -119,6 +120,8 @@ pub struct Applied {
     pub has_transactions: bool,
     /// See [`StateMachine::journal`].
     pub journal: Journal,
+    /// The last term that these entries have ended.
+    pub ended_term: Option<EndedTerm>,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
@@ -136,6 +139,7 @@ impl Applied {
             written_bytes: 0,
             has_transactions: false,
             journal: Journal::default(),
+            ended_term: None,
             replies: Vec::new(),
         }
     }
@@ -163,6 +167,7 @@ impl Applied {
             written_bytes: machine.written_bytes(),
             has_transactions: machine.has_transactions(),
             journal: machine.journal(),
+            ended_term: None,
             replies,
         }
     }
@@ -241,6 +246,7 @@ impl Applier {
         store: &mut impl Store,
     ) -> Result<Vec<Applied>, StoreError> {
         let mut applied: BTreeMap<PartitionId, Vec<(Position, Reply)>> = BTreeMap::new();
+        let mut ended_terms = BTreeMap::new();
         for op in ops {
             match op {
                 StoreOp::Apply(partition, first, entries) => {
@@ -249,6 +255,12 @@ impl Applier {
                     };
                     let replies = applied.entry(partition).or_default();
                     for (index, entry) in (first..).zip(entries) {
+                        let term = machine.state().last_applied.term;
+                        if entry.term != term {
+                            let clock = machine.state().closed_timestamp;
+                            ended_terms.insert(partition, EndedTerm { term, clock });
+                        }
+
                         let at = Position {
                             term: entry.term,
                             index,
@@ -291,7 +303,10 @@ impl Applier {
                 machine.save(store);
                 self.converting
                     .extend(machine.is_converting().then_some(partition));
-                done.push(Applied::of(partition, machine, replies));
+                done.push(Applied {
+                    ended_term: ended_terms.remove(&partition),
+                    ..Applied::of(partition, machine, replies)
+                });
             }
         }
         Ok(done)

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::{Config, ReplicaId};
 
+use crate::evaluation::CommandBatch;
 use crate::node::clock::RegionClock;
+use crate::node::disk_speed::{DiskDelay, DiskMeter};
 use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::ProcessId;
 use crate::node::inventory::Witnessing;
-use crate::node::layout::{DiskId, Layout, replica_id};
+use crate::node::layout::{DiskId, Layout, node_of, replica_id};
 use crate::node::message::NodeReport;
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
@@ -21,13 +23,17 @@ pub const LOG_BYTES_MAX: u64 = 16 << 20;
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The default for [`NodeConfig::unapplied_bytes_max`].
 pub const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
+/// The default for [`NodeConfig::window_bytes_min`].
+pub const WINDOW_BYTES_MIN: usize = 128 << 10;
 /// The default for [`NodeConfig::delete_after`]. The undoing of a drop relies on it.
 pub const DELETE_AFTER: Duration = Duration::from_hours(1);
 /// A node that has sent nothing for this long gets no requests, even if its connection is open: its process may be
 /// frozen. This is noticed at the next tick, early enough for a client that waits 0.6 s.
-const NODE_TIMEOUT: Duration = Duration::from_millis(450);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(450);
 /// Replaces [`NODE_TIMEOUT`] for a node in another region.
 const FAR_NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A neighbour hears this node again if it has sent other messages for this long without saying that it does not.
+const UNHEARD_LIFE: Duration = Duration::from_millis(250);
 /// A node that has run for this many ticks uses the clocks of its region, even if it has heard from no other region.
 const CLOCK_UNKNOWN_TICKS: u64 = 30;
 
@@ -60,6 +66,8 @@ pub struct NodeConfig {
     /// New log entries wait while this many bytes of committed ones are not applied yet. Otherwise a follower that applies them slowly
     /// would keep ever more of them.
     pub unapplied_bytes_max: u64,
+    /// Its leaders may have this much in their logs that is not applied, however slow the node is.
+    pub window_bytes_min: usize,
     /// The data of a replica that was removed from its group is deleted after this time. Until then the change can be undone
     /// without copying the data again.
     pub delete_after: Duration,
@@ -71,6 +79,8 @@ pub struct NodeConfig {
     /// If a majority of a partition's disks is lost for good, it continues with the others. The last writes may be
     /// lost.
     pub recovers_without_quorum: bool,
+    /// Whether Redis commands may have an effect. The others can be repeated.
+    pub may_write: fn(&CommandBatch) -> bool,
 }
 
 impl NodeConfig {
@@ -114,6 +124,8 @@ pub(super) struct Neighbour {
     /// Since when it has been up and fit to lead.
     pub(super) stable_since: Time,
     pub(super) heard_at: Time,
+    /// When it last said that it does not hear this node.
+    pub(super) deaf_at: Option<Time>,
     /// Its last report. `None` until its first one, and below cluster version 8.
     pub(super) report: Option<Box<NodeReport>>,
 }
@@ -129,7 +141,11 @@ pub(super) struct Context {
     pub(super) disk_space: DiskSpace,
     /// See [`Input::ArchiveBudget`](super::Input::ArchiveBudget).
     pub(super) archive_budget: u64,
-    pub(super) is_disk_slow: bool,
+    pub(super) disk_meter: DiskMeter,
+    /// The delays that neighbours have lately reported, and when. All others have quick disks, or run an earlier release.
+    pub(super) disk_delays: BTreeMap<NodeId, (Time, DiskDelay)>,
+    /// Whether a neighbour has a clearly faster store.
+    pub(super) is_outpaced: bool,
     pub(super) is_stopping: bool,
     /// A cluster version that all nodes of the region are known to have stored.
     pub(super) region_version: u16,
@@ -148,7 +164,9 @@ impl Context {
             connected: BTreeSet::new(),
             disk_space: DiskSpace::Enough,
             archive_budget: u64::MAX,
-            is_disk_slow: false,
+            disk_meter: DiskMeter::default(),
+            disk_delays: BTreeMap::new(),
+            is_outpaced: false,
             is_stopping: false,
             region_version: 0,
             ticks: 0,
@@ -192,6 +210,19 @@ impl Context {
         neighbour.is_some_and(|neighbour| now.since(neighbour.heard_at) < timeout)
     }
 
+    /// Whether a neighbour is heard, but says that it does not hear this node.
+    pub(super) fn is_deaf(&self, node: NodeId) -> bool {
+        self.neighbours.get(&node).is_some_and(|neighbour| {
+            let age = neighbour.deaf_at.map(|at| neighbour.heard_at.since(at));
+            age.is_some_and(|age| age < UNHEARD_LIFE)
+        })
+    }
+
+    /// Whether a request to a neighbour can be answered.
+    pub(super) fn is_reachable(&self, node: NodeId, now: Time) -> bool {
+        self.is_alive(node, now) && !self.is_deaf(node)
+    }
+
     /// The replica id of this node or of a neighbour, on its current disk.
     pub(super) fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         let own = (node == self.config.layout.me).then_some(self.config.disk);
@@ -209,8 +240,48 @@ impl Context {
         connected.any(|node| self.config.layout.nodes.get(node) == Some(&region))
     }
 
+    /// The delay of this node's disk, or of a neighbour's.
+    pub(super) fn disk_delay(&self, node: NodeId) -> DiskDelay {
+        if node == self.config.layout.me {
+            return self.disk_meter.delay;
+        }
+
+        let reported = self.disk_delays.get(&node);
+        reported.map(|(_, delay)| *delay).unwrap_or_default()
+    }
+
+    /// Whether a neighbour has a clearly faster store than this node.
+    pub(super) fn is_outpaced_by(&self, node: NodeId) -> bool {
+        let is_near = self.config.layout.is_near(node);
+        let own = self.disk_meter.delay;
+        own.is_clearly_worse(self.disk_delay(node), is_near)
+    }
+
+    /// How long a majority of these voters needs for a sync, or all that are up if they are fewer.
+    pub(super) fn sync_time_of(&self, voters: &BTreeSet<ReplicaId>, now: Time) -> Duration {
+        if self.disk_delays.is_empty() && self.disk_meter.delay.is_quick() {
+            return Duration::ZERO;
+        }
+
+        let nodes = voters.iter().copied().map(node_of);
+        let up = nodes.filter(|it| *it == self.config.layout.me || self.is_alive(*it, now));
+        let mut times: Vec<_> = up.map(|it| self.disk_delay(it).expected()).collect();
+
+        times.sort_unstable();
+        times.truncate(voters.len() / 2 + 1);
+        times.pop().unwrap_or_default()
+    }
+
+    /// How long even a small sync takes on the slowest disk of this region.
+    pub(super) fn sync_latency(&self) -> Duration {
+        let reported = self.disk_delays.iter();
+        let near = reported.filter(|(node, _)| self.config.layout.is_near(**node));
+        near.map(|(_, (_, delay))| delay.latency)
+            .fold(self.disk_meter.delay.latency, Duration::max)
+    }
+
     pub(super) fn may_lead(&self) -> bool {
-        self.disk_space == DiskSpace::Enough && !self.is_disk_slow && !self.is_stopping
+        self.disk_space == DiskSpace::Enough && !self.is_outpaced && !self.is_stopping
     }
 }
 

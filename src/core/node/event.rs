@@ -9,6 +9,7 @@ use crate::model::codec::CodingError;
 use crate::node::applier::{Applied, StoreOp, SyncId};
 use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
+use crate::node::disk_speed::DiskReading;
 use crate::node::layout::Layout;
 use crate::node::link::TransportReport;
 use crate::node::message::Message;
@@ -75,8 +76,8 @@ pub enum Input {
     Disk(DiskSpace),
     /// The cluster has a new layout.
     Layout(Box<Layout>),
-    /// The disk has become slow, or is fast again.
-    DiskSlow(bool),
+    /// How fast the store works. It comes with each tick.
+    DiskReading(DiskReading),
     /// From now on, clients of this node cache keys of these keyspaces.
     Tracked(BTreeSet<KeyspaceId>),
     /// The node is about to stop. It transfers its leaderships.
@@ -129,6 +130,10 @@ pub enum Report {
     Diverged(PartitionId, String),
     /// Whether other nodes have bootstrapped a partition separately, so that this node's replica ignores them. Reported when it changes.
     ForeignGroup(bool),
+    /// Whether this node's syncs are slow. Reported when it changes.
+    SlowSyncs(bool),
+    /// This node's store has become clearly slower than another's, so it hands its leaderships over.
+    Outpaced,
     /// A node has sent an impossible Raft message, which was ignored.
     InvalidMessage(PartitionId, NodeId, String),
     /// A node of another region has sent changes that cannot be decoded. It will send them again.

@@ -8,29 +8,17 @@
 //! - A node's next process has new generations. It takes over by naming the process that the leader knows, which no earlier one can do.
 //!
 //! What the leader refuses had no effect. The node sends it again with a new fence, if it still waits for it. No clock is involved.
+//!
+//! Since cluster version 10, a leader can also tell that an [`Attempt`] has not run. In the same term, it knows the latest one that has
+//! arrived. For the term before, it knows the last clock in the log. Clocks that differ only make it answer more often that it cannot tell.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sterna_consensus::Term;
 
-use crate::{NodeId, PartitionId};
-
-/// A random number that a node draws at each start.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct ProcessId(pub u64);
-
-/// Says who may begin an attempt, and until when.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Fence {
-    /// The node of the client.
-    node: NodeId,
-    process: ProcessId,
-    /// An earlier process of that node, if the leader has named one.
-    replaces: Option<ProcessId>,
-    term: Term,
-    generation: u64,
-}
+pub use crate::request::attempt::{Attempt, Fence, ProcessId};
+use crate::{NodeId, PartitionId, Timestamp};
 
 /// A leader's refusal of a fence, with the term and the process that it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -84,44 +72,107 @@ impl OwnFences {
     }
 }
 
+/// A term of which no further entry can be committed.
+#[derive(Clone, Copy, Debug)]
+pub struct EndedTerm {
+    pub(super) term: Term,
+    /// None of its entries has a later clock.
+    pub(super) clock: Timestamp,
+}
+
 /// What the leader of a partition has seen of each node in its term.
 #[derive(Debug, Default)]
 pub(super) struct SeenFences {
     term: Term,
-    latest: BTreeMap<NodeId, (ProcessId, u64)>,
+    senders: BTreeMap<NodeId, Sender>,
+    /// The term before that of the last applied entry.
+    pub(super) ended: Option<EndedTerm>,
+}
+
+#[derive(Debug)]
+struct Sender {
+    process: ProcessId,
+    generation: u64,
+    /// The latest [`Attempt::sent`] that was admitted.
+    sent: Option<Timestamp>,
+    /// The same for the generations before this one.
+    sent_earlier: Option<Timestamp>,
 }
 
 impl SeenFences {
     /// An attempt has reached the leader of this term. From now on, earlier generations are refused.
-    pub(super) fn admit(&mut self, fence: Fence, term: Term) -> Result<(), Fenced> {
-        if std::mem::replace(&mut self.term, term) != term {
-            self.latest.clear();
-        }
-        if fence.term == term {
-            let own = (fence.process, fence.generation);
-            let latest = self.latest.entry(fence.node).or_insert(own);
-            if latest.0 == fence.process || Some(latest.0) == fence.replaces {
-                *latest = if latest.0 == fence.process {
-                    own.max(*latest)
-                } else {
-                    own
-                };
+    pub(super) fn admit(
+        &mut self,
+        fence: Fence,
+        sent: Option<Timestamp>,
+        term: Term,
+    ) -> Result<(), Fenced> {
+        self.raise(fence, term);
+
+        let is_allowed = self.allows(Some(fence), term);
+        match self.senders.get_mut(&fence.node) {
+            Some(sender) if is_allowed => {
+                sender.sent = sender.sent.max(sent);
+                Ok(())
             }
+            sender => Err(Fenced {
+                term,
+                process: sender.map(|it| it.process),
+            }),
         }
-        if self.allows(Some(fence), term) {
-            return Ok(());
+    }
+
+    fn raise(&mut self, fence: Fence, term: Term) {
+        if std::mem::replace(&mut self.term, term) != term {
+            self.senders.clear();
         }
-        let process = self.latest.get(&fence.node).map(|(process, _)| *process);
-        Err(Fenced { term, process })
+        if fence.term != term {
+            return;
+        }
+
+        let sender = self.senders.entry(fence.node).or_insert(Sender {
+            process: fence.process,
+            generation: fence.generation,
+            sent: None,
+            sent_earlier: None,
+        });
+        let is_later = if sender.process == fence.process {
+            fence.generation > sender.generation
+        } else {
+            fence.replaces == Some(sender.process)
+        };
+
+        if is_later {
+            sender.process = fence.process;
+            sender.generation = fence.generation;
+            sender.sent_earlier = sender.sent;
+        }
     }
 
     /// Whether an attempt that was admitted may begin now. A later one may have overtaken it in the leader's queues.
     pub(super) fn allows(&self, fence: Option<Fence>, term: Term) -> bool {
         fence.is_none_or(|fence| {
-            let is_latest =
-                self.latest.get(&fence.node) == Some(&(fence.process, fence.generation));
+            let sender = self.senders.get(&fence.node);
+            let is_latest = sender
+                .is_some_and(|it| it.process == fence.process && it.generation == fence.generation);
             fence.term == term && is_latest
         })
+    }
+
+    /// Fences an attempt off on the leader of this term. Returns whether it has certainly not run.
+    pub(super) fn rule_out(&mut self, attempt: Attempt, term: Term) -> bool {
+        let Attempt { mut fence, sent } = attempt;
+        if fence.term != term {
+            // After a longer gap, the group may have lost its data and begun again.
+            let ended = self.ended.filter(|it| it.term == fence.term);
+            return ended.is_some_and(|it| it.clock < sent);
+        }
+
+        fence.generation = fence.generation.saturating_add(1);
+        self.raise(fence, term);
+
+        let sender = self.senders.get(&fence.node);
+        sender.is_some_and(|it| it.process == fence.process && it.sent_earlier < Some(sent))
     }
 }
 
@@ -142,22 +193,24 @@ mod tests {
             SeenFences::default(),
         );
         let first = node.stamp(PARTITION, Some(3));
-        assert_eq!(leader.admit(first, 3), Ok(()));
+        assert_eq!(leader.admit(first, None, 3), Ok(()));
         assert!(!leader.allows(Some(first), 4));
         node.give_up(PARTITION);
-        assert_eq!(leader.admit(node.stamp(PARTITION, None), 3), Ok(()));
-        assert!(!leader.allows(Some(first), 3) && leader.admit(first, 3).is_err());
+        assert_eq!(leader.admit(node.stamp(PARTITION, None), None, 3), Ok(()));
+        assert!(!leader.allows(Some(first), 3) && leader.admit(first, None, 3).is_err());
     }
 
     #[test]
     fn the_next_process_takes_over_for_good() {
         let [mut old, mut new] = [9, 2].map(|id| OwnFences::new(NodeId(1), ProcessId(id)));
         let mut leader = SeenFences::default();
-        assert_eq!(leader.admit(old.stamp(PARTITION, Some(3)), 3), Ok(()));
-        let fenced = leader.admit(new.stamp(PARTITION, Some(3)), 3).unwrap_err();
+        assert_eq!(leader.admit(old.stamp(PARTITION, Some(3)), None, 3), Ok(()));
+        let fenced = leader
+            .admit(new.stamp(PARTITION, Some(3)), None, 3)
+            .unwrap_err();
         new.on_refused(PARTITION, fenced);
-        assert_eq!(leader.admit(new.stamp(PARTITION, None), 3), Ok(()));
+        assert_eq!(leader.admit(new.stamp(PARTITION, None), None, 3), Ok(()));
         old.give_up(PARTITION);
-        assert!(leader.admit(old.stamp(PARTITION, None), 3).is_err());
+        assert!(leader.admit(old.stamp(PARTITION, None), None, 3).is_err());
     }
 }

@@ -189,6 +189,7 @@ impl Layout {
             | Operation::Inspect(index, _)
             | Operation::InspectFrom(index, ..)
             | Operation::StopWaiting(index, _)
+            | Operation::Trace(index, _)
             | Operation::TableRead(index, _)
             | Operation::Growth(index, _)
             | Operation::AwaitChanges(index, _)

@@ -55,10 +55,19 @@ impl Node {
 
     /// Adds the replicas that the layout wants here.
     fn add_replicas(&mut self, clocks: ClockReading) {
+        // The node may have started with a file that lacks keyspaces.
+        let is_filling = self.replicas.values().any(Replica::awaits_all_regions);
+
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for partition in self.context.config.layout.own_partitions() {
             let replica = self.replicas.entry(partition);
-            replica.or_insert_with(|| Replica::new(None, Applied::empty(partition), step));
+            replica.or_insert_with(|| {
+                let mut new = Replica::new(None, Applied::empty(partition), step);
+                if is_filling {
+                    new.await_all_regions(clocks.time);
+                }
+                new
+            });
         }
     }
 

@@ -8,7 +8,9 @@ use sterna_consensus::{LeaderClaim, LogIndex, LogStart, Position, Term};
 
 use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
+use crate::node::disk_speed::DiskDelay;
 use crate::node::fence::{Fence, Fenced, ProcessId};
+use crate::node::handicaps::HandicapReport;
 use crate::node::inventory::Inventory;
 use crate::node::layout::DiskId;
 use crate::node::link::LinkMessage;
@@ -150,6 +152,14 @@ pub enum Message {
         /// Why.
         cause: RestartCause,
     },
+    /// Follows each [`Message::Hello`] unless the sender's disk is quick. Only between nodes that know cluster version 10.
+    DiskDelay(DiskDelay),
+    /// A [`Message::Forward`] that can be traced, with the clock of the client's node. Since cluster version 10.
+    Traceable(Box<Forward>, Timestamp),
+    /// The sender has long heard nothing from the receiver. It repeats this at each tick. Since cluster version 10.
+    Unheard,
+    /// Precedes each [`Message::Hello`] within a region, unless all is well. Only between nodes that know cluster version 10.
+    Handicaps(HandicapReport),
 }
 
 impl Message {
@@ -157,6 +167,8 @@ impl Message {
     pub fn is_left_out_at(&self, cluster_version: u16) -> bool {
         matches!(self, Self::LogPositions(_) | Self::SnapshotGone { .. })
             && !Feature::LogPositions.is_in(cluster_version)
+            || matches!(self, Self::DiskDelay(_) | Self::Handicaps(_))
+                && !Feature::HealthReports.is_in(cluster_version)
     }
 
     /// Whether it steers or describes the streams between regions, and so must not wait behind them.
@@ -289,6 +301,9 @@ pub enum Answer {
     Waiting,
     /// The outcome of a request that had no effect. It is valid only if the receiver confirms the claim. Since cluster version 9.
     Unconfirmed(Outcome, ReadClaim),
+    /// The clock of a [`Message::Traceable`] is too far ahead. The request had no effect, and can be sent without it. Since cluster
+    /// version 10.
+    ClockAhead,
 }
 
 /// Takes the place of a heartbeat in the answer to a forwarded read.

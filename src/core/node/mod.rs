@@ -3,6 +3,7 @@
 //! [`Node::step`] takes an input. [`Node::flush`] returns what has to be done after all inputs so far: requests that
 //! arrive together share a log entry, a round of messages and a sync. The server and the simulators run the same code.
 
+mod admission;
 mod applier;
 mod archives;
 mod changed_keys;
@@ -10,9 +11,12 @@ mod chunks;
 mod clock;
 mod closing;
 mod context;
+mod disk_speed;
+mod doubts;
 mod event;
 mod fence;
 mod group_commit;
+mod handicaps;
 mod inventory;
 mod layout;
 mod layout_change;
@@ -31,6 +35,7 @@ mod requests;
 mod routing;
 mod services;
 mod settled;
+mod shedding;
 mod stages;
 mod stranded;
 #[cfg(test)]
@@ -53,9 +58,12 @@ pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
 pub use clock::ClockDifferences;
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
+    WINDOW_BYTES_MIN,
 };
+pub use disk_speed::{DiskDelay, DiskReading};
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
-pub use fence::{Fence, Fenced, ProcessId};
+pub use fence::{Attempt, EndedTerm, Fence, Fenced, ProcessId};
+pub use handicaps::{Handicap, HandicapReport};
 pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
@@ -75,6 +83,7 @@ pub use view::{CatchUpStage, CatchUpView, FlowView, RegionView, RestartCause, Vi
 use context::{Context, Neighbour};
 use fence::OwnFences;
 use group_commit::GroupCommit;
+use handicaps::Handicaps;
 use leader_hints::LeaderHints;
 use merges::Proposal;
 use outbox::Outbox;
@@ -111,11 +120,15 @@ pub struct Node {
     /// The last known leader of each partition, in each region.
     leaders: BTreeMap<(RegionId, PartitionId), NodeId>,
     leader_hints: LeaderHints,
+    handicaps: Handicaps,
     /// Partitions that had lost their quorum for good at the last check.
     without_quorum: usize,
     /// The last value of [`Report::ForeignGroup`].
     hears_foreign_group: bool,
     ticked_at: Time,
+    stepped_at: Time,
+    /// When the last pause of this process has ended.
+    resumed_at: Time,
     /// When deadlines were last checked.
     retried_at: Time,
     /// For how many ticks this node has not heard from a majority of its region.
@@ -140,7 +153,7 @@ impl Node {
         let own: Vec<PartitionId> = own.into_iter().collect();
         let (applier, stored) = Applier::open(config.layout.partitions, &own, store)?;
         let layout = &config.layout;
-        let services = Services::new(clocks.time, layout.epoch, layout.limits.max_offset);
+        let services = Services::new(clocks.time, &config);
         let mut node = Self {
             fences: OwnFences::new(layout.me, config.process),
             context: Context::new(clocks, config),
@@ -151,9 +164,12 @@ impl Node {
             requests: Requests::new(clocks),
             leaders: BTreeMap::new(),
             leader_hints: LeaderHints::default(),
+            handicaps: Handicaps::new(clocks.time),
             without_quorum: 0,
             hears_foreign_group: false,
             ticked_at: clocks.time,
+            stepped_at: clocks.time,
+            resumed_at: clocks.time,
             retried_at: clocks.time,
             isolated_ticks: 0,
         };
@@ -172,8 +188,21 @@ impl Node {
         Ok((node, applier))
     }
 
+    /// Whether no replica here has ever had a log.
+    pub fn is_empty(&self) -> bool {
+        self.replicas.values().all(Replica::is_uninitialized)
+    }
+
+    /// The cluster is known to exist, and this node has not had its data yet. So it takes no silent region for an empty one.
+    pub fn expect_data_elsewhere(&mut self, now: Time) {
+        for replica in self.replicas.values_mut() {
+            replica.await_all_regions(now);
+        }
+    }
+
     /// Processes an event.
     pub fn step(&mut self, clocks: ClockReading, input: Input) {
+        self.excuse_own_pause(clocks.time);
         if matches!(input, Input::Tick) {
             self.context.read_own_clock(clocks);
         }
@@ -249,10 +278,7 @@ impl Node {
                 self.transfer_leaderships(clocks.time);
             }
             Input::Layout(layout) => self.on_layout(clocks, *layout),
-            Input::DiskSlow(is_slow) => {
-                self.context.is_disk_slow = is_slow;
-                self.transfer_leaderships(clocks.time);
-            }
+            Input::DiskReading(reading) => self.on_disk_reading(clocks.time, reading),
             Input::Tracked(keyspaces) => {
                 StepContext::new(clocks, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.set_own(keyspaces, node));
@@ -283,6 +309,7 @@ impl Node {
 
     /// Routes the requests that replicas have given back.
     fn route_returned(&mut self, clocks: ClockReading) {
+        self.follow_verdicts(clocks);
         for pending in std::mem::take(&mut self.services.to_route) {
             self.route(clocks, pending);
         }
@@ -345,11 +372,25 @@ impl Node {
         let waiting = self.group_commit.begin(clocks.time, is_committing);
         let may_propose = waiting.is_some();
         self.dirty.extend(waiting.into_iter().flatten());
+
+        for partition in &self.dirty {
+            let replica = self.replicas.get(partition);
+            let load = replica.map_or(0, |it| it.load(&self.context));
+            self.services.admission.set_load(*partition, load);
+        }
         self.propose_merges(clocks.time);
+
+        // Requests that have waited for room get it first.
         let mut outbox = Outbox::default();
+        for partition in self.services.admission.waiting() {
+            if self.services.admission.take_turn(partition) {
+                self.flush_replica(clocks, partition, true, &mut outbox);
+            }
+        }
         self.flush_replicas(clocks, may_propose, &mut outbox);
 
-        // The replicas may just have answered clients.
+        // The replicas may just have answered clients and traces.
+        self.follow_verdicts(clocks);
         self.close_used_keyspaces(clocks);
         self.flush_replicas(clocks, may_propose, &mut outbox);
 
@@ -366,21 +407,50 @@ impl Node {
 
     fn flush_replicas(&mut self, clocks: ClockReading, may_propose: bool, outbox: &mut Outbox) {
         for partition in std::mem::take(&mut self.dirty) {
-            let Some(replica) = self.replicas.get_mut(&partition) else {
-                continue;
-            };
-            let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-            replica.follow_leadership(clocks, step.context);
-            replica.execute_arrived(step);
-            if !may_propose && replica.has_queued_writes() {
-                self.group_commit.wait(partition);
-            } else if may_propose && replica.propose_writes(step) {
-                self.group_commit.on_proposed(partition);
-            }
-            let tuning = GroupTuning::of(&step.context.config.layout, partition);
-            for (to, message) in replica.flush(step) {
-                outbox.push(to, partition, message, tuning.frame_bytes_full);
-            }
+            self.flush_replica(clocks, partition, may_propose, outbox);
+        }
+    }
+
+    fn flush_replica(
+        &mut self,
+        clocks: ClockReading,
+        partition: PartitionId,
+        may_propose: bool,
+        outbox: &mut Outbox,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        replica.follow_leadership(clocks, step.context);
+        replica.execute_arrived(step);
+        if !may_propose && replica.has_queued_writes() {
+            self.group_commit.wait(partition);
+        } else if may_propose && replica.propose_writes(step) {
+            self.group_commit.on_proposed(partition);
+        }
+        let tuning = GroupTuning::of(&step.context.config.layout, partition);
+        for (to, message) in replica.flush(step) {
+            outbox.push(to, partition, message, tuning.frame_bytes_full);
+        }
+
+        let load = replica.load(step.context);
+        step.services.admission.set_load(partition, load);
+    }
+
+    fn tick_admission(&mut self, clocks: ClockReading) {
+        let admission = &mut self.services.admission;
+        admission.on_tick(self.context.sync_latency());
+
+        let waiting = admission.waiting();
+        let sizes = waiting.iter().filter_map(|partition| {
+            let queue = self.replicas.get_mut(partition)?.queue_mut();
+            Some((partition.keyspace, queue.iter().map(Pending::size).sum()))
+        });
+        admission.shedding.on_tick(clocks.time, sizes);
+
+        for partition in waiting {
+            self.with_replica(partition, clocks, Replica::shed_load);
         }
     }
 
@@ -391,7 +461,12 @@ impl Node {
             replica.is_some_and(|replica| replica.is_applying(index))
         });
         let window = self.context.config.regions.merge_window;
+        let admission = &mut self.services.admission;
         merges.propose(now, window, |partition, merge| {
+            // Clients may be waiting for a step.
+            if !merge.is_step() && !admission.admits_backlog() {
+                return Proposal::Later;
+            }
             self.dirty.insert(partition);
 
             let has_turn = |it: &Replica| {
@@ -402,9 +477,11 @@ impl Node {
             match self.replicas.get_mut(&partition) {
                 Some(replica) if is_turn_taken && !replica.has_turn_to_reveal() => Proposal::Later,
                 Some(replica) if replica.must_wait(merge) => Proposal::Later,
-                Some(replica) => replica
-                    .propose(merge)
-                    .map_or(Proposal::Rejected, Proposal::At),
+                Some(replica) => {
+                    let index = replica.propose(merge);
+                    admission.on_backlog_proposed(partition, replica.load(&self.context));
+                    index.map_or(Proposal::Rejected, Proposal::At)
+                }
                 None => Proposal::Rejected,
             }
         });
@@ -429,7 +506,9 @@ impl Node {
         let (mut is_hello_due, mut is_report_due, mut is_clock_due) = (false, false, false);
         for _ in 0..count {
             self.context.ticks += 1;
-            self.replicas.values_mut().for_each(Replica::tick);
+            for replica in self.replicas.values_mut() {
+                replica.tick(TICK, clocks.time, &self.context);
+            }
             is_hello_due |= self.context.ticks.is_multiple_of(HELLO_TICKS);
             // First after ten seconds, when the nodes have told each other what they have.
             is_report_due |= self.context.ticks % MISSING_TICKS == 100;
@@ -443,6 +522,7 @@ impl Node {
         }
         if is_hello_due {
             self.find_stranded();
+            self.find_handicaps(clocks);
             let is_far_due = self.context.ticks % FAR_HELLO_TICKS < HELLO_TICKS;
             self.send_hello(clocks.time, is_far_due || !self.only_follows());
             self.send_leader_hints(clocks.time);
@@ -473,8 +553,9 @@ impl Node {
         }
         step.with_tracking(Tracking::on_tick);
         self.limit_archives(clocks);
-        self.give_up_silent_nodes(clocks);
+        self.doubt_silent_nodes(clocks);
         self.count_isolation(clocks.time);
+        self.tick_admission(clocks);
         self.retry(clocks);
     }
 
@@ -501,6 +582,7 @@ impl Node {
                     may_lead,
                     stable_since: clocks.time,
                     heard_at: clocks.time,
+                    deaf_at: None,
                     report: None,
                 };
                 self.on_hello(clocks, from, neighbour, wall);
@@ -537,14 +619,22 @@ impl Node {
                     timeout_micros,
                     request: *request,
                 };
-                self.on_forward(clocks, from, forward);
+                self.on_forward(clocks, from, forward, None);
             }
-            Message::Forward(forward) => self.on_forward(clocks, from, *forward),
+            Message::Forward(forward) => self.on_forward(clocks, from, *forward, None),
+            Message::Traceable(forward, sent) => {
+                self.on_forward(clocks, from, *forward, Some(sent));
+            }
+            Message::Unheard => self.on_unheard(clocks, from),
             Message::Response { id, answer } => self.on_response(clocks, from, id, *answer),
             Message::Goodbye { last } => self.on_goodbye(clocks, from, None, last),
             Message::ProcessEnds { process, last } => {
                 self.on_goodbye(clocks, from, Some(process), last);
             }
+            Message::DiskDelay(delay) => {
+                self.context.disk_delays.insert(from, (clocks.time, delay));
+            }
+            Message::Handicaps(report) => self.handicaps.on_report(clocks.time, from, report),
             Message::Report(report) => self.on_report(from, report),
             Message::IsMember { partition, disk } => self.on_is_member(from, partition, disk),
             Message::Removed(partition) => {

@@ -6,14 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_consensus::Term;
 
 use crate::node::Node;
-use crate::node::context::{Neighbour, NodeConfig};
+use crate::node::context::{NODE_TIMEOUT, Neighbour, NodeConfig};
+use crate::node::disk_speed::DiskReading;
 use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::replica_id;
 use crate::node::message::{Message, NodeReport};
+use crate::node::observe::ISOLATED_TICKS;
 use crate::node::replica::Replica;
+use crate::node::requests::Doubt;
 use crate::node::services::StepContext;
 use crate::replicate::RegionMessage;
-use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{Duration, Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
+
+/// A neighbour that has not repeated its [`Message::DiskDelay`] for this long has a quick disk again.
+const DISK_DELAY_LIFE: Duration = Duration::from_secs(1);
+/// A node gets a tick more often than this, unless its process is paused.
+const STEP_GAP_MAX: Duration = Duration::from_millis(150);
 
 impl Node {
     /// Greets the nodes of this region, and perhaps those of the others.
@@ -43,11 +51,61 @@ impl Node {
     /// Sends `Hello` and the report. Without the report, the receiver cannot retry the writes that this process misses when it stops.
     fn greet(&mut self, now: Time, node: NodeId) {
         if self.context.config.layout.greets(node) {
+            // This comes first, because a greeting without it says that all is well.
+            if self.context.config.layout.is_near(node)
+                && let Some(report) = self.handicaps.report()
+            {
+                let message = Message::Handicaps(report);
+                self.services.outputs.push(Output::Send(node, message));
+            }
+
             let hello = Output::Send(node, self.hello(now, node));
             let report = self.report(now, node);
             self.services
                 .outputs
                 .extend([hello].into_iter().chain(report));
+
+            let delay = self.context.disk_meter.delay;
+            if !delay.is_quick() {
+                let message = Message::DiskDelay(delay);
+                self.services.outputs.push(Output::Send(node, message));
+            }
+        }
+    }
+
+    /// Compares this node's disk with those of its neighbours, and hands over to clearly faster ones.
+    pub(super) fn on_disk_reading(&mut self, now: Time, reading: DiskReading) {
+        let context = &mut self.context;
+        let was_slow = context.disk_meter.delay.is_slow();
+        context.disk_meter.on_reading(now, reading);
+
+        let delay = context.disk_meter.delay;
+        if delay.is_slow() != was_slow {
+            let report = Report::SlowSyncs(delay.is_slow());
+            self.services.outputs.push(Output::Report(report));
+        }
+
+        // The age counts until the neighbour was last heard, because a pause does not make its disk quick.
+        context.disk_delays.retain(|node, (at, _)| {
+            let neighbour = context.neighbours.get(node);
+            neighbour.is_some_and(|it| it.heard_at.since(*at) < DISK_DELAY_LIFE)
+        });
+
+        let mut nodes = context.neighbours.keys();
+        let is_outpaced = nodes.any(|it| context.is_alive(*it, now) && context.is_outpaced_by(*it));
+        let was_outpaced = std::mem::replace(&mut context.is_outpaced, is_outpaced);
+        if !is_outpaced {
+            return;
+        }
+
+        if !was_outpaced {
+            self.services.outputs.push(Output::Report(Report::Outpaced));
+            self.send_hello(now, true);
+        }
+
+        self.dirty.extend(self.replicas.keys());
+        for replica in self.replicas.values_mut() {
+            replica.transfer_to_faster_voter(now, &self.context);
         }
     }
 
@@ -185,6 +243,7 @@ impl Node {
             && known.disk == neighbour.disk
         {
             neighbour.report = known.report.take();
+            neighbour.deaf_at = known.deaf_at;
             if known.may_lead {
                 neighbour.stable_since = known.stable_since;
             }
@@ -229,7 +288,28 @@ impl Node {
                 replica.on_disconnected(id);
             }
         }
-        self.on_node_lost(clocks, peer);
+        self.on_node_lost(clocks, peer, Doubt::Gone);
+    }
+
+    pub(super) fn find_handicaps(&mut self, clocks: ClockReading) {
+        let context = &self.context;
+        let layout = &context.config.layout;
+        let is_returning = self.handicaps.is_returning();
+        let own = self.replicas.iter().filter_map(|(id, replica)| {
+            Some((
+                id.keyspace,
+                replica.handicap(clocks, context, is_returning)?,
+            ))
+        });
+
+        let is_far = |node: &NodeId| !layout.is_near(*node);
+        let is_cut_off = layout.nodes.keys().any(is_far) && !context.connected.iter().any(is_far);
+        let is_away = is_cut_off || self.isolated_ticks >= ISOLATED_TICKS;
+
+        let alive = layout
+            .neighbours()
+            .filter(|it| context.is_alive(*it, clocks.time));
+        self.handicaps.update(clocks.time, own, alive, is_away);
     }
 
     pub(super) fn count_isolation(&mut self, now: Time) {
@@ -243,7 +323,34 @@ impl Node {
         };
     }
 
-    pub(super) fn give_up_silent_nodes(&mut self, clocks: ClockReading) {
+    /// The time in which this process was paused does not count as silence of the others.
+    pub(super) fn excuse_own_pause(&mut self, now: Time) {
+        let last_step = std::mem::replace(&mut self.stepped_at, now);
+        let pause = now.since(last_step).saturating_sub(STEP_GAP_MAX);
+        if pause.is_zero() {
+            return;
+        }
+
+        self.resumed_at = now;
+        for neighbour in self.context.neighbours.values_mut() {
+            neighbour.heard_at = neighbour.heard_at.after(pause);
+        }
+    }
+
+    /// A neighbour does not hear this node, so requests must take another way.
+    pub(super) fn on_unheard(&mut self, clocks: ClockReading, from: NodeId) {
+        // Then it speaks of this node's pause, which is over.
+        if clocks.time.since(self.resumed_at) < NODE_TIMEOUT {
+            return;
+        }
+
+        if let Some(neighbour) = self.context.neighbours.get_mut(&from) {
+            neighbour.deaf_at = Some(clocks.time);
+            self.on_node_lost(clocks, from, Doubt::Silent);
+        }
+    }
+
+    pub(super) fn doubt_silent_nodes(&mut self, clocks: ClockReading) {
         let neighbours = self.context.neighbours.keys().copied();
         let silent = neighbours.filter(|node| !self.context.is_alive(*node, clocks.time));
         for node in silent.collect::<Vec<_>>() {
@@ -251,7 +358,14 @@ impl Node {
                 // It must be up for a while before it leads again.
                 neighbour.stable_since = clocks.time;
             }
-            self.on_node_lost(clocks, node);
+            self.on_node_lost(clocks, node, Doubt::Silent);
+
+            let layout = &self.context.config.layout;
+            if layout.is_near(node) && Feature::Traces.is_in(layout.cluster_version) {
+                self.services
+                    .outputs
+                    .push(Output::Send(node, Message::Unheard));
+            }
         }
     }
 

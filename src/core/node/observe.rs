@@ -13,7 +13,7 @@ use crate::state::LiveSize;
 use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
 /// The threshold of [`View::is_isolated`]. It counts ticks and not time, so that a pause of this process does not look like isolation.
-const ISOLATED_TICKS: u64 = 10;
+pub(super) const ISOLATED_TICKS: u64 = 10;
 
 impl Node {
     /// Whether this node leads a partition. If not, the evaluator may forget the partition: the first round of a term relies on nothing.
@@ -36,6 +36,8 @@ impl Node {
         };
         let own = own.filter(is_counted);
         view.partitions = own.clone().count();
+        view.handicaps = self.handicaps.of_region();
+        view.shed_requests = self.services.admission.shedding.refused;
         view.requests = self.requests.len();
         view.settled = self.services.settled.clone();
         let layout = &self.context.config.layout;

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHints};
 use crate::model::time::micros;
+use crate::node::context::NodeConfig;
 use crate::node::event::{Output, RequestId};
-use crate::node::fence::Fence;
+use crate::node::fence::{Attempt, Fence};
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Message, ReadClaim};
 use crate::node::stages::{EntryTimes, WriteTimes};
@@ -30,6 +31,8 @@ pub(super) enum ReplyTo {
     Node(NodeId, u64),
     /// A request that waits for other regions; see `replica/regions/waits.rs`.
     IncomingWait(PartitionId, u64),
+    /// The forwarded write with this number, which is being traced.
+    Trace(u64),
 }
 
 /// A request that has not been answered yet.
@@ -46,6 +49,10 @@ pub(super) struct Pending {
     pub(super) may_forward: bool,
     /// The fence that the client's node has stamped on the request.
     pub(super) fence: Option<Fence>,
+    /// See [`Attempt::sent`]. `None` if the request cannot be traced.
+    pub(super) sent: Option<Timestamp>,
+    /// Whether a leader has refused `sent`.
+    pub(super) is_clock_ahead: bool,
     /// Makes the answer [`Answer::Unconfirmed`]. The request may then be sent again, so it must be certain to have no effect.
     pub(super) claim: Option<ReadClaim>,
 }
@@ -66,6 +73,8 @@ impl Pending {
             region,
             may_forward: true,
             fence: None,
+            sent: None,
+            is_clock_ahead: false,
             claim: None,
         }
     }
@@ -96,6 +105,18 @@ impl Pending {
     /// Whether the request may have an effect.
     pub(super) fn is_write(&self) -> bool {
         self.request.operation.may_write()
+    }
+
+    /// Like [`Self::is_write`], but looks at each Redis command.
+    pub(super) fn may_have_effect(&self, config: &NodeConfig) -> bool {
+        self.is_write() && self.request.operation.batch().is_none_or(config.may_write)
+    }
+
+    pub(super) fn attempt(&self) -> Option<Attempt> {
+        Some(Attempt {
+            fence: self.fence?,
+            sent: self.sent?,
+        })
     }
 
     /// Whether the request may end a transaction of tables. See [`TableTask::ends_transaction`](crate::model::tables::TableTask::ends_transaction).
@@ -240,8 +261,8 @@ impl Pending {
 
     pub(super) fn send(self, answer: Answer, outputs: &mut Vec<Output>) {
         outputs.push(match (self.reply_to, answer) {
-            // `Replica::on_region_version_vector` has taken the answer. After a failure, the waiting request times out.
-            (ReplyTo::IncomingWait(..), _) => return,
+            // The node has already taken a useful answer. After a failure, the waiting request times out.
+            (ReplyTo::IncomingWait(..) | ReplyTo::Trace(_), _) => return,
             (ReplyTo::Client(id), Answer::Done(outcome) | Answer::Timed(outcome, _)) => {
                 Output::Reply(id, outcome)
             }
@@ -250,6 +271,7 @@ impl Pending {
                 Answer::NotLeader(_)
                 | Answer::Fenced(_)
                 | Answer::Waiting
+                | Answer::ClockAhead
                 | Answer::Unconfirmed(..),
             ) => Output::Reply(id, Outcome::Unavailable(Unavailable::NoLeader)),
             (ReplyTo::Node(node, id), answer) => {

@@ -230,6 +230,7 @@ fn client(
         | Operation::WriteWithTtl(..)
         | Operation::Evaluate(_)
         | Operation::StopWaiting(..)
+        | Operation::Trace(..)
         | Operation::Task(..) => {
             return Ok(QueryAnswer::Client(Outcome::Unavailable(
                 Unavailable::NoLeader,

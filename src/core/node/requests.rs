@@ -14,6 +14,15 @@ use crate::{Duration, Feature, NodeId, RegionId, Time};
 /// How long after its deadline a forwarded request may still be answered.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
+/// Why the answer to a forwarded request may not come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Doubt {
+    /// The other node may be paused, and answer later.
+    Silent,
+    /// The connection has ended, or the other node has given up.
+    Gone,
+}
+
 /// A request that was forwarded to another node.
 #[derive(Debug)]
 pub(super) struct Forwarded {
@@ -21,8 +30,11 @@ pub(super) struct Forwarded {
     /// The only process of that node that may accept the request, if one is named.
     process: Option<ProcessId>,
     pub(super) at: Time,
+    /// Whether that node may pass it on.
+    pub(super) is_relayed: bool,
     /// Whether the request is blocked, and so has no effect.
     pub(super) is_waiting: bool,
+    pub(super) doubt: Option<Doubt>,
     pub(super) pending: Pending,
 }
 
@@ -69,14 +81,18 @@ impl Requests {
             .map(|report| report.process)
             .filter(|_| has_fences);
         let message = if has_fences {
-            Message::Forward(Box::new(Forward {
+            let forward = Box::new(Forward {
                 id,
                 process,
                 fence: pending.fence,
                 may_forward,
                 timeout_micros,
                 request,
-            }))
+            });
+            match pending.sent {
+                Some(sent) => Message::Traceable(forward, sent),
+                None => Message::Forward(forward),
+            }
         } else {
             Message::Request {
                 id,
@@ -93,7 +109,9 @@ impl Requests {
             to,
             process,
             at: now,
+            is_relayed: may_forward,
             is_waiting,
+            doubt: None,
             pending,
         };
         self.forwarded.insert(id, forwarded);
@@ -118,10 +136,21 @@ impl Requests {
         self.forwarded.remove(&id)
     }
 
-    /// Takes back the requests that were forwarded to a node.
-    pub(super) fn take_all_to(&mut self, node: NodeId) -> Vec<Forwarded> {
-        let all = self.forwarded.extract_if(.., |_, it| it.to == node);
-        all.map(|(_, forwarded)| forwarded).collect()
+    /// Goes on waiting for the answer to a request that was taken back.
+    pub(super) fn put_back(&mut self, id: u64, forwarded: Forwarded) {
+        self.forwarded.insert(id, forwarded);
+    }
+
+    /// Takes back the requests that were forwarded to a node, unless they are already in such doubt.
+    pub(super) fn take_less_doubted(
+        &mut self,
+        node: NodeId,
+        doubt: Doubt,
+    ) -> Vec<(u64, Forwarded)> {
+        let is_taken = |it: &Forwarded| it.to == node && it.doubt < Some(doubt);
+        self.forwarded
+            .extract_if(.., |_, it| is_taken(it))
+            .collect()
     }
 
     /// Takes back the requests after number `last` that were for a process which has ended without them.
@@ -147,6 +176,10 @@ impl Requests {
     ) -> Vec<Forwarded> {
         let is_late = |forwarded: &Forwarded| {
             let pending = &forwarded.pending;
+            if forwarded.doubt.is_some() {
+                return pending.deadline <= now;
+            }
+
             // Another node may wait for the answer.
             let grace = if pending.asks_another_region(own_region) {
                 Duration::ZERO

@@ -6,14 +6,15 @@ use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::{Fenced, ProcessId};
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Forward, ReadClaim};
-use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo, SEND_AGAIN};
+use crate::node::pending::{PAUSED_AFTER, Pending, ReplyTo};
 use crate::node::replica::Replica;
-use crate::node::requests::Forwarded;
+use crate::node::requests::Doubt;
 use crate::node::services::StepContext;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::WriteOp;
 use crate::{
-    Dependency, Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Time, Wall,
+    Dependency, Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Timestamp,
+    Wall,
 };
 
 /// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
@@ -30,7 +31,13 @@ impl Node {
     }
 
     /// Another node has forwarded a request.
-    pub(super) fn on_forward(&mut self, clocks: ClockReading, from: NodeId, forward: Forward) {
+    pub(super) fn on_forward(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        forward: Forward,
+        sent: Option<Timestamp>,
+    ) {
         self.requests.on_received(from, forward.id);
         let deadline = clocks
             .time
@@ -38,7 +45,16 @@ impl Node {
         let reply_to = ReplyTo::Node(from, forward.id);
         let region = self.context.config.layout.region;
         let mut pending = Pending::new(reply_to, forward.request, clocks.time..deadline, region);
-        (pending.may_forward, pending.fence) = (forward.may_forward, forward.fence);
+        pending.may_forward = forward.may_forward;
+        pending.fence = forward.fence;
+        pending.sent = sent;
+
+        // A wrong clock must not get into the log.
+        let step = StepContext::new(clocks, &self.context, &mut self.services);
+        if sent > Some(step.timestamp_limit()) {
+            return pending.send(Answer::ClockAhead, &mut self.services.outputs);
+        }
+
         // The request is for an earlier process. Its sender retries it elsewhere when it learns that this process has ended.
         if forward
             .process
@@ -182,7 +198,9 @@ impl Node {
         pending.claim = None;
         self.stamp(partition, &mut pending);
         let replica = self.replicas.get_mut(&partition).zip(pending.fence);
-        if let Some(Err(fenced)) = replica.map(|(replica, fence)| replica.admit(fence)) {
+        if let Some(Err(fenced)) =
+            replica.map(|(replica, fence)| replica.admit(fence, pending.sent))
+        {
             return self.on_fenced(clocks, pending, fenced);
         }
         // Only the leader knows what other regions have.
@@ -220,17 +238,17 @@ impl Node {
             None => self.leaders.get(&(region, partition)).copied(),
         };
         let leader = leader.filter(|leader| *leader != me);
-        let is_alive = |node: &NodeId| self.context.is_alive(*node, clocks.time);
+        let is_reachable = |node: &NodeId| self.context.is_reachable(*node, clocks.time);
         if let ReplyTo::Node(..) = pending.reply_to {
-            return match leader.filter(|leader| pending.may_forward && is_alive(leader)) {
-                Some(leader) => self.forward(clocks.time, leader, false, pending),
+            return match leader.filter(|leader| pending.may_forward && is_reachable(leader)) {
+                Some(leader) => self.forward(clocks, leader, false, pending),
                 None => pending.send(Answer::NotLeader(leader), &mut self.services.outputs),
             };
         }
         let near = is_eventual.then(|| self.near_replica(clocks, partition));
         let relay = || self.find_relay(clocks, partition, leader);
         if let Some(relay) = near.flatten().or_else(relay) {
-            return self.forward(clocks.time, relay, true, pending);
+            return self.forward(clocks, relay, true, pending);
         }
         // A node without a replica asks any replica, and learns from it who leads.
         let any_replica = || {
@@ -244,11 +262,11 @@ impl Node {
                 .members(partition)
                 .iter()
                 .copied();
-            let any = || members.find(|it| is_growth && is_alive(it));
+            let any = || members.find(|it| is_growth && is_reachable(it));
             has_none.then(|| self.replica_with_leader(clocks, partition).or_else(any))?
         };
-        match leader.filter(is_alive).or_else(any_replica) {
-            Some(node) => self.forward(clocks.time, node, false, pending),
+        match leader.filter(is_reachable).or_else(any_replica) {
+            Some(node) => self.forward(clocks, node, false, pending),
             None => self.requests.park(pending),
         }
     }
@@ -263,6 +281,7 @@ impl Node {
         {
             let term = self.own_replica(partition).and_then(Replica::leader_term);
             pending.fence = Some(self.fences.stamp(partition, term));
+            pending.sent = None;
         }
     }
 
@@ -291,6 +310,7 @@ impl Node {
     ) {
         // A fence holds only for the Raft group of this region.
         pending.fence = None;
+        pending.sent = None;
         let replicas = self
             .context
             .config
@@ -305,7 +325,7 @@ impl Node {
         let leader = self.leaders.get(&(pending.region, partition)).copied();
         let leader = leader.filter(is_connected);
         match leader.or_else(|| self.requests.alternate(&connected)) {
-            Some(node) => self.forward(clocks.time, node, false, pending),
+            Some(node) => self.forward(clocks, node, false, pending),
             None => self.requests.park(pending),
         }
     }
@@ -320,7 +340,7 @@ impl Node {
     fn near_replica(&self, clocks: ClockReading, partition: PartitionId) -> Option<NodeId> {
         let layout = &self.context.config.layout;
         let is_near =
-            |node: &NodeId| layout.is_near(*node) && self.context.is_alive(*node, clocks.time);
+            |node: &NodeId| layout.is_near(*node) && self.context.is_reachable(*node, clocks.time);
         let mut replicas = layout.replicas(partition, RegionId::ALL).iter().copied();
         replicas.find(is_near).filter(|_| !layout.is_own(partition))
     }
@@ -333,8 +353,11 @@ impl Node {
         leader: Option<NodeId>,
     ) -> Option<NodeId> {
         let is_cut_off = match self.own_replica(partition) {
-            Some(replica) => clocks.time.since(replica.leaderless_since()) > RELAY_AFTER,
-            None => leader.is_some_and(|leader| !self.context.is_alive(leader, clocks.time)),
+            Some(replica) => {
+                clocks.time.since(replica.leaderless_since()) > RELAY_AFTER
+                    || leader.is_some_and(|leader| self.context.is_deaf(leader))
+            }
+            None => leader.is_some_and(|leader| !self.context.is_reachable(leader, clocks.time)),
         };
         is_cut_off.then(|| self.replica_with_leader(clocks, partition))?
     }
@@ -344,16 +367,30 @@ impl Node {
         let layout = &self.context.config.layout;
         let has_leader = |node: &NodeId| {
             let neighbour = self.context.neighbours.get(node);
-            self.context.is_alive(*node, clocks.time)
+            self.context.is_reachable(*node, clocks.time)
                 && neighbour.is_some_and(|neighbour| !neighbour.leaderless.contains(&partition))
         };
         layout.members(partition).iter().copied().find(has_leader)
     }
 
-    fn forward(&mut self, now: Time, to: NodeId, may_forward: bool, pending: Pending) {
+    fn forward(
+        &mut self,
+        clocks: ClockReading,
+        to: NodeId,
+        may_forward: bool,
+        mut pending: Pending,
+    ) {
+        if matches!(pending.reply_to, ReplyTo::Client(_))
+            && Feature::Traces.is_in(self.context.config.layout.cluster_version)
+            && pending.fence.is_some()
+            && !pending.is_clock_ahead
+        {
+            pending.sent = Some(self.services.timestamp(clocks));
+        }
+
         let message = self
             .requests
-            .forward(now, to, may_forward, pending, &self.context);
+            .forward(clocks.time, to, may_forward, pending, &self.context);
         self.services.outputs.push(message);
     }
 
@@ -373,13 +410,27 @@ impl Node {
         let Some(forwarded) = self.requests.take(id) else {
             return;
         };
-        let pending = forwarded.pending;
+        if let (ReplyTo::Trace(write), Answer::Done(verdict)) =
+            (forwarded.pending.reply_to, &answer)
+        {
+            return self.services.verdicts.push((write, verdict.clone()));
+        }
+
+        // A relay has abandoned the request. If a leader says so, it has begun it, and a fence would only send all queued ones back.
+        if forwarded.is_relayed && matches!(answer, Answer::Done(Outcome::Unknown)) {
+            return self.on_doubt(clocks, id, forwarded, Doubt::Gone);
+        }
+
+        let mut pending = forwarded.pending;
         let partition = self.context.config.layout.partition_of(&pending.request);
         match answer {
-            // A relay has abandoned the request.
-            Answer::Done(Outcome::Unknown) => self.give_up(pending),
             Answer::Fenced(fenced) => self.on_fenced(clocks, pending, fenced),
             Answer::Waiting => {}
+            Answer::ClockAhead if matches!(pending.reply_to, ReplyTo::Client(_)) => {
+                pending.is_clock_ahead = true;
+                self.route(clocks, pending);
+            }
+            Answer::ClockAhead => pending.send(answer, &mut self.services.outputs),
             Answer::Done(outcome) => {
                 if let (ReplyTo::IncomingWait(partition, wait), Outcome::Replicated(applied)) =
                     (pending.reply_to, &outcome)
@@ -440,48 +491,14 @@ impl Node {
         // Do not use a relay here: it could refuse the request at once, and the two nodes would repeat this in a loop.
         let next = own_replica.and_then(Replica::leader).or(leader);
         let is_reachable = |next: &NodeId| {
-            *next != from && (!is_here || self.context.is_alive(*next, clocks.time))
+            *next != from && (!is_here || self.context.is_reachable(*next, clocks.time))
         };
         let next = next.filter(is_reachable);
         self.stamp(partition, &mut pending);
         match next {
-            Some(next) => self.forward(clocks.time, next, false, pending),
+            Some(next) => self.forward(clocks, next, false, pending),
             None => self.requests.park(pending),
         }
-    }
-
-    /// A node is gone or does not answer. It may have carried out the writes that were forwarded to it.
-    pub(super) fn on_node_lost(&mut self, clocks: ClockReading, node: NodeId) {
-        // In this region, requests may still reach it through another node.
-        let own_region = self.context.config.layout.region;
-        self.leaders
-            .retain(|(region, _), leader| *region == own_region || *leader != node);
-        let lost = self.requests.take_all_to(node).into_iter();
-        for pending in Vec::from_iter(lost.filter_map(|it| self.on_unanswered(it))) {
-            self.route(clocks, pending);
-        }
-    }
-
-    /// A forwarded request will get no answer. Returns it if it is a read.
-    fn on_unanswered(&mut self, forwarded: Forwarded) -> Option<Pending> {
-        let (pending, is_waiting) = (forwarded.pending, forwarded.is_waiting);
-        if is_waiting {
-            pending.reply(SEND_AGAIN, &mut self.services.outputs);
-        } else if pending.is_write() {
-            self.give_up(pending);
-        } else {
-            return Some(pending);
-        }
-        None
-    }
-
-    /// Answers a write as unknown, and fences it off: it may still be on its way to a leader.
-    fn give_up(&mut self, pending: Pending) {
-        if let ReplyTo::Client(_) = pending.reply_to {
-            let partition = self.context.config.layout.partition_of(&pending.request);
-            self.fences.give_up(partition);
-        }
-        pending.reply_unknown(&mut self.services.outputs);
     }
 
     /// Routes the requests that wait for this partition's leader.
@@ -508,8 +525,8 @@ impl Node {
                 self.route(clocks, pending);
             }
         }
-        let is_alive = |node| self.context.is_alive(node, clocks.time);
-        for late in self.requests.take_late(clocks.time, own, is_alive) {
+        let is_reachable = |node| self.context.is_reachable(node, clocks.time);
+        for late in self.requests.take_late(clocks.time, own, is_reachable) {
             if let Some(read) = self.on_unanswered(late) {
                 read.time_out(own, &mut self.services.outputs);
             }

@@ -6,9 +6,10 @@ use sterna_consensus::Term;
 
 use crate::model::hlc::Hlc;
 use crate::model::time::micros;
+use crate::node::admission::Admission;
 use crate::node::changed_keys::Changed;
 use crate::node::closing::Closing;
-use crate::node::context::Context;
+use crate::node::context::{Context, NodeConfig};
 use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::Layout;
 use crate::node::link::Links;
@@ -33,6 +34,9 @@ pub(super) struct Services {
     pub(super) outputs: Vec<Output>,
     /// Requests that replicas give back to be routed.
     pub(super) to_route: Vec<Pending>,
+    /// The answers to traces, with the numbers of their writes.
+    pub(super) verdicts: Vec<(u64, Outcome)>,
+    pub(super) admission: Admission,
     pub(super) merges: Merges,
     pub(super) links: Links,
     pub(super) closing: Closing,
@@ -61,21 +65,23 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn new(now: Time, epoch: u64, max_offset: Duration) -> Self {
+    pub(super) fn new(now: Time, config: &NodeConfig) -> Self {
         Self {
             outputs: Vec::new(),
             to_route: Vec::new(),
+            verdicts: Vec::new(),
+            admission: Admission::new(config.window_bytes_min),
             merges: Merges::default(),
             links: Links::default(),
             closing: Closing::default(),
-            settled: SettledReport::new(epoch),
+            settled: SettledReport::new(config.layout.epoch),
             tracking: Tracking::default(),
             view: View::default(),
             unacknowledged: 0,
             unapplied: 0,
             far_chunks: 0,
             near_copies: 0,
-            hlc: Hlc::new(Timestamp::ZERO, max_offset),
+            hlc: Hlc::new(Timestamp::ZERO, config.layout.limits.max_offset),
             last_number: 0,
             moving: BTreeSet::new(),
             transfers_left: 0,
@@ -167,6 +173,15 @@ impl<'a> StepContext<'a> {
 
     pub(super) fn timestamp(&mut self) -> Timestamp {
         self.services.timestamp(self.clocks)
+    }
+
+    /// The clock for a log entry with the effects of these requests. Traces rely on it.
+    pub(super) fn clock_for<'r>(
+        &mut self,
+        requests: impl Iterator<Item = &'r Pending>,
+    ) -> Timestamp {
+        let sent = requests.filter_map(|it| it.sent);
+        sent.fold(self.timestamp(), Timestamp::max)
     }
 
     /// The latest timestamp that a right clock can have made by now.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::handicaps::Handicap;
 use crate::node::inventory::WitnessRecord;
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
@@ -56,6 +57,10 @@ pub struct View {
     pub metadata_version: Option<u64>,
     /// Requests that wait for another node or for a leader.
     pub requests: usize,
+    /// The requests that leaders here have refused since the start, because they waited too long before the log.
+    pub shed_requests: u64,
+    /// What the leaders of this region say against serving a keyspace here.
+    pub handicaps: BTreeMap<KeyspaceId, Handicap>,
     /// Other regions, as seen by the partitions that this node leads.
     pub regions: BTreeMap<RegionId, RegionView>,
     /// Versions of this region that lost to concurrent ones, by the winning region.

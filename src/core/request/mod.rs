@@ -1,5 +1,6 @@
 //! Requests of clients, and their outcomes.
 
+pub(crate) mod attempt;
 pub mod evaluation;
 
 use std::fmt;
@@ -115,6 +116,9 @@ pub enum Operation {
     AwaitChanges(u16, VersionVector),
     /// Reads the change feed of a partition, with changes of any size. Since cluster version 9.
     FeedWithCursor(u16, Box<CursorQuery>),
+    /// Ends an attempt in a partition. Returns [`TaskOutcome::SendAgain`] if it has not run, and otherwise [`Outcome::Unknown`]. Since
+    /// cluster version 10.
+    Trace(u16, Box<attempt::Attempt>),
 }
 
 impl Operation {

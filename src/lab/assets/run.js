@@ -11,7 +11,7 @@ import { COLOURS, plot } from "./plot.js";
  * @typedef {Record<"second" | "lag_s" | "written_bytes" | "visible_bytes", number>
  *   & {links: Record<string, {bytes: number, limit_mbit: number | null}>}} CatchUpPoint
  * @typedef {Record<"name" | "title" | "began" | "version", string> & Record<"loads" | "regions" | "warnings", string[]> & {
- *   seconds: number, conflicts: number, written_bytes: number,
+ *   seconds: number, conflicts: number, written_bytes: number, offered: number[],
  *   machine: import("./elements.js").Machine, events: import("./plot.js").RunEvent[], stages: StagePoint[],
  *   operations: (Source & Record<"ok" | "absent" | "failed" | "unknown" | "ops_per_second", number>
  *     & {latency_micros: Quantiles, distribution: number[], tail?: number[]})[],
@@ -75,6 +75,18 @@ runTable(["", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "err
 if (runs.some(run => run.trends.length)) {
   runTable(["median", "second sixth", "last sixth", "level"], runs.flatMap((run, index) => run.trends.map(trend =>
     [runName(index) + trend.what, trend.early ?? "–", trend.late ?? "–", trend.is_level ? "yes" : "no"])));
+}
+
+if (runs.some(run => unique(run.offered).length > 1)) {
+  /** @type {(run: Run, second: number) => number} */
+  const served = (run, second) => run.series.filter(point => point.second === second).reduce((sum, point) => sum + point.ok, 0);
+  const lines = (/** @type {(offered: number, second: number) => number} */ x) => byName(["served", "offered"], (run, name) =>
+    run.offered.map((offered, second) => [x(offered, second), name === "served" ? served(run, second) : offered]));
+
+  section("Served against offered load", "Operations that ended with success, beside those that were due: first by the load, and then "
+    + "over time. Beyond the capacity, the served load should stay level.");
+  plot(lines(offered => offered), { unit: "operations/s", x: { label: "offered", text: rate => `${short(rate)}/s` } });
+  plot(lines((_, second) => second), { unit: "operations/s", events });
 }
 
 /** @type {(label: string, colour: string, draw: (points: CatchUpPoint[]) => number[][]) => import("./plot.js").Line[]} */

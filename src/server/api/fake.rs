@@ -86,6 +86,8 @@ impl MemoryNode {
             process: ProcessId(1),
             starts_empty: false,
             recovers_without_quorum: false,
+            window_bytes_min: node::WINDOW_BYTES_MIN,
+            may_write: sterna_dispatch::may_write,
         };
         let store = Memory::default();
         let present = ClockReading {

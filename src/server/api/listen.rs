@@ -31,7 +31,10 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 const LINGER_BYTES_MAX: usize = 256 << 20;
 /// A client that sends nothing for this long has received its reply. Also the time limit for a refused connection.
 const LINGER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Connections that are being refused with a reply at one time. Further ones are closed without one.
+/// Time limit of a connection beyond the limit, and of its handshake or the head of its request.
+const SPARE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const SPARE_STEP_MAX: Duration = Duration::from_secs(1);
+/// Connections beyond the limit that get a refusal, or the answer to a probe, at one time. Further ones are closed without a reply.
 pub const REFUSALS_MAX: usize = 64;
 /// A stopping server still takes requests for this long, so that those on their way are answered.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
@@ -67,6 +70,8 @@ pub(crate) struct Client {
     pub(crate) address: SocketAddr,
     /// The client's certificate, if it is an administrator's.
     pub(crate) admin: Option<Box<AdminCertificate>>,
+    /// The connection is beyond the limit, and may only send one probe.
+    pub(crate) is_spare: bool,
 }
 
 /// Why a connection is closed before its first request.
@@ -81,6 +86,9 @@ pub(crate) enum Rejection {
 pub(crate) trait Protocol: Send + Sync + 'static {
     /// TCP user timeout: a client that reads nothing for this long is disconnected, so that its reply does not stay in memory.
     const STALL_MAX: Option<Duration> = Some(Duration::from_secs(30));
+
+    /// Whether [`Self::serve`] also gets the connections beyond the limit.
+    const HAS_PROBES: bool = false;
 
     /// Decides which certificate a client gets if it names no server.
     fn sni(&self) -> Sni {
@@ -183,35 +191,49 @@ impl<P: Protocol> Listener<P> {
     }
 
     fn accept(&self, stream: TcpStream, address: SocketAddr) {
-        let metrics = &self.options.metrics;
+        let Connections { free, refusals } = &self.options.connections;
+        if let Ok(permit) = Arc::clone(free).try_acquire_owned() {
+            self.options.metrics.connections.inc();
+            return self.spawn(self.connection(permit, false).run(stream, address));
+        }
+
+        match Arc::clone(refusals).try_acquire_owned() {
+            Ok(permit) if P::HAS_PROBES => {
+                let served = self.connection(permit, true).run(stream, address);
+                return self.spawn(tokio::time::timeout(SPARE_MAX, served));
+            }
+            // A client that speaks TLS would not understand the answer.
+            Ok(permit) if self.options.tls.is_none() => {
+                let reply = self.protocol.reject(Rejection::TooManyConnections);
+                self.spawn(async move {
+                    refuse(stream, reply).await;
+                    drop(permit);
+                });
+            }
+            Ok(_) | Err(_) => {}
+        }
+        self.options.metrics.connections_refused.inc();
+    }
+
+    fn connection(&self, permit: OwnedSemaphorePermit, is_spare: bool) -> Connection<P> {
+        Connection {
+            protocol: Arc::clone(&self.protocol),
+            tls: self.options.tls.clone(),
+            metrics: Arc::clone(&self.options.metrics),
+            close: self.close.clone(),
+            is_spare,
+            _permit: permit,
+        }
+    }
+
+    fn spawn(&self, work: impl Future + Send + 'static) {
         let abort = self.abort.clone();
-        if let Ok(permit) = Arc::clone(&self.options.connections.free).try_acquire_owned() {
-            metrics.connections.inc();
-            let connection = Connection {
-                protocol: Arc::clone(&self.protocol),
-                tls: self.options.tls.clone(),
-                metrics: Arc::clone(metrics),
-                close: self.close.clone(),
-                _permit: permit,
-            };
-            self.tasks.spawn(async move {
-                abort
-                    .run_until_cancelled(connection.run(stream, address))
-                    .await;
-            });
-            return;
-        }
-        metrics.connections_refused.inc();
-        // A client that speaks TLS would not understand the answer.
-        if self.options.tls.is_none()
-            && let Ok(permit) = Arc::clone(&self.options.connections.refusals).try_acquire_owned()
-        {
-            let reply = self.protocol.reject(Rejection::TooManyConnections);
-            self.tasks.spawn(async move {
-                abort.run_until_cancelled(refuse(stream, reply)).await;
-                drop(permit);
-            });
-        }
+
+        // Without the box, the task would have room for several copies of it.
+        let work = Box::pin(work);
+        self.tasks.spawn(async move {
+            abort.run_until_cancelled(work).await;
+        });
     }
 }
 
@@ -220,6 +242,7 @@ struct Connection<P> {
     tls: Option<Arc<HttpTls>>,
     metrics: Arc<Metrics>,
     close: CancellationToken,
+    is_spare: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -233,17 +256,27 @@ impl<P: Protocol> Connection<P> {
             let client = Client {
                 address,
                 admin: None,
+                is_spare: self.is_spare,
             };
             return self.serve(stream, client).await;
         };
         let mut first = [0];
-        let peeked = tokio::time::timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await;
+        let peeked = tokio::time::timeout(self.limit(HANDSHAKE_MAX), stream.peek(&mut first)).await;
         if matches!(peeked, Ok(Ok(1))) && first != [TLS_HANDSHAKE] {
             return refuse(stream, self.protocol.reject(Rejection::NeedsTls)).await;
         }
-        match tokio::time::timeout(HANDSHAKE_MAX, tls.accept(stream, self.protocol.sni())).await {
+        match tokio::time::timeout(
+            self.limit(HANDSHAKE_MAX),
+            tls.accept(stream, self.protocol.sni()),
+        )
+        .await
+        {
             Ok(Ok((stream, admin))) => {
-                let client = Client { address, admin };
+                let client = Client {
+                    address,
+                    admin,
+                    is_spare: self.is_spare,
+                };
                 Box::pin(self.serve(stream, client)).await;
             }
             Ok(Err(error)) => tracing::debug!(%error, %address, "TLS handshake"),
@@ -257,14 +290,21 @@ impl<P: Protocol> Connection<P> {
         client: Client,
     ) {
         if let Some(stream) = self.protocol.serve(stream, client, &self.close).await {
-            linger(stream, LINGER_MAX).await;
+            linger(stream, self.limit(LINGER_MAX)).await;
         }
+    }
+
+    /// A spare connection must soon make room for the next.
+    fn limit(&self, usual: Duration) -> Duration {
+        if self.is_spare { SPARE_STEP_MAX } else { usual }
     }
 }
 
 impl<P> Drop for Connection<P> {
     fn drop(&mut self) {
-        self.metrics.connections.dec();
+        if !self.is_spare {
+            self.metrics.connections.dec();
+        }
     }
 }
 

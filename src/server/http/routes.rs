@@ -54,6 +54,7 @@ pub(super) enum Endpoint {
     WriteChanges,
     Health,
     Ready,
+    Serving,
     Status,
     Access,
     Cluster,
@@ -117,7 +118,7 @@ const GROWTH: &str = "/v1/keyspaces/{keyspace}/growth";
 const CAP: &str = "/v1/caps/{from}/{to}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 65] = [
+pub(super) const ROUTES: [Route; 66] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -154,6 +155,7 @@ pub(super) const ROUTES: [Route; 65] = [
     ),
     route(Verb::Get, "/healthz", Endpoint::Health),
     route(Verb::Get, "/readyz", Endpoint::Ready),
+    route(Verb::Get, "/servingz", Endpoint::Serving),
     route(Verb::Get, "/v1/status", Endpoint::Status),
     route(Verb::Get, "/v1/access", Endpoint::Access),
     route(Verb::Get, "/v1/cluster", Endpoint::Cluster),
@@ -231,7 +233,9 @@ impl Endpoint {
     /// The permission that an endpoint requires. The service checks requests for keys itself.
     fn privilege<N: NodeHandle>(self, http: &HttpApi<N>) -> Privilege {
         match self {
-            Self::Health | Self::Ready | Self::OpenApi | Self::Access => Privilege::Open,
+            Self::Health | Self::Ready | Self::Serving | Self::OpenApi | Self::Access => {
+                Privilege::Open
+            }
             Self::Metrics | Self::Status if http.settings.has_open_metrics => Privilege::Open,
             Self::Metrics
             | Self::Status
@@ -367,6 +371,7 @@ impl Route {
             Endpoint::WriteChanges => changes::write(http, uri, context(&[])?, body).await,
             Endpoint::Health => Ok(status::health()),
             Endpoint::Ready => Ok(status::ready(api)),
+            Endpoint::Serving => Ok(status::serving(api)),
             Endpoint::Status => Ok(status::status(api)),
             Endpoint::Access => {
                 refuse_foreign(caller)?;

@@ -29,8 +29,6 @@ const EVENTS_PER_TURN_MAX: usize = 512;
 const READS_PER_TURN_MAX: usize = 64;
 /// How often the view for status and metrics is updated.
 const VIEW_EVERY: Duration = Duration::from_millis(200);
-/// If the store makes no progress for longer, the disk is slow, and other nodes should lead.
-const SLOW: Duration = Duration::from_millis(500);
 /// If the store makes no progress for longer, the disk hangs, and the process aborts.
 const HUNG: Duration = sterna_core::evaluation::WRITER_TIME_MAX;
 /// Replaces [`HUNG`] for a checkpoint, which may have to wait for a compaction.
@@ -71,7 +69,6 @@ pub(super) struct LoopState {
     space: DiskSpace,
     /// When a keyspace was last seen growing.
     growing_at: Option<Time>,
-    is_slow: bool,
     /// The keyspaces with `CLIENT TRACKING`, as last reported to the [`Node`].
     tracked: BTreeSet<KeyspaceId>,
 }
@@ -385,7 +382,8 @@ impl EventLoop {
     /// Reports changes of the disk's speed and free space to the node.
     fn check_disk(&mut self) {
         let now = self.now();
-        let busy = self.shared.store.busy_for();
+        let reading = self.shared.store.disk_reading();
+        let busy = reading.busy_for;
         let longest = busy.max(self.shared.store.checkpoint_busy_for());
         if busy > HUNG || longest > CHECKPOINT_HUNG {
             tracing::error!(
@@ -394,16 +392,8 @@ impl EventLoop {
             );
             std::process::abort();
         }
-        if self.state.is_slow != (busy > SLOW) {
-            self.state.is_slow = busy > SLOW;
-            if self.state.is_slow {
-                tracing::warn!(
-                    "the disk is slow, or the processors are overloaded: other nodes should lead this node's partitions"
-                );
-            }
-            self.node.step(now, Input::DiskSlow(self.state.is_slow));
-        }
 
+        self.node.step(now, Input::DiskReading(reading));
         self.check_space(now);
     }
 
@@ -455,7 +445,8 @@ impl EventLoop {
             let keyspaces = layout.keyspaces.keys();
             keyspaces.map(|id| (*id, Outage::Held)).collect()
         } else {
-            present_outages(&layout, &shared.view.load())
+            let is_strict = shared.has_strict_health.load(Ordering::Relaxed);
+            present_outages(&layout, &shared.view.load(), is_strict)
         };
 
         let confirmed = self.state.outages.confirm(now, present);
@@ -572,6 +563,16 @@ fn log_report(shared: &NodeState, report: &Report) {
             );
             shared.set_warning("diverged", Some(diverged_warning(node)));
         }
+        Report::SlowSyncs(are_slow) => {
+            let warning = are_slow.then(|| {
+                format!("syncs to the disk of {node} take 100 ms or more: see `A disk is slow` in docs/troubleshooting.md")
+            });
+            shared.set_warning("slow disk", warning);
+        }
+        Report::Outpaced => tracing::warn!(
+            node,
+            "the disk is slow, or the processors are overloaded: other nodes should lead this node's partitions"
+        ),
         Report::ForeignGroup(is_heard) => {
             let warning = is_heard.then(|| foreign_group_warning(node));
             shared.set_warning("foreign group", warning);

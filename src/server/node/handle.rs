@@ -77,6 +77,8 @@ pub(super) struct NodeState {
     pub(super) view: ArcSwap<View>,
     /// See [`Handle::outage`]. Refreshed together with `view`.
     pub(super) outages: ArcSwap<BTreeMap<KeyspaceId, Outage>>,
+    /// See [`Handle::set_strict_health`].
+    pub(super) has_strict_health: AtomicBool,
     /// The digests of all partitions of this node, refreshed together with `view` while somebody waits for them.
     pub(super) digests: watch::Sender<Arc<Vec<PartitionDigest>>>,
     pub(super) is_stopping: AtomicBool,
@@ -279,6 +281,11 @@ impl Handle {
                 "store_write_limit_bytes",
                 "Bytes a second to which the debt of merges slows the writes, or 0 if it does not.",
                 store.write_limit.unwrap_or(0),
+            ),
+            (
+                "shed_requests_total",
+                "Requests that leaders on this node have refused, because they waited too long before the log.",
+                self.view().shed_requests,
             ),
             (
                 "upgrade_unfinished",
@@ -489,6 +496,13 @@ impl Handle {
     /// Why the clients of a keyspace should go to another node or region. `None` if they should stay, also during an election.
     pub(crate) fn outage(&self, keyspace: KeyspaceId) -> Option<Outage> {
         self.shared.outages.load().get(&keyspace).copied()
+    }
+
+    /// Decides whether health checks also fail while the region refuses writes for space, or is far behind after an absence.
+    pub fn set_strict_health(&self, is_strict: bool) {
+        self.shared
+            .has_strict_health
+            .store(is_strict, Ordering::Relaxed);
     }
 
     /// Whether the node accepts all writes of its clients.

@@ -6,6 +6,7 @@ mod client_writes;
 mod clock;
 mod disk;
 mod event_loop;
+mod filling;
 mod force;
 mod founding;
 mod growth;

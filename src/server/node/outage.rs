@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sterna_core::node::{Layout, View};
+use sterna_core::node::{Handicap, Layout, View};
 use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, Time};
 
 /// Why a node cannot serve a keyspace.
@@ -18,15 +18,21 @@ pub(crate) enum Outage {
     NoLeader,
     /// The node is not sure that it has the data of its cluster.
     Held,
+    /// Only with `--strict-health`.
+    Handicap(Handicap),
 }
 
 impl Outage {
     /// How long it must last before clients are told. They check every five seconds, and should leave a lost region within ten.
     fn grace(self) -> Duration {
         match self {
-            Self::NoMajority => Duration::from_secs(1),
+            Self::NoMajority | Self::Handicap(Handicap::Behind | Handicap::NoSpace) => {
+                Duration::from_secs(1)
+            }
             // Elections and the start of a node look the same, and take much less.
-            Self::NoLeader | Self::Held => Duration::from_secs(5),
+            Self::NoLeader | Self::Held | Self::Handicap(Handicap::Filling) => {
+                Duration::from_secs(5)
+            }
         }
     }
 }
@@ -37,6 +43,11 @@ impl fmt::Display for Outage {
             Self::NoMajority => "this node reaches no majority of the keyspace's replicas",
             Self::NoLeader => "the keyspace has no leader, or waits for its data",
             Self::Held => "this node is not sure that it has the data of its cluster",
+            Self::Handicap(Handicap::Behind) => "this region was away, and is still far behind",
+            Self::Handicap(Handicap::NoSpace) => {
+                "this region refuses writes for lack of disk space"
+            }
+            Self::Handicap(Handicap::Filling) => "this region waits for the data of the others",
         };
         write!(
             f,
@@ -69,10 +80,19 @@ impl OutageDetector {
 }
 
 /// The keyspaces that are unavailable at this moment.
-pub(super) fn present_outages(layout: &Layout, view: &View) -> BTreeMap<KeyspaceId, Outage> {
+pub(super) fn present_outages(
+    layout: &Layout,
+    view: &View,
+    is_strict: bool,
+) -> BTreeMap<KeyspaceId, Outage> {
+    let outage_of = |id: &KeyspaceId| {
+        let handicap = view.handicaps.get(id).copied().filter(|_| is_strict);
+        of_keyspace(*id, layout, view).or(handicap.map(Outage::Handicap))
+    };
+
     let keyspaces = layout.keyspaces.keys();
     keyspaces
-        .filter_map(|id| Some((*id, of_keyspace(*id, layout, view)?)))
+        .filter_map(|id| Some((*id, outage_of(id)?)))
         .collect()
 }
 

@@ -10,20 +10,23 @@ use arc_swap::ArcSwap;
 use quinn::AsyncUdpSocket;
 use sterna_core::node::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId,
-    UNAPPLIED_BYTES_MAX,
+    UNAPPLIED_BYTES_MAX, WINDOW_BYTES_MIN,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::{Disk, Duration, KeyspaceKind, Limits, NO_CLUSTER_VERSION, NodeId};
 use sterna_net::{Identity, NetConfig, Network};
 use sterna_placement::membership::{ClusterId, Member, Membership, MembershipConfig};
 use sterna_placement::{Revision, Topology};
-use sterna_storage::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort};
+use sterna_storage::{
+    CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort, real_path,
+};
 use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
 use super::disk;
 use super::event_loop::{EventLoop, LoopState};
+use super::filling;
 use super::founding::{Founding, mark_if_new, report_of};
 use super::handle::{Handle, NodeState};
 use super::inquiry::Inquiries;
@@ -93,7 +96,7 @@ pub enum StartError {
     #[error("the topology has no such node: give one of the ids in the file")]
     NoNode,
     /// The store did not open.
-    #[error("open {data}: {error}")]
+    #[error("open {}: {error}", real_path(.data).display())]
     Store {
         /// The data directory.
         data: PathBuf,
@@ -102,7 +105,7 @@ pub enum StartError {
     },
     /// The data directory is that of another node of the topology.
     #[error(
-        "open {data}: it was written by node {owner}: this data directory is not this node's. Check --data and --node"
+        "open {}: it was written by node {owner}: this data directory is not this node's. Check --data and --node", real_path(.data).display()
     )]
     OtherNode {
         /// The data directory.
@@ -117,7 +120,7 @@ pub enum StartError {
     )]
     OtherKind(String),
     /// The data directory cannot be written.
-    #[error("write to {data}: {error}")]
+    #[error("write to {}: {error}", real_path(.data).display())]
     Directory {
         /// The data directory.
         data: PathBuf,
@@ -128,7 +131,7 @@ pub enum StartError {
     #[error("read `{STRANDED_FILE}` in the data directory: {0}")]
     Stranded(io::Error),
     /// The file that names the node's cluster cannot be read or written.
-    #[error("open {data}: {error}")]
+    #[error("open {}: {error}", real_path(.data).display())]
     Membership {
         /// The data directory.
         data: PathBuf,
@@ -210,6 +213,8 @@ impl RunningNode {
                     lost: files.lost.clone(),
                     starts_empty: store_options.when_damaged == WhenDamaged::StartEmpty,
                     recovers_without_quorum,
+                    window_bytes_min: WINDOW_BYTES_MIN,
+                    may_write: sterna_dispatch::may_write,
                 };
                 let (mut node, writer) = Node::open(now, config, &files)?;
                 node.restore_witness_record(witness::load(directory.path()));
@@ -230,11 +235,15 @@ impl RunningNode {
             Ok(Ok((node, store)))
         })
         .await;
-        let (node, store) = match opened {
+        let (mut node, store) = match opened {
             Some(Ok(opened)) => opened?,
             Some(Err(error)) => return Err(store_error(data, error, &options.topology)),
             None => return Err(StartError::Interrupted),
         };
+        if !options.roster.is_empty() && is_filling(data.clone(), node.is_empty()).await? {
+            node.expect_data_elsewhere(now.time);
+        }
+
         tracing::info!(node = me.name, region = region.name, "store is open");
         tracing::debug!(
             node = me.name,
@@ -275,6 +284,7 @@ impl RunningNode {
             disk_free: AtomicU64::new(free.unwrap_or(u64::MAX)),
             view: ArcSwap::from_pointee(node.view(now)),
             outages: ArcSwap::default(),
+            has_strict_health: AtomicBool::new(false),
             digests: sync::watch::Sender::default(),
             has_growth_copy: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -315,6 +325,11 @@ impl RunningNode {
         let watched = disk::watch(Arc::clone(&shared), data.clone(), tasks.stopping());
         tasks.spawn(watched);
         tasks.spawn(disk::remember_strong(
+            Arc::clone(&shared),
+            data.clone(),
+            tasks.stopping(),
+        ));
+        tasks.spawn(filling::end(
             Arc::clone(&shared),
             data.clone(),
             tasks.stopping(),
@@ -388,6 +403,13 @@ async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     });
     let is_new = marked.await.ok_or(StartError::Interrupted)??;
     Ok(!is_new)
+}
+
+async fn is_filling(data: PathBuf, is_empty: bool) -> Result<bool, StartError> {
+    let begun = Tasks::blocking(move || {
+        filling::begin(&data, is_empty).map_err(|error| StartError::Directory { data, error })
+    });
+    begun.await.ok_or(StartError::Interrupted)?
 }
 
 /// Call this before the store is created.

@@ -1,6 +1,8 @@
 //! Changes of the topology after the home region, or its disks, are lost.
 
-use crate::harness::{ProcessCluster, assert_has, printed_by, topology, until, without};
+use crate::harness::{
+    ProcessCluster, assert_has, expect_exit, printed_by, topology, until, without,
+};
 
 /// The home `us` and `eu` are down. They have revoked a token and created a keyspace, which `ap` has missed.
 async fn with_a_stale_region() -> ProcessCluster {
@@ -156,4 +158,25 @@ async fn regions_that_have_removed_each_other_warn() {
     for node in ["us-1", "eu-1"] {
         assert_has(&cluster.apart(node).await, &["They were one cluster"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_says_that_a_region_answers_and_asks_at_a_terminal() {
+    let text = topology("healthy", &[("us", 1), ("eu", 1)]);
+    let local =
+        "[[keyspace]]\nname = \"local\"\nmerge = \"lww\"\nregions = [\"eu\"]\nreplication = 1\n";
+    let cluster = ProcessCluster::launch(&(text.clone() + local)).await;
+    cluster.write("next.toml", without(&text, "eu"));
+    let force = "topology apply next.toml --force";
+    let warning = ["region eu is not lost", "all data of keyspace local"];
+
+    if cfg!(target_os = "linux") {
+        let endpoint = cluster.endpoint("us-1");
+        let typed =
+            format!("echo n | script -qec 'sterna {force} --endpoint {endpoint}' /dev/null");
+        let asked = expect_exit(1, &mut cluster.script("sh", &typed));
+        assert_has(&asked, &[warning[0], "[y/N]", "nothing was changed"]);
+    }
+
+    assert_has(&cluster.succeed("us-1", force), &warning);
 }

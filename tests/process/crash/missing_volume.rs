@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::harness::{ProcessCluster, assert_has, printed_by, topology_with, until};
+use crate::harness::{
+    ProcessCluster, assert_has, expect_exit, printed_by, topology, topology_with, until,
+};
 
 const LOCAL: &str = "[[keyspace]]\nname = \"local\"\nmerge = \"lww\"\nregions = [\"eu\"]\n";
 const READ: &str = "get k --keyspace local";
@@ -73,4 +75,77 @@ async fn a_keyspace_that_the_file_lacks_waits_until_an_operator_accepts_the_loss
     cluster.stop("eu-1").await;
     cluster.rejoin(&["eu-1"]).await;
     cluster.retry("eu-1", "put k new --keyspace local").await;
+}
+
+/// A symbolic link that gets another target stands in for the mount, which needs privileges.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_that_is_mounted_under_a_running_node_stays_untouched() {
+    let mut cluster = ProcessCluster::launch(&topology("late", &[("us", 1)])).await;
+    cluster.retry("us-1", "put k precious").await;
+    cluster.stop("us-1").await;
+
+    let mount = |cluster: &ProcessCluster, target: &str| {
+        std::os::unix::fs::symlink(target, cluster.path("link")).unwrap();
+        fs::rename(cluster.path("link"), cluster.path("data-us-1")).unwrap();
+    };
+    fs::rename(cluster.path("data-us-1"), cluster.path("volume")).unwrap();
+    fs::create_dir(cluster.path("empty")).unwrap();
+    mount(&cluster, "empty");
+    cluster.start_all(&["us-1"]).await;
+
+    let files = |cluster: &ProcessCluster| {
+        let mut list = cluster.script("sh", "find volume -printf '%p %s %T@\\n' | sort");
+        expect_exit(0, &mut list)
+    };
+    let before = files(&cluster);
+    assert_has(&before, &["cluster.json"]);
+
+    // If it comes in time, the first write replaces `cluster.json`.
+    mount(&cluster, "volume");
+    cluster.run("us-1", "put other 1");
+    assert!(!cluster.ended("us-1").await.success());
+    assert_has(&cluster.log("us-1"), &["a volume was mounted"]);
+    assert_eq!(files(&cluster), before);
+
+    cluster.start_all(&["us-1"]).await;
+    assert_has(&cluster.succeed("us-1", "get k"), &["precious"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_regions_wait_for_the_only_one_with_data_while_it_has_no_leader() {
+    let text = topology("leaderless", &[("us", 3), ("eu", 1), ("ap", 1)]);
+    let mut cluster = ProcessCluster::launch_with(&text, "--founded").await;
+    cluster.retry("us-1", "put k precious").await;
+    cluster.retry("eu-1", "get k").await;
+
+    cluster.kill(&["us-2", "us-3", "eu-1", "ap-1"]);
+    for node in ["eu-1", "ap-1"] {
+        cluster.wipe(node);
+        cluster.start(node);
+    }
+
+    // That is longer than a new leader otherwise waits for a silent region. Exit code 1 would say that the key does not exist.
+    for restarts in [false, true] {
+        if restarts {
+            cluster.kill(&["eu-1"]);
+            cluster.start("eu-1");
+        }
+
+        let began = tokio::time::Instant::now();
+        until("the observation ends", async || {
+            cluster.expect(2, "eu-1", "get k");
+            began.elapsed().as_secs() > 8
+        })
+        .await;
+    }
+    for check in ["GET /readyz", "GET /servingz"] {
+        assert_eq!(cluster.http("ap-1", check, "").status, 503, "{check}");
+    }
+
+    cluster.start_each(&["us-2", "us-3"]);
+    for node in ["eu-1", "ap-1"] {
+        cluster.ready(node, 4).await;
+        assert_has(&cluster.succeed(node, "get k"), &["precious"]);
+    }
 }

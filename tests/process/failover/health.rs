@@ -43,7 +43,12 @@ async fn a_region_without_a_majority_fails_its_health_checks() {
     cluster.kill(&["us-2", "us-3"]);
     until_ping(&mut checker, "LOADING").await;
     assert_has(&checker.call("PING"), &["no majority", "another node"]);
-    for (head, status) in [("GET /", 503), ("GET /readyz", 503), ("GET /healthz", 200)] {
+    for (head, status) in [
+        ("GET /", 503),
+        ("GET /readyz", 503),
+        ("GET /servingz", 503),
+        ("GET /healthz", 200),
+    ] {
         until(head, async || {
             cluster.http("us-1", head, "").status == status
         })
@@ -128,4 +133,36 @@ async fn a_lone_node_passes_its_health_check_only_while_the_cluster_is_new() {
     })
     .await;
     until_ping(&mut cluster.redis("us-1"), "LOADING").await;
+}
+
+#[tokio::test]
+async fn only_strict_checks_fail_while_a_region_refuses_writes_for_space() {
+    let text = with_redis(&[("us", 1)], TABLES_KEYSPACE);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.write(
+        "low.toml",
+        text.replace("[limits]", "[limits]\ndisk_low_bytes = 1000000000000000"),
+    );
+    cluster.succeed("us-1", "topology apply low.toml");
+
+    let status = |cluster: &ProcessCluster, head| cluster.http("us-1", head, "").status;
+    until("the disk is low", async || {
+        status(&cluster, "GET /readyz") == 503
+    })
+    .await;
+    assert_stay_healthy(&mut [cluster.redis("us-1")]).await;
+    assert_eq!(status(&cluster, "GET /servingz"), 200);
+
+    cluster.stop("us-1").await;
+    cluster.options = "--strict-health";
+    cluster.start("us-1");
+    until("PING names the cause", async || {
+        cluster
+            .try_redis("us-1", "PING")
+            .is_err_and(|it| it.to_string().contains("lack of disk space"))
+    })
+    .await;
+    for head in ["GET /", "GET /servingz"] {
+        until(head, async || status(&cluster, head) == 503).await;
+    }
 }

@@ -6,6 +6,8 @@ mod evaluation;
 mod eviction;
 mod group;
 mod growth;
+mod handicap;
+mod load;
 mod log;
 mod queries;
 mod reads;
@@ -22,20 +24,21 @@ use sterna_consensus::{
 };
 
 use crate::evaluation::RoundOutcome;
+use crate::model::time::micros;
 use crate::node::applier::{Applied, StoreOp, encode};
 use crate::node::context::{Context, Neighbour};
 use crate::node::event::{Output, Report};
-use crate::node::fence::{Fence, Fenced, SeenFences};
+use crate::node::fence::{Attempt, Fence, Fenced, SeenFences};
 use crate::node::layout::{METADATA, node_of, replica_id};
 use crate::node::message::LogPosition;
-use crate::node::pending::{Pending, SEND_AGAIN};
+use crate::node::pending::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::query::Query;
 use crate::node::services::StepContext;
 use crate::node::tuning::GroupTuning;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::{Command, Rules, State, Written};
-use crate::{NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use catch_up::CatchUp;
 use evaluation::Evaluations;
@@ -65,6 +68,8 @@ use writes::Writes;
 
 /// After a start, `eventual` reads wait this many ticks for a leader, who says which entries of the log are committed.
 const FIRST_LEADER_TICKS: u64 = 10;
+/// The timeouts of Raft follow syncs up to this time. A longer one was rather a stall than the speed of the disk.
+const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Whether a disk has nothing of a group but a term, as before the first log entry arrives.
 fn has_nothing(saved: &Saved) -> bool {
@@ -358,9 +363,27 @@ impl Replica {
     }
 
     /// If this replica leads: notes the fence of a request, and checks it.
-    pub(super) fn admit(&mut self, fence: Fence) -> Result<(), Fenced> {
+    pub(super) fn admit(&mut self, fence: Fence, sent: Option<Timestamp>) -> Result<(), Fenced> {
         let raft = self.raft.as_ref().filter(|raft| raft.is_leader());
-        raft.map_or(Ok(()), |raft| self.fences.admit(fence, raft.term()))
+        raft.map_or(Ok(()), |raft| self.fences.admit(fence, sent, raft.term()))
+    }
+
+    fn answer_trace(&mut self, attempt: Attempt, pending: Pending, step: &mut StepContext<'_>) {
+        // A recovered log may lack committed entries.
+        let term = self.leading_raft().map(Raft::term);
+        let has_not_run = !step.context.config.recovers_without_quorum
+            && term.is_some_and(|term| self.fences.rule_out(attempt, term));
+
+        let verdict = if has_not_run {
+            SEND_AGAIN
+        } else {
+            Outcome::Unknown
+        };
+        if let ReplyTo::Trace(id) = pending.reply_to {
+            step.services.verdicts.push((id, verdict));
+        } else {
+            pending.reply(verdict, &mut step.services.outputs);
+        }
     }
 
     /// The Raft replica, if it leads.
@@ -385,9 +408,11 @@ impl Replica {
         self.leaderless_since
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(super) fn tick(&mut self, length: Duration, now: Time, context: &Context) {
         self.has_rejected = false;
         if let Some(raft) = &mut self.raft {
+            let sync_time = context.sync_time_of(&raft.membership().voters, now);
+            raft.set_sync_ticks(micros(sync_time.min(SYNC_TIME_MAX)) / micros(length));
             raft.tick();
         }
     }
@@ -631,6 +656,9 @@ impl Replica {
                 .region_waits
                 .reply_when_replicated(applied, regions, outcome, pending);
         }
+        if let Operation::Trace(_, attempt) = &pending.request.operation {
+            return self.answer_trace(**attempt, pending, step);
+        }
         if let Operation::AwaitChanges(..) = pending.request.operation {
             let applied = self.applied.state.coverage.applied.clone();
             return pending.reply(Outcome::Replicated(applied), &mut step.services.outputs);
@@ -846,7 +874,8 @@ impl Replica {
         step.services
             .to_route
             .extend(self.writes.take_queued_if(is_fenced));
-        self.writes.propose(raft, rules, tuning, step)
+        self.writes
+            .propose(self.partition, raft, rules, tuning, step)
     }
 
     /// If this replica no longer leads, or its keyspace is gone: takes back the requests that had no effect, to route them again.
@@ -977,6 +1006,8 @@ impl Replica {
         if applied.state.origin != before.origin {
             self.request_watermark();
         }
+
+        self.fences.ended = applied.ended_term.or(self.fences.ended);
 
         let mut replaced = Vec::new();
         for (position, reply) in std::mem::take(&mut applied.replies) {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use sterna_consensus::{LogIndex, Position, Raft, Term};
 
-use crate::Time;
 use crate::node::applier::encode;
 use crate::node::event::Output;
 use crate::node::pending::Pending;
@@ -12,6 +11,7 @@ use crate::node::services::StepContext;
 use crate::node::stages::EntryTimes;
 use crate::node::tuning::GroupTuning;
 use crate::state::{Command, Denied, Reply, Rules, Written};
+use crate::{PartitionId, Time};
 
 /// The most writes in one log entry.
 const BATCH_MAX: usize = 512;
@@ -67,26 +67,33 @@ impl Writes {
         later.any(|((_, own), _)| *own == term)
     }
 
-    /// Proposes the queued writes. Returns whether there were any.
+    /// Proposes the queued writes for which there is room. Returns whether there were any.
     pub(super) fn propose(
         &mut self,
+        partition: PartitionId,
         raft: &mut Raft,
         rules: Rules,
         tuning: &GroupTuning,
         step: &mut StepContext<'_>,
     ) -> bool {
+        if self.queue.is_empty() {
+            return false;
+        }
+
+        let mut admitted = step.services.admission.admit(partition, self.queue.iter());
         let mut has_proposed = false;
         let max_offset = step.layout().limits.max_offset;
-        while !self.queue.is_empty() {
+        while admitted > 0 {
             let mut bytes = 0;
             let fits = |pending: &&Pending| {
                 let fits = bytes < tuning.entry_bytes_full;
                 bytes += pending.size();
                 fits
             };
-            let count = self.queue.iter().take(BATCH_MAX).take_while(fits).count();
+            let candidates = self.queue.iter().take(admitted.min(BATCH_MAX));
+            let count = candidates.take_while(fits).count();
             let batch = self.queue.iter().take(count);
-            let clock = step.timestamp();
+            let clock = step.clock_for(batch.clone());
             let command = Command::Write {
                 clock,
                 rules,
@@ -97,6 +104,7 @@ impl Writes {
                 break;
             };
             has_proposed = true;
+            admitted -= count;
             let writes = self.queue.drain(..count).map(Some).collect();
             let times = EntryTimes::begin(step.clocks.time);
             let before = self
@@ -117,8 +125,14 @@ impl Writes {
     /// Takes the writes that an applied log entry has completed or replaced.
     pub(super) fn on_applied(&mut self, position: Position, reply: &Reply) -> AppliedWrites {
         let mut applied = AppliedWrites::default();
-        let later = self.proposed.split_off(&(position.index + 1, 0));
-        for ((index, term), entry) in std::mem::replace(&mut self.proposed, later) {
+
+        // No entry of an earlier term can follow this one.
+        let is_decided = |index, term| index <= position.index || term < position.term;
+        let decided = self
+            .proposed
+            .extract_if(.., |key, _| is_decided(key.0, key.1));
+
+        for ((index, term), entry) in decided {
             let Proposed { writes, times } = entry;
             match reply {
                 Reply::Written(results) if position == (Position { term, index }) => {
@@ -144,6 +158,10 @@ impl Writes {
     /// Takes back the writes that were not proposed.
     pub(super) fn take_queued(&mut self) -> VecDeque<Pending> {
         std::mem::take(&mut self.queue)
+    }
+
+    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Pending> {
+        &mut self.queue
     }
 
     /// Takes back the queued writes that match a predicate.

@@ -34,9 +34,9 @@ fn a_node_gets_what_it_has_missed_from_any_leader_also_after_restarts() {
     let (mut cluster, absent) = with_absent_node();
     cluster.restart(A);
     cluster.restart(B);
-    cluster.input(A, Input::DiskSlow(true));
+    cluster.stall_store(A);
     cluster.advance(40 * SECOND);
-    cluster.input(A, Input::DiskSlow(true));
+    cluster.stall_store(A);
     cluster.advance(SECOND);
     assert_eq!(cluster.leader(), Some(B));
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::evaluation::TaskOutcome;
 
 fn is_forward(message: &Message) -> bool {
-    matches!(message, Message::Forward(_))
+    matches!(message, Message::Forward(_) | Message::Traceable(..))
 }
 
 impl Cluster {
@@ -16,8 +16,11 @@ impl Cluster {
         &mut self,
         send: impl FnOnce(&mut Self) -> RequestId,
     ) -> VecDeque<(NodeId, NodeId, Message)> {
+        // The deadline comes before B can ask through C.
+        let usual = std::mem::replace(&mut self.timeout, 500 * MILLISECOND);
         self.is_held = is_forward;
         let request = send(self);
+        self.timeout = usual;
         self.deliver_messages();
         self.is_held = |_| false;
         self.cuts.extend([(A, B), (B, A)]);
@@ -72,6 +75,8 @@ fn a_deferred_command_that_was_given_up_is_not_begun_after_a_later_one() {
     let mut cluster = start(&[A, B, C], &[]);
     let request = cluster.send_batch(B);
     cluster.deliver_messages();
+    cluster.input(B, Input::Disconnected(A));
+    cluster.cuts.extend([(A, B), (B, A)]);
     cluster.machine(A).runs_jobs = true;
     cluster.evaluate(A, loading(vec![DEFERRED]));
     cluster.stall(|_| request);

@@ -9,15 +9,19 @@ mod fences;
 mod followers;
 mod foreign;
 mod growth;
+mod handicaps;
 mod idle;
 mod logs;
 mod lost;
+mod overload;
+mod pauses;
 mod pubsub;
 mod reads;
 mod rebalance;
 mod region_clocks;
 mod regions;
 mod requests;
+mod slow_disks;
 mod snapshots;
 mod stages;
 mod stops;
@@ -63,6 +67,8 @@ struct Machine {
     /// Its disk never completes a sync.
     is_hung: bool,
     unsynced: Vec<(PartitionId, WriteId)>,
+    /// The size of all commands that it has written to its logs.
+    log_bytes: u64,
     /// Log entries that are not applied yet. `None` if the writer applies them at once.
     unapplied: Option<Vec<StoreOp>>,
     /// The rounds, with their numbers, that the test has yet to evaluate.
@@ -88,7 +94,8 @@ struct Cluster {
     starts: u64,
     /// The time until a request's deadline, in microseconds.
     timeout: u64,
-    /// The consistency level of requests.
+    /// The keyspace and the consistency level of requests.
+    keyspace: KeyspaceId,
     consistency: Option<Consistency>,
     outcomes: BTreeMap<RequestId, Outcome>,
     reports: Vec<(NodeId, Report)>,
@@ -187,6 +194,7 @@ impl Cluster {
             last_request: 0,
             starts: 0,
             timeout: 60 * SECOND,
+            keyspace: PARTITION.keyspace,
             consistency: None,
             outcomes: BTreeMap::new(),
             reports: Vec::new(),
@@ -224,6 +232,8 @@ impl Cluster {
             lost: self.lost.clone(),
             starts_empty: self.starts_empty,
             recovers_without_quorum: self.recovers_without_quorum,
+            window_bytes_min: WINDOW_BYTES_MIN,
+            may_write: |_| true,
         };
         let (node, applier) = Node::open(present(self.now, skew), config, &store).unwrap();
         let machine = Machine {
@@ -234,6 +244,7 @@ impl Cluster {
             skew,
             is_hung: false,
             unsynced: Vec::new(),
+            log_bytes: 0,
             unapplied: None,
             rounds: VecDeque::new(),
             runs_jobs: false,
@@ -284,6 +295,17 @@ impl Cluster {
         self.layout.epoch += 1;
         for id in Vec::from_iter(self.machines.keys().copied()) {
             self.input(id, Input::Layout(Box::new(self.layout_of(id))));
+        }
+    }
+
+    /// Tells a node that its store has made no progress for 0.6 s, so that it hands over.
+    fn stall_store(&mut self, id: NodeId) {
+        for millis in [200, 400, 600] {
+            let reading = DiskReading {
+                busy_for: Duration::from_millis(millis),
+                ..DiskReading::default()
+            };
+            self.input(id, Input::DiskReading(reading));
         }
     }
 
@@ -364,6 +386,11 @@ impl Cluster {
                 Output::Send(to, message) => self.sent.push_back((id, to, message)),
                 Output::WriteLog(partition, write) => {
                     machine.unsynced.push((partition, write.id));
+                    for entry in write.log.iter().flat_map(|it| &it.entries) {
+                        if let sterna_consensus::Payload::Command(command) = &entry.payload {
+                            machine.log_bytes += command.len() as u64;
+                        }
+                    }
                     machine.store.write_log(partition, write);
                 }
                 Output::Store(StoreOp::Archive(op)) => machine.store.change_archive(op),
@@ -459,7 +486,7 @@ impl Cluster {
         self.last_request += 1;
         let request = Request {
             region: None,
-            keyspace: PARTITION.keyspace,
+            keyspace: self.keyspace,
             operation,
             consistency: self.consistency,
             session,

@@ -97,8 +97,17 @@ fn only_a_round_without_effects_is_confirmed_by_its_sender() {
         .published
         .push(("channel".into(), "message".into()));
 
-    for (evaluation, messages) in [(reads(1), 0), (publishes, 1), (adds(1), 2)] {
+    // A read may publish a notification. Other commands that publish get a log entry, for traces.
+    for (evaluation, is_read, messages) in [
+        (reads(1), false, 0),
+        (publishes.clone(), true, 1),
+        (publishes, false, 2),
+        (adds(1), false, 2),
+    ] {
         let mut cluster = start(&[A, B, C], &[]);
+        if is_read {
+            cluster.machine(A).node.context.config.may_write = |_| false;
+        }
         cluster.is_held = is_consensus;
         let request = cluster.send_batch(B);
         cluster.deliver_messages();

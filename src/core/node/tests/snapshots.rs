@@ -172,7 +172,7 @@ fn a_copy_goes_on_under_a_new_leader() {
         cluster.fill(A);
     }
 
-    cluster.input(A, Input::DiskSlow(true));
+    cluster.stall_store(A);
     cluster.advance(11 * SECOND);
     assert_eq!(cluster.leader(), Some(B));
 

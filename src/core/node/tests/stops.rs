@@ -49,7 +49,7 @@ fn a_node_that_stops_right_after_the_version_has_risen_leaves_no_write_in_doubt(
     cluster.deliver_messages();
     cluster.put(B, "k", "1");
     cluster.deliver_messages();
-    cluster.is_held = |message| matches!(message, Message::Forward(_));
+    cluster.is_held = |message| matches!(message, Message::Forward(_) | Message::Traceable(..));
     let late = cluster.put(B, "k", "2");
     cluster.deliver_messages();
     cluster.is_held = |_| false;
@@ -69,7 +69,7 @@ fn a_node_that_stops_before_the_first_request_of_another_leaves_no_write_in_doub
     cluster.announce();
     cluster.advance(SECOND);
 
-    cluster.is_held = |message| matches!(message, Message::Forward(_));
+    cluster.is_held = |message| matches!(message, Message::Forward(_) | Message::Traceable(..));
     let first = cluster.put(B, "k", "v");
     cluster.deliver_messages();
     cluster.is_held = |_| false;
@@ -137,7 +137,7 @@ fn a_silent_link_to_the_leader_is_avoided() {
 #[test]
 fn a_planned_transfer_of_leadership_delays_nothing() {
     let mut cluster = Cluster::new(&[A, B, C]);
-    cluster.input(A, Input::DiskSlow(true));
+    cluster.stall_store(A);
     let write = cluster.put(B, "k", "v");
     cluster.deliver_messages();
     assert_ne!(cluster.leader(), Some(A));
@@ -150,7 +150,7 @@ fn a_planned_transfer_of_leadership_delays_nothing() {
 fn a_request_does_not_return_to_a_node_that_has_refused_it() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.cut(B, &[C]);
-    cluster.input(A, Input::DiskSlow(true));
+    cluster.stall_store(A);
     let write = cluster.put(B, "k", "v");
     cluster.deliver_messages();
     cluster.advance(2 * SECOND);

@@ -168,6 +168,8 @@ impl Nodes {
             lost: BTreeSet::new(),
             starts_empty: false,
             recovers_without_quorum: false,
+            window_bytes_min: sterna_core::node::WINDOW_BYTES_MIN,
+            may_write: |_| true,
         };
         let (node, applier) = Node::open(self.present(), config, &store).unwrap();
         let machine = Machine {

@@ -356,6 +356,7 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "certificate_expiring",
                 "A certificate must be renewed",
             ),
+            "slow disk" => (Warning, "disk_slow", "A disk is slow"),
             "clocks" => (Warning, "clock_offset", "Clocks differ"),
             "quorum" | "missing data" | "lost keyspaces" => (
                 Critical,

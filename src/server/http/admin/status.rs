@@ -48,7 +48,19 @@ pub(crate) fn ready<N: NodeHandle>(api: &Api<N>) -> Response {
     let lines = reasons
         .iter()
         .map(|reason| format!("not ready: {reason}\n"));
-    let mut response = with_type(Body::from(lines.collect::<String>()), TEXT);
+    unavailable(lines.collect())
+}
+
+/// Answers 200 unless clients are better off at another node.
+pub(crate) fn serving<N: NodeHandle>(api: &Api<N>) -> Response {
+    match api.not_serving() {
+        Some(reason) => unavailable(format!("not serving: {reason}\n")),
+        None => with_type(Body::from("serving\n"), TEXT),
+    }
+}
+
+fn unavailable(text: String) -> Response {
+    let mut response = with_type(Body::from(text), TEXT);
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     let retry = HeaderValue::from_static("1");
     response.headers_mut().insert(header::RETRY_AFTER, retry);

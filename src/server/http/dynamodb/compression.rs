@@ -1,6 +1,6 @@
 //! Decompresses requests.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use axum::http::{HeaderMap, header};
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
@@ -14,6 +14,25 @@ use super::BODY_BYTES_MAX;
 /// Memory is reserved after each piece of this size, because a small body may become very large.
 const PIECE_BYTES: u64 = 256 << 10;
 
+/// Other requests get a turn after each slice of this size, because a large body may become nothing at all.
+const SLICE_BYTES: u64 = 16 << 10;
+/// A body may be this multiple of its content, plus [`PADDING_BYTES_MAX`]. That is enough even for a gzip member around each byte.
+const GROWTH_MAX: u64 = 32;
+const PADDING_BYTES_MAX: u64 = 256 << 10;
+
+/// A body that interrupts its decoder with [`io::ErrorKind::WouldBlock`] after each slice.
+struct Sliced<'a>(io::Take<&'a [u8]>);
+
+impl Read for Sliced<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.0.limit() == 0 {
+            self.0.set_limit(SLICE_BYTES);
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.0.read(buffer)
+    }
+}
+
 /// The body without its `Content-Encoding`.
 pub(super) async fn decompress(
     body: BufferedBody,
@@ -26,9 +45,10 @@ pub(super) async fn decompress(
         return Ok(body);
     };
 
+    let input = Sliced(body.bytes[..].take(SLICE_BYTES));
     let mut decoder: Box<dyn Read + Send> = match &encoding.as_bytes().to_ascii_lowercase()[..] {
-        b"gzip" | b"x-gzip" => Box::new(MultiGzDecoder::new(&body.bytes[..])),
-        b"deflate" => Box::new(ZlibDecoder::new(&body.bytes[..])),
+        b"gzip" | b"x-gzip" => Box::new(MultiGzDecoder::new(input)),
+        b"deflate" => Box::new(ZlibDecoder::new(input)),
         _ => {
             return Err(Error::new(
                 ErrorKind::Serialization,
@@ -45,19 +65,32 @@ pub(super) async fn decompress(
 
     let mut plain = Vec::new();
     let mut permit = None;
-    while let count @ 1.. = decoder
-        .by_ref()
-        .take(PIECE_BYTES)
-        .read_to_end(&mut plain)
-        .map_err(damaged)?
-    {
+    let mut consumed = 0;
+    loop {
+        let before = plain.len();
+        match decoder.by_ref().take(PIECE_BYTES).read_to_end(&mut plain) {
+            Ok(0) => break,
+            Ok(_) => {}
+            Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => consumed += SLICE_BYTES,
+            Err(cause) => return Err(damaged(cause)),
+        }
+
+        if consumed > GROWTH_MAX * plain.len() as u64 + PADDING_BYTES_MAX {
+            return Err(damaged(io::Error::other(
+                "it consists mostly of empty parts",
+            )));
+        }
         if plain.len() > BODY_BYTES_MAX {
             return Err(Error::validation(format!(
                 "The decompressed request cannot exceed {BODY_BYTES_MAX} bytes"
             )));
         }
-        if plain.len() > SMALL_BYTES {
-            budget.reserve_more(&mut permit, count)?;
+
+        let is_large = plain.len() > SMALL_BYTES;
+        if is_large {
+            budget.reserve_more(&mut permit, plain.len() - before)?;
+        }
+        if is_large || consumed > 0 {
             tokio::task::yield_now().await;
         }
     }

@@ -11,15 +11,15 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use sterna_net::Sni;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Api, Client, ErrorKind, NodeHandle, Protocol, Rejection};
+use crate::api::{Api, Client, ErrorKind, NodeHandle, Protocol, Rejection, SPARE_STEP_MAX};
 use crate::http::HttpLimits;
 use crate::http::problem::Problem;
 
 use super::head_timer::{HeadTimer, TimedStream};
-use super::service::HttpService;
+use super::service::{HttpService, too_many_connections};
 
 /// Limit of headers in a request. Hyper answers 431 beyond it.
 const HEADERS_MAX: usize = 64;
@@ -40,6 +40,8 @@ pub(crate) struct HttpServer<N> {
 }
 
 impl<N: NodeHandle> Protocol for HttpServer<N> {
+    const HAS_PROBES: bool = true;
+
     fn sni(&self) -> Sni {
         let node = &self.api.node;
 
@@ -79,6 +81,11 @@ impl<N: NodeHandle> Protocol for HttpServer<N> {
             close.cancelled().await;
             head.first_request(FIRST_REQUEST_MAX).await;
         };
+        let head_max = if client.is_spare {
+            SPARE_STEP_MAX
+        } else {
+            self.limits.head_max
+        };
         let ended = tokio::select! {
             biased;
             ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => ended,
@@ -86,7 +93,16 @@ impl<N: NodeHandle> Protocol for HttpServer<N> {
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
                 poll_fn(|cx| connection.poll_without_shutdown(cx)).await
             }
-            () = head.exceeds(self.limits.head_max) => return None,
+            () = head.exceeds(head_max) => {
+                if !client.is_spare {
+                    return None;
+                }
+
+                self.api.metrics.connections_refused.inc();
+                let mut stream = connection.into_parts().io.into_inner().stream;
+                stream.write_all(&self.reject(Rejection::TooManyConnections)).await.ok()?;
+                return Some(stream);
+            }
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "serve connection");
@@ -96,10 +112,7 @@ impl<N: NodeHandle> Protocol for HttpServer<N> {
 
     fn reject(&self, why: Rejection) -> Vec<u8> {
         let problem = match why {
-            Rejection::TooManyConnections => Problem::new(
-                ErrorKind::Overloaded,
-                "too many connections are open at this node: try again in a second, or use another node",
-            ),
+            Rejection::TooManyConnections => too_many_connections(),
             Rejection::NeedsTls => Problem::new(
                 ErrorKind::Unauthorized,
                 "this node uses TLS: write https:// instead of http://",

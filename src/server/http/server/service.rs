@@ -34,6 +34,31 @@ use crate::http::routes::router;
 
 /// A cache would return old values, and the session token of one client to others.
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
+const CLOSE: HeaderValue = HeaderValue::from_static("close");
+
+/// What health checks, monitoring and `sterna status` read. It is served even when clients hold all connections.
+const PROBES: [&str; 7] = [
+    "/",
+    "/healthz",
+    "/readyz",
+    "/servingz",
+    "/metrics",
+    "/v1/status",
+    "/v1/cluster",
+];
+
+fn is_probe(request: &Request<Incoming>) -> bool {
+    [Method::GET, Method::HEAD].contains(request.method())
+        && PROBES.contains(&request.uri().path())
+        && request.body().is_end_stream()
+}
+
+pub(super) fn too_many_connections() -> Problem {
+    Problem::new(
+        ErrorKind::Overloaded,
+        "too many connections are open at this node: try again in a second, or use another node",
+    )
+}
 
 /// Answers the requests of all connections.
 #[derive(Debug)]
@@ -69,6 +94,15 @@ impl<N: NodeHandle> HttpService<N> {
     }
 
     pub(crate) async fn answer(&self, request: Request<Incoming>, client: &Client) -> Response {
+        if client.is_spare && !is_probe(&request) {
+            self.dispatcher().http.api.metrics.connections_refused.inc();
+            let headers = [
+                (header::CACHE_CONTROL, NO_STORE),
+                (header::CONNECTION, CLOSE),
+            ];
+            return (headers, too_many_connections()).into_response();
+        }
+
         let (parts, body) = request.into_parts();
         let is_head = parts.method == Method::HEAD;
         let (body, unread) = RequestBody::new(body, &parts.headers);
@@ -125,8 +159,8 @@ impl<N: NodeHandle> HttpService<N> {
         let headers = response.headers_mut();
         headers.entry(header::CACHE_CONTROL).or_insert(NO_STORE);
         let received = unread.drain_or_close(headers).await;
-        if self.stop.is_cancelled() {
-            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        if self.stop.is_cancelled() || client.is_spare {
+            headers.insert(header::CONNECTION, CLOSE);
         }
         api.rates.count_bytes(&sender, received + sent);
         response

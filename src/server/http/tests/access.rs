@@ -14,7 +14,7 @@ use crate::node::MetadataChange;
 fn privilege(route: &Route) -> Privilege {
     let is_read = matches!(route.verb, Verb::Get | Verb::Head);
     match route.path {
-        "/healthz" | "/readyz" | "/openapi.json" | "/v1/access" => Privilege::Open,
+        "/healthz" | "/readyz" | "/servingz" | "/openapi.json" | "/v1/access" => Privilege::Open,
         "/metrics"
         | "/v1/status"
         | "/v1/cluster"

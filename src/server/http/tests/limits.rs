@@ -27,7 +27,7 @@ async fn bounded(limits: HttpLimits) -> Server {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_get_429() {
+async fn connections_beyond_the_limit_get_429_unless_they_probe() {
     let options = Options {
         connections: Connections::new(2),
         ..Options::default()
@@ -37,8 +37,17 @@ async fn connections_beyond_the_limit_get_429() {
     let mut second = server.client().await;
     assert_eq!(first.get("/healthz").await.status, 200);
     assert_eq!(second.get("/healthz").await.status, 200);
+    for probe in ["/healthz", "/readyz", "/servingz", "/metrics", "/v1/status"] {
+        let mut spare = server.client().await;
+        assert_eq!(spare.get(probe).await.status, 200, "{probe}");
+        assert_eq!(spare.read_to_end().await, b"");
+    }
+
+    let silent = server.client().await.read_to_end().await;
+    assert!(silent.starts_with(b"HTTP/1.1 429"));
+
     let mut third = server.client().await;
-    let refused = third.get("/healthz").await;
+    let refused = third.get("/v1/kv/default").await;
     assert_eq!(refused.refusal(), "429 overloaded");
     assert_eq!(refused.header("retry-after"), Some("1"));
     assert_eq!(third.read_to_end().await, b"");
@@ -47,7 +56,7 @@ async fn connections_beyond_the_limit_get_429() {
     assert!(
         metrics
             .text()
-            .contains("\nsterna_connections_refused_total 1\n")
+            .contains("\nsterna_connections_refused_total 2\n")
     );
 
     // A closed connection makes room for another once the server has closed it, too.
@@ -55,7 +64,7 @@ async fn connections_beyond_the_limit_get_429() {
     assert_eq!(second.read_to_end().await, b"");
     let mut status = 429;
     while status == 429 {
-        status = server.get("/healthz").await.status;
+        status = server.get("/v1/kv/default").await.status;
     }
     assert_eq!(status, 200);
 }

@@ -35,7 +35,7 @@ async fn no_response_may_be_stored() {
         let found = (answer.status, answer.header("cache-control"));
         assert_eq!(found, (status, Some("no-store")), "{method} {path}");
     }
-    let refused = server.get("/readyz").await;
+    let refused = server.get(KEY).await;
     let found = (refused.status, refused.header("cache-control"));
     assert_eq!(found, (429, Some("no-store")));
 }

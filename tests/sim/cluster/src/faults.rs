@@ -33,6 +33,8 @@ enum Fault {
     Freeze,
     /// A disk hangs for a while.
     HangDisk,
+    /// All disks of a region are slow for a while, each in its own measure.
+    SlowDisks,
     /// A disk is nearly full for a while.
     FillDisk,
     /// A clock is wrong for a while, by up to some hours.
@@ -96,6 +98,7 @@ impl Faults {
             (Fault::ChangeRelease, 8),
             (Fault::Freeze, 4),
             (Fault::HangDisk, 4),
+            (Fault::SlowDisks, 4),
             (Fault::JumpClock, 4),
             (Fault::JumpRegionClocks, 4),
             (Fault::Move, 4),
@@ -287,7 +290,7 @@ impl Simulation {
                 "stopped nodes"
             }
             Fault::FillDisk if is_up => {
-                let space = [DiskSpace::Low, DiskSpace::Full];
+                let space = [DiskSpace::Borrowed, DiskSpace::Low, DiskSpace::Full];
                 let space = self.rng.choice(space).unwrap_or_default();
                 self.fill_disk(id, space, until)?;
                 "full disks"
@@ -350,6 +353,15 @@ impl Simulation {
             Fault::HangDisk if is_up => {
                 self.machine(id)?.hangs_until = until;
                 "hanging disks"
+            }
+            Fault::SlowDisks => {
+                for machine in self.machines.values_mut().filter(|it| it.region == region) {
+                    machine.throttle.latency =
+                        self.rng.u64(..700 * MILLISECOND) >> self.rng.u8(..4);
+                    machine.throttle.per_byte = self.rng.u64(..200);
+                    machine.throttle.until = until;
+                }
+                "slow disks"
             }
             // Always the same clock of a region: the median would follow a wrong majority.
             Fault::JumpClock

@@ -42,12 +42,16 @@ impl Lane {
             | Message::CloseTime(..)
             | Message::Report(_)
             | Message::LogPositions(_)
+            | Message::DiskDelay(_)
+            | Message::Unheard
+            | Message::Handicaps(_)
             | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }
             | Message::Response { .. }
             | Message::Goodbye { .. }
             | Message::Forward(_)
+            | Message::Traceable(..)
             | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
             Message::Link(_) if message.is_feedback() => Self::Feedback,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_consensus::{LogSegment, Persist, Saved};
-use sterna_core::node::{Applier, DiskId, Layout, Node, StoreOp};
+use sterna_consensus::{LogSegment, Payload, Persist, Saved};
+use sterna_core::node::{Applier, DiskId, DiskReading, Layout, Node, StoreOp};
 use sterna_core::{
-    ArchiveOp, ColumnFamily, Memory, NodeId, Order, PartitionId, Read, RegionId, SegmentId, Span,
-    Store, StoreError, Visit,
+    ArchiveOp, ColumnFamily, Duration, Memory, NodeId, Order, PartitionId, Read, RegionId,
+    SegmentId, Span, Store, StoreError, Visit,
 };
 
 use sterna_evaluator::Evaluator;
@@ -150,12 +150,29 @@ pub(crate) struct Process {
     pub(crate) log_queue: Vec<(PartitionId, Persist)>,
     /// When the current sync has started.
     pub(crate) log_busy_since: Option<u64>,
-    pub(crate) is_disk_slow: bool,
+    pub(crate) syncing_bytes: u64,
+    pub(crate) disk_reading: DiskReading,
     /// The partitions that this process has ever led, and whether it did at its last tick.
     pub(crate) leaderships: BTreeMap<PartitionId, bool>,
 }
 
 impl Process {
+    pub(crate) fn end_sync(&mut self, now: u64) {
+        let began = self.log_busy_since.take().unwrap_or(now);
+        self.disk_reading.syncs += 1;
+        self.disk_reading.sync_bytes += std::mem::take(&mut self.syncing_bytes);
+        self.disk_reading.sync_time += Duration::from_micros(now - began);
+    }
+
+    pub(crate) fn read_disk(&self, now: u64) -> DiskReading {
+        let busy_since = [self.writer_busy_since, self.log_busy_since];
+        let began = busy_since.into_iter().flatten().min().unwrap_or(now);
+        DiskReading {
+            busy_for: Duration::from_micros(now - began),
+            ..self.disk_reading
+        }
+    }
+
     /// Notes what the node leads. Returns whether it has regained a leadership since the last call.
     pub(crate) fn update_leaderships(&mut self) -> bool {
         let mut has_regained = false;
@@ -191,6 +208,31 @@ pub(crate) struct Machine {
     pub(crate) frozen_until: u64,
     /// The disk hangs until then.
     pub(crate) hangs_until: u64,
+    pub(crate) throttle: Throttle,
+}
+
+/// What each sync of the logs takes on top for a while, in microseconds.
+#[derive(Default)]
+pub(crate) struct Throttle {
+    pub(crate) latency: u64,
+    pub(crate) per_byte: u64,
+    pub(crate) until: u64,
+}
+
+impl Throttle {
+    pub(crate) fn delay(&self, now: u64, bytes: u64) -> u64 {
+        (self.latency + bytes * self.per_byte).min(self.until.saturating_sub(now))
+    }
+}
+
+pub(crate) fn command_bytes(write: &Persist) -> u64 {
+    let mut bytes = 0;
+    for entry in write.log.iter().flat_map(|it| &it.entries) {
+        if let Payload::Command(command) = &entry.payload {
+            bytes += command.len() as u64;
+        }
+    }
+    bytes
 }
 
 impl Machine {
@@ -212,6 +254,7 @@ impl Machine {
             clock_jump: (0, 0),
             frozen_until: 0,
             hangs_until: 0,
+            throttle: Throttle::default(),
         }
     }
 

@@ -23,8 +23,8 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a write that may have happened is not repeated",
-        "node/routing.rs",
-        "} else if pending.is_write() {",
+        "node/doubts.rs",
+        "} else if pending.may_have_effect(&self.context.config) {",
         "} else if false {",
     ),
     rule(
@@ -143,8 +143,8 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "replies: a blocking command is sent again only if it was known to wait",
-        "node/routing.rs",
-        "if is_waiting {",
+        "node/doubts.rs",
+        "if forwarded.is_waiting {",
         "if pending.request.operation.may_wait() {",
     ),
     rule(

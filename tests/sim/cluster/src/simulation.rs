@@ -28,7 +28,7 @@ use crate::faults::{Faults, LONGEST};
 use crate::growth::Growths;
 use crate::layout::{QUEUES, TABLES, TASKS, draw_layout, partitions, partitions_of};
 use crate::links::{Envelope, Lane, LinkState, Links, Shape};
-use crate::machine::{Machine, Process};
+use crate::machine::{Machine, Process, command_bytes};
 use crate::regions::RegionChanges;
 use crate::seed::Seed;
 use crate::strong::Strong;
@@ -40,8 +40,6 @@ pub(crate) const MILLISECOND: u64 = 1_000;
 pub(crate) const SECOND: u64 = 1_000 * MILLISECOND;
 /// Messages whose first bytes are equal are of one kind. Requests and their answers are compared without their numbers.
 const RECORDED_KIND_BYTES: usize = 4;
-/// If the writer takes longer than this, its disk counts as slow, in microseconds.
-const SLOW: u64 = 500 * MILLISECOND;
 /// No healthy run has so many events scheduled at once.
 const EVENTS_MAX: usize = 200_000;
 /// With tiny sizes, a transaction of a connection may change so many bytes.
@@ -478,8 +476,9 @@ impl Simulation {
             Event::Write => self.write(id),
             Event::LogSynced(writes) => {
                 self.machine(id)?.disk.sync_logs();
+                let now = self.now;
                 if let Some(process) = self.process(id) {
-                    process.log_busy_since = None;
+                    process.end_sync(now);
                 }
                 self.sync_logs(id);
                 self.input(id, Input::LogSynced(writes))
@@ -626,6 +625,7 @@ impl Simulation {
                 ));
             }
             Report::Undecodable(.., error) => return Err(format!("a batch is refused: {error}")),
+            Report::SlowSyncs(_) | Report::Outpaced => "reports of slow disks",
             Report::WrongClocks(_) => "reports of wrong clocks",
             Report::WithoutQuorum(_) => "reports of a lost quorum",
             Report::FetchingSnapshot(..) => "snapshots",
@@ -646,6 +646,8 @@ impl Simulation {
                 codec::encode(2, request)
             } else if let Message::Forward(forward) = &message {
                 codec::encode(4, &forward.request)
+            } else if let Message::Traceable(forward, _) = &message {
+                codec::encode(5, &forward.request)
             } else if let Message::Response { answer, .. } = &message {
                 codec::encode(3, answer)
             } else {
@@ -781,9 +783,12 @@ impl Simulation {
         let mut ids = Vec::new();
         for (partition, write) in process.log_queue.drain(..) {
             ids.push((partition, write.id));
+            process.syncing_bytes += command_bytes(&write);
             machine.disk.write_log(partition, write);
         }
-        let took = self.faults.sync_time(&mut self.rng);
+
+        let delay = machine.throttle.delay(now, process.syncing_bytes);
+        let took = delay + self.faults.sync_time(&mut self.rng);
         self.schedule(now + took, id, Event::LogSynced(ids));
     }
 
@@ -924,7 +929,8 @@ impl Simulation {
             writer_busy_since: None,
             log_queue: Vec::new(),
             log_busy_since: None,
-            is_disk_slow: false,
+            syncing_bytes: 0,
+            disk_reading: node::DiskReading::default(),
             leaderships: BTreeMap::new(),
         });
         self.trace(|| format!("{} starts", id.0));
@@ -1007,12 +1013,15 @@ impl Simulation {
             lost: self.machine(id)?.lost.clone(),
             starts_empty: false,
             recovers_without_quorum: false,
+            window_bytes_min: 1_000,
+            may_write: sterna_dispatch::may_write,
         };
         let Some(script) = &self.script else {
             return Ok(tiny);
         };
 
         Ok(NodeConfig {
+            window_bytes_min: node::WINDOW_BYTES_MIN,
             consensus: Config::default(),
             regions: script.settings.clone(),
             log_entries_max: LOG_ENTRIES_MAX,
@@ -1136,21 +1145,14 @@ impl Simulation {
         let Some(process) = self.process(id) else {
             return Ok(());
         };
-        let busy_since = [process.writer_busy_since, process.log_busy_since];
-        let is_slow = busy_since
-            .into_iter()
-            .flatten()
-            .any(|since| now > since + SLOW);
-        let has_changed = std::mem::replace(&mut process.is_disk_slow, is_slow) != is_slow;
+        let reading = process.read_disk(now);
         if process.update_leaderships() {
             self.count("leaders elected again");
         }
 
         let at = Time(now).after(TICK).0 + self.rng.u64(0..MILLISECOND);
         self.schedule(at, id, Event::Tick);
-        if has_changed {
-            self.input(id, Input::DiskSlow(is_slow))?;
-        }
+        self.input(id, Input::DiskReading(reading))?;
         self.input(id, Input::Tick)?;
         if self.script.is_some() {
             return Ok(());

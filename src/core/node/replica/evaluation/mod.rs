@@ -62,6 +62,9 @@ struct OpenRound {
     now: Wall,
     /// The requests of the round. One that has timed out leaves `None`.
     tasks: Vec<Option<Pending>>,
+    task_bytes: usize,
+    /// The tick of the node in which it began.
+    tick: u64,
     /// Confirms that this replica still led after an evaluation without effects. Otherwise their commit does.
     read: Option<PendingRead>,
     /// One for each task, if the nodes that have forwarded them confirm the round.
@@ -102,6 +105,21 @@ impl OpenRound {
             }
         }
         has_dismissed
+    }
+
+    /// Whether the round goes into the log. A trace would miss effects that leave no entry there.
+    fn needs_entry(&self, evaluation: &Evaluation, step: &StepContext<'_>) -> bool {
+        if !evaluation.writes.is_empty() {
+            return true;
+        }
+
+        let mut results = evaluation.results.iter();
+        let has_effects = !evaluation.published.is_empty()
+            || !evaluation.shard_published.is_empty()
+            || results.any(|it| matches!(it, Evaluated::Removing(_)));
+
+        let mut traceable = self.tasks.iter().flatten().filter(|it| it.sent.is_some());
+        has_effects && traceable.any(|it| it.may_have_effect(&step.context.config))
     }
 
     /// Lets the senders of all tasks confirm a round that writes nothing, if they can.
@@ -243,6 +261,17 @@ impl Evaluations {
         last.is_some_and(|running| running.evaluation.is_none())
     }
 
+    /// The size of the tasks that are being evaluated, unless that takes long: a script must not keep others from the disk.
+    pub(super) fn evaluating_bytes(&self, ticks: u64) -> usize {
+        let is_counted = |it: &&OpenRound| it.evaluation.is_none() && ticks <= it.tick + 1;
+        let round = self.running.back().filter(is_counted);
+        round.map_or(0, |it| it.task_bytes)
+    }
+
+    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Pending> {
+        &mut self.queue
+    }
+
     /// Whether evictions are in a round that is not applied yet.
     pub(super) fn is_evicting(&self) -> bool {
         self.running.iter().any(|running| running.has_victims)
@@ -372,11 +401,11 @@ impl Evaluations {
         let is_job_runnable =
             self.jobs.has_load() || !self.jobs.0.is_empty() && self.running.is_empty();
         let is_idle = self.may_idle(raft.term(), local, step.clocks);
-        let has_work = !self.queue.is_empty()
-            || is_sweep_due && !is_idle
+        let has_chores = is_sweep_due && !is_idle
             || is_job_runnable
             || evictions.has_victims()
             || self.has_many_changes();
+        let has_work = has_chores || !self.queue.is_empty();
         let layout = step.layout();
         let tuning = GroupTuning::of(layout, self.partition);
         let is_busy = self.is_evaluating() || self.running.len() >= tuning.running_max;
@@ -397,6 +426,13 @@ impl Evaluations {
         if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
             return;
         }
+
+        let candidates = self.queue.iter().take(count);
+        let count = step.services.admission.admit(self.partition, candidates);
+        if count == 0 && !has_chores {
+            return;
+        }
+
         let mut tasks: Vec<Pending> = self.queue.drain(..count).collect();
         let is_fenced = |batch: &mut Pending| {
             batch.is_abandoned(now) || !fences.allows(batch.fence, raft.term())
@@ -452,6 +488,8 @@ impl Evaluations {
         self.running.push_back(OpenRound {
             number,
             now: time.now,
+            tick: step.context.ticks,
+            task_bytes: tasks.iter().map(Pending::size).sum(),
             tasks: tasks.into_iter().map(Some).collect(),
             read: None,
             claims: Vec::new(),
@@ -500,7 +538,7 @@ impl Evaluations {
             // During a leadership transfer, Raft would refuse the slices of the removal.
             return self.abort_unproposed();
         }
-        if evaluation.writes.is_empty() {
+        if !running.needs_entry(&evaluation, step) {
             let by_senders = running.confirm_by_senders(&evaluation, raft, step);
             running.read = by_senders.or_else(|| confirm_by_round(raft, self.partition, step));
             if running.read.is_none() {
@@ -511,7 +549,7 @@ impl Evaluations {
                 return self.abort_unproposed();
             }
             let command = Command::Write {
-                clock: step.timestamp(),
+                clock: step.clock_for(running.tasks.iter().flatten()),
                 rules,
                 writes: std::mem::take(&mut evaluation.writes),
             };
@@ -635,13 +673,13 @@ impl Evaluations {
         }
         let is_reached = |running: &OpenRound| {
             let own = running.position;
-            own.is_some_and(|own| own.index <= position.index)
+            own.is_some_and(|own| own.index <= position.index || own.term < position.term)
         };
         let Some(found) = self.running.iter().position(is_reached) else {
             return;
         };
         if self.running.get(found).and_then(|running| running.position) != Some(position) {
-            // Another entry was committed at this index, so all that follow are lost, too.
+            // Another entry has taken its place, so all that follow are lost, too.
             let lost = self.running.split_off(found);
             return self.abort_rounds(lost);
         }

@@ -57,6 +57,23 @@ impl Replica {
         }
     }
 
+    /// Hands over if a voter with a clearly faster store is fit.
+    pub(in crate::node) fn transfer_to_faster_voter(&mut self, now: Time, context: &Context) {
+        if self.leading_raft().is_none_or(Raft::is_transferring) {
+            return;
+        }
+
+        let members = context.config.layout.members(self.partition).iter();
+        let mut faster = members.filter(|node| context.is_outpaced_by(**node));
+        let successor = faster.find_map(|node| self.fit_to_lead(*node, now, context));
+
+        if let (Some(raft), Some(_)) = (&mut self.raft, successor)
+            && raft.transfer_leadership(successor).is_ok()
+        {
+            self.handover.began_at = Some(now);
+        }
+    }
+
     /// Hands over if a replica that the layout prefers is fit.
     pub(crate) fn transfer_to_preferred_leader(&mut self, step: &mut StepContext<'_>) {
         let (now, context, leader) = (step.clocks.time, step.context, self.leader());
@@ -85,6 +102,7 @@ impl Replica {
         let is_stable = |node: &NodeId| {
             let neighbour = context.neighbours.get(node);
             neighbour.is_some_and(|neighbour| now.since(neighbour.stable_since) > STABLE_AFTER)
+                && !context.disk_delay(*node).is_slow()
                 && self
                     .handover
                     .failed

@@ -116,6 +116,18 @@ impl Replica {
         }
     }
 
+    pub(in crate::node) fn await_all_regions(&mut self, now: Time) {
+        // The operator must be able to remove a lost region.
+        if self.partition.keyspace != crate::node::METADATA {
+            self.readiness.begin_anew();
+            self.readiness.unaccounted_at = Some(now);
+        }
+    }
+
+    pub(in crate::node) fn awaits_all_regions(&self) -> bool {
+        self.readiness.is_new() && self.readiness.unaccounted_at.is_some()
+    }
+
     /// The layout has changed. The exchange with other regions starts again with the new regions and rules.
     pub(in crate::node) fn on_layout(&mut self, context: &Context) {
         if context.config.layout.is_joining(self.partition) {

@@ -7,6 +7,8 @@ use crate::{Duration, PartitionId, Time};
 
 /// Clients wait for missing data for this long before they are refused. Pages that the last leader got are sent again sooner.
 const MISSING_MAX: Duration = Duration::from_secs(2);
+/// A region that knows of a silent one may have only just heard it. Then this region hears it, too, within this time.
+const HEARSAY_WAIT: Duration = Duration::from_secs(3);
 /// A node that has run for this many ticks has heard from the other regions, if they can be reached.
 const STARTING_TICKS: u64 = 100;
 
@@ -18,6 +20,8 @@ pub(crate) struct Readiness {
     completeness: Completeness,
     /// If data is missing: since when.
     missing_since: Time,
+    /// If every other region must be accounted for before this one serves: the last time at which one was not.
+    pub(super) unaccounted_at: Option<Time>,
 }
 
 /// What a leader does with a request.
@@ -36,6 +40,7 @@ impl Readiness {
             is_new,
             completeness: Completeness::Complete,
             missing_since: Time(0),
+            unaccounted_at: None,
         }
     }
 
@@ -65,6 +70,36 @@ impl Readiness {
         self.is_new &= leader_serves != Some(true);
     }
 
+    /// Whether a silent region may be the only one with data: no other has ever heard of it.
+    fn misses_region(
+        &mut self,
+        now: Time,
+        partition: PartitionId,
+        replicator: &Replicator,
+        applied: &State,
+        context: &Context,
+    ) -> bool {
+        let keyspace = context.config.layout.keyspaces.get(&partition.keyspace);
+        let (Some(unaccounted_at), Some(keyspace)) = (&mut self.unaccounted_at, keyspace) else {
+            return false;
+        };
+
+        let mut has_silent = false;
+        for region in replicator.regions() {
+            if replicator.status(*region).is_some() || keyspace.joining.contains(region) {
+                continue;
+            }
+            has_silent = true;
+
+            let statuses = replicator.regions().filter_map(|it| replicator.status(*it));
+            let mut known = statuses.map(|it| &it.coverage).chain([&applied.coverage]);
+            if !known.any(|it| it.incarnations.contains_key(region)) {
+                *unaccounted_at = now;
+            }
+        }
+        has_silent && now.since(*unaccounted_at) < HEARSAY_WAIT
+    }
+
     /// Updates the state on the leader.
     pub(super) fn update(
         &mut self,
@@ -86,7 +121,10 @@ impl Readiness {
         let mut regions = replicator.regions();
         let may_learn_time = context.awaits_time()
             && regions.any(|region| replicator.may_be_reachable(now, *region));
-        self.completeness = if may_learn_time && found == Completeness::Complete {
+        let must_wait = self.is_new
+            && self.misses_region(now, partition, replicator, applied, context)
+            || may_learn_time;
+        self.completeness = if must_wait && found == Completeness::Complete {
             Completeness::Unknown
         } else {
             found

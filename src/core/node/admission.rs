@@ -1,0 +1,176 @@
+//! Admission by delay: how much the leaders of a node may put into their logs.
+//!
+//! What is in a log can neither be overtaken nor taken back. So the logs hold only as much unapplied work as the node has finished within
+//! the target delay, and the rest waits before them. That *window* follows whatever is slowest: syncs, followers, the writer or merges.
+//! If clients do not slow down, [`shedding`](super::shedding) shortens the queues.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::node::TICK;
+use crate::node::pending::Pending;
+use crate::node::shedding::Shedding;
+use crate::{Duration, KeyspaceId, PartitionId, Time};
+
+/// The target for the time from a proposal until it is applied, on disks without latency.
+const TARGET_TICKS: usize = 2;
+/// The target grows by so many syncs. A write takes up to two, so the window can still double with each round.
+const TARGET_SYNCS: u32 = 4;
+const TARGET_TICKS_MAX: usize = 25;
+/// A keyspace may always have this fraction of the window, so only heavy ones wait.
+const LIGHT_DIVISOR: usize = 8;
+/// A partition with nothing in flight may always take this fraction of the least window, whatever holds up the others.
+const SMALL_DIVISOR: usize = 32;
+/// The fraction of the work that other regions keep while clients wait.
+const BACKLOG_DIVISOR: usize = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// The window of an idle node. It grows with the target.
+    window_min: usize,
+    /// The bytes that each leader has begun and not applied, unless there are none.
+    loads: BTreeMap<PartitionId, Load>,
+    total_load: usize,
+    /// The bytes that were finished since the last tick.
+    finished: usize,
+    /// The same for the earlier ticks within the target, the latest first, and their sum.
+    earlier: VecDeque<usize>,
+    finished_earlier: usize,
+    /// The partitions whose requests wait for room, and since when.
+    waiting: BTreeMap<PartitionId, Time>,
+    /// The bytes that other regions may begin although clients wait. A large batch makes this negative.
+    backlog_credit: isize,
+    pub(super) shedding: Shedding,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Load {
+    bytes: usize,
+    /// For how long none of it has been finished.
+    ticks: usize,
+}
+
+impl Admission {
+    pub(super) fn new(window_min: usize) -> Self {
+        Self {
+            window_min,
+            ..Self::default()
+        }
+    }
+
+    /// `sync_latency` is the time that even a small sync takes.
+    pub(super) fn on_tick(&mut self, sync_latency: Duration) {
+        let sync_ticks = sync_latency.saturating_mul(TARGET_SYNCS).as_micros() / TICK.as_micros();
+        let sync_ticks = usize::try_from(sync_ticks).unwrap_or(usize::MAX);
+        let target_ticks = TARGET_TICKS.saturating_add(sync_ticks);
+
+        self.earlier.push_front(std::mem::take(&mut self.finished));
+        self.earlier.resize(target_ticks.min(TARGET_TICKS_MAX), 0);
+        self.finished_earlier = self.earlier.iter().sum();
+
+        for load in self.loads.values_mut() {
+            load.ticks += 1;
+        }
+    }
+
+    pub(super) fn set_load(&mut self, partition: PartitionId, bytes: usize) {
+        let before = self.loads.get(&partition).copied().unwrap_or_default();
+        if bytes == before.bytes {
+            return;
+        }
+
+        let finished = before.bytes.saturating_sub(bytes);
+        let ticks = if finished > 0 { 0 } else { before.ticks };
+        match bytes {
+            0 => self.loads.remove(&partition),
+            _ => self.loads.insert(partition, Load { bytes, ticks }),
+        };
+        self.total_load = self.total_load + bytes - before.bytes;
+
+        // Of a batch that has taken longer than the target, only a part was done within it.
+        let target = self.target_ticks();
+        self.finished += finished * target / before.ticks.max(target);
+
+        let earned = finished.div_ceil(BACKLOG_DIVISOR).cast_signed();
+        let credit_max = (self.window() / BACKLOG_DIVISOR).cast_signed();
+        self.backlog_credit = (self.backlog_credit + earned).min(credit_max);
+    }
+
+    fn target_ticks(&self) -> usize {
+        self.earlier.len().max(TARGET_TICKS)
+    }
+
+    fn window(&self) -> usize {
+        let least = self.window_min * self.target_ticks() / TARGET_TICKS;
+        least.max(self.finished + self.finished_earlier)
+    }
+
+    /// How many bytes a keyspace may begin. The last request may exceed that.
+    fn room_of(&self, keyspace: KeyspaceId) -> usize {
+        let window = self.window();
+        let free = window.saturating_sub(self.total_load);
+        let share = window / LIGHT_DIVISOR;
+        if free >= share {
+            return free;
+        }
+
+        let own = self.loads.iter().filter(|(id, _)| id.keyspace == keyspace);
+        let own: usize = own.map(|(_, load)| load.bytes).sum();
+        free.max(share.saturating_sub(own))
+    }
+
+    /// How many of a partition's queued requests may begin now. If that is not all of them, the partition gets a later turn.
+    pub(super) fn admit<'a>(
+        &mut self,
+        partition: PartitionId,
+        queue: impl Iterator<Item = &'a Pending>,
+    ) -> usize {
+        let room = self.room_of(partition.keyspace);
+        let is_idle = || !self.loads.contains_key(&partition);
+
+        self.waiting.remove(&partition);
+
+        let mut count = 0;
+        let mut bytes = 0;
+        for pending in queue {
+            let size = pending.size();
+            let fits = bytes < room || bytes + size <= self.window_min / SMALL_DIVISOR && is_idle();
+            if !fits {
+                self.waiting.insert(partition, pending.arrived);
+                break;
+            }
+
+            count += 1;
+            bytes += size;
+        }
+
+        self.shedding.on_admitted(partition.keyspace, bytes);
+        count
+    }
+
+    /// The partitions that wait for room, the one with the oldest request first.
+    pub(super) fn waiting(&self) -> Vec<PartitionId> {
+        let mut waiting: Vec<_> = self.waiting.keys().copied().collect();
+        waiting.sort_by_key(|partition| self.waiting.get(partition));
+        waiting
+    }
+
+    /// Ends the wait of a partition if there is room for it.
+    pub(super) fn take_turn(&mut self, partition: PartitionId) -> bool {
+        self.room_of(partition.keyspace) > 0 && self.waiting.remove(&partition).is_some()
+    }
+
+    /// Whether changes of other regions may begin. They take what clients leave, but keep a share.
+    pub(super) fn admits_backlog(&self) -> bool {
+        self.backlog_credit >= 0 || self.total_load < self.window() && self.waiting.is_empty()
+    }
+
+    pub(super) fn on_backlog_proposed(&mut self, partition: PartitionId, load: usize) {
+        let before = self.total_load;
+        self.set_load(partition, load);
+
+        // Room that nobody else wanted costs nothing.
+        if self.backlog_credit >= 0 {
+            self.backlog_credit -= self.total_load.saturating_sub(before).cast_signed();
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! More writes than disks of 5 MB/s can take.
+
+use super::slow_disks::{STEP, SlowCluster};
+use super::*;
+
+const VALUE: &[u8] = &[0; 100_000];
+/// In values a second.
+const CAPACITY: u64 = 50;
+const QUIET: KeyspaceId = KeyspaceId(2);
+
+/// Clients of one node and keyspace that try each write three times.
+struct Clients {
+    node: NodeId,
+    keyspace: KeyspaceId,
+    value: &'static [u8],
+    /// The requests in flight, when their first try began, and the number of this one.
+    open: Vec<(RequestId, u64, u8)>,
+    sent: u64,
+    served: u64,
+    errors: u64,
+    longest: u64,
+}
+
+impl Clients {
+    fn new(node: NodeId, keyspace: KeyspaceId, value: &'static [u8]) -> Self {
+        Self {
+            node,
+            keyspace,
+            value,
+            open: Vec::new(),
+            sent: 0,
+            served: 0,
+            errors: 0,
+            longest: 0,
+        }
+    }
+
+    fn send(&mut self, cluster: &mut Cluster, began: u64, tries: u8) {
+        self.sent += 1;
+        cluster.keyspace = self.keyspace;
+        let request = cluster.put(self.node, &(self.sent % 400).to_string(), self.value);
+        self.open.push((request, began, tries));
+    }
+
+    /// Handles the outcomes, and sends what is due in one step at this rate.
+    fn step(&mut self, cluster: &mut Cluster, per_second: u64) {
+        let now = cluster.now;
+        for (request, began, tries) in std::mem::take(&mut self.open) {
+            match cluster.outcomes.remove(&request) {
+                None => self.open.push((request, began, tries)),
+                Some(Outcome::Written(_)) => {
+                    self.served += 1;
+                    self.longest = self.longest.max(now - began);
+                }
+                Some(_) => {
+                    self.errors += 1;
+                    if tries < 3 {
+                        self.send(cluster, began, tries + 1);
+                    }
+                }
+            }
+        }
+
+        for _ in now * per_second / SECOND..(now + STEP) * per_second / SECOND {
+            self.send(cluster, now, 1);
+        }
+    }
+}
+
+fn start(us: &[NodeId], eu: &[NodeId]) -> SlowCluster {
+    let mut cluster = Cluster::down(us);
+    if !eu.is_empty() {
+        cluster.place(EU, eu);
+    }
+    let keyspaces = &mut cluster.layout.keyspaces;
+    keyspaces.insert(QUIET, keyspaces[&PARTITION.keyspace].clone());
+    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
+    cluster.timeout = 5 * SECOND;
+
+    cluster.start_all(&[us, eu].concat());
+    eu.iter().for_each(|id| cluster.connect(A, *id));
+    cluster.advance(5 * SECOND);
+    SlowCluster::throttled(cluster, us, 5)
+}
+
+fn run(slow: &mut SlowCluster, seconds: u64, loads: &mut [(&mut Clients, u64)]) {
+    for _ in 0..seconds * SECOND / STEP {
+        for (clients, per_second) in &mut *loads {
+            clients.step(&mut slow.cluster, *per_second);
+        }
+        slow.step();
+    }
+}
+
+/// Each client waits for its last answer.
+fn run_bulk(slow: &mut SlowCluster, seconds: u64, bulk: &mut Clients, clients: usize) {
+    for _ in 0..seconds * SECOND / STEP {
+        let now = slow.cluster.now;
+        while bulk.open.len() < clients {
+            bulk.send(&mut slow.cluster, now, 1);
+        }
+        slow.step();
+        bulk.step(&mut slow.cluster, 0);
+    }
+}
+
+#[test]
+fn a_bulk_load_goes_on_without_refusals_after_a_pause() {
+    let mut slow = start(&[A, B, C], &[]);
+    let mut bulk = Clients::new(B, PARTITION.keyspace, VALUE);
+    run_bulk(&mut slow, 3, &mut bulk, 80);
+
+    slow.cluster.now += 4 * SECOND;
+    run_bulk(&mut slow, 3, &mut bulk, 80);
+    assert!(std::mem::take(&mut bulk.errors) > 0);
+
+    run_bulk(&mut slow, 4, &mut bulk, 80);
+    assert_eq!(bulk.errors, 0);
+}
+
+#[test]
+fn overload_is_served_at_the_capacity_spares_a_neighbour_and_ends_with_the_load() {
+    for factor in [2, 5] {
+        let mut slow = start(&[A, B, C], &[]);
+        let mut heavy = Clients::new(B, PARTITION.keyspace, VALUE);
+        let mut quiet = Clients::new(B, QUIET, b"v");
+
+        run(
+            &mut slow,
+            20,
+            &mut [(&mut heavy, factor * CAPACITY), (&mut quiet, 10)],
+        );
+        assert!(heavy.served > 20 * CAPACITY * 8 / 10, "{}", heavy.served);
+        assert!(slow.cluster.view_of(A).shed_requests > 0);
+        assert_eq!(quiet.errors, 0);
+        assert!(quiet.longest < SECOND, "{}", quiet.longest);
+
+        run(&mut slow, 5, &mut [(&mut heavy, CAPACITY / 2)]);
+        let mut later = Clients::new(B, PARTITION.keyspace, VALUE);
+        run(&mut slow, 2, &mut [(&mut later, CAPACITY / 2)]);
+        assert!(
+            later.served > 40 && later.longest < SECOND / 5,
+            "{}",
+            later.longest
+        );
+    }
+}
+
+#[test]
+fn a_bulk_load_that_meets_its_deadlines_is_never_refused() {
+    for has_latency in [false, true] {
+        let mut slow = start(&[A, B, C], &[]);
+        let mut bulk = Clients::new(B, PARTITION.keyspace, VALUE);
+        if has_latency {
+            slow.set_syncs([250; 3]);
+            slow.run(2);
+        }
+
+        // At 5 MB/s, each request waits for three and a half seconds.
+        run_bulk(&mut slow, 10, &mut bulk, 175);
+        assert_eq!(bulk.errors, 0, "{has_latency}");
+        assert!(bulk.served > 8 * CAPACITY, "{}", bulk.served);
+    }
+}
+
+#[test]
+fn a_backlog_gives_way_to_clients_and_keeps_a_share() {
+    let mut slow = start(&[A], &[D]);
+    let mut remote = Clients::new(D, QUIET, VALUE);
+    let mut own = Clients::new(A, PARTITION.keyspace, VALUE);
+    run(&mut slow, 10, &mut [(&mut remote, 40), (&mut own, 25)]);
+    assert!(own.errors == 0 && own.longest < SECOND, "{}", own.longest);
+
+    let backlog = |slow: &SlowCluster| slow.cluster.view_of(D).regions[&US].backlog;
+    run(
+        &mut slow,
+        2,
+        &mut [(&mut remote, 40), (&mut own, 2 * CAPACITY)],
+    );
+    let before = backlog(&slow);
+    run(&mut slow, 8, &mut [(&mut own, 2 * CAPACITY)]);
+    let merged = before - backlog(&slow);
+    assert!(merged >= CAPACITY, "{merged} of {before}");
+}
