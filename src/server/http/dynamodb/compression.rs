@@ -16,9 +16,6 @@ const PIECE_BYTES: u64 = 256 << 10;
 
 /// Other requests get a turn after each slice of this size, because a large body may become nothing at all.
 const SLICE_BYTES: u64 = 16 << 10;
-/// A body may be this multiple of its content, plus [`PADDING_BYTES_MAX`]. That is enough even for a gzip member around each byte.
-const GROWTH_MAX: u64 = 32;
-const PADDING_BYTES_MAX: u64 = 256 << 10;
 
 /// A body that interrupts its decoder with [`io::ErrorKind::WouldBlock`] after each slice.
 struct Sliced<'a>(io::Take<&'a [u8]>);
@@ -65,32 +62,25 @@ pub(super) async fn decompress(
 
     let mut plain = Vec::new();
     let mut permit = None;
-    let mut consumed = 0;
     loop {
         let before = plain.len();
         match decoder.by_ref().take(PIECE_BYTES).read_to_end(&mut plain) {
             Ok(0) => break,
             Ok(_) => {}
-            Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => consumed += SLICE_BYTES,
+            Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => {
+                tokio::task::yield_now().await;
+            }
             Err(cause) => return Err(damaged(cause)),
         }
 
-        if consumed > GROWTH_MAX * plain.len() as u64 + PADDING_BYTES_MAX {
-            return Err(damaged(io::Error::other(
-                "it consists mostly of empty parts",
-            )));
-        }
         if plain.len() > BODY_BYTES_MAX {
             return Err(Error::validation(format!(
                 "The decompressed request cannot exceed {BODY_BYTES_MAX} bytes"
             )));
         }
 
-        let is_large = plain.len() > SMALL_BYTES;
-        if is_large {
+        if plain.len() > SMALL_BYTES {
             budget.reserve_more(&mut permit, plain.len() - before)?;
-        }
-        if is_large || consumed > 0 {
             tokio::task::yield_now().await;
         }
     }

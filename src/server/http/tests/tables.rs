@@ -359,8 +359,7 @@ async fn a_request_may_be_compressed_within_the_usual_limit() {
         (b"{}".to_vec(), "Streams"),
         // The slices end at each place within a member.
         ([gzip(" ").repeat(20_000), gzip("{}")].concat(), "Streams"),
-        ([gzip("").repeat(10_000), gzip("{}")].concat(), "Streams"),
-        (gzip("").repeat(700_000), "mostly of empty parts"),
+        ([gzip("").repeat(20_000), gzip("{}")].concat(), "Streams"),
         (gzip("{}")[..14].to_vec(), "Cannot decompress"),
         (
             gzip(&" ".repeat(1 << 20)).repeat(100),
