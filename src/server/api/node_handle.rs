@@ -66,6 +66,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         false
     }
 
+    fn catch_up(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     fn may_be_alone(&self) -> bool {
         false
     }
@@ -205,6 +209,10 @@ impl NodeHandle for Handle {
 
     fn may_be_behind(&self) -> bool {
         Self::may_be_behind(self)
+    }
+
+    async fn catch_up(&self) {
+        Self::catch_up(self).await;
     }
 
     fn may_be_alone(&self) -> bool {

@@ -31,6 +31,8 @@ use super::membership::files::note_earlier_release;
 
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
+/// How long a request with an unknown token waits for a topology that a peer already has.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 /// An empty file in the data directory of a node that has no cluster version yet. It distinguishes the node's store from one of the first
 /// release, which has no stored topology either.
 const MARKER_FILE: &str = "founding";
@@ -157,6 +159,10 @@ struct State {
 }
 
 impl State {
+    fn has_peer_beyond(&self, epoch: u64) -> bool {
+        self.reports.values().flatten().any(|it| it.epoch > epoch)
+    }
+
     fn has_waited(&self, now: Time) -> bool {
         let since = self.available_since;
         since.is_some_and(|since| now.since(since) >= ABSENT_WAIT)
@@ -201,8 +207,7 @@ impl Founding {
         let state = self.lock();
         let is_starting =
             state.own.is_none() || state.available_since.is_none() && state.reports.is_empty();
-        let mut reports = state.reports.values().flatten();
-        is_starting || self.is_joining() || reports.any(|report| report.epoch > epoch)
+        is_starting || self.is_joining() || state.has_peer_beyond(epoch)
     }
 
     /// What to do next, for a node without a cluster version.
@@ -331,13 +336,29 @@ impl Handle {
         self.shared.founding.may_be_behind(self.revision().epoch)
     }
 
+    /// Waits briefly while a peer has a later topology. After each change, that is so for a moment.
+    pub(crate) async fn catch_up(&self) {
+        let mut revisions = self.revisions();
+        let deadline = tokio::time::Instant::now() + CATCH_UP_WAIT;
+
+        while !self.is_joining() {
+            let epoch = revisions.borrow_and_update().epoch;
+            if !self.shared.founding.lock().has_peer_beyond(epoch) {
+                return;
+            }
+
+            let Ok(Ok(())) = tokio::time::timeout_at(deadline, revisions.changed()).await else {
+                return;
+            };
+        }
+    }
+
     /// Whether the node has only its topology file, and some region has not confirmed that the cluster has no later one.
     pub(crate) fn may_be_alone(&self) -> bool {
         let (topology, state) = (self.topology(), self.shared.founding.lock());
         let has_confirmed = |node| node == self.node() || state.have_reported.contains(&node);
-        let mut reports = state.reports.values().flatten();
         self.revision().epoch == 0
-            && (reports.any(|it| it.epoch > 0)
+            && (state.has_peer_beyond(0)
                 || !topology
                     .regions
                     .iter()

@@ -86,6 +86,23 @@ async fn a_revoked_token_is_refused_in_all_regions() {
     .await;
     assert!(healed.elapsed() < Duration::from_secs(5));
 
+    // After each change, the other region knows for a moment that it is behind.
+    for number in 0..3 {
+        let token = cluster.token(&format!("--name new-{number} --read"));
+        let new = client("eu-1", Some(token));
+        let url = format!("https://{}/v1/kv/{KEYSPACE}/k", cluster.endpoint("eu-1"));
+
+        until("the other region knows the new token", async || {
+            let asked = Instant::now();
+            let (status, body) = curl(&cluster, &url, &["-H", &header]);
+            let has_waited = asked.elapsed() >= Duration::from_secs(1);
+            assert!(status == 401 || status == 503 && has_waited, "{body}");
+
+            new.get(KEYSPACE, b"k").await.is_ok()
+        })
+        .await;
+    }
+
     let log = cluster.read("audit.log");
     assert_has(&log, &["\"who\":\"ada\"", "/v1/tokens/shop"]);
     for log in [log, cluster.log("us-1"), cluster.log("eu-1")] {

@@ -106,14 +106,25 @@ impl<N: NodeHandle> HttpService<N> {
         let (parts, body) = request.into_parts();
         let is_head = parts.method == Method::HEAD;
         let (body, unread) = RequestBody::new(body, &parts.headers);
-        let dispatcher = self.dispatcher();
-        let api = &dispatcher.http.api;
         let request = Request::from_parts(parts, body);
+
+        let mut dispatcher = self.dispatcher();
+        let mut caller = dispatcher.caller(&request, client);
+        if caller
+            .as_ref()
+            .is_err_and(|it| it.kind == ErrorKind::Unavailable)
+        {
+            // The token is unknown, but a topology that may have it is on its way.
+            Box::pin(dispatcher.http.api.node.catch_up()).await;
+            dispatcher = self.dispatcher();
+            caller = dispatcher.caller(&request, client);
+        }
+
+        let api = &dispatcher.http.api;
         let audited = api.audit.as_ref().map(|log| {
             let (method, uri) = (request.method().clone(), request.uri().clone());
             (log, method, uri)
         });
-        let caller = dispatcher.caller(&request, client);
         let sender = caller.clone().unwrap_or(Caller::Anybody);
         let caller = caller.and_then(|caller| api.rates.count_request(&caller).map(|()| caller));
         let (mut response, call) = if dynamodb::is_call(&request) {
