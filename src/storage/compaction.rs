@@ -17,12 +17,13 @@ use super::Error;
 use super::drain::{Drain, garbage_bytes};
 use super::engine::Tables;
 use super::file::free_bytes;
+use super::log_thread::LogRequest;
 use super::merger::Merger;
 use super::pacing::table_numbers;
 use super::scrub::Scrub;
 use super::shape::{LAST_LEVEL, Shape};
 use super::store::StoreState;
-use super::writer::{LogRequest, WriteRequest};
+use super::writer::WriteRequest;
 
 /// How often the tables are checked.
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });

@@ -27,6 +27,7 @@ mod gaps;
 mod identity;
 mod journal;
 mod lock;
+mod log_thread;
 mod lost;
 mod lsm;
 mod memory;

@@ -23,11 +23,11 @@ use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
 use super::debt::Debt;
 use super::disposal::Disposal;
-use super::emulated_disk::EmulatedDisk;
 use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::file::STORE;
 use super::lock::lock;
+use super::log_thread::{LogRequest, LogThread};
 use super::merger::Merger;
 use super::open::StoreFiles;
 use super::pins::Pins;
@@ -40,7 +40,7 @@ use super::supervise::watch_thread;
 use super::table_reads::TableReads;
 use super::throttle::Throttle;
 use super::watchdog::{COMPACTION_THREAD, Watchdog, merge_calls};
-use super::writer::{LogRequest, LogThread, WriteRequest, WriterThread};
+use super::writer::{WriteRequest, WriterThread};
 use super::{CacheSize, Cores, DataDir, Error, recover, release};
 
 /// Threads that answer queries.
@@ -135,7 +135,7 @@ pub(super) struct Counters {
     pub(super) bytes: AtomicU64,
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
-    pub(super) sync_bytes: AtomicU64,
+    pub(super) sync_latency_micros: AtomicU64,
     pub(super) queries: AtomicU64,
     pub(super) memory_queries: AtomicU64,
     pub(super) rounds: AtomicU64,
@@ -291,11 +291,7 @@ impl Store {
             disposal: tables.disposal.clone(),
             shared: Arc::clone(&shared),
         };
-        let log_thread = LogThread {
-            emulated_disk: EmulatedDisk::from_environment(),
-            wal: files.wal,
-            shared: Arc::clone(&shared),
-        };
+        let log_thread = LogThread::new(files.wal, Arc::clone(&shared));
         threads.push(spawn("sterna-writer", data, move || {
             writer.run(&work_receiver);
         })?);
@@ -410,7 +406,7 @@ impl Store {
         DiskReading {
             syncs: counters.syncs.load(Relaxed),
             sync_time: Duration::from_micros(counters.sync_micros.load(Relaxed)),
-            sync_bytes: counters.sync_bytes.load(Relaxed),
+            latency: Duration::from_micros(counters.sync_latency_micros.load(Relaxed)),
             busy_for: self.busy_for(),
         }
     }

@@ -32,6 +32,10 @@ const HEADER_BYTES: usize = 12;
 pub(super) const FILE_BYTES_FULL: u64 = 32 << 20;
 /// Zeros that are written ahead of the records, because a sync is faster when it does not allocate blocks.
 const PREALLOCATED_BYTES: usize = 256 << 10;
+/// Amid larger writes, zeros would serve only a few syncs, and take much of a slow disk's rate.
+pub(super) const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
+/// So many writes get no zeros, beginning with a large one.
+const WRITES_WITHOUT_ZEROS: u8 = 16;
 /// A larger buffer is not kept for the next write.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// With more old files than this, the log entries that still need the oldest file are written again.
@@ -69,6 +73,8 @@ pub(super) struct Wal {
     length: u64,
     /// The allocated length of the file.
     allocated: u64,
+    /// What is left of [`WRITES_WITHOUT_ZEROS`].
+    writes_without_zeros: u8,
     last_indexes: LastIndexes,
     /// Earlier files that are still needed, oldest first.
     old_files: VecDeque<(PathBuf, LastIndexes)>,
@@ -124,6 +130,7 @@ impl Wal {
         let mut wal = Self {
             directory: directory.to_owned(),
             file_bytes_full,
+            writes_without_zeros: 0,
             allocated: file.metadata().map_err(failed)?.len(),
             file,
             number,
@@ -213,6 +220,14 @@ impl Wal {
         Ok(())
     }
 
+    /// Syncs a few zeros after the last record, to measure the latency of the disk.
+    pub(super) fn probe(&self) -> Result<(), Error> {
+        let written = self.file.write_all_at(&[0; HEADER_BYTES], self.length);
+        written
+            .and_then(|()| self.file.sync_data())
+            .map_err(write_error)
+    }
+
     /// The end of the newest file.
     fn end(&self) -> Tail {
         Tail {
@@ -224,7 +239,15 @@ impl Wal {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, self.length)?;
         self.length += bytes.len() as u64;
-        if self.length > self.allocated {
+
+        if bytes.len() as u64 > SMALL_WRITE_BYTES_MAX {
+            self.writes_without_zeros = WRITES_WITHOUT_ZEROS;
+        }
+
+        if self.writes_without_zeros > 0 {
+            self.writes_without_zeros -= 1;
+            self.allocated = self.allocated.max(self.length);
+        } else if self.length > self.allocated {
             self.file
                 .write_all_at(&[0; PREALLOCATED_BYTES], self.length)?;
             self.allocated = self.length + PREALLOCATED_BYTES as u64;
@@ -636,6 +659,22 @@ mod tests {
         }
         assert!(wal.number > 2 * OLD_FILES_MAX as u64, "{}", wal.number);
         assert!(written < 400 * 400, "{written}");
+    }
+
+    #[test]
+    fn a_large_write_gets_no_zeros_and_a_probe_changes_no_log() {
+        let directory = tempfile::tempdir().unwrap();
+        for index in 0..3 {
+            let mut wal = open(directory.path()).unwrap();
+            wal.file_bytes_full = FILE_BYTES_FULL;
+            let entries = wal.groups.values().map(|it| it.entries.len() as u64);
+            assert_eq!(entries.sum::<u64>(), index);
+
+            let large = append_entry(index, 2 * PREALLOCATED_BYTES);
+            wal.append(vec![(partition(0), large)]).unwrap();
+            assert_eq!(wal.file.metadata().unwrap().len(), wal.length);
+            wal.probe().unwrap();
+        }
     }
 
     #[test]

@@ -1,32 +1,28 @@
-//! The threads that clients wait for. One applies committed log entries to the write buffer, the other appends to the write-ahead
-//! log. Neither waits for the other: `sterna_core::node` decides what must be on disk before what.
+//! The thread that applies committed log entries to the write buffer. It never waits for the [log](super::log_thread):
+//! `sterna_core::node` decides what must be on disk before what.
 
 use std::collections::BTreeMap;
-use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flume::RecvTimeoutError;
-use sterna_consensus::Persist;
 use sterna_core::node::{Applier, Input, StoreOp};
 use sterna_core::state::Erasure;
 use sterna_core::{ColumnFamily, PartitionId};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
-use super::emulated_disk::EmulatedDisk;
 use super::lsm;
 use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
 use super::store::StoreState;
 use super::throttle::Throttle;
-use super::wal::Wal;
 use super::{Error, free_bytes};
 
 /// Limit of the submissions that share one batch or one sync.
-const GROUP_COMMIT_MAX: usize = 1024;
+pub(super) const GROUP_COMMIT_MAX: usize = 1024;
 /// A change stays in the write buffer for this long before a checkpoint is due. After a crash, that much is applied again.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
 /// If a checkpoint is due while the last one runs, the writer checks again after this time.
@@ -319,72 +315,5 @@ impl WriterThread {
             snapshot: self.shared.snapshots.seal(),
             waiters: std::mem::take(&mut self.waiters),
         });
-    }
-}
-
-/// Work for the [`LogThread`].
-#[derive(Debug)]
-pub(super) enum LogRequest {
-    /// Append these writes and sync them.
-    Append(Vec<(PartitionId, Persist)>),
-    /// Give back disk space that the logs do not need.
-    Trim,
-    /// Complete the queued work, and end the thread.
-    Stop,
-}
-
-/// Appends to the write-ahead log.
-pub(super) struct LogThread {
-    pub(super) wal: Wal,
-    pub(super) emulated_disk: Option<EmulatedDisk>,
-    pub(super) shared: Arc<StoreState>,
-}
-
-impl LogThread {
-    pub(super) fn run(mut self, queue: &flume::Receiver<LogRequest>) {
-        self.shared.watch_thread();
-        let mut is_stopping = false;
-        while !is_stopping && let Ok(first) = queue.recv() {
-            let (mut writes, mut must_trim) = (Vec::new(), false);
-            // Group commit: everything that is queued shares one sync.
-            let more = queue.try_iter().take(GROUP_COMMIT_MAX);
-            for request in iter::once(first).chain(more) {
-                match request {
-                    LogRequest::Append(more) => writes.extend(more),
-                    LogRequest::Trim => must_trim = true,
-                    LogRequest::Stop => is_stopping = true,
-                }
-            }
-            self.shared.watchdog.log.set(Some(Instant::now()));
-            let mut result = self.append(writes);
-            if must_trim && result.is_ok() {
-                result = self.wal.trim();
-            }
-            self.shared.watchdog.log.set(None);
-            if let Err(error) = result {
-                return self.shared.fail(&error);
-            }
-        }
-    }
-
-    fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<(), Error> {
-        if writes.is_empty() {
-            return Ok(());
-        }
-        let id = |(partition, persist): &(PartitionId, Persist)| (*partition, persist.id);
-        let ids = writes.iter().map(id).collect();
-        let started = Instant::now();
-        let bytes = self.wal.append(writes)?;
-        if let Some(disk) = &self.emulated_disk {
-            disk.finish_sync(started, bytes);
-        }
-
-        let micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let counters = &self.shared.counters;
-        counters.syncs.fetch_add(1, Relaxed);
-        counters.sync_micros.fetch_add(micros, Relaxed);
-        counters.sync_bytes.fetch_add(bytes, Relaxed);
-        self.shared.send(Input::LogSynced(ids));
-        Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Admission by delay: how much the leaders of a node may put into their logs.
 //!
-//! What is in a log can neither be overtaken nor taken back. So the logs hold only as much unapplied work as the node has finished within
+//! What is in a log can neither be overtaken nor taken back. So the logs hold only as much unapplied work as the node finishes within
 //! the target delay, and the rest waits before them. That *window* follows whatever is slowest: syncs, followers, the writer or merges.
 //! If clients do not slow down, [`shedding`](super::shedding) shortens the queues.
 
@@ -13,9 +13,11 @@ use crate::{Duration, KeyspaceId, PartitionId, Time};
 
 /// The target for the time from a proposal until it is applied, on disks without latency.
 const TARGET_TICKS: usize = 2;
-/// The target grows by so many syncs. A write takes up to two, so the window can still double with each round.
+/// The target grows by so many syncs. A write takes up to two, so the window can still grow with each round.
 const TARGET_SYNCS: u32 = 4;
 const TARGET_TICKS_MAX: usize = 25;
+/// Work is finished in bursts, so its rate is measured over the target and so many more ticks.
+const SMOOTHING_TICKS: usize = 8;
 /// A keyspace may always have this fraction of the window, so only heavy ones wait.
 const LIGHT_DIVISOR: usize = 8;
 /// A partition with nothing in flight may always take this fraction of the least window, whatever holds up the others.
@@ -27,12 +29,15 @@ const BACKLOG_DIVISOR: usize = 4;
 pub(super) struct Admission {
     /// The window of an idle node. It grows with the target.
     window_min: usize,
+    target_ticks: usize,
     /// The bytes that each leader has begun and not applied, unless there are none.
     loads: BTreeMap<PartitionId, Load>,
     total_load: usize,
+    /// The part of it that other regions have sent.
+    total_backlog: usize,
     /// The bytes that were finished since the last tick.
     finished: usize,
-    /// The same for the earlier ticks within the target, the latest first, and their sum.
+    /// The same for the earlier ticks, the latest first, and their sum.
     earlier: VecDeque<usize>,
     finished_earlier: usize,
     /// The partitions whose requests wait for room, and since when.
@@ -45,14 +50,15 @@ pub(super) struct Admission {
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     bytes: usize,
-    /// For how long none of it has been finished.
-    ticks: usize,
+    /// The part of it that other regions have sent. It counts as finished first.
+    backlog: usize,
 }
 
 impl Admission {
     pub(super) fn new(window_min: usize) -> Self {
         Self {
             window_min,
+            target_ticks: TARGET_TICKS,
             ..Self::default()
         }
     }
@@ -61,15 +67,13 @@ impl Admission {
     pub(super) fn on_tick(&mut self, sync_latency: Duration) {
         let sync_ticks = sync_latency.saturating_mul(TARGET_SYNCS).as_micros() / TICK.as_micros();
         let sync_ticks = usize::try_from(sync_ticks).unwrap_or(usize::MAX);
-        let target_ticks = TARGET_TICKS.saturating_add(sync_ticks);
+        self.target_ticks = TARGET_TICKS
+            .saturating_add(sync_ticks)
+            .min(TARGET_TICKS_MAX);
 
         self.earlier.push_front(std::mem::take(&mut self.finished));
-        self.earlier.resize(target_ticks.min(TARGET_TICKS_MAX), 0);
+        self.earlier.truncate(self.target_ticks + SMOOTHING_TICKS);
         self.finished_earlier = self.earlier.iter().sum();
-
-        for load in self.loads.values_mut() {
-            load.ticks += 1;
-        }
     }
 
     pub(super) fn set_load(&mut self, partition: PartitionId, bytes: usize) {
@@ -79,42 +83,37 @@ impl Admission {
         }
 
         let finished = before.bytes.saturating_sub(bytes);
-        let ticks = if finished > 0 { 0 } else { before.ticks };
+        let backlog = before.backlog.saturating_sub(finished);
         match bytes {
             0 => self.loads.remove(&partition),
-            _ => self.loads.insert(partition, Load { bytes, ticks }),
+            _ => self.loads.insert(partition, Load { bytes, backlog }),
         };
         self.total_load = self.total_load + bytes - before.bytes;
-
-        // Of a batch that has taken longer than the target, only a part was done within it.
-        let target = self.target_ticks();
-        self.finished += finished * target / before.ticks.max(target);
+        self.total_backlog -= before.backlog - backlog;
+        self.finished += finished;
 
         let earned = finished.div_ceil(BACKLOG_DIVISOR).cast_signed();
         let credit_max = (self.window() / BACKLOG_DIVISOR).cast_signed();
         self.backlog_credit = (self.backlog_credit + earned).min(credit_max);
     }
 
-    fn target_ticks(&self) -> usize {
-        self.earlier.len().max(TARGET_TICKS)
-    }
-
     fn window(&self) -> usize {
-        let least = self.window_min * self.target_ticks() / TARGET_TICKS;
-        least.max(self.finished + self.finished_earlier)
+        let finished = self.finished + self.finished_earlier;
+        let per_tick = finished / (self.target_ticks + SMOOTHING_TICKS);
+        per_tick.max(self.window_min / TARGET_TICKS) * self.target_ticks
     }
 
-    /// How many bytes a keyspace may begin. The last request may exceed that.
+    /// How many bytes a keyspace may begin. The last request may exceed that. Clients never wait for room that other regions hold.
     fn room_of(&self, keyspace: KeyspaceId) -> usize {
         let window = self.window();
-        let free = window.saturating_sub(self.total_load);
+        let free = window.saturating_sub(self.total_load - self.total_backlog);
         let share = window / LIGHT_DIVISOR;
         if free >= share {
             return free;
         }
 
         let own = self.loads.iter().filter(|(id, _)| id.keyspace == keyspace);
-        let own: usize = own.map(|(_, load)| load.bytes).sum();
+        let own: usize = own.map(|(_, load)| load.bytes - load.backlog).sum();
         free.max(share.saturating_sub(own))
     }
 
@@ -161,16 +160,47 @@ impl Admission {
 
     /// Whether changes of other regions may begin. They take what clients leave, but keep a share.
     pub(super) fn admits_backlog(&self) -> bool {
-        self.backlog_credit >= 0 || self.total_load < self.window() && self.waiting.is_empty()
+        let window = self.window();
+        let is_left_over = self.total_load < window && self.waiting.is_empty();
+        let is_owed = self.backlog_credit >= 0 && self.total_backlog < window;
+        is_left_over || is_owed
     }
 
     pub(super) fn on_backlog_proposed(&mut self, partition: PartitionId, load: usize) {
         let before = self.total_load;
         self.set_load(partition, load);
 
+        let added = self.total_load.saturating_sub(before);
+        if let Some(load) = self.loads.get_mut(&partition) {
+            load.backlog += added;
+            self.total_backlog += added;
+        }
+
         // Room that nobody else wanted costs nothing.
         if self.backlog_credit >= 0 {
-            self.backlog_credit -= self.total_load.saturating_sub(before).cast_signed();
+            self.backlog_credit -= added.cast_signed();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_batch_of_another_region_holds_up_the_next_one_and_no_client() {
+        let keyspace = KeyspaceId(1);
+        let partition = PartitionId { keyspace, index: 0 };
+        let mut admission = Admission::new(1_000);
+
+        admission.on_backlog_proposed(partition, 5_000);
+        assert_eq!(admission.room_of(keyspace), 1_000);
+        assert!(!admission.admits_backlog());
+
+        admission.set_load(partition, 6_000);
+        assert_eq!(admission.room_of(keyspace), 0);
+
+        admission.set_load(partition, 0);
+        assert!(admission.admits_backlog());
     }
 }

@@ -25,8 +25,6 @@ const LATENCY_SAMPLES: usize = 3;
 const SAMPLE_LIFE: Duration = Duration::from_mins(1);
 /// The most that a stall grows from one reading to the next. If more time has passed, the whole process was paused.
 const STALL_STEP_MAX: Duration = Duration::from_millis(200);
-/// Only the time of a sync beyond this much for each byte is certain to be latency.
-const BYTE_MICROS_MAX: u64 = 1;
 
 /// What the store has counted since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -35,8 +33,8 @@ pub struct DiskReading {
     pub syncs: u64,
     /// The time that they took.
     pub sync_time: Duration,
-    /// The bytes that they wrote.
-    pub sync_bytes: u64,
+    /// The time of the latest sync with little data.
+    pub latency: Duration,
     /// For how long the log or the writer has been at its present step.
     pub busy_for: Duration,
 }
@@ -89,7 +87,7 @@ pub(super) struct DiskMeter {
 struct Sample {
     at: Time,
     sync_time: Duration,
-    latency_min: Duration,
+    latency: Duration,
 }
 
 impl DiskMeter {
@@ -110,15 +108,11 @@ impl DiskMeter {
         };
     }
 
-    /// Large syncs say little about the latency, so it changes only when samples contradict it.
+    /// One slow sync may have been a pause. An idle disk keeps its latency.
     fn latency(&self) -> Duration {
         let recent = self.samples.iter().take(LATENCY_SAMPLES);
-        let least = recent.map(|it| it.latency_min).min().unwrap_or_default();
-        let most = self
-            .samples
-            .front()
-            .map_or(Duration::MAX, |it| it.sync_time);
-        self.delay.latency.max(least).min(most)
+        let least = recent.map(|it| it.latency).min();
+        least.unwrap_or(self.delay.latency)
     }
 
     /// Missing samples count as quick ones.
@@ -141,14 +135,12 @@ impl DiskMeter {
 
         let time = reading.sync_time.saturating_sub(self.sampled.sync_time);
         let sync_time = time / u32::try_from(syncs).unwrap_or(u32::MAX);
-        let bytes = reading.sync_bytes.saturating_sub(self.sampled.sync_bytes) / syncs;
-        let transfer_max = Duration::from_micros(bytes * BYTE_MICROS_MAX);
 
         self.sampled = reading;
         self.samples.push_front(Sample {
             at: now,
             sync_time,
-            latency_min: sync_time.saturating_sub(transfer_max),
+            latency: reading.latency.min(sync_time),
         });
         self.samples.truncate(SAMPLES);
     }

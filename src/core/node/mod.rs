@@ -462,9 +462,17 @@ impl Node {
         });
         let window = self.context.config.regions.merge_window;
         let admission = &mut self.services.admission;
+
+        // Clients wait for each step of a reveal. On a slow disk, further batches would make these steps take several times as long.
+        let mut revealing = BTreeSet::new();
+        if self.context.disk_meter.delay.is_slow() {
+            let replicas = self.replicas.values().filter(|it| it.is_revealing());
+            revealing.extend(replicas.map(|it| it.partition().keyspace));
+        }
+
         merges.propose(now, window, |partition, merge| {
-            // Clients may be waiting for a step.
-            if !merge.is_step() && !admission.admits_backlog() {
+            let has_room = admission.admits_backlog() && !revealing.contains(&partition.keyspace);
+            if !merge.is_step() && !has_room {
                 return Proposal::Later;
             }
             self.dirty.insert(partition);

@@ -164,6 +164,17 @@ fn a_bulk_load_that_meets_its_deadlines_is_never_refused() {
 }
 
 #[test]
+fn a_bulk_load_of_large_values_goes_on_when_the_syncs_turn_slow() {
+    let mut slow = start(&[A, B, C], &[]);
+    let mut bulk = Clients::new(B, PARTITION.keyspace, &[0; 500_000]);
+    run_bulk(&mut slow, 3, &mut bulk, 25);
+
+    slow.set_syncs([300; 3]);
+    run_bulk(&mut slow, 7, &mut bulk, 25);
+    assert_eq!(bulk.errors, 0);
+}
+
+#[test]
 fn a_backlog_gives_way_to_clients_and_keeps_a_share() {
     let mut slow = start(&[A], &[D]);
     let mut remote = Clients::new(D, QUIET, VALUE);
@@ -181,4 +192,27 @@ fn a_backlog_gives_way_to_clients_and_keeps_a_share() {
     run(&mut slow, 8, &mut [(&mut own, 2 * CAPACITY)]);
     let merged = before - backlog(&slow);
     assert!(merged >= CAPACITY, "{merged} of {before}");
+}
+
+#[test]
+fn clients_are_served_in_time_while_slow_syncs_draw_out_a_reveal() {
+    let mut slow = start(&[A, B, C], &[D]);
+    slow.set_syncs([250; 3]);
+    slow.cluster.timeout = 2 * SECOND;
+    let mut own = Clients::new(A, PARTITION.keyspace, b"v");
+
+    // The first change is overwritten by the last, so all must be shown at once.
+    slow.cluster.cut(D, &[A, B, C]);
+    for key in (0..60).chain([0]) {
+        slow.cluster.must_put(D, &format!("far-{key}"), VALUE);
+    }
+    run(&mut slow, 4, &mut [(&mut own, 10)]);
+
+    slow.cluster.cuts.clear();
+    slow.cluster.connect(A, D);
+    run(&mut slow, 25, &mut [(&mut own, 10)]);
+
+    assert_eq!(slow.cluster.view_of(D).regions[&US].backlog, 0);
+    assert_eq!(own.errors, 0);
+    assert!(own.longest > SECOND * 3 / 4, "nobody was held");
 }

@@ -9,6 +9,7 @@ struct SlowDisk {
     sync_micros: u64,
     megabytes_per_second: Option<u64>,
     syncing: Option<RunningSync>,
+    synced_bytes: u64,
     reading: DiskReading,
 }
 
@@ -87,14 +88,15 @@ impl SlowCluster {
 
         if let Some(sync) = disk.syncing.take_if(|it| now >= it.time.end) {
             disk.reading.syncs += 1;
-            disk.reading.sync_bytes += sync.bytes;
+            disk.synced_bytes += sync.bytes;
+            disk.reading.latency = Duration::from_micros(disk.sync_micros);
             disk.reading.sync_time += Duration::from_micros(now - sync.time.start);
             self.cluster.input(id, Input::LogSynced(sync.writes));
         }
 
         let machine = self.cluster.machine(id);
         if disk.syncing.is_none() && !machine.unsynced.is_empty() {
-            let bytes = machine.log_bytes - disk.reading.sync_bytes;
+            let bytes = machine.log_bytes - disk.synced_bytes;
             let transfer = disk.megabytes_per_second.map_or(0, |rate| bytes / rate);
             disk.syncing = Some(RunningSync {
                 // It ends at the nearest step.

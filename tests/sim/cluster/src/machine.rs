@@ -150,7 +150,6 @@ pub(crate) struct Process {
     pub(crate) log_queue: Vec<(PartitionId, Persist)>,
     /// When the current sync has started.
     pub(crate) log_busy_since: Option<u64>,
-    pub(crate) syncing_bytes: u64,
     pub(crate) disk_reading: DiskReading,
     /// The partitions that this process has ever led, and whether it did at its last tick.
     pub(crate) leaderships: BTreeMap<PartitionId, bool>,
@@ -160,7 +159,6 @@ impl Process {
     pub(crate) fn end_sync(&mut self, now: u64) {
         let began = self.log_busy_since.take().unwrap_or(now);
         self.disk_reading.syncs += 1;
-        self.disk_reading.sync_bytes += std::mem::take(&mut self.syncing_bytes);
         self.disk_reading.sync_time += Duration::from_micros(now - began);
     }
 

@@ -781,14 +781,18 @@ impl Simulation {
         }
         process.log_busy_since = Some(now);
         let mut ids = Vec::new();
+        let mut bytes = 0;
         for (partition, write) in process.log_queue.drain(..) {
             ids.push((partition, write.id));
-            process.syncing_bytes += command_bytes(&write);
+            bytes += command_bytes(&write);
             machine.disk.write_log(partition, write);
         }
 
-        let delay = machine.throttle.delay(now, process.syncing_bytes);
-        let took = delay + self.faults.sync_time(&mut self.rng);
+        let usual = self.faults.sync_time(&mut self.rng);
+        let latency = usual + machine.throttle.delay(now, 0);
+        process.disk_reading.latency = sterna_core::Duration::from_micros(latency);
+
+        let took = usual + machine.throttle.delay(now, bytes);
         self.schedule(now + took, id, Event::LogSynced(ids));
     }
 
@@ -929,7 +933,6 @@ impl Simulation {
             writer_busy_since: None,
             log_queue: Vec::new(),
             log_busy_since: None,
-            syncing_bytes: 0,
             disk_reading: node::DiskReading::default(),
             leaderships: BTreeMap::new(),
         });

@@ -422,8 +422,13 @@ impl Evaluations {
         }
         let (count, may_grow) = self.next_round(tuning);
         // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
+        // On a slow disk, that would double their wait, so they gather only until the next tick.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
-        if is_writing && (may_grow || layout.is_strong(self.partition.keyspace)) {
+        let is_slow = self
+            .running
+            .back()
+            .is_some_and(|it| it.tick < step.context.ticks);
+        if is_writing && (may_grow && !is_slow || layout.is_strong(self.partition.keyspace)) {
             return;
         }
 

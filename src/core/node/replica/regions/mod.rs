@@ -143,6 +143,8 @@ impl Replica {
 
     fn update_readiness(&mut self, now: Time, context: &Context) {
         let leader_serves = self.leader_serves(context);
+        let is_urgent = self.must_end_reveal(now, context);
+
         match &mut self.replicator {
             Some(replicator) => {
                 let state = &self.applied.state;
@@ -151,9 +153,6 @@ impl Replica {
 
                 replicator.set_new(now, self.readiness.is_new(), state);
                 replicator.set_space_low(context.disk_space >= DiskSpace::Low);
-
-                let is_urgent = state.staging.is_revealing()
-                    && (self.region_waits.has_urgent(now) || self.evaluations.is_round_urgent(now));
                 replicator.set_urgent(is_urgent);
             }
             None => self.readiness.follow(leader_serves),

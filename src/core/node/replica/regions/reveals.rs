@@ -2,10 +2,30 @@
 
 use sterna_consensus::Raft;
 
-use crate::Command;
+use crate::node::context::Context;
 use crate::node::replica::Replica;
+use crate::{Command, Time};
+
+/// A held request needs three more commits, of one or two syncs each: the running step, the end of the wait, and its own.
+const SYNCS_UNTIL_SERVED: u32 = 5;
 
 impl Replica {
+    /// Whether clients wait for a reveal that a leader is working on.
+    pub(in crate::node) fn is_revealing(&self) -> bool {
+        self.applied.state.staging.is_revealing() && self.leader().is_some()
+    }
+
+    /// Whether clients would fail if a reveal went on.
+    pub(super) fn must_end_reveal(&self, now: Time, context: &Context) -> bool {
+        let Some(raft) = self.leading_raft().filter(|_| self.is_revealing()) else {
+            return false;
+        };
+
+        let sync_time = context.sync_time_of(&raft.membership().voters, now);
+        let served_at = now.after(sync_time.saturating_mul(SYNCS_UNTIL_SERVED));
+        self.region_waits.has_urgent(served_at) || self.evaluations.is_round_urgent(served_at)
+    }
+
     /// Whether the data is between two whole states of other regions, or may be once a new leader has applied its log.
     pub(in crate::node::replica) fn may_be_revealing(&self) -> bool {
         let state = &self.applied.state;

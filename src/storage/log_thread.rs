@@ -1,0 +1,129 @@
+//! The thread that appends to the write-ahead log, and measures how long its syncs take.
+
+use std::iter;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use sterna_consensus::Persist;
+use sterna_core::PartitionId;
+use sterna_core::node::Input;
+use tokio::time::Instant;
+
+use super::Error;
+use super::emulated_disk::EmulatedDisk;
+use super::store::StoreState;
+use super::wal::{SMALL_WRITE_BYTES_MAX, Wal};
+use super::writer::GROUP_COMMIT_MAX;
+
+/// A lower latency does not change what the node admits.
+const SLOW_SYNC: Duration = Duration::from_millis(25);
+/// After so many large, slow syncs in a row, the thread makes an empty one.
+const PROBE_EVERY: u32 = 4;
+
+/// Work for the [`LogThread`].
+#[derive(Debug)]
+pub(super) enum LogRequest {
+    /// Append these writes and sync them.
+    Append(Vec<(PartitionId, Persist)>),
+    /// Give back disk space that the logs do not need.
+    Trim,
+    /// Complete the queued work, and end the thread.
+    Stop,
+}
+
+/// Appends to the write-ahead log.
+pub(super) struct LogThread {
+    wal: Wal,
+    emulated_disk: Option<EmulatedDisk>,
+    /// The large, slow syncs since the latency was last measured.
+    unexplained_syncs: u32,
+    shared: Arc<StoreState>,
+}
+
+impl LogThread {
+    pub(super) fn new(wal: Wal, shared: Arc<StoreState>) -> Self {
+        Self {
+            wal,
+            emulated_disk: EmulatedDisk::from_environment(),
+            unexplained_syncs: 0,
+            shared,
+        }
+    }
+
+    pub(super) fn run(mut self, queue: &flume::Receiver<LogRequest>) {
+        self.shared.watch_thread();
+        let mut is_stopping = false;
+        while !is_stopping && let Ok(first) = queue.recv() {
+            let (mut writes, mut must_trim) = (Vec::new(), false);
+            // Group commit: everything that is queued shares one sync.
+            let more = queue.try_iter().take(GROUP_COMMIT_MAX);
+            for request in iter::once(first).chain(more) {
+                match request {
+                    LogRequest::Append(more) => writes.extend(more),
+                    LogRequest::Trim => must_trim = true,
+                    LogRequest::Stop => is_stopping = true,
+                }
+            }
+            self.shared.watchdog.log.set(Some(Instant::now()));
+            let mut result = self.append(writes);
+            if must_trim && result.is_ok() {
+                result = self.wal.trim();
+            }
+            self.shared.watchdog.log.set(None);
+            if let Err(error) = result {
+                return self.shared.fail(&error);
+            }
+        }
+    }
+
+    fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<(), Error> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let id = |(partition, persist): &(PartitionId, Persist)| (*partition, persist.id);
+        let ids = writes.iter().map(id).collect();
+        let started = Instant::now();
+        let bytes = self.wal.append(writes)?;
+        let time = self.finish_sync(started, bytes);
+
+        let counters = &self.shared.counters;
+        counters.syncs.fetch_add(1, Relaxed);
+        counters.sync_micros.fetch_add(micros(time), Relaxed);
+        self.shared.send(Input::LogSynced(ids));
+
+        self.measure_latency(bytes, time)
+    }
+
+    /// A large sync may be slow because of the disk's latency or of its rate. Admission must let more in for the first, and less for the second.
+    fn measure_latency(&mut self, bytes: u64, mut time: Duration) -> Result<(), Error> {
+        if bytes > SMALL_WRITE_BYTES_MAX && time >= SLOW_SYNC {
+            self.unexplained_syncs += 1;
+            if self.unexplained_syncs < PROBE_EVERY {
+                return Ok(());
+            }
+
+            let started = Instant::now();
+            self.shared.watchdog.log.set(Some(started));
+            self.wal.probe()?;
+            time = self.finish_sync(started, 0);
+        }
+
+        self.unexplained_syncs = 0;
+        let counters = &self.shared.counters;
+        counters.sync_latency_micros.store(micros(time), Relaxed);
+        Ok(())
+    }
+
+    /// Returns how long the sync took.
+    fn finish_sync(&self, started: Instant, bytes: u64) -> Duration {
+        if let Some(disk) = &self.emulated_disk {
+            disk.finish_sync(started, bytes);
+        }
+        started.elapsed()
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
