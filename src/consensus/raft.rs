@@ -20,6 +20,8 @@ const MAX_OUTBOX_MESSAGES: usize = 64;
 
 /// A step of an election may wait for a sync that is under way, and then for its own. The third is a margin.
 const SYNCS_PER_STEP: u64 = 3;
+/// A leader waits this long for its own write, which may be a large one. An election would not be over much sooner.
+const SYNCS_UNTIL_HUNG: u64 = 8;
 
 /// Times and limits. A tick is the interval at which the caller calls [`Raft::tick`].
 #[derive(Clone, Debug)]
@@ -281,7 +283,7 @@ impl Raft {
         let has_no_majority =
             self.now - leader.last_majority_contact(membership, self.now) > timeout;
         let writing_since = self.log.writing_since().unwrap_or(self.now);
-        let disk_hangs = self.now - writing_since > timeout + self.disk_allowance();
+        let disk_hangs = self.now - writing_since > timeout + SYNCS_UNTIL_HUNG * self.sync_ticks;
         if has_no_majority || disk_hangs {
             self.step_down();
         }

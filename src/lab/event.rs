@@ -44,7 +44,7 @@ pub(super) enum Action {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with `of` and `ms`")]
 pub(super) struct Pause {
     pub(super) of: String,
     pub(super) ms: u16,
@@ -52,7 +52,10 @@ pub(super) struct Pause {
 
 /// Without numbers, the disk has its own speed again.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table with `of`, and perhaps `sync_ms` and `mb_per_s`"
+)]
 pub(super) struct Disk {
     pub(super) of: String,
     #[serde(default)]
@@ -98,6 +101,16 @@ impl std::fmt::Display for Action {
             Self::Join(region) => write!(f, "join {region}"),
             Self::Rate(rate) => write!(f, "rate {rate}"),
             Self::Pause(Pause { of, ms }) => write!(f, "pause {of} for {ms} ms"),
+            Self::Disk(Disk {
+                of,
+                sync_ms: 0,
+                mb_per_s: None,
+            }) => write!(f, "disk of {of}: quick again"),
+            Self::Disk(Disk {
+                of,
+                sync_ms: 0,
+                mb_per_s: Some(rate),
+            }) => write!(f, "disk of {of}: {rate} MB/s"),
             Self::Disk(Disk {
                 of,
                 sync_ms,

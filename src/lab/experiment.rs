@@ -194,6 +194,12 @@ impl Experiment {
             let link = action.link_change();
             if *at_s > self.duration_s {
                 tracing::warn!("the run ends before the event `{action}`");
+            } else if let Action::Pause(pause) = action
+                && u64::from(pause.ms).div_ceil(1_000) > self.duration_s - at_s
+            {
+                let problem =
+                    format!("{action}: this outlasts the run. Shorten it, or raise `duration_s`");
+                return Err(CommandError::usage(problem));
             } else if let Action::Kill(name)
             | Action::Start(name)
             | Action::Pause(Pause { of: name, .. })
@@ -296,6 +302,21 @@ mod tests {
                 assert!(event.at_s < experiment.duration_s, "{name}");
             }
             experiment.check(&topology).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_pause_must_end_within_the_run() {
+        let (_, mut experiment) = Experiment::load("overload").unwrap();
+        let topology = Topology::parse("t", &experiment.topology_text().unwrap()).unwrap();
+
+        for (ms, is_valid) in [(1_000, true), (1_001, false)] {
+            let of = "us-east".to_owned();
+            experiment.event = vec![Event {
+                at_s: experiment.duration_s - 1,
+                action: Action::Pause(Pause { of, ms }),
+            }];
+            assert_eq!(experiment.check(&topology).is_ok(), is_valid);
         }
     }
 

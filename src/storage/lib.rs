@@ -52,6 +52,7 @@ mod staged;
 mod stagers;
 mod store;
 mod supervise;
+mod sync_latency;
 mod table_reads;
 mod tail;
 #[cfg(test)]

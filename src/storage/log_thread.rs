@@ -13,13 +13,9 @@ use tokio::time::Instant;
 use super::Error;
 use super::emulated_disk::EmulatedDisk;
 use super::store::StoreState;
-use super::wal::{SMALL_WRITE_BYTES_MAX, Wal};
+use super::sync_latency::SyncLatency;
+use super::wal::Wal;
 use super::writer::GROUP_COMMIT_MAX;
-
-/// A lower latency does not change what the node admits.
-const SLOW_SYNC: Duration = Duration::from_millis(25);
-/// After so many large, slow syncs in a row, the thread makes an empty one.
-const PROBE_EVERY: u32 = 4;
 
 /// Work for the [`LogThread`].
 #[derive(Debug)]
@@ -36,8 +32,7 @@ pub(super) enum LogRequest {
 pub(super) struct LogThread {
     wal: Wal,
     emulated_disk: Option<EmulatedDisk>,
-    /// The large, slow syncs since the latency was last measured.
-    unexplained_syncs: u32,
+    latency: SyncLatency,
     shared: Arc<StoreState>,
 }
 
@@ -46,7 +41,7 @@ impl LogThread {
         Self {
             wal,
             emulated_disk: EmulatedDisk::from_environment(),
-            unexplained_syncs: 0,
+            latency: SyncLatency::default(),
             shared,
         }
     }
@@ -95,23 +90,20 @@ impl LogThread {
         self.measure_latency(bytes, time)
     }
 
-    /// A large sync may be slow because of the disk's latency or of its rate. Admission must let more in for the first, and less for the second.
-    fn measure_latency(&mut self, bytes: u64, mut time: Duration) -> Result<(), Error> {
-        if bytes > SMALL_WRITE_BYTES_MAX && time >= SLOW_SYNC {
-            self.unexplained_syncs += 1;
-            if self.unexplained_syncs < PROBE_EVERY {
-                return Ok(());
-            }
-
+    fn measure_latency(&mut self, bytes: u64, time: Duration) -> Result<(), Error> {
+        self.latency.on_sync(bytes, time);
+        if self.latency.needs_probe() {
             let started = Instant::now();
             self.shared.watchdog.log.set(Some(started));
             self.wal.probe()?;
-            time = self.finish_sync(started, 0);
+            self.latency.on_sync(0, self.finish_sync(started, 0));
         }
 
-        self.unexplained_syncs = 0;
-        let counters = &self.shared.counters;
-        counters.sync_latency_micros.store(micros(time), Relaxed);
+        let latency = micros(self.latency.get());
+        self.shared
+            .counters
+            .sync_latency_micros
+            .store(latency, Relaxed);
         Ok(())
     }
 

@@ -32,6 +32,7 @@ const HEADER_BYTES: usize = 12;
 pub(super) const FILE_BYTES_FULL: u64 = 32 << 20;
 /// Zeros that are written ahead of the records, because a sync is faster when it does not allocate blocks.
 const PREALLOCATED_BYTES: usize = 256 << 10;
+/// The sync of such a write takes about the latency of the disk.
 /// Amid larger writes, zeros would serve only a few syncs, and take much of a slow disk's rate.
 pub(super) const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
 /// So many writes get no zeros, beginning with a large one.

@@ -213,13 +213,17 @@ impl Overview {
             "writes_overwritten",
             "items_taken_twice",
         ];
-        // A node that waits for data or for its disk has a warning of its own.
+        // A node that has one of these problems itself has a warning of its own.
         let waits_elsewhere = |finding: &Finding| {
             let is_own = self
                 .node
                 .as_ref()
                 .is_some_and(|it| finding.nodes.contains(it));
-            matches!(finding.kind.as_str(), "data_unavailable" | "disk_slow") && !is_own
+            match finding.kind.as_str() {
+                "data_unavailable" | "load_shed" => !is_own,
+                "disk_slow" => !is_own || finding.nodes.len() > 1,
+                _ => false,
+            }
         };
         let shown = self
             .findings
@@ -342,6 +346,19 @@ mod tests {
         let text = run::<Command>(&fake, "status").await.unwrap();
         for word in ["eu-1", "us-1", "this node", "up", "default", "lww"] {
             assert!(text.contains(word), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_node_with_a_slow_disk_still_names_those_of_others() {
+        for (nodes, shown) in [(&["a"][..], 0), (&["b"], 1), (&["a", "b"], 1)] {
+            let finding = serde_json::json!({"kind": "disk_slow", "nodes": nodes, "summary": "", "advice": ""});
+            let overview = Overview {
+                node: Some("a".to_owned()),
+                findings: vec![serde_json::from_value(finding).unwrap()],
+                ..Overview::default()
+            };
+            assert_eq!(overview.warnings().count(), shown, "{nodes:?}");
         }
     }
 

@@ -101,7 +101,7 @@ pub(super) struct ServeArgs {
     #[arg(long, default_value = "11m", value_parser = duration, value_name = "TIME")]
     idle_timeout: Duration,
     /// Let PING, GET / and /servingz also fail while the region refuses writes for lack of disk space, or is still far behind after an
-    /// absence. Use it if clients can fail over to another region
+    /// absence. Use it only if clients can fail over to another region: with a single one, they could no longer read or delete
     #[arg(long, env = "STERNA_STRICT_HEALTH", value_parser = clap::builder::FalseyValueParser::new())]
     strict_health: bool,
     /// Serve /metrics and /v1/status without a token

@@ -16,8 +16,10 @@ const TARGET_TICKS: usize = 2;
 /// The target grows by so many syncs. A write takes up to two, so the window can still grow with each round.
 const TARGET_SYNCS: u32 = 4;
 const TARGET_TICKS_MAX: usize = 25;
-/// Work is finished in bursts, so its rate is measured over the target and so many more ticks.
-const SMOOTHING_TICKS: usize = 8;
+/// Work is finished in bursts, so its rate is measured over at least so many ticks. With more, the window would open too slowly.
+const MEASURED_TICKS_MIN: usize = 8;
+/// After so many ticks without a wait for room, further requests count as a burst.
+const CALM_TICKS: usize = 50;
 /// A keyspace may always have this fraction of the window, so only heavy ones wait.
 const LIGHT_DIVISOR: usize = 8;
 /// A partition with nothing in flight may always take this fraction of the least window, whatever holds up the others.
@@ -42,6 +44,8 @@ pub(super) struct Admission {
     finished_earlier: usize,
     /// The partitions whose requests wait for room, and since when.
     waiting: BTreeMap<PartitionId, Time>,
+    /// What is left of [`CALM_TICKS`].
+    ticks_until_calm: usize,
     /// The bytes that other regions may begin although clients wait. A large batch makes this negative.
     backlog_credit: isize,
     pub(super) shedding: Shedding,
@@ -72,8 +76,15 @@ impl Admission {
             .min(TARGET_TICKS_MAX);
 
         self.earlier.push_front(std::mem::take(&mut self.finished));
-        self.earlier.truncate(self.target_ticks + SMOOTHING_TICKS);
+        self.earlier.truncate(self.measured_ticks());
         self.finished_earlier = self.earlier.iter().sum();
+
+        let is_full = !self.waiting.is_empty() || self.total_load >= self.window();
+        self.ticks_until_calm = if is_full {
+            CALM_TICKS
+        } else {
+            self.ticks_until_calm.saturating_sub(1)
+        };
     }
 
     pub(super) fn set_load(&mut self, partition: PartitionId, bytes: usize) {
@@ -97,13 +108,31 @@ impl Admission {
         self.backlog_credit = (self.backlog_credit + earned).min(credit_max);
     }
 
-    fn window(&self) -> usize {
-        let finished = self.finished + self.finished_earlier;
-        let per_tick = finished / (self.target_ticks + SMOOTHING_TICKS);
-        per_tick.max(self.window_min / TARGET_TICKS) * self.target_ticks
+    fn measured_ticks(&self) -> usize {
+        self.target_ticks.max(MEASURED_TICKS_MIN)
     }
 
-    /// How many bytes a keyspace may begin. The last request may exceed that. Clients never wait for room that other regions hold.
+    fn loads_of(&self, keyspace: KeyspaceId) -> impl Iterator<Item = &Load> {
+        let own = self
+            .loads
+            .iter()
+            .filter(move |(id, _)| id.keyspace == keyspace);
+        own.map(|(_, load)| load)
+    }
+
+    fn window(&self) -> usize {
+        let finished = self.finished + self.finished_earlier;
+        let per_tick = finished / self.measured_ticks();
+
+        // The longer a sync takes, the fewer rounds a burst has to open the window before its deadlines.
+        let mut per_tick_min = self.window_min / TARGET_TICKS;
+        if self.ticks_until_calm == 0 {
+            per_tick_min *= self.target_ticks / TARGET_TICKS;
+        }
+        per_tick.max(per_tick_min) * self.target_ticks
+    }
+
+    /// How many bytes a keyspace may begin. The last request may exceed that. What other regions have begun does not count.
     fn room_of(&self, keyspace: KeyspaceId) -> usize {
         let window = self.window();
         let free = window.saturating_sub(self.total_load - self.total_backlog);
@@ -112,8 +141,10 @@ impl Admission {
             return free;
         }
 
-        let own = self.loads.iter().filter(|(id, _)| id.keyspace == keyspace);
-        let own: usize = own.map(|(_, load)| load.bytes - load.backlog).sum();
+        let own = self
+            .loads_of(keyspace)
+            .map(|it| it.bytes - it.backlog)
+            .sum();
         free.max(share.saturating_sub(own))
     }
 
@@ -159,11 +190,14 @@ impl Admission {
     }
 
     /// Whether changes of other regions may begin. They take what clients leave, but keep a share.
-    pub(super) fn admits_backlog(&self) -> bool {
+    pub(super) fn admits_backlog(&self, keyspace: KeyspaceId) -> bool {
         let window = self.window();
-        let is_left_over = self.total_load < window && self.waiting.is_empty();
-        let is_owed = self.backlog_credit >= 0 && self.total_backlog < window;
-        is_left_over || is_owed
+        if self.total_load < window && self.waiting.is_empty() {
+            return true;
+        }
+
+        let begun = self.loads_of(keyspace).map(|it| it.backlog);
+        self.backlog_credit >= 0 && begun.sum::<usize>() < window
     }
 
     pub(super) fn on_backlog_proposed(&mut self, partition: PartitionId, load: usize) {
@@ -195,12 +229,12 @@ mod tests {
 
         admission.on_backlog_proposed(partition, 5_000);
         assert_eq!(admission.room_of(keyspace), 1_000);
-        assert!(!admission.admits_backlog());
+        assert!(!admission.admits_backlog(keyspace));
 
         admission.set_load(partition, 6_000);
         assert_eq!(admission.room_of(keyspace), 0);
 
         admission.set_load(partition, 0);
-        assert!(admission.admits_backlog());
+        assert!(admission.admits_backlog(keyspace));
     }
 }

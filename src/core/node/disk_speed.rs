@@ -15,6 +15,8 @@ const SLOW: Duration = Duration::from_millis(100);
 /// A disk is clearly slower than another if it takes this multiple of its time, and [`CLEAR_MARGIN`] more.
 const CLEAR_FACTOR: u32 = 3;
 const CLEAR_MARGIN: Duration = Duration::from_millis(60);
+/// The same for a stall. One large batch may take several times as long as the others, and a transfer costs about five syncs.
+const STALL_FACTOR: u32 = 8;
 /// A sample is the mean of the syncs of at least this time.
 const SAMPLE_EVERY: Duration = Duration::from_millis(400);
 /// The usual sync is the median of so many samples, so that a burst of a few seconds moves no leader.
@@ -69,7 +71,8 @@ impl DiskDelay {
     /// Whether clients would clearly gain if the other node led. The way to another region is only worth it during a stall.
     pub(super) fn is_clearly_worse(self, other: Self, is_near: bool) -> bool {
         let limit = other.expected().saturating_mul(CLEAR_FACTOR);
-        self.stall > limit.max(STALLED)
+        let stall_limit = other.expected().saturating_mul(STALL_FACTOR);
+        self.stall > stall_limit.max(STALLED)
             || is_near && self.usual > limit.saturating_add(CLEAR_MARGIN)
     }
 }

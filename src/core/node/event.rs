@@ -132,6 +132,8 @@ pub enum Report {
     ForeignGroup(bool),
     /// Whether this node's syncs are slow. Reported when it changes.
     SlowSyncs(bool),
+    /// The node has begun or ceased to refuse requests because of overload.
+    Shedding(bool),
     /// This node's store has become clearly slower than another's, so it hands its leaderships over.
     Outpaced,
     /// A node has sent an impossible Raft message, which was ignored.

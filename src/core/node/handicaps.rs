@@ -12,6 +12,9 @@ const REPORT_LIFE: Duration = Duration::from_secs(1);
 /// A return is over when no keyspace has been behind for this long.
 const RETURN_ENDS_AFTER: Duration = Duration::from_secs(10);
 
+/// A longer pause of the process counts as an absence.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
 /// What is wrong with at least one partition of a keyspace. The worst comes last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Handicap {
@@ -37,6 +40,8 @@ pub(super) struct Handicaps {
     reported: BTreeMap<NodeId, (Time, HandicapReport)>,
     /// When the region was last away or behind.
     behind_at: Time,
+    /// When the last long pause has ended.
+    resumed_at: Option<Time>,
 }
 
 impl Handicaps {
@@ -49,6 +54,7 @@ impl Handicaps {
             own,
             reported: BTreeMap::new(),
             behind_at: now,
+            resumed_at: None,
         }
     }
 
@@ -59,6 +65,12 @@ impl Handicaps {
     /// What to tell the neighbours, if anything.
     pub(super) fn report(&self) -> Option<HandicapReport> {
         (self.own != HandicapReport::default()).then(|| self.own.clone())
+    }
+
+    pub(super) fn on_pause(&mut self, now: Time, length: Duration) {
+        if length > PAUSE_MAX {
+            self.resumed_at = Some(now);
+        }
     }
 
     pub(super) fn on_report(&mut self, now: Time, from: NodeId, report: HandicapReport) {
@@ -77,6 +89,11 @@ impl Handicaps {
             .retain(|_, (at, _)| now.since(*at) < REPORT_LIFE);
         self.own.keyspaces = worst(own);
 
+        // The neighbours need a moment to say whether they were paused, too.
+        let is_away = is_away
+            || self
+                .resumed_at
+                .is_some_and(|at| now.since(at) < REPORT_LIFE);
         if is_away || self.of_region().values().any(|it| *it == Handicap::Behind) {
             self.behind_at = now;
         }

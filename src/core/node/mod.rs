@@ -440,6 +440,7 @@ impl Node {
 
     fn tick_admission(&mut self, clocks: ClockReading) {
         let admission = &mut self.services.admission;
+        let was_shedding = admission.shedding.is_active();
         admission.on_tick(self.context.sync_latency());
 
         let waiting = admission.waiting();
@@ -451,6 +452,11 @@ impl Node {
 
         for partition in waiting {
             self.with_replica(partition, clocks, Replica::shed_load);
+        }
+
+        if self.services.admission.shedding.is_active() != was_shedding {
+            let report = Report::Shedding(!was_shedding);
+            self.services.outputs.push(Output::Report(report));
         }
     }
 
@@ -466,12 +472,16 @@ impl Node {
         // Clients wait for each step of a reveal. On a slow disk, further batches would make these steps take several times as long.
         let mut revealing = BTreeSet::new();
         if self.context.disk_meter.delay.is_slow() {
-            let replicas = self.replicas.values().filter(|it| it.is_revealing());
+            let replicas = self
+                .replicas
+                .values()
+                .filter(|it| it.is_in_fresh_reveal(now));
             revealing.extend(replicas.map(|it| it.partition().keyspace));
         }
 
         merges.propose(now, window, |partition, merge| {
-            let has_room = admission.admits_backlog() && !revealing.contains(&partition.keyspace);
+            let has_room = admission.admits_backlog(partition.keyspace)
+                && !revealing.contains(&partition.keyspace);
             if !merge.is_step() && !has_room {
                 return Proposal::Later;
             }

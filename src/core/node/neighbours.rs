@@ -332,6 +332,7 @@ impl Node {
         }
 
         self.resumed_at = now;
+        self.handicaps.on_pause(now, pause);
         for neighbour in self.context.neighbours.values_mut() {
             neighbour.heard_at = neighbour.heard_at.after(pause);
         }

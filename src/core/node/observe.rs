@@ -45,7 +45,7 @@ impl Node {
         let silent = greeted.filter(|node| !self.context.is_alive(**node, clocks.time));
         view.silent = silent.copied().collect();
         view.is_isolated = self.isolated_ticks >= ISOLATED_TICKS;
-        self.add_outages(&mut view, own.clone());
+        self.add_outages(&mut view, clocks, own.clone());
         view.witness_record
             .clone_from(&self.context.witnessing.record);
         view.strong_elsewhere = self.context.config.lost.clone();
@@ -205,13 +205,22 @@ impl Node {
         }
     }
 
-    fn add_outages<'a>(&self, view: &mut View, own: impl Iterator<Item = &'a Replica>) {
+    fn add_outages<'a>(
+        &self,
+        view: &mut View,
+        clocks: ClockReading,
+        own: impl Iterator<Item = &'a Replica>,
+    ) {
         view.without_data = self.partitions_without_data();
         view.strong_without_quorum = self.strong_without_quorum();
         view.out_of_service = own
             .filter(|it| it.leader().is_none() || view.without_data.contains(&it.partition()))
             .map(Replica::partition)
             .collect();
+
+        view.relayed.clone_from(&view.out_of_service);
+        view.relayed
+            .retain(|it| self.replica_with_leader(clocks, *it).is_some());
     }
 
     fn strong_without_quorum(&self) -> BTreeSet<KeyspaceId> {

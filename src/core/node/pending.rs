@@ -18,6 +18,8 @@ use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
 /// A request with more time than this can wait a little longer.
 const URGENT_WITHIN: Duration = Duration::from_millis(400);
+/// A commit waits for the running sync, and then for its own.
+const SYNCS_PER_COMMIT: u32 = 2;
 
 /// The answer to a command batch that was woken, has waited long enough, or has done part of its work.
 pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
@@ -166,14 +168,20 @@ impl Pending {
             && now.since(self.deadline_at_leader()) > PAUSED_AFTER
     }
 
-    /// Whether a client's read or write would miss its deadline if it waited much longer.
-    pub(super) fn is_urgent(&self, now: Time) -> bool {
+    /// Whether a client's read or write would miss its deadline if it waited much longer for a reveal.
+    pub(super) fn is_urgent(&self, now: Time, sync_time: Duration) -> bool {
         let left = self.deadline.since(now);
         let only_waits = matches!(
             self.request.operation,
             Operation::AwaitReplication { .. } | Operation::AwaitChanges(..)
         );
-        !only_waits && left <= URGENT_WITHIN && left <= now.since(self.arrived)
+
+        // The running step and the end of the wait must be committed first, and then a write itself.
+        let commits = 2 + u32::from(self.request.operation.may_write());
+        let for_syncs = sync_time.saturating_mul(commits * SYNCS_PER_COMMIT);
+        let margin = URGENT_WITHIN.min(now.since(self.arrived));
+
+        !only_waits && left <= margin.max(for_syncs)
     }
 
     /// Replies that the outcome is unknown.

@@ -35,6 +35,8 @@ pub(super) struct Forwarded {
     /// Whether the request is blocked, and so has no effect.
     pub(super) is_waiting: bool,
     pub(super) doubt: Option<Doubt>,
+    /// When it is given up, if it is in doubt.
+    pub(super) doubt_deadline: Time,
     pub(super) pending: Pending,
 }
 
@@ -112,6 +114,7 @@ impl Requests {
             is_relayed: may_forward,
             is_waiting,
             doubt: None,
+            doubt_deadline: pending.deadline,
             pending,
         };
         self.forwarded.insert(id, forwarded);
@@ -177,7 +180,7 @@ impl Requests {
         let is_late = |forwarded: &Forwarded| {
             let pending = &forwarded.pending;
             if forwarded.doubt.is_some() {
-                return pending.deadline <= now;
+                return forwarded.doubt_deadline <= now;
             }
 
             // Another node may wait for the answer.

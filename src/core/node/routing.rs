@@ -363,7 +363,11 @@ impl Node {
     }
 
     /// Another node whose replica knows a leader.
-    fn replica_with_leader(&self, clocks: ClockReading, partition: PartitionId) -> Option<NodeId> {
+    pub(super) fn replica_with_leader(
+        &self,
+        clocks: ClockReading,
+        partition: PartitionId,
+    ) -> Option<NodeId> {
         let layout = &self.context.config.layout;
         let has_leader = |node: &NodeId| {
             let neighbour = self.context.neighbours.get(node);

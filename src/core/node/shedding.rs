@@ -22,6 +22,8 @@ pub(super) struct Shedding {
     queues: BTreeMap<KeyspaceId, Queue>,
     /// The number of requests that were refused.
     pub(super) refused: u64,
+    /// When the last one was, unless that was more than [`FORGET_AFTER`] ago.
+    refused_at: Option<Time>,
 }
 
 /// The waiting requests of a keyspace, in all partitions that the node leads.
@@ -37,6 +39,10 @@ struct Queue {
 }
 
 impl Shedding {
+    pub(super) fn is_active(&self) -> bool {
+        self.refused_at.is_some()
+    }
+
     pub(super) fn on_admitted(&mut self, keyspace: KeyspaceId, bytes: usize) {
         if let Some(queue) = self.queues.get_mut(&keyspace) {
             queue.admitted += bytes as f64;
@@ -49,6 +55,8 @@ impl Shedding {
         now: Time,
         waiting: impl Iterator<Item = (KeyspaceId, usize)>,
     ) {
+        self.refused_at.take_if(|at| now.since(*at) > FORGET_AFTER);
+
         for queue in self.queues.values_mut() {
             queue.bytes = 0;
             queue.admitted *= DECAY;
@@ -98,6 +106,7 @@ impl Shedding {
             }
             excess -= size;
             refused.push(pending);
+            self.refused_at = Some(now);
         }
 
         self.refused += refused.len() as u64;

@@ -32,6 +32,8 @@ pub struct View {
     pub strong_without_quorum: BTreeSet<KeyspaceId>,
     /// Those of its `partitions` that have no leader, or wait for lost data.
     pub out_of_service: BTreeSet<PartitionId>,
+    /// Those of them for which another replica knows a leader, and passes requests on.
+    pub relayed: BTreeSet<PartitionId>,
     /// The strong partitions that are known to have begun while they had no replica here. They belong in
     /// [`NodeConfig::lost`](super::NodeConfig::lost) at the next start.
     pub strong_elsewhere: BTreeSet<PartitionId>,

@@ -15,7 +15,7 @@ import { COLOURS, plot } from "./plot.js";
  *   machine: import("./elements.js").Machine, events: import("./plot.js").RunEvent[], stages: StagePoint[],
  *   operations: (Source & Record<"ok" | "absent" | "failed" | "unknown" | "ops_per_second", number>
  *     & {latency_micros: Quantiles, distribution: number[], tail?: number[]})[],
- *   series: (Source & Record<"second" | "ok" | "p50" | "p99", number>)[],
+ *   series: (Source & Record<"second" | "ok" | "errors" | "p50" | "p99", number>)[],
  *   lags: (Pair & {samples: number, one_way_micros: number | null, since_acked_micros: Quantiles,
  *     acked_beyond_micros?: Quantiles, each?: number[][]})[],
  *   links: (Pair & {second: number, bytes: number})[],
@@ -66,10 +66,11 @@ if (areRepeats) add(main, "p", `Lines and numbers are medians of ${runs.length} 
 if (sides.length > 1) add(main, "p", "Solid lines are run A, dashed lines run B.");
 
 section("Summary");
-runTable(["", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "errors", "reads of missing keys"], runs.flatMap((run, index) =>
+runTable(["", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "errors", "of unknown outcome", "reads of missing keys"], runs.flatMap((run, index) =>
   run.operations.map(line => [
     `${runName(index)}${line.region} ${line.kind}`, line.ops_per_second, line.latency_micros.p50 / 1e3,
-    line.latency_micros.p99 / 1e3, line.latency_micros.p999 / 1e3, line.latency_micros.max / 1e3, line.failed + line.unknown, line.absent,
+    line.latency_micros.p99 / 1e3, line.latency_micros.p999 / 1e3, line.latency_micros.max / 1e3, line.failed + line.unknown,
+    line.unknown, line.absent,
   ])));
 
 if (runs.some(run => run.trends.length)) {
@@ -85,7 +86,7 @@ if (runs.some(run => unique(run.offered).length > 1)) {
 
   section("Served against offered load", "Operations that ended with success, beside those that were due: first by the load, and then "
     + "over time. Beyond the capacity, the served load should stay level.");
-  plot(lines(offered => offered), { unit: "operations/s", x: { label: "offered", text: rate => `${short(rate)}/s` } });
+  plot(lines(offered => offered), { unit: "operations/s", x: { label: "load", text: rate => `${short(rate)}/s` } });
   plot(lines((_, second) => second), { unit: "operations/s", events });
 }
 
@@ -261,7 +262,8 @@ if (pairs.length) {
 }
 
 if (runs.some(run => run.events.length)) {
-  section("Recovery", "Throughput of all regions in the five seconds before each event, the lowest after it, and when 90 % was reached again for good, until the next event.");
+  section("Recovery", "Throughput of all regions in the five seconds before each event, the lowest after it, and when 90 % was reached again for good, until the next event. "
+    + "After a change of the rate, that is 90 % of the new rate, without errors.");
   runTable(["event", "before /s", "lowest /s", "recovered after s"], runs.flatMap((run, index) => run.events.map((event, at) => {
     const next = run.events.slice(at + 1).find(other => other.second > event.second + 1);
     const end = next ? next.second : run.seconds;
@@ -270,11 +272,15 @@ if (runs.some(run => run.events.length)) {
     const before = median([1, 2, 3, 4, 5].map(back => total(Math.max(0, start - back))));
     const after = [];
     for (let second = start; second < Math.floor(end) - 1; second++) after.push(total(second));
-    const bad = after.findLastIndex(count => count < before * 0.9);
-    const recovered = bad === after.length - 1 ? "not" : bad + 1;
-    // A lower rate is nothing to recover from.
+
     const isRateChange = event.what.startsWith("rate ");
-    return [`${runName(index)}${start} s: ${event.what}`, before, Math.min(...after), isRateChange ? "–" : recovered];
+    const hasErrors = (/** @type {number} */ second) => run.series.some(point => point.second === second && point.errors > 0);
+    const bad = after.findLastIndex((count, since) => isRateChange
+      ? hasErrors(start + since) || count < (run.offered[start + since] ?? 0) * 0.9
+      : count < before * 0.9);
+
+    const recovered = bad === after.length - 1 ? "not" : bad + 1;
+    return [`${runName(index)}${start} s: ${event.what}`, before, Math.min(...after), recovered];
   })));
 }
 

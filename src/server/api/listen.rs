@@ -1,8 +1,9 @@
 //! Accepts connections within limits, and closes them so that the last reply arrives.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use socket2::TcpKeepalive;
@@ -36,6 +37,8 @@ const SPARE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const SPARE_STEP_MAX: Duration = Duration::from_secs(1);
 /// Connections beyond the limit that get a refusal, or the answer to a probe, at one time. Further ones are closed without a reply.
 pub const REFUSALS_MAX: usize = 64;
+/// With so many of them, each new one ends the oldest. So silent clients keep no probe out.
+const REFUSALS_KEPT: usize = 48;
 /// A stopping server still takes requests for this long, so that those on their way are answered.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// Pause after an error of `accept`, such as too many open files.
@@ -46,6 +49,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub struct Connections {
     free: Arc<Semaphore>,
     refusals: Arc<Semaphore>,
+    /// These end the connections beyond the limit, the oldest first.
+    evictions: Arc<Mutex<VecDeque<CancellationToken>>>,
 }
 
 impl Connections {
@@ -54,6 +59,28 @@ impl Connections {
         Self {
             free: Arc::new(Semaphore::new(max)),
             refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
+            evictions: Arc::default(),
+        }
+    }
+
+    /// Lets a connection beyond the limit run until too many newer ones have come.
+    fn until_evicted<F: Future>(&self, work: F) -> impl Future<Output = ()> + use<F> {
+        let mut evictions = self
+            .evictions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        evictions.retain(|it| !it.is_cancelled());
+        if evictions.len() >= REFUSALS_KEPT
+            && let Some(oldest) = evictions.pop_front()
+        {
+            oldest.cancel();
+        }
+
+        let eviction = CancellationToken::new();
+        evictions.push_back(eviction.clone());
+        async move {
+            eviction.run_until_cancelled(work).await;
+            eviction.cancel();
         }
     }
 }
@@ -191,7 +218,8 @@ impl<P: Protocol> Listener<P> {
     }
 
     fn accept(&self, stream: TcpStream, address: SocketAddr) {
-        let Connections { free, refusals } = &self.options.connections;
+        let connections = &self.options.connections;
+        let Connections { free, refusals, .. } = connections;
         if let Ok(permit) = Arc::clone(free).try_acquire_owned() {
             self.options.metrics.connections.inc();
             return self.spawn(self.connection(permit, false).run(stream, address));
@@ -200,15 +228,16 @@ impl<P: Protocol> Listener<P> {
         match Arc::clone(refusals).try_acquire_owned() {
             Ok(permit) if P::HAS_PROBES => {
                 let served = self.connection(permit, true).run(stream, address);
-                return self.spawn(tokio::time::timeout(SPARE_MAX, served));
+                let served = Box::pin(tokio::time::timeout(SPARE_MAX, served));
+                return self.spawn(connections.until_evicted(served));
             }
             // A client that speaks TLS would not understand the answer.
             Ok(permit) if self.options.tls.is_none() => {
                 let reply = self.protocol.reject(Rejection::TooManyConnections);
-                self.spawn(async move {
+                self.spawn(connections.until_evicted(async move {
                     refuse(stream, reply).await;
                     drop(permit);
-                });
+                }));
             }
             Ok(_) | Err(_) => {}
         }

@@ -315,7 +315,7 @@ pub(super) fn unavailable(reason: Unavailable) -> Error {
             "nothing happened: the data on the node's disk is damaged; try again"
         }
         Unavailable::Overloaded => {
-            let message = "nothing happened: too many requests are in flight at this node, or wait for room in a full cache or for a large key; try again in a second, or use another node";
+            let message = "nothing happened: too many requests are in flight at this node, or wait for the disks, for room in a full cache or for a large key; try again in a second, and send less if this lasts";
             return Error::new(ErrorKind::Overloaded, message);
         }
     };

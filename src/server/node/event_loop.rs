@@ -569,6 +569,15 @@ fn log_report(shared: &NodeState, report: &Report) {
             });
             shared.set_warning("slow disk", warning);
         }
+        Report::Shedding(is_shedding) => {
+            let warning = is_shedding.then(|| {
+                format!(
+                    "{node} refuses requests, because more writes arrive than the replicas can store: see `A node is overloaded` in \
+                     docs/troubleshooting.md"
+                )
+            });
+            shared.set_warning("overload", warning);
+        }
         Report::Outpaced => tracing::warn!(
             node,
             "the disk is slow, or the processors are overloaded: other nodes should lead this node's partitions"

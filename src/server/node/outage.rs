@@ -132,7 +132,7 @@ fn of_partition(partition: PartitionId, layout: &Layout, view: &View) -> Option<
     let is_leaderless = if layout.is_strong(partition.keyspace) {
         view.strong_without_quorum.contains(&partition.keyspace)
     } else {
-        view.out_of_service.contains(&partition)
+        view.out_of_service.contains(&partition) && !view.relayed.contains(&partition)
     };
     is_leaderless.then_some(Outage::NoLeader)
 }

@@ -133,6 +133,8 @@ pub(super) struct Replica {
     time_noted: Wall,
     /// The last [step](crate::state::Step) that this replica has proposed.
     last_step: Position,
+    /// When this replica has applied the first step of the running reveal.
+    revealing_since: Option<Time>,
     /// The last cluster version that this replica has proposed, and in which term.
     proposed_version: Option<(u16, Term)>,
     /// Whether a proposal was rejected since the last tick, for example during a transfer of the leadership.
@@ -193,6 +195,7 @@ impl Replica {
             raised_to: Timestamp::ZERO,
             time_noted: Wall(0),
             last_step: Position::default(),
+            revealing_since: None,
             proposed_version: None,
             has_rejected: false,
             leaderless_since: Time(0),
@@ -889,11 +892,15 @@ impl Replica {
             return writes.chain(self.evaluations.take_unserved()).collect();
         }
         let writes = self.writes.take_queued().into_iter();
-        let tasks = if self.is_serving_commands() {
+        let mut tasks = if self.is_serving_commands() {
             Vec::new()
         } else {
             self.evaluations.take_unserved()
         };
+        if self.leader().is_some() {
+            tasks.extend(self.evaluations.take_reads(&context.config));
+        }
+
         let reads = self.reads.take();
         let waiting = self.region_waits.take_incoming();
         writes.chain(reads).chain(tasks).chain(waiting).collect()
@@ -1008,6 +1015,9 @@ impl Replica {
         }
 
         self.fences.ended = applied.ended_term.or(self.fences.ended);
+
+        let since = self.revealing_since.unwrap_or(step.clocks.time);
+        self.revealing_since = applied.state.staging.is_revealing().then_some(since);
 
         let mut replaced = Vec::new();
         for (position, reply) in std::mem::take(&mut applied.replies) {

@@ -875,3 +875,31 @@ fn a_command_that_has_waited_at_the_leader_follows_a_handover() {
         assert_eq!(cluster.outcome(request), Some(DONE));
     }
 }
+
+#[test]
+fn a_read_does_not_wait_for_the_round_of_a_former_leader_whose_store_stalls() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.machine(A).node.context.config.may_write = |_| false;
+    let read = cluster.send_batch(A);
+    cluster.pause_writer(A);
+    cluster.evaluate(A, adds(1));
+    cluster.deliver_messages();
+
+    cluster.stall_store(A);
+    cluster.advance(100 * MILLISECOND);
+    cluster.evaluate(cluster.leader().unwrap(), reads(1));
+    assert_eq!(cluster.outcome(read), Some(DONE));
+}
+
+#[test]
+fn a_command_that_has_waited_at_a_busy_leader_is_still_traced_when_that_ends() {
+    let mut cluster = start(&[A, B, C], &[]);
+    cluster.timeout = 2 * SECOND;
+    let write = cluster.request(B, Operation::Task(0, Box::new(Task::commands(batch()))));
+    cluster.advance(5 * SECOND);
+
+    cluster.machines.remove(&A);
+    cluster.advance(SECOND);
+    cluster.evaluate(cluster.leader().unwrap(), adds(1));
+    assert_eq!(cluster.outcome(write), Some(DONE));
+}

@@ -62,3 +62,18 @@ fn a_lag_counts_only_after_an_absence_of_the_whole_region() {
         assert_handicap_in_us(&cluster, None);
     }
 }
+
+#[test]
+fn a_long_pause_of_a_region_counts_as_an_absence() {
+    for (seconds, expected) in [(4, None), (6, Some(Handicap::Behind))] {
+        let mut cluster = start();
+        cluster.is_held = |it| matches!(it, Message::Link(_)) && !it.is_feedback();
+        for key in 0..30 {
+            cluster.must_put(D, &key.to_string(), "v");
+        }
+
+        cluster.now += seconds * SECOND;
+        cluster.advance(15 * SECOND);
+        assert_handicap_in_us(&cluster, expected);
+    }
+}

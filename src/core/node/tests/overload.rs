@@ -143,6 +143,13 @@ fn overload_is_served_at_the_capacity_spares_a_neighbour_and_ends_with_the_load(
             "{}",
             later.longest
         );
+
+        for is_shedding in [true, false] {
+            let reports = slow
+                .cluster
+                .count(|it| matches!(it, Report::Shedding(is) if *is == is_shedding));
+            assert_eq!(reports, 1, "{is_shedding}");
+        }
     }
 }
 
@@ -172,6 +179,41 @@ fn a_bulk_load_of_large_values_goes_on_when_the_syncs_turn_slow() {
     slow.set_syncs([300; 3]);
     run_bulk(&mut slow, 7, &mut bulk, 25);
     assert_eq!(bulk.errors, 0);
+}
+
+#[test]
+fn a_bulk_load_moves_no_leader_between_disks_with_a_latency_and_a_low_rate() {
+    let mut slow = start(&[A, B, C], &[]);
+    slow.set_syncs([400; 3]);
+    slow.set_rates(5);
+    slow.cluster.timeout = 30 * SECOND;
+    slow.run(3);
+
+    let mut bulk = Clients::new(B, PARTITION.keyspace, &[0; 500_000]);
+    for _ in 0..15 {
+        run_bulk(&mut slow, 1, &mut bulk, 32);
+        assert_eq!(slow.cluster.leader(), Some(A));
+    }
+    assert_eq!(bulk.errors, 0);
+}
+
+#[test]
+fn the_window_opens_in_time_for_a_burst_on_disks_with_a_latency() {
+    for millis in [20, 50, 100, 250] {
+        let mut slow = start(&[A, B, C], &[]);
+        slow.set_syncs([millis; 3]);
+        slow.run(3);
+
+        slow.cluster.timeout = 2 * SECOND;
+        let mut burst = Clients::new(B, PARTITION.keyspace, VALUE);
+        let now = slow.cluster.now;
+        for _ in 0..200 {
+            burst.send(&mut slow.cluster, now, 1);
+        }
+
+        run(&mut slow, 3, &mut [(&mut burst, 0)]);
+        assert_eq!((burst.served, burst.errors), (200, 0), "{millis} ms");
+    }
 }
 
 #[test]

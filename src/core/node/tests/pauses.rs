@@ -172,6 +172,11 @@ fn a_write_whose_answer_is_cut_off_is_not_repeated() {
     cluster.advance(4 * SECOND);
     assert_eq!(cluster.outcome(write), Some(Outcome::Unknown));
     assert_eq!(cluster.counter(C), 1);
+
+    // B still serves, so it passes its health checks. That ends with its last link.
+    assert!(cluster.view_of(B).relayed.contains(&PARTITION));
+    cluster.cut(B, &[C]);
+    assert!(cluster.view_of(B).relayed.is_empty());
 }
 
 #[test]

@@ -58,6 +58,12 @@ impl SlowCluster {
         }
     }
 
+    pub(super) fn set_rates(&mut self, megabytes_per_second: u64) {
+        for disk in self.disks.values_mut() {
+            disk.megabytes_per_second = Some(megabytes_per_second);
+        }
+    }
+
     /// A client of B writes ten times a second. Returns the leaders that follow each other in this time.
     pub(super) fn run(&mut self, seconds: u64) -> Vec<Option<NodeId>> {
         let mut leaders = Vec::new();

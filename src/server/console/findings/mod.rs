@@ -356,7 +356,8 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "certificate_expiring",
                 "A certificate must be renewed",
             ),
-            "slow disk" => (Warning, "disk_slow", "A disk is slow"),
+            "slow disk" => return of_slow_disks(cluster, &nodes),
+            "overload" => (Warning, "load_shed", "Clients write too much"),
             "clocks" => (Warning, "clock_offset", "Clocks differ"),
             "quorum" | "missing data" | "lost keyspaces" => (
                 Critical,
@@ -371,6 +372,12 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
         Finding::new(severity, kind, summary, sentence(text)).at_nodes(cluster, &nodes)
     };
     topics.into_iter().map(of_topic).collect()
+}
+
+fn of_slow_disks(cluster: &Cluster<'_>, nodes: &[&NodeDescriptor]) -> Finding {
+    let summary = format!("Syncs take 100 ms or more on {}.", names(nodes));
+    let advice = "Each of them has a slow or an overloaded disk: see `A disk is slow` in docs/troubleshooting.md.";
+    Finding::new(Warning, "disk_slow", summary, advice).at_nodes(cluster, nodes)
 }
 
 fn of_versions(cluster: &Cluster<'_>) -> Option<Finding> {

@@ -531,3 +531,22 @@ fn a_copy_that_began_again_says_why_and_what_helps() {
         );
     });
 }
+
+#[test]
+fn all_slow_disks_and_the_nodes_that_shed_load_are_named() {
+    let found = found(|answers| {
+        for (node, topic) in NODES
+            .into_iter()
+            .zip(["slow disk", "slow disk", "overload"])
+        {
+            let report = answers.get_mut(node).unwrap().as_mut().unwrap();
+            report.warnings.insert(topic.to_owned(), "why".to_owned());
+        }
+    });
+
+    let wanted = [
+        "Warning load_shed: Clients write too much, according to us-east-3.",
+        "Warning disk_slow: Syncs take 100 ms or more on us-east-1, us-east-2.",
+    ];
+    assert_eq!(found, wanted);
+}

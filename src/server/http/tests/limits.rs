@@ -27,23 +27,17 @@ async fn bounded(limits: HttpLimits) -> Server {
 }
 
 #[tokio::test]
-async fn silent_connections_beyond_the_limit_soon_make_room_for_probes() {
+async fn silent_connections_beyond_the_limit_make_room_for_probes() {
     let options = Options {
         connections: Connections::new(0),
         ..Options::default()
     };
     let server = Server::start_with(Limits::default(), options).await;
     let mut silent = Vec::new();
-    for _ in 0..=crate::api::REFUSALS_MAX {
+    for _ in 0..2 * crate::api::REFUSALS_MAX {
         silent.push(server.client().await);
+        assert_eq!(server.get("/readyz").await.status, 200);
     }
-
-    for (number, mut client) in silent.into_iter().enumerate() {
-        let reply = client.read_to_end().await;
-        let is_refused = reply.starts_with(b"HTTP/1.1 429");
-        assert!(is_refused || number == crate::api::REFUSALS_MAX, "{number}");
-    }
-    assert_eq!(server.get("/readyz").await.status, 200);
 }
 
 #[tokio::test]

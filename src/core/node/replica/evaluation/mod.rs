@@ -19,6 +19,7 @@ use crate::evaluation::{
 };
 use crate::node::applier::encode;
 use crate::node::changed_keys::Changed;
+use crate::node::context::NodeConfig;
 use crate::node::event::{ClockReading, DiskSpace, Output};
 use crate::node::fence::SeenFences;
 use crate::node::message::ReadClaim;
@@ -297,9 +298,9 @@ impl Evaluations {
     }
 
     /// Whether a queued task would miss its deadline, or notifications would be lost, unless a round begins soon.
-    pub(super) fn is_round_urgent(&self, now: Time) -> bool {
+    pub(super) fn is_round_urgent(&self, now: Time, sync_time: Duration) -> bool {
         let changed = self.changed.as_ref().map_or(0, Vec::len);
-        changed > MERGED_RECORDS_MAX / 2 || self.queue.iter().any(|it| it.is_urgent(now))
+        changed > MERGED_RECORDS_MAX / 2 || self.queue.iter().any(|it| it.is_urgent(now, sync_time))
     }
 
     fn has_many_changes(&self) -> bool {
@@ -424,11 +425,11 @@ impl Evaluations {
         // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
         // On a slow disk, that would double their wait, so they gather only until the next tick.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
-        let is_slow = self
+        let has_gathered = self
             .running
             .back()
             .is_some_and(|it| it.tick < step.context.ticks);
-        if is_writing && (may_grow && !is_slow || layout.is_strong(self.partition.keyspace)) {
+        if is_writing && (may_grow && !has_gathered || layout.is_strong(self.partition.keyspace)) {
             return;
         }
 
@@ -798,6 +799,14 @@ impl Evaluations {
         self.abort_unproposed();
         let queue = std::mem::take(&mut self.queue).into_iter();
         queue.chain(self.blocked.take_all()).collect()
+    }
+
+    /// Removes the reads that wait for the writes of their rounds. The disk of a former leader may not finish these for long.
+    pub(super) fn take_reads(&mut self, config: &NodeConfig) -> Vec<Pending> {
+        let tasks = self.running.iter_mut().flat_map(|it| &mut it.tasks);
+        tasks
+            .filter_map(|task| task.take_if(|it| !it.may_have_effect(config)))
+            .collect()
     }
 
     /// Handles command batches whose deadline has passed: returns the queued ones, and answers the others.

@@ -4,26 +4,33 @@ use sterna_consensus::Raft;
 
 use crate::node::context::Context;
 use crate::node::replica::Replica;
-use crate::{Command, Time};
+use crate::{Command, Duration, Time};
 
-/// A held request needs three more commits, of one or two syncs each: the running step, the end of the wait, and its own.
-const SYNCS_UNTIL_SERVED: u32 = 5;
+/// A follower that is within a reveal for longer may have lost touch with its leader.
+const FRESH_REVEAL_MAX: Duration = Duration::from_secs(3);
 
 impl Replica {
-    /// Whether clients wait for a reveal that a leader is working on.
-    pub(in crate::node) fn is_revealing(&self) -> bool {
-        self.applied.state.staging.is_revealing() && self.leader().is_some()
+    /// Whether clients are likely to wait for a reveal, here or at the leader.
+    pub(in crate::node) fn is_in_fresh_reveal(&self, now: Time) -> bool {
+        self.revealing_since
+            .is_some_and(|at| now.since(at) < FRESH_REVEAL_MAX)
     }
 
     /// Whether clients would fail if a reveal went on.
     pub(super) fn must_end_reveal(&self, now: Time, context: &Context) -> bool {
-        let Some(raft) = self.leading_raft().filter(|_| self.is_revealing()) else {
+        let staging = &self.applied.state.staging;
+        let Some(raft) = self.leading_raft().filter(|_| staging.is_revealing()) else {
             return false;
         };
 
+        // The last step frees the clients just as soon, and shows them a whole state.
+        if staging.bytes() <= context.config.regions.reveal_step_bytes {
+            return false;
+        }
+
         let sync_time = context.sync_time_of(&raft.membership().voters, now);
-        let served_at = now.after(sync_time.saturating_mul(SYNCS_UNTIL_SERVED));
-        self.region_waits.has_urgent(served_at) || self.evaluations.is_round_urgent(served_at)
+        self.region_waits.has_urgent(now, sync_time)
+            || self.evaluations.is_round_urgent(now, sync_time)
     }
 
     /// Whether the data is between two whole states of other regions, or may be once a new leader has applied its log.

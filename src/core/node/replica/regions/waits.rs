@@ -189,10 +189,10 @@ impl RegionWaits {
     }
 
     /// Whether such a request is about to miss its deadline.
-    pub(super) fn has_urgent(&self, now: Time) -> bool {
+    pub(super) fn has_urgent(&self, now: Time, sync_time: Duration) -> bool {
         self.incoming
             .iter()
-            .any(|wait| wait.is_held() && wait.pending.is_urgent(now))
+            .any(|wait| wait.is_held() && wait.pending.is_urgent(now, sync_time))
     }
 
     /// Drops the dependencies that have arrived. Returns the timestamp that each region could close to help the others.
