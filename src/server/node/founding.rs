@@ -31,8 +31,8 @@ use super::membership::files::note_earlier_release;
 
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
-/// How long a request with an unknown token waits for a topology that a peer already has.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+/// How long a request with an unknown token waits for a topology that a peer already has. Several changes may follow each other.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 /// An empty file in the data directory of a node that has no cluster version yet. It distinguishes the node's store from one of the first
 /// release, which has no stored topology either.
 const MARKER_FILE: &str = "founding";

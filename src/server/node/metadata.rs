@@ -353,6 +353,22 @@ impl Handle {
         by: String,
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
+        let next = Box::pin(self.store_change(change, by, is_forced)).await?;
+
+        // The caller expects that at least this node uses the change once it has answered.
+        let mut known = self.shared.revision.subscribe();
+        let adopted = known.wait_for(|known| known.epoch >= next.epoch);
+        _ = tokio::time::timeout(ADOPT_MAX, adopted).await;
+        Ok(next)
+    }
+
+    /// Does not wait until this node uses the change. The task that adopts changes would wait for itself.
+    pub(super) async fn store_change(
+        &self,
+        change: MetadataChange,
+        by: String,
+        is_forced: bool,
+    ) -> Result<Revision, TopologyChangeError> {
         let Base {
             revision: mut current,
             decider,
@@ -492,13 +508,7 @@ impl Handle {
 
         Box::pin(self.admit_change(Some(METADATA))).await?;
         match self.call(request, TIMEOUT).await {
-            Outcome::Written(_) => {
-                // The caller expects that at least this node uses the change once it has answered.
-                let mut known = self.shared.revision.subscribe();
-                let adopted = known.wait_for(|known| known.epoch >= next.epoch);
-                _ = tokio::time::timeout(ADOPT_MAX, adopted).await;
-                Ok(next)
-            }
+            Outcome::Written(_) => Ok(next),
             Outcome::Denied(Denied::Condition(_)) => {
                 let found = self.read_revision(Some(decider)).await?;
                 Err(conflict(&found.map_or(current, |(newest, _)| newest)))

@@ -32,7 +32,7 @@ const REMOVED_FILE: &str = "removed";
 /// How often a node that has lost contact asks whether it was removed.
 const CHECK_REMOVAL_EVERY: Duration = Duration::from_secs(5);
 /// The pause between two announcements of this node's addresses. Doubles each time, in case two processes have the same name.
-const MOVE_PAUSE_MIN: Duration = Duration::from_secs(1);
+const MOVE_PAUSE_MIN: Duration = Duration::from_secs(3);
 const MOVE_PAUSE_MAX: Duration = Duration::from_mins(10);
 /// The version of an encoded [`SettledReport`].
 const REPORT_VERSION: u8 = 1;
@@ -314,7 +314,7 @@ impl Watch {
         {
             return;
         }
-        let moved = handle.try_change(MetadataChange::Move, handle.name(), false);
+        let moved = handle.store_change(MetadataChange::Move, handle.name(), false);
         match moved.await {
             Ok(_) => {
                 if self.moved_at.replace(Instant::now()).is_some() {
@@ -349,7 +349,7 @@ impl Watch {
         if progress.is_some_and(|known| known.unsettled.is_empty()) {
             let epoch = revision.epoch;
             let finish = MetadataChange::Finish { epoch };
-            let finished = handle.try_change(finish, "the cluster".to_owned(), false);
+            let finished = handle.store_change(finish, "the cluster".to_owned(), false);
             if let Err(error) = finished.await {
                 tracing::debug!(%error, epoch, "cannot complete the change yet");
             }

@@ -95,7 +95,7 @@ async fn a_revoked_token_is_refused_in_all_regions() {
         until("the other region knows the new token", async || {
             let asked = Instant::now();
             let (status, body) = curl(&cluster, &url, &["-H", &header]);
-            let has_waited = asked.elapsed() >= Duration::from_secs(1);
+            let has_waited = asked.elapsed() >= Duration::from_secs(2);
             assert!(status == 401 || status == 503 && has_waited, "{body}");
 
             new.get(KEYSPACE, b"k").await.is_ok()
