@@ -23,6 +23,8 @@ pub const LOG_BYTES_MAX: u64 = 16 << 20;
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The default for [`NodeConfig::unapplied_bytes_max`].
 pub const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
+/// Two each for the candidate's term, the votes, its first entry, and the former leader's copy of that.
+const SYNCS_PER_FAILOVER: u32 = 8;
 /// The default for [`NodeConfig::window_bytes_min`].
 pub const WINDOW_BYTES_MIN: usize = 128 << 10;
 /// The default for [`NodeConfig::delete_after`]. The undoing of a drop relies on it.
@@ -278,6 +280,11 @@ impl Context {
         let near = reported.filter(|(node, _)| self.config.layout.is_near(**node));
         near.map(|(_, (_, delay))| delay.latency)
             .fold(self.disk_meter.delay.latency, Duration::max)
+    }
+
+    /// How much longer the disks of this region make a change of the leader.
+    pub(super) fn failover_delay(&self) -> Duration {
+        self.sync_latency().saturating_mul(SYNCS_PER_FAILOVER)
     }
 
     pub(super) fn may_lead(&self) -> bool {

@@ -47,7 +47,10 @@ impl Node {
         }
 
         if forwarded.doubt.is_none() {
-            let traced_at = clocks.time.after(TRACE_TIME_MIN);
+            let traced_at = clocks
+                .time
+                .after(TRACE_TIME_MIN)
+                .after(self.context.failover_delay());
             forwarded.doubt_deadline =
                 traced_at.clamp(pending.deadline, pending.deadline_at_leader());
             self.trace(clocks, id, &forwarded);

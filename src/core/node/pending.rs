@@ -161,6 +161,16 @@ impl Pending {
         self.deadline.after(self.request.operation.grace())
     }
 
+    /// The deadline while no leader works on the request. Clients of Redis cannot choose theirs, so it follows the disks.
+    pub(super) fn deadline_in_failover(&self, failover_delay: Duration) -> Time {
+        if self.request.operation.may_wait() {
+            return self.deadline;
+        }
+        self.deadline
+            .after(failover_delay)
+            .min(self.deadline_at_leader())
+    }
+
     /// Whether the client may have timed out while this process was paused. No fence was raised then, so the request must not start.
     pub(super) fn is_abandoned(&self, now: Time) -> bool {
         now > self.deadline

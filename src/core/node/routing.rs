@@ -517,13 +517,15 @@ impl Node {
     pub(super) fn retry(&mut self, clocks: ClockReading) {
         self.retried_at = clocks.time;
         let own = self.context.config.layout.region;
+        let failover_delay = self.context.failover_delay();
+
         let mut retried = self.requests.take_parked(|_| true);
         for replica in self.replicas.values_mut() {
-            replica.expire(clocks.time, &mut self.services.outputs);
+            replica.expire(clocks.time, failover_delay, &mut self.services.outputs);
             retried.extend(replica.take_unserved(&self.context));
         }
         for pending in retried {
-            if pending.deadline <= clocks.time {
+            if pending.deadline_in_failover(failover_delay) <= clocks.time {
                 pending.time_out(own, &mut self.services.outputs);
             } else {
                 self.route(clocks, pending);

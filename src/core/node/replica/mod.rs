@@ -1114,11 +1114,17 @@ impl Replica {
     }
 
     /// Answers the requests whose deadline has passed.
-    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn expire(
+        &mut self,
+        now: Time,
+        failover_delay: Duration,
+        outputs: &mut Vec<Output>,
+    ) {
         let writes = self.writes.expire(now, outputs).into_iter();
         let tasks = self.evaluations.expire(
             now,
             self.is_serving_commands(),
+            failover_delay,
             self.given_to_applier,
             outputs,
         );

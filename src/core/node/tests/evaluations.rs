@@ -903,3 +903,28 @@ fn a_command_that_has_waited_at_a_busy_leader_is_still_traced_when_that_ends() {
     cluster.evaluate(cluster.leader().unwrap(), adds(1));
     assert_eq!(cluster.outcome(write), Some(DONE));
 }
+
+#[test]
+fn a_former_leader_waits_longer_for_the_fate_of_its_commands_if_syncs_are_slow() {
+    for (millis, early) in [(1, Some(Outcome::Unknown)), (250, None)] {
+        let mut cluster = start(&[A, B, C], &[]);
+        cluster.timeout = 2 * SECOND;
+        let latency = Duration::from_millis(millis);
+        let reading = DiskReading {
+            syncs: 1,
+            sync_time: latency,
+            latency,
+            busy_for: Duration::ZERO,
+        };
+        cluster.input(A, Input::DiskReading(reading));
+
+        let write = cluster.request(A, Operation::Task(0, Box::new(Task::commands(batch()))));
+        cluster.cut(A, &[B, C]);
+        cluster.evaluate(A, adds(1));
+
+        cluster.advance(3 * SECOND);
+        assert_eq!(cluster.outcome(write), early);
+        cluster.advance(2 * SECOND);
+        assert_eq!(cluster.outcome(write), Some(Outcome::Unknown));
+    }
+}

@@ -814,13 +814,15 @@ impl Evaluations {
         &mut self,
         now: Time,
         is_serving_commands: bool,
+        failover_delay: Duration,
         committed: LogIndex,
         outputs: &mut Vec<Output>,
     ) -> Vec<Pending> {
         self.blocked.expire(now, outputs);
         self.queue.extend(self.blocked.take_due(now));
         let is_late = |batch: &Pending| {
-            batch.deadline <= now && (!is_serving_commands || batch.deadline_at_leader() <= now)
+            batch.deadline_in_failover(failover_delay) <= now
+                && (!is_serving_commands || batch.deadline_at_leader() <= now)
         };
         for running in self.running.iter_mut().filter(|it| it.evaluation.is_some()) {
             // A large change takes long to apply, and its leader may have passed on its leadership because of that.
