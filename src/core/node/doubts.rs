@@ -10,9 +10,6 @@ use crate::node::requests::{Doubt, Forwarded};
 use crate::request::{Consistency, Operation, Request, WhenBehind};
 use crate::{Duration, Feature, NodeId, Session};
 
-/// A Redis command may have waited at a busy leader beyond its deadline. It still gets this long for an election and a trace.
-const TRACE_TIME_MIN: Duration = Duration::from_millis(1_300);
-
 impl Node {
     /// A node is gone or does not answer. It may have carried out the writes that were forwarded to it.
     pub(super) fn on_node_lost(&mut self, clocks: ClockReading, node: NodeId, doubt: Doubt) {
@@ -34,6 +31,8 @@ impl Node {
         mut forwarded: Forwarded,
         doubt: Doubt,
     ) {
+        forwarded.pending.doubted_at.get_or_insert(clocks.time);
+
         let pending = &forwarded.pending;
         let may_wait = Feature::Traces.is_in(self.context.config.layout.cluster_version)
             && matches!(pending.reply_to, ReplyTo::Client(_))
@@ -47,21 +46,14 @@ impl Node {
         }
 
         if forwarded.doubt.is_none() {
-            let traced_at = clocks
-                .time
-                .after(TRACE_TIME_MIN)
-                .after(self.context.failover_delay());
-            forwarded.doubt_deadline =
-                traced_at.clamp(pending.deadline, pending.deadline_at_leader());
-            self.trace(clocks, id, &forwarded);
+            self.trace(clocks, id, pending);
         }
         forwarded.doubt = Some(doubt);
         self.requests.put_back(id, forwarded);
     }
 
     /// Fences a write off, and asks the leader about it.
-    fn trace(&mut self, clocks: ClockReading, id: u64, forwarded: &Forwarded) {
-        let write = &forwarded.pending;
+    fn trace(&mut self, clocks: ClockReading, id: u64, write: &Pending) {
         let Some(attempt) = write.attempt() else {
             return;
         };
@@ -78,7 +70,7 @@ impl Node {
             wait: Duration::ZERO,
             when_behind: WhenBehind::Refuse,
         };
-        let lifetime = clocks.time..forwarded.doubt_deadline;
+        let lifetime = clocks.time..write.deadline_in_failover(self.context.failover_delay());
         let question = Pending::new(ReplyTo::Trace(id), question, lifetime, write.region);
         self.services.to_route.push(question);
     }

@@ -18,6 +18,8 @@ use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
 /// A request with more time than this can wait a little longer.
 const URGENT_WITHIN: Duration = Duration::from_millis(400);
+/// A Redis command may have waited at a busy leader beyond its deadline. It still gets this long for an election and a trace.
+const FAILOVER_TIME_MIN: Duration = Duration::from_millis(1_300);
 /// A commit waits for the running sync, and then for its own.
 const SYNCS_PER_COMMIT: u32 = 2;
 
@@ -45,6 +47,8 @@ pub(super) struct Pending {
     /// When the request reached this node.
     pub(super) arrived: Time,
     pub(super) deadline: Time,
+    /// When the node to which it was forwarded has first fallen silent.
+    pub(super) doubted_at: Option<Time>,
     /// The region that has to execute the request. For a strong keyspace it is always this node's, wherever the leader is.
     pub(super) region: RegionId,
     /// Whether this node may forward the request. If not, it replies with the leader.
@@ -72,6 +76,7 @@ impl Pending {
             request,
             arrived: lifetime.start,
             deadline: lifetime.end,
+            doubted_at: None,
             region,
             may_forward: true,
             fence: None,
@@ -161,14 +166,20 @@ impl Pending {
         self.deadline.after(self.request.operation.grace())
     }
 
+    /// How long the request may be kept waiting. A blocking command must not take an element for a client that has left.
+    pub(super) fn latest_start(&self) -> Time {
+        if self.request.operation.may_wait() {
+            self.deadline
+        } else {
+            self.deadline_at_leader()
+        }
+    }
+
     /// The deadline while no leader works on the request. Clients of Redis cannot choose theirs, so it follows the disks.
     pub(super) fn deadline_in_failover(&self, failover_delay: Duration) -> Time {
-        if self.request.operation.may_wait() {
-            return self.deadline;
-        }
-        self.deadline
-            .after(failover_delay)
-            .min(self.deadline_at_leader())
+        let after_election = self.doubted_at.map(|at| at.after(FAILOVER_TIME_MIN));
+        let deadline = self.deadline.max(after_election.unwrap_or(self.deadline));
+        deadline.after(failover_delay).min(self.latest_start())
     }
 
     /// Whether the client may have timed out while this process was paused. No fence was raised then, so the request must not start.
@@ -180,15 +191,15 @@ impl Pending {
 
     /// Whether a client's read or write would miss its deadline if it waited much longer for a reveal.
     pub(super) fn is_urgent(&self, now: Time, sync_time: Duration) -> bool {
-        let left = self.deadline.since(now);
+        let left = self.latest_start().since(now);
         let only_waits = matches!(
             self.request.operation,
             Operation::AwaitReplication { .. } | Operation::AwaitChanges(..)
         );
 
-        // The running step and the end of the wait must be committed first, and then a write itself.
+        // The running step and the end of the wait must be committed first, and then a write itself. One sync is to spare.
         let commits = 2 + u32::from(self.request.operation.may_write());
-        let for_syncs = sync_time.saturating_mul(commits * SYNCS_PER_COMMIT);
+        let for_syncs = sync_time.saturating_mul(commits * SYNCS_PER_COMMIT + 1);
         let margin = URGENT_WITHIN.min(now.since(self.arrived));
 
         !only_waits && left <= margin.max(for_syncs)

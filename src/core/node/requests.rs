@@ -35,8 +35,6 @@ pub(super) struct Forwarded {
     /// Whether the request is blocked, and so has no effect.
     pub(super) is_waiting: bool,
     pub(super) doubt: Option<Doubt>,
-    /// When it is given up, if it is in doubt.
-    pub(super) doubt_deadline: Time,
     pub(super) pending: Pending,
 }
 
@@ -114,7 +112,6 @@ impl Requests {
             is_relayed: may_forward,
             is_waiting,
             doubt: None,
-            doubt_deadline: pending.deadline,
             pending,
         };
         self.forwarded.insert(id, forwarded);
@@ -175,12 +172,13 @@ impl Requests {
         &mut self,
         now: Time,
         own_region: RegionId,
+        failover_delay: Duration,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> Vec<Forwarded> {
         let is_late = |forwarded: &Forwarded| {
             let pending = &forwarded.pending;
             if forwarded.doubt.is_some() {
-                return forwarded.doubt_deadline <= now;
+                return pending.deadline_in_failover(failover_delay) <= now;
             }
 
             // Another node may wait for the answer.

@@ -532,7 +532,10 @@ impl Node {
             }
         }
         let is_reachable = |node| self.context.is_reachable(node, clocks.time);
-        for late in self.requests.take_late(clocks.time, own, is_reachable) {
+        for late in self
+            .requests
+            .take_late(clocks.time, own, failover_delay, is_reachable)
+        {
             if let Some(read) = self.on_unanswered(late) {
                 read.time_out(own, &mut self.services.outputs);
             }

@@ -892,16 +892,21 @@ fn a_read_does_not_wait_for_the_round_of_a_former_leader_whose_store_stalls() {
 }
 
 #[test]
-fn a_command_that_has_waited_at_a_busy_leader_is_still_traced_when_that_ends() {
-    let mut cluster = start(&[A, B, C], &[]);
-    cluster.timeout = 2 * SECOND;
-    let write = cluster.request(B, Operation::Task(0, Box::new(Task::commands(batch()))));
-    cluster.advance(5 * SECOND);
+fn a_command_that_has_waited_at_a_busy_leader_is_still_repeated_when_that_ends() {
+    for is_read in [true, false] {
+        let mut cluster = start(&[A, B, C], &[]);
+        if is_read {
+            cluster.machine(B).node.context.config.may_write = |_| false;
+        }
+        cluster.timeout = 2 * SECOND;
+        let request = cluster.request(B, Operation::Task(0, Box::new(Task::commands(batch()))));
+        cluster.advance(5 * SECOND);
 
-    cluster.machines.remove(&A);
-    cluster.advance(SECOND);
-    cluster.evaluate(cluster.leader().unwrap(), adds(1));
-    assert_eq!(cluster.outcome(write), Some(DONE));
+        cluster.machines.remove(&A);
+        cluster.advance(SECOND);
+        cluster.evaluate(cluster.leader().unwrap(), adds(1));
+        assert_eq!(cluster.outcome(request), Some(DONE));
+    }
 }
 
 #[test]

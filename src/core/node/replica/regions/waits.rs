@@ -178,7 +178,7 @@ impl RegionWaits {
             needed: VersionVector::default(),
             unanswered: Vec::new(),
             dependencies: Vec::new(),
-            until: pending.deadline,
+            until: pending.latest_start(),
             pending,
         });
     }
