@@ -275,8 +275,11 @@ if (runs.some(run => run.events.length)) {
 
     const isRateChange = event.what.startsWith("rate ");
     const hasErrors = (/** @type {number} */ second) => run.series.some(point => point.second === second && point.errors > 0);
+
+    // At a low rate, a few requests that end in the next second are no relapse.
+    const withNext = (/** @type {number} */ second) => (total(second) + total(second + 1)) / 2;
     const bad = after.findLastIndex((count, since) => isRateChange
-      ? hasErrors(start + since) || count < (run.offered[start + since] ?? 0) * 0.9
+      ? hasErrors(start + since) || withNext(start + since) < (run.offered[start + since] ?? 0) * 0.9
       : count < before * 0.9);
 
     const recovered = bad === after.length - 1 ? "not" : bad + 1;
