@@ -35,7 +35,7 @@ const PREALLOCATED_BYTES: usize = 256 << 10;
 /// The sync of such a write takes about the latency of the disk.
 /// Amid larger writes, zeros would serve only a few syncs, and take much of a slow disk's rate.
 pub(super) const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
-/// So many writes get no zeros, beginning with a large one.
+/// A large write turns preallocation off for this many writes.
 const WRITES_WITHOUT_ZEROS: u8 = 16;
 /// A larger buffer is not kept for the next write.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;

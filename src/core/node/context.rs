@@ -23,7 +23,7 @@ pub const LOG_BYTES_MAX: u64 = 16 << 20;
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The default for [`NodeConfig::unapplied_bytes_max`].
 pub const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
-/// Two each for the candidate's term, the votes, its first entry, and the former leader's copy of that.
+/// A failover has four steps of up to two syncs each: the new term, the votes, the first entry, and its copy on the former leader.
 const SYNCS_PER_FAILOVER: u32 = 8;
 /// The default for [`NodeConfig::window_bytes_min`].
 pub const WINDOW_BYTES_MIN: usize = 128 << 10;
@@ -282,7 +282,7 @@ impl Context {
             .fold(self.disk_meter.delay.latency, Duration::max)
     }
 
-    /// How much longer the disks of this region make a change of the leader.
+    /// The time that the syncs of this region add to a failover.
     pub(super) fn failover_delay(&self) -> Duration {
         self.sync_latency().saturating_mul(SYNCS_PER_FAILOVER)
     }

@@ -166,7 +166,7 @@ impl Pending {
         self.deadline.after(self.request.operation.grace())
     }
 
-    /// How long the request may be kept waiting. A blocking command must not take an element for a client that has left.
+    /// The last time at which the request may begin. A blocking command must not take an element for a client that has left.
     pub(super) fn latest_start(&self) -> Time {
         if self.request.operation.may_wait() {
             self.deadline

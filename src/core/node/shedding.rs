@@ -22,7 +22,7 @@ pub(super) struct Shedding {
     queues: BTreeMap<KeyspaceId, Queue>,
     /// The number of requests that were refused.
     pub(super) refused: u64,
-    /// When the last one was, unless that was more than [`FORGET_AFTER`] ago.
+    /// The time of the last refusal. It is cleared after [`FORGET_AFTER`].
     refused_at: Option<Time>,
 }
 

@@ -37,7 +37,7 @@ const SPARE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const SPARE_STEP_MAX: Duration = Duration::from_secs(1);
 /// Connections beyond the limit that get a refusal, or the answer to a probe, at one time. Further ones are closed without a reply.
 pub const REFUSALS_MAX: usize = 64;
-/// With so many of them, each new one ends the oldest. So silent clients keep no probe out.
+/// When this many connections are beyond the limit, each new one closes the oldest, to leave room for probes.
 const REFUSALS_KEPT: usize = 48;
 /// A stopping server still takes requests for this long, so that those on their way are answered.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);

@@ -801,7 +801,7 @@ impl Evaluations {
         queue.chain(self.blocked.take_all()).collect()
     }
 
-    /// Removes the reads that wait for the writes of their rounds. The disk of a former leader may not finish these for long.
+    /// Removes the reads that wait for the writes of their rounds. A former leader may have a stalled disk.
     pub(super) fn take_reads(&mut self, config: &NodeConfig) -> Vec<Pending> {
         let tasks = self.running.iter_mut().flat_map(|it| &mut it.tasks);
         tasks
