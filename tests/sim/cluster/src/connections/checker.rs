@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sterna_core::KeyspaceId;
 use sterna_core::evaluation::Reply;
 use sterna_test_support::history::SimResult;
 
@@ -23,8 +24,8 @@ pub(super) struct Checker {
     registers: BTreeMap<(usize, u16), BTreeSet<Option<i64>>>,
     queues: BTreeMap<String, Queue>,
     pub(super) leases: BTreeMap<String, Lease>,
-    /// The members of sorted sets that a disk has shown with their second score.
-    raised: BTreeSet<i64>,
+    /// The members of sorted sets that a disk has shown with their second score, and the oldest copy of the keyspace that has.
+    raised: BTreeMap<i64, KeyspaceId>,
 }
 
 /// The number in a reply, or at its end.
@@ -152,10 +153,20 @@ impl Checker {
     }
 
     /// Checks the members that a disk has with the scores 1 and 2. No command lowers a score.
-    pub(super) fn check_scores(&mut self, low: &[Reply], high: &[Reply]) -> SimResult {
-        self.raised.extend(high.iter().filter_map(number));
-        let mut low = low.iter().filter_map(number);
-        match low.find(|it| self.raised.contains(it)) {
+    pub(super) fn check_scores(
+        &mut self,
+        copy: KeyspaceId,
+        low: &[Reply],
+        high: &[Reply],
+    ) -> SimResult {
+        for member in high.iter().filter_map(number) {
+            let oldest = self.raised.entry(member).or_insert(copy);
+            *oldest = copy.min(*oldest);
+        }
+
+        // After a growth, the old copy does not get the writes to the new one, whose id is higher.
+        let is_raised = |member: &i64| self.raised.get(member).is_some_and(|it| *it <= copy);
+        match low.iter().filter_map(number).find(is_raised) {
             Some(member) => Err(format!(
                 "half a member was removed: {member} has its old score"
             )),

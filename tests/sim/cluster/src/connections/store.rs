@@ -96,7 +96,9 @@ impl Simulation {
             ));
         }
         self.count("inspected transactions");
-        self.connections.checker.check_scores(low, high)
+        self.connections
+            .checker
+            .check_scores(partition.keyspace, low, high)
     }
 
     /// Checks what is left in the queues when all regions are equal.
