@@ -121,6 +121,14 @@ impl Clear {
         dots.sum::<usize>() * 16 + ranges.sum::<usize>()
     }
 
+    /// Whether it removes all that `other` does.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let is_known = |trim: &Trim| self.trims.iter().any(|known| trim.is_within(known));
+        self.all.upto.includes(&other.all.upto)
+            && other.all.ahead.iter().all(|dot| self.all.covers(*dot))
+            && other.trims.iter().all(is_known)
+    }
+
     /// Adds the removals of `other` to this clear.
     pub(crate) fn extend(&mut self, other: Self) {
         self.all.upto.join(&other.all.upto);

@@ -24,7 +24,7 @@ use super::{
 /// What the merge of a record has done.
 #[derive(Clone, Copy)]
 struct Merged {
-    /// Whether the record has changed. Freeing an expired value does not count.
+    /// Whether the record has changed. Freeing an expired value does not count, nor does another form of a clear.
     has_changed: bool,
     /// Whether the record had a value before the merge, or has one now.
     is_live: bool,
@@ -299,13 +299,13 @@ impl StateMachine {
 
     /// Visits the changes whose entries in the logs name a record.
     fn for_each_writer(&self, record: &Record, mut visit: impl FnMut(Dot)) {
-        // A clear also names the changes of other records.
-        if Feature::EarlyRemovals.is_in(self.state.cluster_version)
-            && !matches!(record, Record::Clear(_))
-        {
-            record.for_each_change(visit);
-        } else {
+        if !Feature::EarlyRemovals.is_in(self.state.cluster_version) {
             record.for_each_version(|_, dot| visit(dot));
+        } else if let Record::Clear(clear) = record {
+            // A clear also names the changes of other records.
+            clear.writers().for_each(visit);
+        } else {
+            record.for_each_change(visit);
         }
     }
 
@@ -375,6 +375,16 @@ impl StateMachine {
         };
         merging.changed.extend(is_visible.then(|| key.clone()));
         Ok(merged)
+    }
+
+    /// Whether a merge has left a clear as it was, apart from its form, which an older copy can change. If that counted as a repair, a
+    /// torn partition would pass on what the clear has removed ahead of its version vector.
+    fn is_same_clear(&self, ours: Option<&Record>, merged: Option<&Record>) -> bool {
+        let (Some(Record::Clear(ours)), Some(Record::Clear(merged))) = (ours, merged) else {
+            return false;
+        };
+
+        Feature::EarlyRemovals.is_in(self.state.cluster_version) && ours.includes(merged)
     }
 
     /// Whether a record has nothing from another region. Such records come back when that region has logged their repair.
@@ -531,7 +541,9 @@ impl StateMachine {
             let record = record.clone();
             record.map(|record| record.without_expired(Wall(u64::MAX)))
         };
-        let has_changed = ours != merged && freed(&ours) != freed(&merged);
+        let has_changed = ours != merged
+            && freed(&ours) != freed(&merged)
+            && !self.is_same_clear(ours.as_ref(), merged.as_ref());
         let is_live = ours
             .iter()
             .chain(&merged)

@@ -11,8 +11,9 @@ use super::{
     SWEEP_BUDGET, StateMachine, estimate_size, key_names, read_record,
 };
 use crate::{
-    CLUSTER_VERSION, Collection, ColumnFamily, Element, KeyspaceId, Origin, PartitionId, Read,
-    RecordKey, RegionId, Span, Store, StoreError, Timestamp, Token, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Clear, Collection, ColumnFamily, Dot, Element, KeyspaceId, Observed, Origin,
+    PartitionId, Read, Record, RecordKey, RegionId, Span, Store, StoreError, Timestamp, Token,
+    Trim, Wall, Write, WriteOp,
 };
 
 const PARTITION: PartitionId = PartitionId {
@@ -417,4 +418,59 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     ];
     applier.stage(ops, store).unwrap();
     assert_eq!(audited(store), Ok(()));
+}
+
+/// Whether the repair of a clear becomes a change of the region's own. It has applied the `known` changes.
+fn logs_repair(ours: &Clear, theirs: Clear, known: Dot) -> bool {
+    let mut region = Region::at_version(CLUSTER_VERSION);
+    let key = RecordKey::new("k".into(), Element::Clear(Collection::Set));
+    let ours = Record::Clear(ours.clone());
+    region
+        .machine
+        .replace(&key, Some(&ours), Wall(0), &mut region.store)
+        .unwrap();
+    region.machine.state.coverage.applied.add(known);
+
+    let mut sender = region.machine.state().coverage.clone();
+    for dot in theirs.writers() {
+        sender.applied.add(dot);
+        sender
+            .incarnations
+            .insert(dot.origin.region, dot.origin.incarnation);
+    }
+    region.apply(&Command::Repair {
+        records: vec![(key, Some(Record::Clear(theirs)))],
+        sender,
+        rules: rules(false),
+    });
+    region.machine.state().coverage.applied.get(ORIGIN) > 0
+}
+
+#[test]
+fn a_clear_is_logged_as_repaired_only_if_no_log_will_bring_its_removals() {
+    let dot = |region, number| Dot {
+        origin: Origin {
+            region: RegionId(region),
+            incarnation: 1,
+        },
+        number,
+    };
+    let clear_by = |dot| Clear {
+        dot,
+        all: Observed::default(),
+        trims: vec![Trim::writer(dot)],
+    };
+    let known = dot(3, 9);
+    let old = clear_by(dot(3, 5));
+    assert!(logs_repair(&old, clear_by(known), known));
+
+    // The dot of the merged clear hides a writer that has not arrived.
+    let mut later = clear_by(dot(2, 7));
+    assert!(!logs_repair(&old, old.clone().merge(later.clone()), known));
+
+    // The old copy changes only the dot, and drops what is observed twice.
+    later.extend(old.clone());
+    later.all.upto.add(dot(2, 6));
+    later.all.ahead.insert(dot(2, 6));
+    assert!(!logs_repair(&later, old, known));
 }

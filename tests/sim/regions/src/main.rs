@@ -132,6 +132,11 @@ mod tests {
     }
 
     #[test]
+    fn an_older_copy_of_a_clear_is_no_repair() {
+        assert_eq!(whole_states::run_seed(27_041_678, Output::Nothing), Ok(()));
+    }
+
+    #[test]
     fn regions_agree_on_a_swept_expiry_whose_change_is_lost() {
         assert_eq!(simulation::run_seed(99_526_309, Output::Nothing), Ok(()));
     }

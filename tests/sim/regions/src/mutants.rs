@@ -355,8 +355,8 @@ const RULES: &[Rule] = &[
     rule(
         "an early removal is no change of the region that it reaches",
         "core/state/merge.rs",
-        "Feature::EarlyRemovals.is_in(self.state.cluster_version)",
-        "false",
+        "!Feature::EarlyRemovals.is_in(self.state.cluster_version)",
+        "true",
     ),
     rule(
         "tables: leaders repair definitions",
