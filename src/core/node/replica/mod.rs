@@ -787,7 +787,10 @@ impl Replica {
                     .apply_delay
                     .delays(step.context.ticks, ready.committed, bytes)
         };
-        if ready.committed > self.given_to_applier && has_state && !is_delayed() {
+
+        // Others can commit before this disk has any of the log. After a crash, a state without a log would count as damage.
+        let can_apply = has_state && !self.is_uninitialized;
+        if ready.committed > self.given_to_applier && can_apply && !is_delayed() {
             let first = self.given_to_applier + 1;
             assert!(
                 ready.committed <= raft.last().index,

@@ -54,3 +54,19 @@ fn logs_are_small_on_a_full_disk() {
     cluster.advance(IDLE);
     assert_eq!(log_bytes(&cluster), [0, 0]);
 }
+
+#[test]
+fn a_new_replica_applies_nothing_before_its_log_is_on_disk() {
+    let mut cluster = Cluster::down(&[A, B, C]);
+    cluster.start_all(&[A, B, C]);
+    cluster.machine(C).is_hung = true;
+    cluster.advance(4 * SECOND);
+    cluster.must_put(A, "k", "v");
+    cluster.advance(SECOND);
+    assert_eq!(cluster.machine(C).applier.applied(PARTITION), 0);
+
+    cluster.machine(C).is_hung = false;
+    cluster.advance(SECOND);
+    assert!(cluster.machine(C).applier.applied(PARTITION) > 0);
+    assert!(cluster.is_equal());
+}

@@ -3,6 +3,7 @@
 //! Both are written and synced independently of each other. After a crash, the log must have every entry whose changes are not in
 //! the store, and the store must be in the state that the first entry assumes. Therefore
 //!
+//! - nothing is applied until the first write to the log is synced;
 //! - log entries are deleted only when the changes that they made in the store are synced;
 //! - the store is cleared only when the deletion of the log is synced, and a new log begins only when the store is synced again;
 //! - the log after a snapshot begins only when the snapshot is synced.
