@@ -355,6 +355,11 @@ impl Raft {
         }
     }
 
+    /// Whether [`Raft::on_synced`] has yet to be called for a write.
+    pub fn has_unsynced_writes(&self) -> bool {
+        self.synced_write < self.last_write
+    }
+
     /// All writes up to this one are on disk.
     pub fn on_synced(&mut self, id: WriteId) {
         self.synced_write = self.synced_write.max(id);

@@ -788,7 +788,7 @@ impl Replica {
                     .delays(step.context.ticks, ready.committed, bytes)
         };
 
-        // Others can commit before this disk has any of the log. After a crash, a state without a log would count as damage.
+        // The entry that founds a group can be committed before this disk has it. After a crash, a state without a log counts as damage.
         let can_apply = has_state && !self.is_uninitialized;
         if ready.committed > self.given_to_applier && can_apply && !is_delayed() {
             let first = self.given_to_applier + 1;

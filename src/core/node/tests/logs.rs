@@ -70,3 +70,24 @@ fn a_new_replica_applies_nothing_before_its_log_is_on_disk() {
     assert!(cluster.machine(C).applier.applied(PARTITION) > 0);
     assert!(cluster.is_equal());
 }
+
+#[test]
+fn a_recovery_without_quorum_waits_for_earlier_syncs() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.recovers_without_quorum = true;
+    cluster.restart(C);
+    cluster.advance(SECOND);
+    cluster.machine(C).is_hung = true;
+    cluster.must_put(A, "k", "v");
+
+    for id in [A, B] {
+        cluster.stop(id);
+        cluster.start_on(id, DiskId(100 + id.0), Memory::default());
+    }
+    cluster.advance(20 * SECOND);
+    assert_eq!(cluster.count(|it| matches!(it, Report::Recovered(_))), 0);
+
+    cluster.machine(C).is_hung = false;
+    cluster.advance(20 * SECOND);
+    assert_eq!(cluster.value(C, "k"), Some("v".into()));
+}

@@ -199,6 +199,12 @@ impl Replica {
         {
             return;
         }
+
+        // The new replica numbers its writes anew, and would take the sync of an old one for that of its own.
+        if raft.has_unsynced_writes() {
+            return;
+        }
+
         // The log stays. One more entry makes this replica the only member, another one begins a new incarnation.
         let (start, last) = (raft.log_start(), raft.last());
         let Some(log_start) = raft.snapshot_at(start.index) else {
