@@ -597,6 +597,27 @@ mod tests {
     }
 
     #[test]
+    fn preallocation_pauses_after_a_large_write() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut wal = open(directory.path()).unwrap();
+        let mut has_zeros_after = |bytes: u64| {
+            wal.write(&vec![1; usize::try_from(bytes).unwrap()])
+                .unwrap();
+            wal.file.metadata().unwrap().len() > wal.length
+        };
+
+        // These use up the zeros that the file began with.
+        for _ in 0..=PREALLOCATED_BYTES as u64 / SMALL_WRITE_BYTES_MAX {
+            has_zeros_after(SMALL_WRITE_BYTES_MAX + 1);
+        }
+
+        for _ in 1..WRITES_WITHOUT_ZEROS {
+            assert!(!has_zeros_after(SMALL_WRITE_BYTES_MAX));
+        }
+        assert!(has_zeros_after(SMALL_WRITE_BYTES_MAX));
+    }
+
+    #[test]
     fn what_was_written_is_found_again() {
         let mut rng = seeded_rng();
         for _ in 0..10 {

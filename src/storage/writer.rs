@@ -131,17 +131,15 @@ impl WriterThread {
         }
     }
 
-    /// How long writes of this size must take, so that the buffer lasts if the running checkpoint takes as long again. A full buffer
-    /// would stop all clients until its end.
+    /// The [`paced_time`] of writes of this size, if a checkpoint runs.
     fn buffer_time_for(&self, bytes: u64) -> Duration {
-        let running_for = self.checkpoint_began.elapsed();
-        if bytes == 0 || running_for < CHECKPOINT_SLOW || !self.checkpoint_done.is_empty() {
+        if !self.checkpoint_done.is_empty() {
             return Duration::ZERO;
         }
 
         let used = self.shared.snapshots.load().active.bytes() as u64;
-        let room = self.buffer_bytes.saturating_sub(used).max(bytes);
-        running_for.mul_f64(bytes as f64 / room as f64)
+        let room = self.buffer_bytes.saturating_sub(used);
+        paced_time(bytes, room, self.checkpoint_began.elapsed())
     }
 
     /// Begins the checkpoint that is due, and waits for a request. Returns `None` when a checkpoint or the conversion may be due.
@@ -315,5 +313,41 @@ impl WriterThread {
             snapshot: self.shared.snapshots.seal(),
             waiters: std::mem::take(&mut self.waiters),
         });
+    }
+}
+
+/// How long writes must take, so that the room in the buffer lasts if the running checkpoint takes as long again. A full buffer would
+/// stop all clients until its end.
+fn paced_time(bytes: u64, room: u64, running_for: Duration) -> Duration {
+    if bytes == 0 || running_for < CHECKPOINT_SLOW {
+        return Duration::ZERO;
+    }
+
+    running_for.mul_f64(bytes as f64 / room.max(bytes) as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_slow_checkpoint_paces_writes() {
+        let quick = CHECKPOINT_SLOW.saturating_sub(Duration::from_micros(1));
+        assert_eq!(paced_time(1, 4, quick), Duration::ZERO);
+        assert_eq!(paced_time(1, 4, CHECKPOINT_SLOW), CHECKPOINT_SLOW / 4);
+        assert_eq!(paced_time(0, 0, CHECKPOINT_SLOW), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_buffer_outlasts_a_checkpoint_of_a_minute() {
+        let batch_bytes = 10_000;
+        let mut room = 32_000_000;
+        let mut running_for = CHECKPOINT_SLOW;
+
+        while running_for < Duration::from_mins(1) {
+            assert!(room > batch_bytes, "full after {running_for:?}");
+            room -= batch_bytes;
+            running_for += paced_time(batch_bytes, room, running_for);
+        }
     }
 }

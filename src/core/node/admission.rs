@@ -222,6 +222,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_window_opens_for_a_burst_only_after_a_calm() {
+        let latency = Duration::from_millis(200);
+        let partition = PartitionId {
+            keyspace: KeyspaceId(1),
+            index: 0,
+        };
+        let mut admission = Admission::new(1_000);
+        admission.on_tick(latency);
+        assert_eq!(admission.window(), 25_000);
+
+        admission.set_load(partition, 25_000);
+        admission.on_tick(latency);
+        admission.set_load(partition, 0);
+        for _ in 1..CALM_TICKS {
+            admission.on_tick(latency);
+        }
+        assert_eq!(admission.window(), 5_000);
+
+        admission.on_tick(latency);
+        assert_eq!(admission.window(), 25_000);
+    }
+
+    #[test]
     fn a_large_batch_of_another_region_holds_up_the_next_one_and_no_client() {
         let keyspace = KeyspaceId(1);
         let partition = PartitionId { keyspace, index: 0 };

@@ -258,3 +258,30 @@ fn clients_are_served_in_time_while_slow_syncs_draw_out_a_reveal() {
     assert_eq!(own.errors, 0);
     assert!(own.longest > SECOND * 3 / 4, "nobody was held");
 }
+
+#[test]
+fn a_reveal_that_a_cut_has_stopped_holds_up_other_merges_only_briefly() {
+    let mut slow = start(&[A, B, C], &[D]);
+    slow.cluster.cut(D, &[A, B, C]);
+    for key in (0..60).chain([0]) {
+        slow.cluster.must_put(D, &format!("far-{key}"), VALUE);
+    }
+    slow.cluster.cuts.clear();
+    slow.cluster.connect(A, D);
+
+    let holds_up_merges = |slow: &mut SlowCluster| {
+        let now = present(slow.cluster.now, 0).time;
+        slow.cluster.machine(C).node.replicas[&PARTITION].is_in_fresh_reveal(now)
+    };
+    let has_begun = (0..2_000).any(|_| {
+        slow.step();
+        holds_up_merges(&mut slow)
+    });
+    assert!(has_begun);
+
+    slow.cluster.cut(C, &[A, B]);
+    (2..3 * SECOND / STEP).for_each(|_| slow.step());
+    assert!(holds_up_merges(&mut slow));
+    (0..2).for_each(|_| slow.step());
+    assert!(!holds_up_merges(&mut slow));
+}
