@@ -12,11 +12,14 @@ use crate::{
 };
 
 use super::{
-    CopyPosition, Growth, GrowthData, GrowthRequest, Page, PageQuery, Progress, data, request,
+    CopyPosition, Growth, GrowthData, GrowthRequest, Page, PageQuery, Progress, Scan, data, request,
 };
 
 /// The most entries of a journal that may wait for the copier.
 const BACKLOG_MAX: u64 = 5_000_000;
+/// After the records, pages are up to so many times as large. Each write to a table adds responses at the end of the scan, so from then on the
+/// copy must outrun its clients.
+const FINAL_PAGE_FACTOR: usize = 4;
 
 /// What the owner of a [`Copier`] must do.
 #[derive(Clone, PartialEq, Debug)]
@@ -49,6 +52,7 @@ pub struct Copier {
     children: Range<u16>,
     places_per_child: u16,
     share_bytes: usize,
+    final_share_bytes: usize,
     /// A child's share of the size limit, and what it does when that is full.
     child_capacity: Option<(u64, Eviction)>,
     phase: Phase,
@@ -69,6 +73,15 @@ impl Copier {
         // A stranded parent has no regions to drain, and its writes must be kept whatever their size.
         let regions = layout.regions(parent).into_iter().flat_map(BTreeMap::keys);
         let capacity = copy.cache.capacity.filter(|_| missed.is_none());
+
+        // Several parents are copied side by side anyway. The pages of a strong keyspace share the links between regions with its clients.
+        let (_, parents) = parent.place(layout.partitions);
+        let final_factor = if copy.is_strong() {
+            1
+        } else {
+            FINAL_PAGE_FACTOR.div_ceil(usize::from(parents))
+        };
+
         Some(Self {
             growth,
             parent,
@@ -76,6 +89,7 @@ impl Copier {
             children: layout.children(parent, growth.copy)?,
             places_per_child: PartitionId::COUNT_MAX / count,
             share_bytes,
+            final_share_bytes: final_factor * share_bytes,
             child_capacity: capacity.map(|it| (it.bytes_max / u64::from(count), it.eviction)),
             phase: Phase::Idle,
             progress: Vec::new(),
@@ -180,10 +194,16 @@ impl Copier {
 
     fn export(&mut self) -> Step {
         self.phase = Phase::Export;
+        let from = self.position();
+        let share_bytes = match from.scan {
+            Scan::Start | Scan::Definitions(_) | Scan::Records(_) => self.share_bytes,
+            Scan::Responses(_) | Scan::Done => self.final_share_bytes,
+        };
+
         let export = GrowthRequest::Export(PageQuery {
             stage: self.growth.stage,
-            from: self.position(),
-            share_bytes: self.share_bytes,
+            from,
+            share_bytes,
         });
         Step::Send(vec![request(
             self.growth.source,

@@ -183,6 +183,8 @@ pub enum Feature {
     ArchiveBudget,
     /// `even_placement` in the topology file.
     EvenPlacement,
+    /// The pages of a growth leave out the changed rows that its scan has yet to reach.
+    SparsePages,
 }
 
 impl Feature {
@@ -260,7 +262,8 @@ impl Feature {
             | Self::HealthReports
             | Self::Traces
             | Self::ArchiveBudget
-            | Self::EvenPlacement => 10,
+            | Self::EvenPlacement
+            | Self::SparsePages => 10,
         }
     }
 

@@ -57,6 +57,7 @@ impl Prefetch {
                 inbound: Inbound::Changes(page, _),
                 ..
             } => page.records,
+            Command::Import(page) => page.records,
             Command::Repair { records, .. } => records,
             _ => Vec::new(),
         };

@@ -37,6 +37,13 @@ impl Replica {
             GrowthRequest::Import(_) if !layout.is_copy(self.partition) && self.has_begun() => {
                 return Err(Unavailable::Growing);
             }
+            // The parent may already make its pages by the rules of the later version.
+            GrowthRequest::Import(_)
+                if Feature::SparsePages.is_in(layout.cluster_version)
+                    && !Feature::SparsePages.is_in(self.applied.state.cluster_version) =>
+            {
+                return Err(Unavailable::Growing);
+            }
             GrowthRequest::Import(_) if context.disk_space > DiskSpace::Enough => {
                 return Err(Unavailable::DiskFull);
             }

@@ -17,6 +17,7 @@ use crate::{
     Element, Feature, KeyspaceKind, PartitionId, Read, Record, RecordKey, State, Token, Wall,
 };
 
+use super::journal::TRUNCATED_MAX;
 use super::{Journal, RowKey, progress};
 
 /// What a row counts beside its size.
@@ -72,7 +73,10 @@ pub(super) fn page(
     };
     // A large record fills a page by itself.
     reader.bytes = reader.bytes.saturating_sub(share_bytes);
-    let journal = Some(reader.add_changes(after)?);
+
+    let is_sparse = Feature::SparsePages.is_in(state.cluster_version);
+    let scanned = if is_sparse { &scan } else { &Scan::Done };
+    let journal = Some(reader.add_changes(after, scanned)?);
     if !scans_definitions {
         reader.add_definitions()?;
     }
@@ -117,9 +121,10 @@ struct Reader<'a, S> {
 
 impl<S: Read> Reader<'_, S> {
     /// Adds the rows that have changed after an entry of the journal, without duplicates. Returns the last entry that the page covers.
-    fn add_changes(&mut self, mut last: u64) -> Result<u64, StoreError> {
+    fn add_changes(&mut self, mut last: u64, scanned: &Scan) -> Result<u64, StoreError> {
         let (space, mut rows) = (ColumnFamily::Meta, BTreeMap::new());
-        for number in (last + 1..=self.page.as_of).take(self.share_bytes.div_ceil(ROW_BYTES)) {
+        let end = self.page.as_of.min(last + TRUNCATED_MAX);
+        for number in (last + 1..=end).take(self.share_bytes.div_ceil(ROW_BYTES)) {
             let name = names::journal_entry(self.partition, number);
             rows.insert(
                 load(self.store, space, &name)?.ok_or(StoreError::Damaged { space, name })?,
@@ -131,12 +136,32 @@ impl<S: Read> Reader<'_, S> {
         {
             match row {
                 _ if self.bytes >= self.share_bytes => break,
+                _ if self.is_left_to_scan(&row, scanned)? => {}
                 RowKey::Record(key) => self.add_current(key)?,
                 RowKey::Response(until, id) => self.add_response(until, id)?,
             }
             last = number;
         }
         Ok(last)
+    }
+
+    /// Whether the rest of the scan will bring a row. It brings no deletions.
+    fn is_left_to_scan(&self, row: &RowKey, scanned: &Scan) -> Result<bool, StoreError> {
+        let has_tables = self.partition.kind() == KeyspaceKind::Tables;
+        let (space, position, name) = match row {
+            // Children need a definition before its items.
+            RowKey::Record(key) if has_tables && key.element == Element::Value => return Ok(false),
+            RowKey::Record(key) => {
+                let name = key.stored(self.partition.records());
+                (ColumnFamily::Records, Scan::Records(name.clone()), name)
+            }
+            RowKey::Response(until, id) => {
+                let name = names::idempotency_expires(self.partition, *until, *id);
+                (ColumnFamily::Meta, Scan::Responses(name.clone()), name)
+            }
+        };
+
+        Ok(position > *scanned && self.store.get(space, &name)?.is_some())
     }
 
     fn add_current(&mut self, key: RecordKey) -> Result<(), StoreError> {

@@ -3,7 +3,7 @@
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save, with_checksum};
 use crate::state::growth::{Inheritance, Page, Progress, Scan};
 use crate::state::{ChangeLog, StateMachine, names};
-use crate::{Origin, PartitionId, Read, Record, State};
+use crate::{Feature, Origin, PartitionId, Read, Record, State};
 
 pub(in crate::state) fn progress(
     partition: PartitionId,
@@ -40,7 +40,11 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let mut progress = progress(self.partition, store)?;
-        if !progress.accepts(page) {
+
+        // Such a page may lack the changes to the last rows that this child has.
+        let ends_early = Feature::SparsePages.is_in(self.state.cluster_version)
+            && page.to.scan < progress.position.scan;
+        if ends_early || !progress.accepts(page) {
             return Ok(());
         }
 

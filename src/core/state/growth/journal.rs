@@ -6,8 +6,8 @@ use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
 use crate::state::{StateMachine, names};
 use crate::{PartitionId, Read, RecordKey, Wall};
 
-/// The most entries that one command deletes.
-const TRUNCATED_MAX: u64 = 8_192;
+/// The most entries that one command deletes. There is one command for each page.
+pub(super) const TRUNCATED_MAX: u64 = 8_192;
 
 /// The extent of a journal. Its entries are numbered without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

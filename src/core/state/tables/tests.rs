@@ -15,7 +15,7 @@ use crate::model::tables::{
     KeyAttribute, RangeQuery, RedoPosition, RedoQuery, Schema, StreamSpec, StreamView, TableData,
     TableOutcome, TableRead, TableRef, TableTask, TableVersion, TransactionId,
 };
-use crate::state::growth::{GrowthData, GrowthRequest, PageQuery};
+use crate::state::growth::{CopyPosition, GrowthData, GrowthRequest, Page, PageQuery};
 use crate::state::{Outgoing, audit, growth, names, read_record};
 use crate::{
     ColumnFamily, Command, KeyspaceId, Memory, Order, Origin, PartitionId, Read as _, RecordKey,
@@ -438,19 +438,74 @@ fn anti_entropy_removes_a_tombstone_of_a_dropped_table_that_the_other_region_ign
 impl Replica {
     /// The next page for a child that takes all rows.
     fn page_for(&self, child: &Self) -> Command {
-        let from = growth::progress(PARTITION, &child.store).unwrap().position;
+        Command::Import(self.page_from(child.copy_position(), 200))
+    }
+
+    fn copy_position(&self) -> CopyPosition {
+        growth::progress(PARTITION, &self.store).unwrap().position
+    }
+
+    fn page_from(&self, from: CopyPosition, share_bytes: usize) -> Box<Page> {
         let export = GrowthRequest::Export(PageQuery {
             stage: 1,
             from,
-            share_bytes: 200,
+            share_bytes,
         });
         let Ok(GrowthData::Page(Some(page))) =
             growth::answer(PARTITION, 1, export, Wall(NOW), &self.store)
         else {
             panic!("no page");
         };
-        Command::Import(page)
+        page
     }
+}
+
+/// A parent with 100 items whose journal has just begun, and an empty child.
+fn parent_and_child(cluster_version: u16) -> [Replica; 2] {
+    let [mut parent, child] = [(); 2].map(|()| {
+        let mut replica = Replica::new(1);
+        replica.apply(&Command::Raise { cluster_version });
+        replica
+    });
+
+    parent.apply(&define(2));
+    parent.apply(&put_items(100));
+    parent.apply(&Command::Journal {
+        epoch: 1,
+        after: Some(0),
+    });
+    [parent, child]
+}
+
+#[test]
+fn a_page_has_no_changes_that_the_scan_will_bring() {
+    for (cluster_version, wanted) in [(9, 1), (10, 0)] {
+        let [mut parent, child] = parent_and_child(cluster_version);
+        parent.apply(&write(vec![
+            Effect::Item(key(99), Some(ITEM.into())),
+            Effect::Remember(1, 5, "response".into()),
+        ]));
+
+        let page = parent.page_from(child.copy_position(), 2_000);
+        let copies = page.records.iter().filter(|it| it.0 == key(99));
+        assert_eq!((copies.count(), page.responses.len()), (wanted, wanted));
+        assert_eq!(page.to.journal, Some(page.as_of));
+    }
+}
+
+#[test]
+fn a_child_that_is_ahead_of_another_misses_no_change() {
+    let [mut parent, mut child] = parent_and_child(10);
+    let behind = child.copy_position();
+    child.apply(&Command::Import(parent.page_from(behind.clone(), 8_000)));
+
+    parent.apply(&write(vec![Effect::Item(key(20), None)]));
+    child.apply(&Command::Import(parent.page_from(behind, 1_000)));
+
+    child.apply(&Command::Import(
+        parent.page_from(child.copy_position(), 1 << 20),
+    ));
+    assert_eq!(child.rows(b"X"), parent.rows(b"X"));
 }
 
 #[test]
