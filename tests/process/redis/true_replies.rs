@@ -1,7 +1,7 @@
 //! The rules for replies in `docs/reliability.md`, while single links lose all packets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -38,22 +38,24 @@ fn is_done(reply: &str) -> Option<bool> {
 }
 
 /// A client that alone uses its database, and never repeats a command. So it knows what it may find there.
-struct Model {
+struct Model<'a> {
     client: RedisClient,
     /// The possible values of the keys `a` and `b`, which only transactions change.
     values: BTreeSet<Option<u64>>,
     /// Items that are perhaps in its queue; true if their push was acknowledged.
     items: BTreeMap<u64, bool>,
     unknown_pops: usize,
-    unknown: usize,
+    /// The unknown outcomes of all clients.
+    unknown: &'a AtomicUsize,
     database: usize,
 }
 
-impl Model {
+impl Model<'_> {
     fn call(&mut self, commands: &str) -> (String, Option<bool>) {
         let replies = self.client.call_brief(commands);
         let done = is_done(&replies);
-        self.unknown += usize::from(done.is_none());
+        self.unknown
+            .fetch_add(usize::from(done.is_none()), Ordering::Relaxed);
         (replies.rsplit('|').next().unwrap().to_owned(), done)
     }
 
@@ -129,8 +131,8 @@ impl Model {
         }
     }
 
-    /// Works until `is_over`, and checks what is left. Returns how many outcomes were unknown.
-    fn run(mut self, is_over: &AtomicBool, mut rng: fastrand::Rng) -> usize {
+    /// Works until `is_over`, and checks what is left.
+    fn run(mut self, is_over: &AtomicBool, mut rng: fastrand::Rng) {
         assert_eq!(self.client.call(&format!("SELECT {}", self.database)), "OK");
         for unique in (1..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
             self.step(unique, &mut rng);
@@ -147,7 +149,6 @@ impl Model {
             "lost: {:?}",
             self.items
         );
-        self.unknown
     }
 }
 
@@ -166,9 +167,10 @@ async fn replies_are_true_while_single_links_lose_all_packets() {
         );
     }
     rng.shuffle(&mut all);
-    let unknown: usize = block_in_place(|| {
+
+    let unknown = AtomicUsize::new(0);
+    block_in_place(|| {
         std::thread::scope(|scope| {
-            let mut clients = Vec::new();
             for (index, node) in nodes.iter().cycle().take(3 * nodes.len()).enumerate() {
                 for keyspace in ["ordinary", "strong"] {
                     let model = Model {
@@ -176,29 +178,36 @@ async fn replies_are_true_while_single_links_lose_all_packets() {
                         values: [None].into(),
                         items: BTreeMap::new(),
                         unknown_pops: 0,
-                        unknown: 0,
+                        unknown: &unknown,
                         database: index + 1,
                     };
                     let (rng, is_over) = (rng.fork(), &is_over);
-                    clients.push(scope.spawn(move || model.run(is_over, rng)));
+                    scope.spawn(move || model.run(is_over, rng));
                 }
             }
             Handle::current().block_on(async {
                 // The faults are times, and so is the rest in which late messages arrive.
-                for link in all {
+                let cut = async |link, millis| {
                     links.cut([link]);
-                    tokio::time::sleep(Duration::from_millis(rng.u64(500..=4_000))).await;
+                    tokio::time::sleep(Duration::from_millis(millis)).await;
                     links.cut([]);
                     tokio::time::sleep(Duration::from_millis(1_500)).await;
+                };
+                for link in &all {
+                    cut(*link, rng.u64(500..=4_000)).await;
+                }
+
+                // Commands outwait a short cut, and the links of the leaders may have drawn only such.
+                let are_all_known = || unknown.load(Ordering::Relaxed) == 0;
+                for link in all.iter().take_while(|_| are_all_known()) {
+                    cut(*link, 6_000).await;
                 }
             });
             is_over.store(true, Ordering::Relaxed);
-            clients
-                .into_iter()
-                .map(|client| client.join().unwrap())
-                .sum()
-        })
+        });
     });
+
+    let unknown = unknown.into_inner();
     println!("{unknown} unknown outcomes");
     assert!(unknown > 0, "no command was under way on a link");
 }
