@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::handle::Handle;
 use super::metadata::MetadataChange;
 
-/// Half of a page.
+/// Half of a page, until the records are copied. Later pages may be larger.
 pub(super) const SHARE_BYTES: usize = 512 << 10;
 /// The time limit of a copier's requests. A page may have a large value.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(10);
