@@ -137,6 +137,13 @@ mod tests {
     }
 
     #[test]
+    fn a_clear_is_no_repair_while_one_of_its_writers_may_arrive() {
+        for seed in [27_060_064, 27_061_617] {
+            assert_eq!(whole_states::run_seed(seed, Output::Nothing), Ok(()));
+        }
+    }
+
+    #[test]
     fn regions_agree_on_a_swept_expiry_whose_change_is_lost() {
         assert_eq!(simulation::run_seed(99_526_309, Output::Nothing), Ok(()));
     }
