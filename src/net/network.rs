@@ -227,12 +227,17 @@ impl Network {
 
     /// Whether this node was removed from the cluster without noticing: another region says so, and there is no connection to any other
     /// region. In a cluster of one region, any node counts.
-    pub fn was_removed(&self) -> bool {
+    ///
+    /// Connections to the `leaving` nodes do not count: nodes that are removed together stay connected to each other.
+    pub fn was_removed(&self, leaving: &BTreeSet<NodeId>) -> bool {
         let peers = self.peers.load();
         let has_regions = peers.present.values().any(|peer| peer.is_remote);
         let others = peers.present.values();
         let mut witnesses = others.filter(|peer| peer.is_remote || !has_regions);
-        let is_connected = witnesses.clone().any(|peer| peer.stats().is_connected);
+
+        let mut staying = witnesses.clone().filter(|it| !leaving.contains(&it.node));
+        let is_connected = staying.any(|peer| peer.stats().is_connected);
+
         !is_connected && witnesses.any(|peer| peer.reported_removal.load(Ordering::Relaxed))
     }
 

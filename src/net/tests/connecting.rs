@@ -187,6 +187,26 @@ async fn totals_include_removed_peers() {
     assert!(is_kept, "{before:?} {after:?}");
 }
 
+#[tokio::test]
+async fn nodes_that_leave_together_learn_of_their_removal() {
+    for regions in [["eu", "eu", "eu"], ["eu", "us", "ap"]] {
+        let nodes = Vec::from_iter(["a", "b", "c"].into_iter().zip(regions));
+        let mut cluster = Cluster::new(&nodes);
+        let [staying, mut first, second] = [0, 1, 2].map(|index| cluster.start(index));
+        first.connected(2).await;
+
+        let leaving = [first.id, second.id].into();
+        assert!(!first.network.was_removed(&leaving));
+
+        staying.network.set_peers(BTreeMap::new());
+        staying.network.set_removed(["b".into(), "c".into()].into());
+        until("the removal", || first.network.was_removed(&leaving)).await;
+
+        // One witness is not believed while a node that stays keeps its connection.
+        assert!(!first.network.was_removed(&[first.id].into()));
+    }
+}
+
 /// Nodes of earlier releases refuse connections from nodes with a larger id, and connect themselves.
 #[tokio::test]
 async fn earlier_release_that_refuses_the_direction_is_waited_for() {

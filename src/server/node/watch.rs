@@ -1,6 +1,6 @@
 //! Watches the stored topology: adopts each revision, reports this node's addresses and settled partitions, and completes changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -107,7 +107,10 @@ pub(super) async fn watch(
         let mut is_removed = false;
         if asked_at.elapsed() >= CHECK_REMOVAL_EVERY {
             asked_at = Instant::now();
-            is_removed = handle.shared.network.was_removed();
+            is_removed = handle
+                .shared
+                .network
+                .was_removed(&handle.leaving_together());
             handle.greet_removed();
         }
         let is_member = if founding.has_version() {
@@ -385,6 +388,22 @@ impl Handle {
         });
         shared.founding.set_version(report, &shared.network);
         layout
+    }
+
+    /// The nodes that are leaving the cluster, if this is one of them.
+    fn leaving_together(&self) -> BTreeSet<NodeId> {
+        let revision = self.revision();
+        if revision.unfinished.is_empty() {
+            return BTreeSet::new();
+        }
+
+        // The revision is in use, so its texts can be parsed.
+        let nodes = revision.leaving().into_iter().flatten();
+        let mut leaving: BTreeSet<NodeId> = nodes.map(|node| node.id).collect();
+        if !leaving.contains(&self.node()) {
+            leaving.clear();
+        }
+        leaving
     }
 
     /// Greets the removed nodes whose addresses the file still has. If two regions have removed each other by force, nobody else dials.
