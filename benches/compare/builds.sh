@@ -7,6 +7,8 @@ source "$(dirname "$0")/arguments.sh"
 for _ in $(seq "$rounds"); do
     for sterna in "${binaries[@]}"; do
         start_sterna 3
+        # Leaders need a few seconds of load before they gather.
+        seconds=5 sterna_load 64 write >/dev/null
         for workload in write read; do
             echo "$sterna, HTTP $workload: $(seconds=4 sterna_load 64 $workload)"
         done

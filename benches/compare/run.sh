@@ -14,6 +14,8 @@ load=$(find_load)
 lean_loads() { # server, addresses...
     local clients workload
     await "$load" "$1" fill "${@:2}"
+    # The leaders of Sterna need a few seconds of load before they gather.
+    "$load" --seconds $seconds "$1" writes "${@:2}" >/dev/null
     for clients in 1 64; do
         for workload in writes reads; do
             measure_load "$1, $clients clients, $workload" "$load" --clients $clients --seconds $seconds "$1" $workload "${@:2}"

@@ -75,6 +75,7 @@ impl Lane {
             | Message::DiskDelay(_)
             | Message::Unheard
             | Message::Handicaps(_)
+            | Message::Colocate
             | Message::ClusterVersion(_) => Self::Control,
             Message::Consensus(_) => Self::Consensus,
             Message::Request { .. }

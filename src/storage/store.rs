@@ -400,6 +400,11 @@ impl Store {
         self.shared.watchdog.busy_for(Instant::now())
     }
 
+    /// Whether many lookups wait for the disk.
+    pub fn is_cold(&self) -> bool {
+        self.shared.is_cold()
+    }
+
     /// What the node needs to know of the disk's speed.
     pub fn disk_reading(&self) -> DiskReading {
         let counters = &self.shared.counters;

@@ -185,6 +185,8 @@ pub enum Feature {
     EvenPlacement,
     /// The pages of a growth leave out the changed rows that its scan has yet to reach.
     SparsePages,
+    /// Under many small writes, the leaders of a region move to one node.
+    Colocation,
 }
 
 impl Feature {
@@ -263,7 +265,8 @@ impl Feature {
             | Self::Traces
             | Self::ArchiveBudget
             | Self::EvenPlacement
-            | Self::SparsePages => 10,
+            | Self::SparsePages
+            | Self::Colocation => 10,
         }
     }
 

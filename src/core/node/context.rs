@@ -70,6 +70,8 @@ pub struct NodeConfig {
     pub unapplied_bytes_max: u64,
     /// Its leaders may have this much in their logs that is not applied, however slow the node is.
     pub window_bytes_min: usize,
+    /// From so many log entries a second on one node, it pays to have the leaders of a region there.
+    pub colocation_entries_min: u64,
     /// The data of a replica that was removed from its group is deleted after this time. Until then the change can be undone
     /// without copying the data again.
     pub delete_after: Duration,

@@ -78,6 +78,8 @@ pub enum Input {
     Layout(Box<Layout>),
     /// How fast the store works. It comes with each tick.
     DiskReading(DiskReading),
+    /// How much of its time the process has lately used, in percent. A node that never hears this takes no leaders from the others.
+    Utilisation(u8),
     /// From now on, clients of this node cache keys of these keyspaces.
     Tracked(BTreeSet<KeyspaceId>),
     /// The node is about to stop. It transfers its leaderships.

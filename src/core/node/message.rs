@@ -160,6 +160,8 @@ pub enum Message {
     Unheard,
     /// Precedes each [`Message::Hello`] within a region, unless all is well. Only between nodes that know cluster version 10.
     Handicaps(HandicapReport),
+    /// Follows each [`Message::Hello`] while the sender wants the leaders of its region. Since cluster version 10.
+    Colocate,
 }
 
 impl Message {

@@ -10,6 +10,7 @@ mod changed_keys;
 mod chunks;
 mod clock;
 mod closing;
+mod colocation;
 mod context;
 mod disk_speed;
 mod doubts;
@@ -56,6 +57,7 @@ pub use applier::{Applied, Applier, SnapshotItem, StoreOp, StoredPartition, Sync
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
 pub use clock::ClockDifferences;
+pub use colocation::{COLOCATION_ENTRIES_MIN, UTILISATION_EVERY};
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
     WINDOW_BYTES_MIN,
@@ -279,6 +281,7 @@ impl Node {
             }
             Input::Layout(layout) => self.on_layout(clocks, *layout),
             Input::DiskReading(reading) => self.on_disk_reading(clocks.time, reading),
+            Input::Utilisation(percent) => self.on_utilisation(clocks.time, percent),
             Input::Tracked(keyspaces) => {
                 StepContext::new(clocks, &self.context, &mut self.services)
                     .with_tracking(|tracking, node| tracking.set_own(keyspaces, node));
@@ -428,6 +431,8 @@ impl Node {
             self.group_commit.wait(partition);
         } else if may_propose && replica.propose_writes(step) {
             self.group_commit.on_proposed(partition);
+            let layout = &self.context.config.layout;
+            step.services.colocation.on_proposed(partition, layout);
         }
         let tuning = GroupTuning::of(&step.context.config.layout, partition);
         for (to, message) in replica.flush(step) {
@@ -652,6 +657,7 @@ impl Node {
             Message::DiskDelay(delay) => {
                 self.context.disk_delays.insert(from, (clocks.time, delay));
             }
+            Message::Colocate => self.services.colocation.on_invitation(clocks.time, from),
             Message::Handicaps(report) => self.handicaps.on_report(clocks.time, from, report),
             Message::Report(report) => self.on_report(from, report),
             Message::IsMember { partition, disk } => self.on_is_member(from, partition, disk),

@@ -70,7 +70,31 @@ impl Node {
                 let message = Message::DiskDelay(delay);
                 self.services.outputs.push(Output::Send(node, message));
             }
+
+            if self.services.colocation.is_inviting(now) && self.context.config.layout.is_near(node)
+            {
+                self.services
+                    .outputs
+                    .push(Output::Send(node, Message::Colocate));
+            }
         }
+    }
+
+    /// Decides whether this node [takes the leaders](super::colocation) of its neighbours.
+    pub(super) fn on_utilisation(&mut self, now: Time, percent: u8) {
+        let config = &self.context.config;
+
+        // Such a node has no time to spare, even if its processors are idle.
+        let is_fit = self.context.may_lead()
+            && !self.context.disk_meter.delay.is_slow()
+            && !self.services.admission.shedding.is_active();
+        let may_host = is_fit && Feature::Colocation.is_in(config.layout.cluster_version);
+        let percent = if may_host { percent } else { 100 };
+
+        let entries_min = config.colocation_entries_min;
+        self.services
+            .colocation
+            .on_utilisation(now, percent, entries_min, &config.layout);
     }
 
     /// Compares this node's disk with those of its neighbours, and hands over to clearly faster ones.

@@ -9,6 +9,7 @@ use crate::model::time::micros;
 use crate::node::admission::Admission;
 use crate::node::changed_keys::Changed;
 use crate::node::closing::Closing;
+use crate::node::colocation::Colocation;
 use crate::node::context::{Context, NodeConfig};
 use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::Layout;
@@ -60,6 +61,7 @@ pub(super) struct Services {
     /// How many leaderships may still be transferred to preferred leaders in this tick. Only a few, because writes to a
     /// partition wait during its transfer.
     transfers_left: usize,
+    pub(super) colocation: Colocation,
     /// The time until which the bytes copied so far use up the rate limit.
     copied_until: Time,
 }
@@ -85,6 +87,7 @@ impl Services {
             last_number: 0,
             moving: BTreeSet::new(),
             transfers_left: 0,
+            colocation: Colocation::default(),
             copied_until: now,
         }
     }

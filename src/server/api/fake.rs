@@ -87,6 +87,7 @@ impl MemoryNode {
             starts_empty: false,
             recovers_without_quorum: false,
             window_bytes_min: node::WINDOW_BYTES_MIN,
+            colocation_entries_min: node::COLOCATION_ENTRIES_MIN,
             may_write: sterna_dispatch::may_write,
         };
         let store = Memory::default();

@@ -10,7 +10,8 @@ use sterna_wire::StageTotals;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, NodeHandle, millis};
-use crate::metrics::{STEP_SECONDS, Traffic, float, processor_time};
+use crate::metrics::{STEP_SECONDS, Traffic, float};
+use crate::node::processor_time;
 
 use super::contention::ContentionHistory;
 

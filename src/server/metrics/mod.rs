@@ -542,19 +542,6 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(kibibytes * 1024)
 }
 
-/// The time that this process has spent in its own code, and in the kernel. `None` unless the system is Linux.
-pub(crate) fn processor_time() -> Option<[Duration; 2]> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // Fields 14 and 15, in hundredths of a second. Field 2 is a name in parentheses, which may contain spaces.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut next = || {
-        Some(Duration::from_millis(
-            10 * fields.next()?.parse::<u64>().ok()?,
-        ))
-    };
-    Some([next()?, next()?])
-}
-
 #[cfg(test)]
 mod tests {
     use sterna_core::KeyspaceId;

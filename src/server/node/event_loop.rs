@@ -22,6 +22,7 @@ use super::disk::archive_budget;
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
 use super::outage::{Outage, OutageDetector, present_outages};
 use super::ready::{DiskShortage, space};
+use super::utilisation::{Usage, UtilisationMeter, processor_time};
 
 /// Events that are handled before the outputs are executed.
 const EVENTS_PER_TURN_MAX: usize = 512;
@@ -67,6 +68,7 @@ pub(super) struct LoopState {
     last_view: Time,
     outages: OutageDetector,
     space: DiskSpace,
+    utilisation: UtilisationMeter,
     /// When a keyspace was last seen growing.
     growing_at: Option<Time>,
     /// The keyspaces with `CLIENT TRACKING`, as last reported to the [`Node`].
@@ -182,6 +184,7 @@ impl EventLoop {
             self.node.step(now, Input::Tick);
             self.check_disk();
             self.check_trackers(now);
+            self.check_utilisation(now);
         }
         self.execute_outputs(now);
         let offset = self.node.region_offset();
@@ -195,6 +198,27 @@ impl EventLoop {
             self.tell_membership(view.settled.epoch);
             let store = &self.shared.store;
             store.retain_evaluated(|partition| self.node.leads(partition));
+        }
+
+        let took = self.shared.clock.time().since(now.time);
+        self.state.utilisation.on_turn(took);
+    }
+
+    fn check_utilisation(&mut self, now: ClockReading) {
+        let meter = &mut self.state.utilisation;
+        if meter.is_due(now.time)
+            && let Some([user, system]) = processor_time()
+        {
+            let threads = tokio::runtime::Handle::current().metrics().num_workers();
+            let peers = self.shared.network.stats_since_start();
+            let usage = Usage {
+                time_per_thread: (user + system) / u32::try_from(threads).unwrap_or(1),
+                sent_bytes: peers.iter().map(|peer| peer.udp_sent_bytes).sum(),
+                is_cold: self.shared.store.is_cold(),
+            };
+
+            let percent = meter.read(now.time, usage);
+            self.node.step(now, Input::Utilisation(percent));
         }
     }
 

@@ -26,6 +26,7 @@ mod stranded;
 mod subscriber;
 mod tasks;
 mod trackers;
+mod utilisation;
 mod watch;
 mod witness;
 
@@ -47,6 +48,7 @@ pub use start::{RunningNode, StartError, StartMode, StartOptions};
 pub use subscriber::{Delivery, Subscriber, TooSlow};
 pub use tasks::Tasks;
 pub use trackers::{TrackedCounts, Tracker, Trackers};
+pub(crate) use utilisation::processor_time;
 pub use watch::{ChangeProgress, was_removed};
 pub(crate) use witness::lost_data_advice;
 

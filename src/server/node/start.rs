@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use quinn::AsyncUdpSocket;
 use sterna_core::node::{
-    CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Node, NodeConfig, ProcessId,
-    UNAPPLIED_BYTES_MAX, WINDOW_BYTES_MIN,
+    CHUNK_BYTES, COLOCATION_ENTRIES_MIN, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout,
+    Node, NodeConfig, ProcessId, UNAPPLIED_BYTES_MAX, WINDOW_BYTES_MIN,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::{Disk, Duration, KeyspaceKind, Limits, NO_CLUSTER_VERSION, NodeId};
@@ -214,6 +214,7 @@ impl RunningNode {
                     starts_empty: store_options.when_damaged == WhenDamaged::StartEmpty,
                     recovers_without_quorum,
                     window_bytes_min: WINDOW_BYTES_MIN,
+                    colocation_entries_min: COLOCATION_ENTRIES_MIN,
                     may_write: sterna_dispatch::may_write,
                 };
                 let (mut node, writer) = Node::open(now, config, &files)?;

@@ -4,6 +4,7 @@
 mod archives;
 mod away;
 mod clocks;
+mod colocation;
 mod evaluations;
 mod fences;
 mod followers;
@@ -233,6 +234,7 @@ impl Cluster {
             starts_empty: self.starts_empty,
             recovers_without_quorum: self.recovers_without_quorum,
             window_bytes_min: WINDOW_BYTES_MIN,
+            colocation_entries_min: COLOCATION_ENTRIES_MIN,
             may_write: |_| true,
         };
         let (node, applier) = Node::open(present(self.now, skew), config, &store).unwrap();

@@ -169,6 +169,7 @@ impl Nodes {
             starts_empty: false,
             recovers_without_quorum: false,
             window_bytes_min: sterna_core::node::WINDOW_BYTES_MIN,
+            colocation_entries_min: sterna_core::node::COLOCATION_ENTRIES_MIN,
             may_write: |_| true,
         };
         let (node, applier) = Node::open(self.present(), config, &store).unwrap();

@@ -8,7 +8,8 @@ use sterna_core::node::TopicKind;
 use tokio::time::Instant;
 
 use crate::api::{Api, NodeHandle};
-use crate::metrics::{CacheStats, float, processor_time, resident_bytes};
+use crate::metrics::{CacheStats, float, resident_bytes};
+use crate::node::processor_time;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::routing::cluster::redis_id;
 use crate::redis::{Port, RedisServer, address};

@@ -82,6 +82,9 @@ struct Arguments {
     /// Give all seeds change logs so short that faults outlast them.
     #[arg(long)]
     short_logs: bool,
+    /// Let the leaders of a region gather on one node, and spread again.
+    #[arg(long)]
+    colocation: bool,
     /// Check progress and cost instead: nodes with the limits of a server replicate over links that have a rate and a queue. Runs the named
     /// scenarios with the first seed and prints their figures. Without a name, each seed draws links, bursts and faults.
     #[arg(long, value_name = "NAME", num_args = 0.., group = "on_wan")]
@@ -126,6 +129,7 @@ fn main() -> ExitCode {
         expiry,
         rates,
         short_logs,
+        colocation,
         wan,
         wan_scenarios,
         failover,
@@ -172,6 +176,9 @@ fn main() -> ExitCode {
         } else {
             Seed::draw(seed)
         };
+        if colocation {
+            drawn = drawn.with_colocation();
+        }
         drawn.is_strong |= strong;
         drawn.has_own_partitions |= partitions;
         drawn.has_connections |= connections;

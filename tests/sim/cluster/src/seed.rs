@@ -31,6 +31,8 @@ pub(crate) struct Seed {
     pub(crate) has_rates: bool,
     /// Change logs are so short that a fault may outlast them.
     pub(crate) has_short_logs: bool,
+    /// Nodes are idle or busy at random, so leaders gather on one node and spread again. No seed draws this.
+    pub(crate) colocates: bool,
     /// The cluster begins at this version, unless its keyspaces or clients need a later one.
     pub(crate) lowest_version: u16,
 }
@@ -54,6 +56,7 @@ impl Seed {
             has_rates: one_in(3),
             lowest_version: if one_in(2) { CLUSTER_VERSION } else { released },
             has_short_logs: one_in(2),
+            colocates: false,
         };
 
         // Most upgrades begin with the last release.
@@ -75,6 +78,17 @@ impl Seed {
             growing: Some(TABLES),
             lowest_version: CLUSTER_VERSION,
             ..Self::draw(number)
+        }
+    }
+
+    /// The same seed with colocation, and with keyspaces and a cluster version that allow it.
+    pub(crate) fn with_colocation(self) -> Self {
+        Self {
+            colocates: true,
+            is_strong: false,
+            has_own_partitions: false,
+            lowest_version: CLUSTER_VERSION,
+            ..self
         }
     }
 

@@ -94,6 +94,8 @@ pub(crate) struct Simulation {
     is_tiny: bool,
     /// See [`Seed::has_short_logs`].
     has_short_logs: bool,
+    /// See [`Seed::colocates`].
+    colocates: bool,
     /// See [`Seed::has_expiry`].
     pub(crate) has_expiry: bool,
     /// If the keyspaces of the clients are strong.
@@ -204,6 +206,7 @@ impl Simulation {
         simulation.tables.are_alone = seed.has_only_tables;
         simulation.has_expiry = seed.has_expiry;
         simulation.has_short_logs = seed.has_short_logs;
+        simulation.colocates = seed.colocates;
         simulation.is_tiny = simulation.rng.bool();
         simulation.faults = Faults::draw(&mut simulation.rng);
         for machine in simulation.machines.values_mut() {
@@ -280,6 +283,7 @@ impl Simulation {
             growths: Growths::default(),
             is_tiny: false,
             has_short_logs: false,
+            colocates: false,
             has_expiry: false,
             strong: None,
             states: BTreeMap::new(),
@@ -554,7 +558,12 @@ impl Simulation {
         };
         for output in process.node.flush(present) {
             match output {
-                Output::Send(to, message) => self.send(id, to, message)?,
+                Output::Send(to, message) => {
+                    if matches!(message, Message::Colocate) {
+                        self.count("invitations of leaders");
+                    }
+                    self.send(id, to, message)?;
+                }
                 Output::WriteLog(partition, write) => {
                     if let Some(process) = self.process(id) {
                         process.log_queue.push((partition, write));
@@ -1018,6 +1027,7 @@ impl Simulation {
             starts_empty: false,
             recovers_without_quorum: false,
             window_bytes_min: 1_000,
+            colocation_entries_min: 1,
             may_write: sterna_dispatch::may_write,
         };
         let Some(script) = &self.script else {
@@ -1157,6 +1167,10 @@ impl Simulation {
         let at = Time(now).after(TICK).0 + self.rng.u64(0..MILLISECOND);
         self.schedule(at, id, Event::Tick);
         self.input(id, Input::DiskReading(reading))?;
+        if self.colocates && self.rng.u8(..10) == 0 {
+            let percent = if self.rng.u8(..12) == 0 { 100 } else { 0 };
+            self.input(id, Input::Utilisation(percent))?;
+        }
         self.input(id, Input::Tick)?;
         if self.script.is_some() {
             return Ok(());

@@ -187,6 +187,13 @@ fn tables_expire_and_are_fed_across_a_growth() {
     );
 }
 
+#[test]
+fn leaders_are_colocated_during_faults() {
+    holds_with(&["invitations of leaders", "crashes"], |number| {
+        plain(number).with_colocation()
+    });
+}
+
 /// Scans are so rare that a fixed list of seeds has one only by chance.
 #[test]
 fn a_region_is_filled_by_a_scan() {

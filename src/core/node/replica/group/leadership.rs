@@ -1,4 +1,5 @@
-//! Which member of a Raft group leads: the first that the layout names. So leaders are spread over the nodes.
+//! Which member of a Raft group leads: the first that the layout names. So leaders are spread over the nodes, unless they are
+//! [colocated](crate::node::colocation).
 //!
 //! For a strong partition the whole order counts: while its first region is away, the second one leads.
 
@@ -109,8 +110,16 @@ impl Replica {
                     .iter()
                     .all(|(failed, _)| Some(*failed) != region_of(*node))
         };
+
+        let host = step
+            .services
+            .colocation
+            .host_of(self.partition, now, layout);
         let members = layout.members(self.partition).iter().copied();
-        let preferred = members.take(if is_strong { usize::MAX } else { 1 });
+        let preferred =
+            host.into_iter()
+                .chain(members)
+                .take(if is_strong { usize::MAX } else { 1 });
         let mut preferred = preferred
             .take_while(|node| *node != layout.me)
             .filter(is_stable);

@@ -1,0 +1,180 @@
+//! Leaders that gather on one node under many small writes.
+
+use super::*;
+use crate::{CLUSTER_VERSION, KeyspaceKind};
+
+/// The tests write so many entries in a second that counts as full.
+const ENTRIES: u64 = 10;
+const SPREAD: [NodeId; 3] = [A, B, C];
+const COLOCATED: [NodeId; 3] = [A, A, A];
+
+/// Three keyspaces of one partition, each with another leader. `edit` changes the layout before the start.
+fn start(edit: impl Fn(&mut Layout)) -> Cluster {
+    let mut cluster = Cluster::down(&[A, B, C]);
+    let layout = &mut cluster.layout;
+    layout.cluster_version = CLUSTER_VERSION;
+    for (id, nodes) in [(2, [B, C, A]), (3, [C, A, B])] {
+        let mut keyspace = layout.keyspaces[&PARTITION.keyspace].clone();
+        keyspace.replicas = [(0, [(US, nodes.to_vec())].into())].into();
+        layout.keyspaces.insert(KeyspaceId(id), keyspace);
+    }
+    edit(layout);
+
+    for id in Vec::from_iter(cluster.layout.nodes.keys().copied()) {
+        cluster.start(id);
+        cluster
+            .machine(id)
+            .node
+            .context
+            .config
+            .colocation_entries_min = ENTRIES;
+
+        for other in Vec::from_iter(cluster.machines.range(..id).map(|(other, _)| *other)) {
+            cluster.connect(id, other);
+        }
+    }
+    cluster.advance(4 * SECOND);
+    assert_eq!(leaders(&cluster), SPREAD);
+    cluster
+}
+
+/// The leader of each partition, with its term.
+fn terms(cluster: &Cluster) -> Vec<(NodeId, u64)> {
+    let mut found = BTreeMap::new();
+    for (id, machine) in cluster.machines.range(..=C) {
+        for (partition, replica) in &machine.node.replicas {
+            if let Some(raft) = replica.raft().filter(|it| it.is_leader()) {
+                found.insert(*partition, (*id, raft.term()));
+            }
+        }
+    }
+    found.into_values().collect()
+}
+
+fn leaders(cluster: &Cluster) -> Vec<NodeId> {
+    terms(cluster).into_iter().map(|(id, _)| id).collect()
+}
+
+/// Lets a second pass with so many writes to each keyspace, which must all succeed. Then all nodes have this utilisation.
+fn second(cluster: &mut Cluster, writes: u64, percent: u8) {
+    let mut requests = Vec::new();
+    for tenth in 0..10 {
+        for keyspace in (1..=3).filter(|_| tenth < writes) {
+            cluster.keyspace = KeyspaceId(keyspace);
+            requests.push(cluster.put(B, "key", "value"));
+        }
+        cluster.advance(100 * MILLISECOND);
+    }
+
+    for request in requests {
+        let outcome = cluster.outcome(request);
+        assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+    }
+    for id in Vec::from_iter(cluster.machines.keys().copied()) {
+        cluster.input(id, Input::Utilisation(percent));
+    }
+}
+
+/// Returns the leaders after four such seconds.
+fn load(cluster: &mut Cluster, writes: u64, percent: u8) -> Vec<NodeId> {
+    (0..4).for_each(|_| second(cluster, writes, percent));
+    leaders(cluster)
+}
+
+#[test]
+fn leaders_gather_only_under_many_writes_and_with_time_to_spare() {
+    let cluster = &mut start(|_| {});
+    assert_eq!(load(cluster, ENTRIES - 1, 0), SPREAD);
+
+    // The smoothed readings lag behind a sudden overload.
+    second(cluster, ENTRIES, 30);
+    second(cluster, ENTRIES, 60);
+    assert_eq!(load(cluster, ENTRIES, 61), SPREAD);
+    assert_eq!(load(cluster, ENTRIES, 60), COLOCATED);
+
+    cluster.advance(299 * SECOND);
+    assert_eq!(leaders(cluster), COLOCATED);
+    cluster.advance(4 * SECOND);
+    assert_eq!(leaders(cluster), SPREAD);
+}
+
+#[test]
+fn a_busy_host_gives_each_leader_back_once_and_backs_off() {
+    let cluster = &mut start(|_| {});
+    let before = terms(cluster);
+    assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
+    assert_eq!(load(cluster, ENTRIES, 84), COLOCATED);
+    assert_eq!(load(cluster, ENTRIES, 85), SPREAD);
+
+    cluster.advance(590 * SECOND);
+    assert_eq!(load(cluster, ENTRIES, 10), SPREAD);
+    let elections = before
+        .iter()
+        .zip(terms(cluster))
+        .map(|(old, new)| new.1 - old.1);
+    assert_eq!(Vec::from_iter(elections), [0, 2, 2]);
+
+    cluster.advance(4 * SECOND);
+    assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
+
+    // The second pause is longer.
+    assert_eq!(load(cluster, ENTRIES, 85), SPREAD);
+    cluster.advance(600 * SECOND);
+    assert_eq!(load(cluster, ENTRIES, 10), SPREAD);
+}
+
+#[test]
+fn the_others_take_over_from_a_host_that_has_crashed_or_has_a_full_disk() {
+    let faults: [fn(&mut Cluster); 2] = [
+        |cluster| drop(cluster.stop(A)),
+        |cluster| cluster.input(A, Input::Disk(DiskSpace::Full)),
+    ];
+    for fault in faults {
+        let cluster = &mut start(|_| {});
+        assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
+
+        fault(cluster);
+        cluster.advance(300 * MILLISECOND);
+        assert_eq!(load(cluster, ENTRIES, 10)[1..], [B, C]);
+    }
+}
+
+#[test]
+fn late_invitations_move_the_leaders_only_for_a_moment() {
+    let cluster = &mut start(|_| {});
+    cluster.is_held = |it| matches!(it, Message::Colocate);
+    assert_eq!(load(cluster, ENTRIES, 10), SPREAD);
+    assert_eq!(load(cluster, ENTRIES, 100), SPREAD);
+
+    cluster.release();
+    assert_eq!(load(cluster, ENTRIES, 10), SPREAD);
+}
+
+#[test]
+fn a_keyspace_with_its_own_partitions_keeps_its_leaders() {
+    let cluster = &mut start(|layout| {
+        let replicas = &mut layout.keyspaces.get_mut(&KeyspaceId(3)).unwrap().replicas;
+        let index = *PartitionId::indexes(KeyspaceKind::Http, 1).start();
+        *replicas = [(index, replicas[&0].clone())].into();
+    });
+    assert_eq!(load(cluster, ENTRIES, 10), [A, A, C]);
+}
+
+#[test]
+fn a_keyspace_with_other_regions_keeps_its_leaders() {
+    let cluster = &mut start(|layout| {
+        layout.nodes.insert(D, EU);
+        let keyspace = layout.keyspaces.get_mut(&KeyspaceId(3)).unwrap();
+        keyspace.replicas.get_mut(&0).unwrap().insert(EU, vec![D]);
+    });
+    assert_eq!(load(cluster, ENTRIES, 10), [A, A, C]);
+}
+
+#[test]
+fn leaders_stay_spread_in_a_larger_region_and_before_the_upgrade_is_finished() {
+    let larger = &mut start(|layout| layout.nodes.extend([(D, US)]));
+    assert_eq!(load(larger, ENTRIES, 10), SPREAD);
+
+    let older = &mut start(|layout| layout.cluster_version = 9);
+    assert_eq!(load(older, ENTRIES, 10), SPREAD);
+}
