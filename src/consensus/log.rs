@@ -126,6 +126,10 @@ impl Log {
 
     /// The size of the entries from `after + 1` to `to`, in bytes.
     pub(crate) fn bytes_between(&self, after: LogIndex, to: LogIndex) -> u64 {
+        if after == to {
+            return 0;
+        }
+
         let bytes_before = self
             .entries
             .front()

@@ -87,10 +87,8 @@ pub struct RequestLimits {
 impl Keyspace {
     /// Whether each of its partitions is one Raft group for all regions.
     pub fn is_strong(&self) -> bool {
-        let mut partitions = self.replicas.values();
-        partitions
-            .next()
-            .is_some_and(|regions| regions.contains_key(&RegionId::ALL))
+        let first = self.replicas.first_key_value();
+        first.is_some_and(|(_, regions)| regions.contains_key(&RegionId::ALL))
     }
 }
 

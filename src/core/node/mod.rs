@@ -374,7 +374,7 @@ impl Node {
         };
         let waiting = self.group_commit.begin(clocks.time, is_committing);
         let may_propose = waiting.is_some();
-        self.dirty.extend(waiting.into_iter().flatten());
+        self.dirty.extend(waiting.iter().flatten());
 
         for partition in &self.dirty {
             let replica = self.replicas.get(partition);
@@ -409,7 +409,8 @@ impl Node {
     }
 
     fn flush_replicas(&mut self, clocks: ClockReading, may_propose: bool, outbox: &mut Outbox) {
-        for partition in std::mem::take(&mut self.dirty) {
+        // Taking the whole set would free its memory, which the next event allocates again.
+        while let Some(partition) = self.dirty.pop_first() {
             self.flush_replica(clocks, partition, may_propose, outbox);
         }
     }
@@ -427,15 +428,17 @@ impl Node {
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         replica.follow_leadership(clocks, step.context);
         replica.execute_arrived(step);
-        if !may_propose && replica.has_queued_writes() {
+
+        let has_writes = replica.has_queued_writes();
+        if has_writes && !may_propose {
             self.group_commit.wait(partition);
-        } else if may_propose && replica.propose_writes(step) {
+        } else if has_writes && replica.propose_writes(step) {
             self.group_commit.on_proposed(partition);
             let layout = &self.context.config.layout;
             step.services.colocation.on_proposed(partition, layout);
         }
-        let tuning = GroupTuning::of(&step.context.config.layout, partition);
         for (to, message) in replica.flush(step) {
+            let tuning = GroupTuning::of(step.layout(), partition);
             outbox.push(to, partition, message, tuning.frame_bytes_full);
         }
 

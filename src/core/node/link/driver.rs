@@ -79,6 +79,9 @@ impl Node {
     /// Sends receipts and the segments that have room, and lets partitions read the next ones.
     pub(in crate::node) fn flush_links(&mut self, clocks: ClockReading) {
         self.send_receipts();
+        if self.services.links.regions.is_empty() {
+            return;
+        }
 
         // The replicas need the other services meanwhile.
         let mut regions = std::mem::take(&mut self.services.links.regions);

@@ -406,7 +406,10 @@ impl Evaluations {
             || is_job_runnable
             || evictions.has_victims()
             || self.has_many_changes();
-        let has_work = has_chores || !self.queue.is_empty();
+        if !has_chores && self.queue.is_empty() {
+            return;
+        }
+
         let layout = step.layout();
         let tuning = GroupTuning::of(layout, self.partition);
         let is_busy = self.is_evaluating() || self.running.len() >= tuning.running_max;
@@ -418,7 +421,7 @@ impl Evaluations {
         let cache_has_log = is_cache_valid && self.last == Some(last);
         let is_current = store_has_log || cache_has_log;
         let is_whole = !applied.cache.is_emptying() && !applied.staging.is_revealing();
-        if is_busy || !has_work || !is_current || !is_whole || !raft.is_leader() {
+        if is_busy || !is_current || !is_whole || !raft.is_leader() {
             return;
         }
         let (count, may_grow) = self.next_round(tuning);

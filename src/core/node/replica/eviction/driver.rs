@@ -20,11 +20,16 @@ impl Replica {
     pub(crate) fn enforce_capacity(&mut self, step: &mut StepContext<'_>) {
         let (layout, state) = (step.layout(), &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
-        let may_write = Feature::Partitions.is_in(state.cluster_version)
-            && !layout.is_closing(self.partition)
-            && !layout.is_closed(self.partition)
-            && !self.readiness.is_new();
-        let capacity = layout.cache(self.partition).capacity.filter(|_| may_write);
+        let may_write = || {
+            Feature::Partitions.is_in(state.cluster_version)
+                && !layout.is_closing(self.partition)
+                && !layout.is_closed(self.partition)
+                && !self.readiness.is_new()
+        };
+        let capacity = layout
+            .cache(self.partition)
+            .capacity
+            .filter(|_| may_write());
         // A new leader sees earlier sizes until it has applied the log.
         let replicator = self.replicator.as_ref();
         let replicator = replicator.filter(|it| it.term() == state.last_applied.term);
