@@ -62,7 +62,12 @@ fn assert_refused(result: Result<impl Debug, Error>, expected: (u16, &str)) {
 
 #[tokio::test]
 async fn reads_return_the_version_of_the_last_write_or_delete() {
-    let (_cluster, client) = one_node("").await;
+    // A tombstone is collected as soon as all regions have it, so one of them must be away.
+    let text = topology("versions", &[("us", 1), ("eu", 1)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.kill(&["eu-1"]);
+
+    let client = cluster.client("us-1");
     let version = |it: &Metadata| [&it.timestamp, &it.region, &it.etag].map(String::clone);
     let (key, bytes) = (b"a/b?c %\xff", Bytes::from_static(b"\0\xff"));
     let (value, metadata) = client.get_version(KEYSPACE, key).await.unwrap();
