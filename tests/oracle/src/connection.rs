@@ -118,6 +118,18 @@ impl Connection {
         while self.missing > 0 && self.receive().is_ok() {}
     }
 
+    /// Like [`Self::call`], for a command that a comparison relies on. A refusal means that the server is not ready, and has the kind `TimedOut`.
+    pub(crate) fn prepare(&mut self, command: &str) -> io::Result<()> {
+        let reply = self.call(command)?;
+        if reply.is_error() {
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("{command}: {reply}"),
+            ));
+        }
+        Ok(())
+    }
+
     /// Sends a command without arguments that need quotes, and waits for its reply.
     pub(crate) fn call(&mut self, command: &str) -> io::Result<Reply> {
         let words: Vec<Vec<u8>> = command

@@ -63,11 +63,16 @@ impl fmt::Display for Mismatch {
         if let Some(seed) = self.seed {
             writeln!(f, "seed {seed}")?;
         }
-        for command in &self.commands {
-            writeln!(f, "  {command}")?;
-        }
+
+        // The replies come first, because logs are often cut off within a long list of commands.
         writeln!(f, "  ours:   {}", self.ours)?;
-        write!(f, "  theirs: {}", self.theirs)
+        writeln!(f, "  theirs: {}", self.theirs)?;
+
+        write!(f, "after these commands:")?;
+        for command in &self.commands {
+            write!(f, "\n  {command}")?;
+        }
+        Ok(())
     }
 }
 

@@ -16,8 +16,8 @@ impl Listeners {
     pub(crate) fn open(servers: &Servers) -> io::Result<Self> {
         let listen = |address| {
             let mut connection = Connection::open(address)?;
-            connection.call("CONFIG SET notify-keyspace-events KEA")?;
-            connection.call("PSUBSCRIBE __key*")?;
+            connection.prepare("CONFIG SET notify-keyspace-events KEA")?;
+            connection.prepare("PSUBSCRIBE __key*")?;
             io::Result::Ok(connection)
         };
         Ok(Self {
@@ -29,7 +29,7 @@ impl Listeners {
     /// The first notification that differs, as each server has sent it.
     pub(crate) fn difference(&mut self, servers: &Servers) -> io::Result<Option<(String, String)>> {
         for address in [&servers.ours, &servers.theirs] {
-            Connection::open(address)?.call("PUBLISH __keys-end now")?;
+            Connection::open(address)?.prepare("PUBLISH __keys-end now")?;
         }
         loop {
             let ours = self.ours.message()?.to_string();

@@ -167,9 +167,7 @@ pub(crate) fn flush(servers: &Servers) -> io::Result<()> {
             "FLUSHALL",
             "SCRIPT FLUSH",
         ] {
-            if connection.call(command)?.is_error() {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
+            connection.prepare(command)?;
         }
     }
     Ok(())
