@@ -148,10 +148,11 @@ impl StateMachine {
         self.put_clear(Collection::Map, all, Some(trim), change, store)
     }
 
-    /// Whether a remote record is a collected clear that hides nothing here. It returns from a region that has not swept it yet.
+    /// Whether a remote record is a known clear that hides nothing new. A clear that was swept here returns from a region that still
+    /// has it, by itself or within a later one.
     pub(super) fn is_obsolete_clear(
         &self,
-        key: &[u8],
+        key: &RecordKey,
         theirs: Option<&Record>,
         store: &impl Store,
     ) -> Result<bool, StoreError> {
@@ -161,19 +162,34 @@ impl StateMachine {
             return Ok(false);
         };
 
-        let collected = &self.state.coverage.collected;
-        let mut is_obsolete = clear.writers().all(|dot| collected.covers(dot));
-        let mut count = 0;
-        if is_obsolete {
-            let span = Span::prefix(&stored_key(self.partition.records(), key));
-            scan_records(store, &span, |name, record| {
-                let left = RecordKey::of_stored(name)
-                    .and_then(|key| record.clone().without_cleared(&key.element, clear));
-                count += 1;
-                is_obsolete = count < RECORDS_MAX && left == Some(record);
-                continue_if(is_obsolete)
-            })?;
+        let applied = &self.state.coverage.applied;
+        if !clear.writers().all(|dot| applied.covers(dot)) {
+            return Ok(false);
         }
+
+        // Clears are repeated with the records of their keys, which must not cost a scan each time.
+        let ours = self.load(key, store)?;
+        if matches!(&ours, Some(Record::Clear(ours)) if ours.includes(clear)) {
+            return Ok(true);
+        }
+
+        let hides_more = |element: &Element, record: Record| {
+            let before = match &ours {
+                Some(Record::Clear(ours)) => record.without_cleared(element, ours),
+                Some(_) | None => Some(record),
+            };
+            before.is_some_and(|it| it.clone().without_cleared(element, clear) != Some(it))
+        };
+
+        let span = Span::prefix(&stored_key(self.partition.records(), &key.key));
+        let mut is_obsolete = true;
+        let mut count = 0;
+        scan_records(store, &span, |name, record| {
+            count += 1;
+            is_obsolete = count < RECORDS_MAX
+                && RecordKey::of_stored(name).is_some_and(|it| !hides_more(&it.element, record));
+            continue_if(is_obsolete)
+        })?;
         Ok(is_obsolete)
     }
 

@@ -15,6 +15,7 @@ use crate::{
 };
 
 use super::read::{read_record, without_cleared};
+use super::redis::fields::is_invisible_removal;
 use super::redis::merging::{has_new_sibling, merge_copies};
 use super::redis::view::Gaps;
 use super::{
@@ -335,7 +336,11 @@ impl StateMachine {
                 .changed
                 .push(RecordKey::new(key.key.clone(), Element::Floor));
         }
-        let is_obsolete = self.is_obsolete_clear(&key.key, theirs.as_ref(), store)?;
+        let is_obsolete = if let Element::FieldDeadline(_) = key.element {
+            is_invisible_removal(self.load(key, store)?.as_ref(), theirs.as_ref())
+        } else {
+            self.is_obsolete_clear(key, theirs.as_ref(), store)?
+        };
         let leaves_elements = match (&key.element, theirs) {
             // The guard avoids a scan of a large collection that the sweep has cleared.
             (Element::Expiry, Some(Record::Expired(removal)))
@@ -356,7 +361,7 @@ impl StateMachine {
         let is_visible = match (&key.element, theirs) {
             _ if !Feature::Floors.is_in(self.state.cluster_version) => true,
             _ if !merged.has_changed
-                && (merging.is_out_of_order || self.is_echo(theirs.as_ref())) =>
+                && (merging.is_out_of_order || self.is_echo(&key.element, theirs.as_ref())) =>
             {
                 false
             }
@@ -387,13 +392,19 @@ impl StateMachine {
         Feature::EarlyRemovals.is_in(self.state.cluster_version) && ours.includes(merged)
     }
 
-    /// Whether a record has nothing from another region. Such records come back when that region has logged their repair.
-    fn is_echo(&self, record: Option<&Record>) -> bool {
-        let mut is_own = true;
+    /// Whether a record has no news of another region. This region's records come back when that region has logged their repair, and
+    /// the values of a field are repeated with its deadlines.
+    fn is_echo(&self, element: &Element, record: Option<&Record>) -> bool {
+        let is_known = |dot: Dot| {
+            Some(dot.origin) == self.state.origin
+                || element.field().is_some() && self.state.coverage.applied.covers(dot)
+        };
+
+        let mut is_echo = true;
         if let Some(record) = record {
-            record.for_each_version(|_, dot| is_own &= Some(dot.origin) == self.state.origin);
+            record.for_each_version(|_, dot| is_echo &= is_known(dot));
         }
-        is_own
+        is_echo
     }
 
     /// Makes the change feed send these records again, in all regions.

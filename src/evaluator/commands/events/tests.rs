@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{EvalRound, Evaluate as _, KeyRequest, KeyWrite, Task};
-use sterna_core::state::{KeyTime, Records, Sweepable};
+use sterna_core::state::{KeyTime, Records, Sweepable, load_record};
 use sterna_core::{
-    CLUSTER_VERSION, Command, Memory, Origin, PageQuery, RecordKey, RegionId, Reply, Rules,
-    StateMachine, Timestamp, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Collection, Command, Element, Memory, Origin, PageQuery, RecordKey, RegionId,
+    Reply, Rules, StateMachine, Timestamp, Wall, Write, WriteOp,
 };
 
 use crate::Evaluator;
@@ -273,6 +273,65 @@ fn fields_expire_with_one_event_in_each_region() {
     here.sweeps = true;
     assert!(here.run("ping").is_empty());
     assert!(there.merge(&here).is_empty());
+}
+
+#[test]
+fn the_sweep_of_a_lifted_deadline_has_no_event_in_another_region() {
+    for lift in ["hset k a 2", "hpersist k fields 1 a"] {
+        let mut here = Region::new(1, "EA");
+        let mut there = Region::new(2, "EA");
+        for command in ["hsetex k ex 100 fields 1 a 1", lift] {
+            here.after(1).run(command);
+            assert_eq!(there.after(1).merge(&here), ["set k"]);
+        }
+
+        for region in [&mut here, &mut there] {
+            region.sweeps = true;
+            assert_eq!(region.after(10).run("ping"), NONE);
+        }
+        assert_eq!(here.merge(&there), NONE, "{lift}");
+        assert_eq!(there.merge(&here), NONE, "{lift}");
+    }
+}
+
+#[test]
+fn a_swept_clear_that_returns_within_a_newer_one_changes_no_key() {
+    const FILL: &str = "hset k a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1 i 1 j 1";
+    let mut here = Region::new(1, "EA");
+    let mut there = Region::new(2, "EA");
+    for command in [FILL, "hexpire k 100 fields 1 a", "del k"] {
+        here.after(1).run(command);
+    }
+    there.merge(&here);
+
+    // Only this region has swept the first clear when it writes the second.
+    here.after(1_000).apply(&Command::Sweep);
+    here.apply(&Command::Collect {
+        collected: here.machine.state().coverage.applied.clone(),
+        at: Timestamp::at(Wall(here.now_ms * 1000)),
+    });
+    here.apply(&Command::Sweep);
+    for command in [FILL, "del k"] {
+        here.after(1).run(command);
+    }
+    there.merge(&here);
+
+    let name = RecordKey::new("k".into(), Element::Clear(Collection::Map));
+    let [ours, theirs] = [&here, &there].map(|region| {
+        let records = Records::open(PARTITION, &region.store).unwrap();
+        load_record(PARTITION.records(), &name, &records).unwrap()
+    });
+    assert_ne!(ours, theirs);
+
+    let reply = here.apply(&Command::Repair {
+        records: vec![(name, theirs)],
+        sender: there.machine.state().coverage.clone(),
+        rules: RULES,
+    });
+    assert!(
+        matches!(&reply, Reply::Repaired { changed, .. } if changed.is_empty()),
+        "{reply:?}"
+    );
 }
 
 #[test]

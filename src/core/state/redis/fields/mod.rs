@@ -70,6 +70,19 @@ impl FieldDeadline {
     }
 }
 
+/// Whether a merge only removes fresh starts or `HPERSIST`s that decide nothing, as the sweep does when all regions have them.
+pub(in crate::state) fn is_invisible_removal(
+    ours: Option<&Record>,
+    theirs: Option<&Record>,
+) -> bool {
+    let decides_nothing =
+        |it: &FieldDeadline| it.at.is_none_or(|at| at == NEVER) && it.shown.is_none();
+
+    // Damage counts as a change, and is left for the next reader to find.
+    FieldDeadline::all_of(theirs).is_ok_and(|all| all.is_empty())
+        && FieldDeadline::all_of(ours).is_ok_and(|all| all.iter().all(decides_nothing))
+}
+
 /// The records of a field, without what has ended with its key.
 #[derive(Debug)]
 struct StoredField {
