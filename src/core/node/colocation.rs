@@ -25,12 +25,25 @@ const BACKOFF_MAX: Duration = Duration::from_hours(24);
 /// The host repeats its invitation within this time.
 const INVITATION_LIFE: Duration = Duration::from_secs(1);
 
+/// Why the leaders of a region move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ColocationChange {
+    /// Clients make many small writes, so the host takes the leaders.
+    Began,
+    /// These writes have ended.
+    Idle,
+    /// The host has no time to spare, and does not try again for this long.
+    Busy(Duration),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Colocation {
     /// The log entries that this node has proposed for movable partitions since the last reading.
     entries: u64,
     /// How many readings in a row have favoured a beginning.
     streak: u8,
+    /// Whether this node was inviting after the last reading.
+    was_inviting: bool,
     /// Until when this node invites, if it ever has.
     hosts_until: Option<Time>,
     backoff: Duration,
@@ -55,7 +68,7 @@ impl Colocation {
         percent: u8,
         entries_min: u64,
         layout: &Layout,
-    ) {
+    ) -> Option<ColocationChange> {
         let has_many_writes = std::mem::take(&mut self.entries) >= entries_min;
         self.streak = if has_many_writes && percent <= SPARE_PERCENT_MAX {
             self.streak.saturating_add(1)
@@ -68,7 +81,8 @@ impl Colocation {
             self.hosts_until = Some(now);
             self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
             self.backoff_until = now.after(self.backoff);
-            return;
+            self.was_inviting = false;
+            return Some(ColocationChange::Busy(self.backoff));
         }
 
         // The lowest id makes the host unique, without an election.
@@ -76,6 +90,14 @@ impl Colocation {
         let may_begin = self.streak >= READINGS_MIN && now >= self.backoff_until;
         if is_host && has_many_writes && (is_inviting || may_begin) {
             self.hosts_until = Some(now.after(LINGER));
+        }
+
+        let is_inviting = self.is_inviting(now);
+        let was_inviting = std::mem::replace(&mut self.was_inviting, is_inviting);
+        match (was_inviting, is_inviting) {
+            (false, true) => Some(ColocationChange::Began),
+            (true, false) => Some(ColocationChange::Idle),
+            _ => None,
         }
     }
 

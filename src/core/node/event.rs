@@ -138,6 +138,8 @@ pub enum Report {
     Shedding(bool),
     /// This node's store has become clearly slower than another's, so it hands its leaderships over.
     Outpaced,
+    /// This node has begun or ceased to take the leaders of its neighbours.
+    Colocation(super::ColocationChange),
     /// A node has sent an impossible Raft message, which was ignored.
     InvalidMessage(PartitionId, NodeId, String),
     /// A node of another region has sent changes that cannot be decoded. It will send them again.

@@ -57,7 +57,7 @@ pub use applier::{Applied, Applier, SnapshotItem, StoreOp, StoredPartition, Sync
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
 pub use clock::ClockDifferences;
-pub use colocation::{COLOCATION_ENTRIES_MIN, UTILISATION_EVERY};
+pub use colocation::{COLOCATION_ENTRIES_MIN, ColocationChange, UTILISATION_EVERY};
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
     WINDOW_BYTES_MIN,

@@ -92,9 +92,11 @@ impl Node {
         let percent = if may_host { percent } else { 100 };
 
         let entries_min = config.colocation_entries_min;
-        self.services
-            .colocation
-            .on_utilisation(now, percent, entries_min, &config.layout);
+        let colocation = &mut self.services.colocation;
+        if let Some(change) = colocation.on_utilisation(now, percent, entries_min, &config.layout) {
+            let report = Report::Colocation(change);
+            self.services.outputs.push(Output::Report(report));
+        }
     }
 
     /// Compares this node's disk with those of its neighbours, and hands over to clearly faster ones.

@@ -22,7 +22,7 @@ use super::disk::archive_budget;
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
 use super::outage::{Outage, OutageDetector, present_outages};
 use super::ready::{DiskShortage, space};
-use super::utilisation::{Usage, UtilisationMeter, processor_time};
+use super::utilisation::{Usage, UtilisationMeter, log_colocation, processor_time};
 
 /// Events that are handled before the outputs are executed.
 const EVENTS_PER_TURN_MAX: usize = 512;
@@ -606,6 +606,7 @@ fn log_report(shared: &NodeState, report: &Report) {
             node,
             "the disk is slow, or the processors are overloaded: other nodes should lead this node's partitions"
         ),
+        Report::Colocation(change) => log_colocation(node, *change),
         Report::ForeignGroup(is_heard) => {
             let warning = is_heard.then(|| foreign_group_warning(node));
             shared.set_warning("foreign group", warning);

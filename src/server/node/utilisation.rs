@@ -1,6 +1,6 @@
-//! Measures how busy this process is.
+//! Measures how busy this process is, which decides whether leaders gather on it.
 
-use sterna_core::node::UTILISATION_EVERY;
+use sterna_core::node::{ColocationChange, UTILISATION_EVERY};
 use sterna_core::{Duration, Time};
 
 /// A process cannot know the speed of its network, so it assumes about 1 Gbit/s.
@@ -71,6 +71,24 @@ pub(crate) fn processor_time() -> Option<[Duration; 2]> {
         ))
     };
     Some([next()?, next()?])
+}
+
+/// Tells the operator why leaders move.
+pub(super) fn log_colocation(node: &str, change: ColocationChange) {
+    match change {
+        ColocationChange::Began => tracing::info!(
+            node,
+            "leaders gather on this node, to commit many small writes together: see `Leaders` in docs/sizing.md"
+        ),
+        ColocationChange::Idle => {
+            tracing::info!(node, "leaders spread again, because there are few writes")
+        }
+        ColocationChange::Busy(pause) => tracing::info!(
+            node,
+            pause_minutes = pause.as_secs() / 60,
+            "leaders spread again, because this node is busy or cannot lead"
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Leaders that gather on one node under many small writes.
 
 use super::*;
+use crate::node::ColocationChange;
+use crate::node::colocation::Colocation;
 use crate::{CLUSTER_VERSION, KeyspaceKind};
 
 /// The tests write so many entries in a second that counts as full.
@@ -96,6 +98,55 @@ fn leaders_gather_only_under_many_writes_and_with_time_to_spare() {
     assert_eq!(leaders(cluster), COLOCATED);
     cluster.advance(4 * SECOND);
     assert_eq!(leaders(cluster), SPREAD);
+
+    load(cluster, 0, 0);
+    cluster
+        .reports
+        .retain(|(_, it)| matches!(it, Report::Colocation(_)));
+    let changes = [ColocationChange::Began, ColocationChange::Idle];
+    assert_eq!(
+        cluster.reports,
+        changes.map(|it| (A, Report::Colocation(it)))
+    );
+}
+
+#[test]
+fn the_pause_of_a_busy_host_doubles_up_to_a_day() {
+    let layout = start(|_| {}).layout_of(A);
+    let mut colocation = Colocation::default();
+    let mut now = Time(0);
+
+    for minutes in [10, 20, 40, 80, 160, 320, 640, 1_280, 1_440, 1_440] {
+        let pause = Duration::from_mins(minutes);
+        let changes =
+            [0, 0, 0, 100].map(|percent| colocation.on_utilisation(now, percent, 0, &layout));
+
+        assert_eq!(changes[2], Some(ColocationChange::Began));
+        assert_eq!(changes[3], Some(ColocationChange::Busy(pause)));
+        now = now.after(pause);
+    }
+}
+
+#[test]
+fn leaders_spread_when_the_syncs_of_the_host_get_slow() {
+    for (host_millis, expected) in [(99, COLOCATED), (100, SPREAD)] {
+        let cluster = &mut start(|_| {});
+        assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
+
+        // The other disks are not clearly faster, which would move all leaders anyway.
+        for syncs in 1..=10 {
+            for (id, millis) in [(C, 50), (B, 50), (A, host_millis)] {
+                let reading = DiskReading {
+                    syncs,
+                    sync_time: Duration::from_millis(syncs * millis),
+                    ..DiskReading::default()
+                };
+                cluster.input(id, Input::DiskReading(reading));
+            }
+            second(cluster, ENTRIES, 10);
+        }
+        assert_eq!(load(cluster, ENTRIES, 10), expected);
+    }
 }
 
 #[test]

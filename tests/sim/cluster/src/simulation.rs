@@ -634,6 +634,7 @@ impl Simulation {
                 ));
             }
             Report::Undecodable(.., error) => return Err(format!("a batch is refused: {error}")),
+            Report::Colocation(_) => "reports of colocation",
             Report::Shedding(_) => "reports of shedding",
             Report::SlowSyncs(_) | Report::Outpaced => "reports of slow disks",
             Report::WrongClocks(_) => "reports of wrong clocks",
