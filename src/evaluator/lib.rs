@@ -106,6 +106,12 @@ impl Evaluator {
             .is_some_and(|it| it.contains(key))
     }
 
+    /// Whether a partition had keyspace notifications in its last round.
+    pub fn notifies(&self, partition: PartitionId) -> bool {
+        let cache = self.caches.get(&partition);
+        cache.is_some_and(|it| it.watches.notifier.is_active())
+    }
+
     /// The memory that the cached keys take.
     pub fn cached_bytes(&self) -> usize {
         self.caches.values().map(ObjectCache::bytes).sum()

@@ -8,9 +8,9 @@ use sterna_core::evaluation::{
     Awaited, EvalRound, Evaluated, KeyRequest, KeyWrite, RoundOutcome, Task,
 };
 use sterna_core::node::Input;
-use sterna_core::state::Prefetch;
+use sterna_core::state::{LARGE_VALUE_BYTES, Prefetch};
 use sterna_core::tables::TableTask;
-use sterna_core::{Element, PartitionId, RecordKey};
+use sterna_core::{Element, PartitionId, RecordKey, WriteOp};
 use sterna_evaluator::{Evaluator, keys, stored_key};
 
 use super::prefetch::RECORDS_MAX;
@@ -41,14 +41,14 @@ impl ColdTasks {
             return Self { partition, tasks };
         }
 
+        let notifies = evaluator.notifies(partition);
         let mut all_records = 0;
         for (index, task) in std::mem::take(&mut round.tasks).into_iter().enumerate() {
-            let records: Vec<Prefetch> = named_records(&task)
+            let records: Vec<Prefetch> = named_records(partition, &task, notifies)
                 .into_iter()
                 // The evaluator has not checked the keys yet, and the engine panics over a very long one.
-                .filter(|record| record.key.len() <= round.key_bytes_max)
-                .filter(|record| !evaluator.has_cached(partition, &record.key))
-                .map(|key| Prefetch { partition, key })
+                .filter(|record| record.key.key.len() <= round.key_bytes_max)
+                .filter(|record| !evaluator.has_cached(partition, &record.key.key))
                 .filter(|record| shared.needs_disk(record))
                 .collect();
 
@@ -99,25 +99,84 @@ impl ColdTasks {
 }
 
 /// The first records that a task names. There are none for a task that must keep its place, as a blocking command does.
-fn named_records(task: &Task) -> Vec<RecordKey> {
-    let value = |database, key: &Bytes| RecordKey::new(stored_key(database, key), Element::Value);
+fn named_records(partition: PartitionId, task: &Task, notifies: bool) -> Vec<Prefetch> {
+    let value = |database, key: &Bytes, need: Need| {
+        need.of(
+            partition,
+            RecordKey::new(stored_key(database, key), Element::Value),
+        )
+    };
 
     match task {
         Task::Commands {
             batch, since: None, ..
         } => {
             let records = batch.statements.iter().flat_map(|statement| {
-                let named = statement.commands.iter().flat_map(|command| keys(command));
-                named.map(|key| value(statement.database, key))
+                statement.commands.iter().flat_map(move |command| {
+                    let need = Need::of_command(command, notifies);
+                    keys(command).flat_map(move |key| value(statement.database, key, need))
+                })
             });
             records.take(RECORDS_MAX).collect()
         }
+        Task::Key(KeyRequest::Write(KeyWrite {
+            key,
+            op: WriteOp::Put { value: new, .. },
+            ..
+        })) if is_large(new) => value(0, key, Need::Both).collect(),
         Task::Key(KeyRequest::Read(key, _) | KeyRequest::Write(KeyWrite { key, .. })) => {
-            vec![value(0, key)]
+            value(0, key, Need::Record).collect()
         }
         Task::Table(TableTask::Write(actions, _)) => {
-            actions.iter().map(|it| it.key.record(&it.table)).collect()
+            let items = actions.iter().map(|it| it.key.record(&it.table));
+            items.map(|key| Prefetch::whole(partition, key)).collect()
         }
         Task::Commands { .. } | Task::Legacy(_) | Task::Key(_) | Task::Table(_) => Vec::new(),
     }
+}
+
+/// What a command will probably read of a key's value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Record,
+    Summary,
+    Both,
+}
+
+impl Need {
+    fn of_command(command: &[Bytes], notifies: bool) -> Self {
+        let is = |word: &Bytes, names: &[&str]| {
+            names
+                .iter()
+                .any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+        };
+
+        match command {
+            _ if !command.iter().any(is_large) => Self::Record,
+            // Notifications load the key before its command.
+            _ if notifies => Self::Both,
+            [name, _, _] if is(name, &["set"]) => Self::Summary,
+            [name, _, _, unit, _]
+                if is(name, &["set"]) && is(unit, &["ex", "px", "exat", "pxat"]) =>
+            {
+                Self::Summary
+            }
+            [name, ..] if is(name, &["setex", "psetex"]) => Self::Summary,
+            _ => Self::Both,
+        }
+    }
+
+    fn of(self, partition: PartitionId, key: RecordKey) -> impl Iterator<Item = Prefetch> {
+        let record = (self != Self::Summary).then(|| Prefetch::whole(partition, key.clone()));
+        let summary = (self != Self::Record).then_some(Prefetch {
+            partition,
+            key,
+            is_overwritten: true,
+        });
+        record.into_iter().chain(summary)
+    }
+}
+
+fn is_large(value: &Bytes) -> bool {
+    value.len() >= LARGE_VALUE_BYTES
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fjall::Slice;
+use sterna_core::state::summarised_record;
 use sterna_core::{ColumnFamily, Order, Read, Span, StoreError, Visit};
 
 use super::Error;
@@ -79,7 +80,7 @@ impl EngineSnapshot {
 
     /// The value of a row or its absence, unless only the tables can tell.
     pub(super) fn get_in_memory(&self, space: ColumnFamily, name: &[u8]) -> Option<Option<Slice>> {
-        if space == ColumnFamily::Records && self.names.excludes(name) {
+        if record_of(space, name).is_some_and(|record| self.names.excludes(record)) {
             return Some(None);
         }
         self.view(space).get_in_memory(name, self.before)
@@ -99,9 +100,9 @@ impl Read for EngineSnapshot {
         }
 
         let look_up = || self.view(space).get_in_tables(name, self.before).map(copy);
-        let found = match space {
-            ColumnFamily::Records => self.table_reads.get(self.before, name, look_up),
-            ColumnFamily::Logs | ColumnFamily::Meta => look_up(),
+        let found = match record_of(space, name) {
+            Some(_) => self.table_reads.get(self.before, name, look_up),
+            None => look_up(),
         };
         found.map_err(unreadable(space, name))
     }
@@ -126,6 +127,15 @@ impl Read for EngineSnapshot {
             }
             Ok(())
         })
+    }
+}
+
+/// The name of the record that a row holds or summarises.
+fn record_of(space: ColumnFamily, name: &[u8]) -> Option<&[u8]> {
+    match space {
+        ColumnFamily::Records => Some(name),
+        ColumnFamily::Meta => summarised_record(name),
+        ColumnFamily::Logs => None,
     }
 }
 

@@ -57,6 +57,11 @@ impl CacheSize {
         self.unscaled_buffer_bytes() / self.scale
     }
 
+    /// The size of all caches, in proportion to the write buffers.
+    pub(super) fn scaled_bytes(self) -> u64 {
+        self.bytes() / self.scale
+    }
+
     fn unscaled_buffer_bytes(self) -> u64 {
         (self.bytes() / 4).min(BUFFER_BYTES_MAX)
     }

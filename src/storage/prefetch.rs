@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use sterna_core::ColumnFamily;
 use sterna_core::state::Prefetch;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Error;
 use super::lock::lock;
@@ -74,12 +74,12 @@ impl Prefetcher {
         std::mem::take(&mut pool.threads)
     }
 
-    fn has_fetched(&self, name: &[u8]) -> bool {
-        let hash = xxh3_64(name);
+    fn has_fetched(&self, record: &Prefetch) -> bool {
+        let hash = hash_of(record);
         lock(&self.fetched).iter().any(|it| it.contains(&hash))
     }
 
-    fn on_fetched(&self, name: &[u8]) {
+    fn on_fetched(&self, record: &Prefetch) {
         self.waiting.fetch_sub(1, Relaxed);
 
         let [latest, earlier] = &mut *lock(&self.fetched);
@@ -87,8 +87,13 @@ impl Prefetcher {
             std::mem::swap(latest, earlier);
             latest.clear();
         }
-        latest.insert(xxh3_64(name));
+        latest.insert(hash_of(record));
     }
+}
+
+/// A record and its summary are fetched apart.
+fn hash_of(record: &Prefetch) -> u64 {
+    xxh3_64_with_seed(&record.first_row(), record.is_overwritten.into())
 }
 
 impl StoreState {
@@ -101,7 +106,7 @@ impl StoreState {
         let name = record.first_row();
         let snapshot = self.snapshots.load();
 
-        !self.prefetcher.has_fetched(&name)
+        !self.prefetcher.has_fetched(record)
             && snapshot.buffered(ColumnFamily::Records, &name).is_none()
             && snapshot
                 .database
@@ -128,7 +133,7 @@ impl StoreState {
                     if let Err(error) = record.read(&*shared.snapshots.load()) {
                         return shared.fail(&error.into());
                     }
-                    shared.prefetcher.on_fetched(&record.first_row());
+                    shared.prefetcher.on_fetched(&record);
                 }
 
                 if unfinished.fetch_sub(1, Relaxed) == 1 {

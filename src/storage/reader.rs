@@ -66,7 +66,7 @@ impl StoreState {
 
         for (number, partition, query) in queries {
             let items = query.named_items().into_iter();
-            let items: Vec<_> = items.map(|key| Prefetch { partition, key }).collect();
+            let items: Vec<_> = items.map(|key| Prefetch::whole(partition, key)).collect();
 
             if query.is_short() {
                 self.read_in_pool(move |shared| shared.answer(vec![(number, partition, query)]));

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
 use sterna_core::evaluation::{Awaited, Evaluated, RoundOutcome};
 use sterna_core::node::{Applier, Input, Query, StoreOp, SyncId, encode};
-use sterna_core::state::{AuditCursor, audit_step};
+use sterna_core::state::{AuditCursor, audit_step, summarised_record};
 use sterna_core::{
     CLUSTER_VERSION, ColumnFamily, Command, KeyspaceId, Memory, Operation, PartitionId, Read,
     ReadWhat, Rules, Span, Store as _, Timestamp, Wall, Write, WriteOp,
@@ -701,4 +701,43 @@ fn cold_keys_are_read_side_by_side_and_a_cached_one_does_not_wait() {
     // A follower reads the old rows only when it applies the writes.
     hold(&mut || store.submit(vec![puts(FIRST, 100..120, 100)]));
     store.close();
+}
+
+#[test]
+fn a_store_beyond_its_caches_reads_only_summaries_to_overwrite_and_erases_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut running = Running::start(directory.path(), u64::MAX);
+    let summaries = |running: &Running| {
+        let mut count = 0;
+        let snapshot = running.store.shared.snapshots.load();
+        snapshot
+            .range(ColumnFamily::Meta, &Span::prefix(&[]), &mut |name, _| {
+                count += usize::from(summarised_record(name).is_some());
+                ControlFlow::Continue(())
+            })
+            .unwrap();
+        count
+    };
+
+    // The caches hold about 60 of these values.
+    for keys in [0..20, 20..40, 40..400] {
+        running.fill(keys, 2_000);
+    }
+    assert_eq!(summaries(&running), 0);
+
+    for keys in [400..500, 0..100, 500..600, 600..700] {
+        running.fill(keys, 2_000);
+    }
+    assert!(summaries(&running) >= 300);
+
+    // Without a summary, each would read a head and a value.
+    let reads = Arc::clone(&running.store.shared.table_reads);
+    let before = reads.disk.reads.load(Relaxed);
+    running.fill(0..10, 2_000);
+    assert!(reads.disk.reads.load(Relaxed) - before < 2 * 10);
+
+    running.store.submit(vec![StoreOp::Clear(FIRST)]);
+    running.fill(0..1, 10);
+    assert_eq!(summaries(&running), 0);
+    running.store.close();
 }

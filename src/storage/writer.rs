@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flume::RecvTimeoutError;
 use sterna_core::node::{Applier, Input, StoreOp};
 use sterna_core::state::Erasure;
-use sterna_core::{ColumnFamily, PartitionId};
+use sterna_core::{ColumnFamily, PartitionId, Read as _, Span};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
@@ -56,6 +56,8 @@ pub(super) struct WriterThread {
     pub(super) stagers: Stagers,
     /// The size of a full write buffer.
     pub(super) buffer_bytes: u64,
+    /// With more bytes of records in tables, large values get summaries.
+    pub(super) cached_bytes: u64,
     /// What the batches since the last pause will take in memtables.
     pub(super) unpaid_bytes: u64,
     pub(super) checkpoints: flume::Sender<Checkpoint>,
@@ -307,6 +309,15 @@ impl WriterThread {
 
     /// Seals the write buffer and passes it to the checkpoint thread. The last checkpoint must be done.
     fn begin_checkpoint(&mut self) {
+        let stored = self
+            .shared
+            .snapshots
+            .load()
+            .stored_bytes(ColumnFamily::Records, &Span::prefix(&[]));
+        if stored > self.cached_bytes {
+            self.applier.want_summaries();
+        }
+
         self.checkpoint_at = None;
         self.checkpoint_began = Instant::now();
         _ = self.checkpoints.send(Checkpoint {

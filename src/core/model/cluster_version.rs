@@ -187,6 +187,8 @@ pub enum Feature {
     SparsePages,
     /// Under many small writes, the leaders of a region move to one node.
     Colocation,
+    /// A large value has a summary, so that an overwrite need not read it.
+    Summaries,
 }
 
 impl Feature {
@@ -266,7 +268,8 @@ impl Feature {
             | Self::ArchiveBudget
             | Self::EvenPlacement
             | Self::SparsePages
-            | Self::Colocation => 10,
+            | Self::Colocation
+            | Self::Summaries => 10,
         }
     }
 

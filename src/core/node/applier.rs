@@ -191,6 +191,7 @@ pub struct Applier {
     converting: BTreeSet<PartitionId>,
     head_bytes_max: usize,
     rebuild_budget: usize,
+    wants_summaries: bool,
 }
 
 impl Applier {
@@ -234,6 +235,7 @@ impl Applier {
                 converting,
                 head_bytes_max: HEAD_BYTES_MAX,
                 rebuild_budget: SWEEP_BUDGET,
+                wants_summaries: false,
             },
             found,
         ))
@@ -253,6 +255,10 @@ impl Applier {
                     let Some(machine) = self.machines.get_mut(&partition) else {
                         continue;
                     };
+                    if self.wants_summaries {
+                        machine.begin_summaries(store);
+                    }
+
                     let replies = applied.entry(partition).or_default();
                     for (index, entry) in (first..).zip(entries) {
                         let term = machine.state().last_applied.term;
@@ -329,6 +335,11 @@ impl Applier {
     pub fn join(&mut self, other: Self) {
         self.machines.extend(other.machines);
         self.converting.extend(other.converting);
+    }
+
+    /// Applies [`StateMachine::begin_summaries`] to each partition before its next entries.
+    pub fn want_summaries(&mut self) {
+        self.wants_summaries = true;
     }
 
     /// Applies [`StateMachine::limit_heads`] to all partitions.

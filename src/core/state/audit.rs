@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::model::digest::{DIGEST_LEAVES, Tree};
-use crate::model::store::{ColumnFamily, StoreError, has_valid_checksum};
+use crate::model::store::{ColumnFamily, Span, StoreError, has_valid_checksum};
 use crate::{PartitionId, Read, RecordKey, Token};
 
 use super::heads::{Records, Recount};
@@ -73,7 +73,13 @@ pub fn audit_step(
     let mut last_leaf = None;
     let mut next = None;
 
-    for (number, (space, span)) in spans(partition, partitions).into_iter().enumerate() {
+    let mut spans = spans(partition, partitions);
+    spans.push((
+        ColumnFamily::Meta,
+        Span::prefix(&names::summary(partition, &[])),
+    ));
+
+    for (number, (space, span)) in spans.into_iter().enumerate() {
         let span = match from {
             AuditCursor::Leaf(leaf) if space == ColumnFamily::Records => {
                 leaves_span(partition, partitions, (*leaf, DIGEST_LEAVES - 1))

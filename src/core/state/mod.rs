@@ -25,6 +25,7 @@ mod live;
 mod merge;
 mod names;
 mod outgoing;
+mod overwrite;
 mod prefetch;
 pub mod ranges;
 mod read;
@@ -87,12 +88,13 @@ pub use feed::{
     CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
     VisibleValue, feed, feed_with_cursor,
 };
-pub use heads::{Census, HEAD_BYTES_MAX, KeyCount, Presence, Records};
+pub use heads::{Census, HEAD_BYTES_MAX, KeyCount, LARGE_VALUE_BYTES, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, SweepPlan, Sweepable, key_names};
 pub use legacy::{LeafRecords, leaf_records};
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
+pub use names::summarised_record;
 pub use outgoing::Outgoing;
 pub use prefetch::Prefetch;
 pub use read::{
@@ -258,6 +260,7 @@ pub struct StateMachine {
     /// The row layout, which may differ between replicas; see [`heads`].
     converted: Converted,
     head_bytes_max: usize,
+    has_summaries: bool,
 }
 
 impl StateMachine {
@@ -291,6 +294,8 @@ impl StateMachine {
             progress: SweepProgress::default(),
             converted: Converted::load(partition, store)?,
             head_bytes_max: HEAD_BYTES_MAX,
+            has_summaries: load(store, ColumnFamily::Meta, &names::has_summaries(partition))?
+                .unwrap_or(false),
         })
     }
 
@@ -331,6 +336,7 @@ impl StateMachine {
             self.converted.clone(),
             self.head_bytes_max,
         )
+        .with_summaries(self.has_summaries)
     }
 
     /// When [`Command::Sweep`] has something to do: once [`Coverage::collected_at`] has reached this time. `None` if there
@@ -563,6 +569,7 @@ impl StateMachine {
             );
         }
         self.progress.written += sweep_cost(&key.element, after.as_ref().map_or(0, Bytes::len));
+        self.delete_summary(key, &name, before.as_ref(), store);
         if key.element == Element::Expiry {
             let old = stored_deadlines(&name, before.as_ref());
             let new = stored_deadlines(&name, after.as_ref());

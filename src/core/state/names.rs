@@ -103,6 +103,30 @@ pub(super) fn census(partition: PartitionId) -> Vec<u8> {
     out
 }
 
+/// Whether this replica keeps summaries. [`heads`] is its prefix, too.
+pub(super) fn has_summaries(partition: PartitionId) -> Vec<u8> {
+    let mut out = heads(partition);
+    out.push(b'S');
+    out
+}
+
+/// The summary of the value with this name. [`heads`] is its prefix, too.
+pub(super) fn summary(partition: PartitionId, name: &[u8]) -> Vec<u8> {
+    let mut out = heads(partition);
+    out.push(b'V');
+    out.extend(name);
+    out
+}
+
+/// If a row of [`ColumnFamily::Meta`](crate::ColumnFamily::Meta) is a summary: the name of its record.
+pub fn summarised_record(name: &[u8]) -> Option<&[u8]> {
+    match name {
+        // A partition takes six bytes.
+        [HEADS, _, _, _, _, _, _, b'V', record @ ..] => Some(record),
+        _ => None,
+    }
+}
+
 /// The hash of a leaf of the digest.
 pub(super) fn leaf(partition: PartitionId, leaf: u16) -> Vec<u8> {
     let mut out = tagged(LEAF, partition);

@@ -6,7 +6,7 @@ use crate::model::tables::Effect;
 use crate::{Element, KeyspaceKind, PartitionId, Read, RecordKey};
 
 use super::command::Command;
-use super::heads::{Records, head_name};
+use super::heads::{Records, Summary, head_name};
 use super::staging::Inbound;
 use super::write_op::{Write, WriteOp};
 
@@ -17,9 +17,20 @@ pub struct Prefetch {
     pub partition: PartitionId,
     /// Its key.
     pub key: RecordKey,
+    /// Whether a large value replaces it, so that its summary is enough.
+    pub is_overwritten: bool,
 }
 
 impl Prefetch {
+    /// A record that is read with its bytes.
+    pub fn whole(partition: PartitionId, key: RecordKey) -> Self {
+        Self {
+            partition,
+            key,
+            is_overwritten: false,
+        }
+    }
+
     /// The name of the first row that [`Prefetch::read`] needs.
     pub fn first_row(&self) -> Vec<u8> {
         let keyspace = self.partition.records();
@@ -32,6 +43,10 @@ impl Prefetch {
     /// Reads its rows, which brings them into the store's caches.
     pub fn read(&self, rows: &dyn Read) -> Result<(), StoreError> {
         let name = self.key.stored(self.partition.records());
+        if self.is_overwritten && Summary::load(self.partition, &name, rows)?.is_some() {
+            return Ok(());
+        }
+
         let records = Records::open(self.partition, rows)?;
         records.get(ColumnFamily::Records, &name).map(drop)
     }
@@ -42,15 +57,19 @@ impl Prefetch {
         reason = "a record that is not named is only read later"
     )]
     pub(crate) fn of_command(partition: PartitionId, command: Command) -> Vec<Self> {
-        let prefetch = |key| Self { partition, key };
+        let prefetch = |key| Self::whole(partition, key);
+        let of_write = |write: Write| {
+            let is_overwritten = write.is_large_overwrite();
+            written_keys(write).into_iter().map(move |key| Self {
+                partition,
+                key,
+                is_overwritten,
+            })
+        };
 
         let records = match command {
             Command::Write { writes, .. } => {
-                return writes
-                    .into_iter()
-                    .flat_map(written_keys)
-                    .map(prefetch)
-                    .collect();
+                return writes.into_iter().flat_map(of_write).collect();
             }
             Command::Merge { page, .. }
             | Command::Receive {

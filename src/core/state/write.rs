@@ -15,6 +15,7 @@ use crate::{
     Timestamp, VersionVector, Wall,
 };
 
+use super::heads::RecordWriter;
 use super::read::{etag_of, read_record};
 use super::{ChangeLogEntry, RowChange, RowKey, Rules, StateMachine, names};
 
@@ -150,7 +151,7 @@ impl StateMachine {
         clock: Timestamp,
         rules: &Rules,
         writes: &[Write],
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Vec<Result<Written, Denied>>, StoreError> {
         self.state.closed_timestamp = self.state.closed_timestamp.max(clock);
         let Some(origin) = self.state.origin else {
@@ -219,7 +220,7 @@ impl StateMachine {
         rules: &Rules,
         clock: Timestamp,
         dot: Dot,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<(Result<Written, Denied>, Vec<RecordKey>), StoreError> {
         let name = write
             .idempotency
@@ -247,7 +248,15 @@ impl StateMachine {
             expires: write.expires,
             ..Change::new(&write.key, timestamp, dot, rules)
         };
-        let counter = match self.apply_op(write, &mut change, store)? {
+
+        let is_overwrite = write.is_large_overwrite() && !rules.has_siblings && self.has_summaries;
+        let is_emptied = is_overwrite && self.begin_overwrite(&write.key, store)?;
+        let result = self.apply_op(write, &mut change, store)?;
+        if is_emptied || is_overwrite && result.is_ok() {
+            self.end_overwrite(&write.key, store)?;
+        }
+
+        let counter = match result {
             Ok(counter) => counter,
             Err(denied) => return Ok((Err(denied), Vec::new())),
         };

@@ -246,6 +246,27 @@ impl ObjectCache {
         Ok(&mut entry.object)
     }
 
+    /// Loads a large string from its summary, as an empty one. The caller must overwrite it at once.
+    pub(crate) fn load_emptied(&mut self, key: &Bytes, source: &Source<'_>) -> Result<()> {
+        self.jobs.check_unlocked(|locked| locked == key)?;
+        if self.contains(key) {
+            return Ok(());
+        }
+
+        let loaded = source.store.with_emptied_value(key, |store| {
+            self.prepare(
+                key,
+                LoadScope::TYPE,
+                source.sizes.large,
+                &Source { store, ..*source },
+            )
+        })?;
+        if !matches!(loaded, None | Some(Ok(true))) {
+            self.forget(key);
+        }
+        loaded.transpose().map(drop)
+    }
+
     /// Finds or creates the entry of a key, and reads up to `limit` records. Returns whether the object now satisfies `scope`.
     fn prepare(
         &mut self,

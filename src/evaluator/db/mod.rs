@@ -18,7 +18,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
 };
-use sterna_core::state::{ExpireIf, KeyType, KeyUpdate, Life};
+use sterna_core::state::{ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
 use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
 
 use crate::cache::ObjectCache;
@@ -457,6 +457,12 @@ impl<'a> Db<'a> {
     /// Writes a string, whatever type the key had.
     pub(crate) fn set_text(&mut self, key: &Bytes, text: Bytes, keeps_expiry: bool) -> Result<()> {
         self.check_length(text.len())?;
+        if text.len() >= LARGE_VALUE_BYTES && !keeps_expiry {
+            // Nothing may fail after the load, or the cache would keep an empty string.
+            self.check_key(key)?;
+            self.cache.load_emptied(&self.stored(key), &self.source)?;
+        }
+
         let object = self.object_mut(key, LoadScope::TYPE)?;
         let expires = object.expires().filter(|_| keeps_expiry);
         let is_created = !keeps_expiry || object.value().is_none();

@@ -12,6 +12,7 @@ mod head;
 mod layout;
 mod reader;
 mod section;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -21,6 +22,8 @@ pub(super) use head::head_name;
 pub(super) use layout::Converted;
 pub use reader::Records;
 pub(super) use reader::Recount;
+pub use summary::LARGE_VALUE_BYTES;
+pub(super) use summary::Summary;
 pub(super) use writer::RecordWriter;
 
 /// The most bytes of records in a head. A change of any of them writes all again.

@@ -13,6 +13,7 @@ use super::census::{Census, Presence};
 use super::head::{Head, Spilled, end_of, head_name};
 use super::layout::{Converted, RowLayout, Scan};
 use super::section::Section;
+use super::summary::{EmptiedValue, Summary};
 
 /// A store in which each record of a partition seems to have a row of its own.
 pub struct Records<'a> {
@@ -41,6 +42,29 @@ impl<'a> Records<'a> {
             rows,
             layout,
         }
+    }
+
+    /// If the value of a key has a summary, calls `read` with records in which that value is empty.
+    pub fn with_emptied_value<T>(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(&Records<'_>) -> T,
+    ) -> Result<Option<T>, StoreError> {
+        let name = stored_key(self.partition.records(), key);
+        let Some(summary) = Summary::load(self.partition, &name, self.rows)? else {
+            return Ok(None);
+        };
+
+        let records = Records {
+            partition: self.partition,
+            rows: &EmptiedValue {
+                name,
+                summary,
+                rows: self.rows,
+            },
+            layout: RowLayout::new(Converted::All),
+        };
+        Ok(Some(read(&records)))
     }
 
     /// The numbers of keys, unless some have no heads yet, or are [`Presence::Unknown`].

@@ -15,10 +15,11 @@ use crate::state::redis::view::{KeyTime, KeyView};
 use crate::{Element, PartitionId, Record, RecordKey, Timestamp};
 
 use super::census::{Census, Presence};
-use super::head::{Head, Spilled, bound};
+use super::head::{Head, Spilled, bound, head_name};
 use super::layout::{Converted, RowLayout, Scan};
 use super::reader;
 use super::section::Section;
+use super::summary::Summary;
 
 /// A write reads at most this many records to learn whether its key exists.
 const HIDDEN_RECORDS_MAX: usize = 64;
@@ -33,6 +34,7 @@ pub(in crate::state) struct RecordWriter<'a> {
     rows: &'a mut dyn Store,
     layout: RowLayout,
     head_bytes_max: usize,
+    has_summaries: bool,
     /// Whether [`RowLayout::edited`] differs from its row.
     is_dirty: bool,
     /// The census, if it has changed.
@@ -53,9 +55,18 @@ impl<'a> RecordWriter<'a> {
             rows,
             layout: RowLayout::new(converted),
             head_bytes_max,
+            has_summaries: false,
             is_dirty: false,
             census: None,
             outcome: Ok(()),
+        }
+    }
+
+    /// Says whether the replica keeps summaries, which a changed head then deletes.
+    pub(in crate::state) fn with_summaries(self, has_summaries: bool) -> Self {
+        Self {
+            has_summaries,
+            ..self
         }
     }
 
@@ -106,6 +117,36 @@ impl<'a> RecordWriter<'a> {
         self.finish().map(|()| converted)
     }
 
+    /// Empties a value without reading it, if it has a summary.
+    pub(in crate::state) fn empty_value(
+        &mut self,
+        name: &[u8],
+    ) -> Result<Option<Summary>, StoreError> {
+        // A changed head deletes its summary only when it is written.
+        self.flush()?;
+        let Some(summary) = Summary::load(self.partition, name, self.rows)? else {
+            return Ok(None);
+        };
+
+        if let Some(row) = &summary.head {
+            let head = Head::decode(name.to_vec(), &head_name(name), row)?;
+            self.layout.cached.replace(Some(Rc::new(head)));
+        }
+        self.rows
+            .set(Records, name.to_vec(), Some(summary.emptied.clone()));
+        Ok(Some(summary))
+    }
+
+    /// Finishes the changes of a key, and returns its head row.
+    pub(in crate::state) fn finish_key(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if self.layout.converted == Converted::Nothing {
+            return Ok(None);
+        }
+
+        self.edit(key)?;
+        Ok(self.flush()?.and_then(|head| head.encode().1))
+    }
+
     fn write(&mut self, name: Vec<u8>, record: Option<Bytes>) -> Result<(), StoreError> {
         if let Some((key, element)) = self.layout.split(&name) {
             if !self.edit(key)?.is_spilled(element) {
@@ -147,9 +188,10 @@ impl<'a> RecordWriter<'a> {
         Ok(Rc::make_mut(self.layout.edited.insert(head)))
     }
 
-    fn flush(&mut self) -> Result<(), StoreError> {
+    /// Writes the edited head, and returns it.
+    fn flush(&mut self) -> Result<Option<Rc<Head>>, StoreError> {
         let Some(mut edited) = self.layout.edited.take() else {
-            return Ok(());
+            return Ok(None);
         };
         let mut removals_max = self.head_bytes_max / HEAD_BYTES_PER_REMOVAL;
         if !edited.spilled.is_empty() && edited.may_hide() {
@@ -166,8 +208,14 @@ impl<'a> RecordWriter<'a> {
         if std::mem::take(&mut self.is_dirty) {
             let (name, row) = edited.encode();
             self.rows.set(Records, name, row);
+
+            // A summary has a copy of the head.
+            if self.has_summaries && edited.spilled.contains_key(&Section::Value) {
+                self.rows
+                    .set(Meta, names::summary(self.partition, &edited.key), None);
+            }
         }
-        Ok(())
+        Ok(Some(edited))
     }
 
     /// Updates the presence of a key, and the census.

@@ -45,6 +45,10 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
     /// Records what other regions had changed when the evaluator started afresh.
     pub(crate) fn add_merged(&mut self, records: &[RecordKey]) {
         let keys = records.iter().map(|record| &record.key);

@@ -23,6 +23,7 @@ fn cost_of(region: &mut Region, now: u64, command: &str) -> [usize; 3] {
         lookups,
         scans,
         rows,
+        ..
     } = region.cost.take();
     [lookups, scans, rows].map(|all| (all + KEYS / 2) / KEYS)
 }

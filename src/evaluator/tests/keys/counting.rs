@@ -14,6 +14,8 @@ pub(crate) struct Cost {
     pub(crate) scans: usize,
     /// As in the server, a row counts once for each round that writes or deletes it.
     pub(crate) rows: usize,
+    /// The size of the largest row of an earlier round that a lookup has found.
+    pub(crate) largest_read: usize,
 }
 
 /// The store during one round.
@@ -41,7 +43,13 @@ impl<S: Deref<Target = Memory>> Read for Counting<'_, S> {
         self.cost.borrow_mut().lookups += 1;
         self.reads
             .update(|reads| reads + usize::from(space == ColumnFamily::Records));
-        self.store.get(space, name)
+
+        let found = self.store.get(space, name)?;
+        if let Some(row) = found.as_ref().filter(|_| !self.written.contains(name)) {
+            let mut cost = self.cost.borrow_mut();
+            cost.largest_read = cost.largest_read.max(row.len());
+        }
+        Ok(found)
     }
 
     fn scan(

@@ -14,6 +14,7 @@ mod manual;
 mod nodes;
 mod nothing_lost;
 mod one_redis;
+mod overwrites;
 mod random;
 mod region;
 mod removals;

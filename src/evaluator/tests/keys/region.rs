@@ -110,6 +110,7 @@ impl Region {
         let all = REGIONS.map(|name| (RegionId::of(name), 1));
         region.apply(&Command::Incarnations(all.into()));
         region.apply(&Command::Raise { cluster_version });
+        region.machine.begin_summaries(&mut region.store);
         region.cluster_version = cluster_version;
         region
     }

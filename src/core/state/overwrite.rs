@@ -1,0 +1,125 @@
+//! Overwrites a large value without reading its bytes: empties it by its summary, and leaves the rest to the ordinary write.
+
+use bytes::Bytes;
+
+use crate::model::digest::DIGEST_LEAVES;
+use crate::model::element::stored_key;
+use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, encode_value, save};
+use crate::{Element, Feature, Read as _, Record, RecordKey, Token};
+
+use super::heads::{LARGE_VALUE_BYTES, RecordWriter, Summary};
+use super::{LiveSize, StateMachine, Write, WriteOp, hash, names};
+
+impl Write {
+    /// Whether it stores a large value, whatever the key has.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "any other write reads the old value"
+    )]
+    pub(super) fn is_large_overwrite(&self) -> bool {
+        let is_large = |value: &Bytes| value.len() >= LARGE_VALUE_BYTES;
+
+        match &self.op {
+            WriteOp::Put { value, .. } => is_large(value) && self.condition.is_none(),
+            WriteOp::CausalUpdate(update, _) => {
+                update.intent.is_set
+                    && matches!(&update.elements.put[..], [(Element::Value, value)] if is_large(value))
+            }
+            _ => false,
+        }
+    }
+}
+
+impl StateMachine {
+    /// Lets this replica keep summaries from now on. They cost a row for each write, which pays only if the old values are not in memory.
+    pub fn begin_summaries(&mut self, rows: &mut impl Store) {
+        // An earlier release would not delete outdated summaries, and a conversion changes heads.
+        let is_possible =
+            Feature::Summaries.is_in(self.state.cluster_version) && !self.is_converting();
+
+        if is_possible && !self.has_summaries {
+            self.has_summaries = true;
+            save(
+                rows,
+                ColumnFamily::Meta,
+                names::has_summaries(self.partition),
+                &true,
+            );
+        }
+    }
+
+    /// Empties the value of a key, and returns true, if it has a summary. The caller must then overwrite it.
+    pub(super) fn begin_overwrite(
+        &mut self,
+        key: &[u8],
+        store: &mut RecordWriter<'_>,
+    ) -> Result<bool, StoreError> {
+        let name = stored_key(self.partition.records(), key);
+        let Some(summary) = store.empty_value(&name)? else {
+            return Ok(false);
+        };
+
+        let leaf = Token::of(key).leaf_index(self.partitions, DIGEST_LEAVES);
+        self.digest.add(
+            leaf,
+            hash(&name, &summary.emptied).wrapping_sub(summary.hash),
+        );
+
+        if LiveSize::is_kept(self.partition) {
+            self.state.live.bytes = self.state.live.bytes.saturating_sub(summary.value_bytes);
+        }
+        Ok(true)
+    }
+
+    /// Deletes the summary of a record that is being replaced, if it may have one.
+    pub(super) fn delete_summary(
+        &self,
+        key: &RecordKey,
+        name: &[u8],
+        before: Option<&Bytes>,
+        store: &mut impl Store,
+    ) {
+        let was_large = before.is_some_and(|it| it.len() >= LARGE_VALUE_BYTES);
+        if was_large && key.element == Element::Value && self.has_summaries {
+            store.set(
+                ColumnFamily::Meta,
+                names::summary(self.partition, name),
+                None,
+            );
+        }
+    }
+
+    /// Stores the summary of the value that was just written.
+    pub(super) fn end_overwrite(
+        &self,
+        key: &[u8],
+        store: &mut RecordWriter<'_>,
+    ) -> Result<(), StoreError> {
+        let space = ColumnFamily::Records;
+        let name = stored_key(self.partition.records(), key);
+        let stored = store.get(space, &name)?.unwrap_or_default();
+        let Record::Latest(mut version) = decode_value(space, &name, &stored)? else {
+            return Ok(());
+        };
+
+        let value = version.value.replace(Bytes::new()).unwrap_or_default();
+        assert!(
+            value.len() >= LARGE_VALUE_BYTES,
+            "an emptied value is overwritten"
+        );
+
+        let summary = Summary {
+            head: store.finish_key(&name)?,
+            emptied: encode_value(space, &name, &Record::Latest(version)),
+            hash: hash(&name, &stored),
+            value_bytes: value.len() as u64,
+        };
+        save(
+            store,
+            ColumnFamily::Meta,
+            names::summary(self.partition, &name),
+            &summary,
+        );
+        Ok(())
+    }
+}
