@@ -235,6 +235,7 @@ pub struct ChangeLog {
 
 /// The state machine. Records are in a store; this keeps what every command needs.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct StateMachine {
     partition: PartitionId,
     partitions: u16,

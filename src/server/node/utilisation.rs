@@ -81,7 +81,7 @@ pub(super) fn log_colocation(node: &str, change: ColocationChange) {
             "leaders gather on this node, to commit many small writes together: see `Leaders` in docs/sizing.md"
         ),
         ColocationChange::Idle => {
-            tracing::info!(node, "leaders spread again, because there are few writes")
+            tracing::info!(node, "leaders spread again, because there are few writes");
         }
         ColocationChange::Busy(pause) => tracing::info!(
             node,
