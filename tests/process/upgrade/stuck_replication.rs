@@ -22,8 +22,25 @@ async fn a_stuck_cluster_goes_on_before_its_upgrade_is_finished() {
     assert_eq!(us.call("SET earlier 1|STERNA.WAIT 0"), "OK|1");
     let mut command = vec!["SADD".to_owned(), "ids".to_owned()];
     command.extend((0..IDS).map(|id| format!("{id:036}")));
-    assert_eq!(us.call_args(&command), Reply::Integer(IDS));
-    us.ok("SET later 1");
+
+    // The old program is not optimised, so on a busy machine this write and the next can outlast its timeout.
+    let reply = us.call_args(&command);
+    assert!(
+        reply == Reply::Integer(IDS) || reply.is_error("UNKNOWN"),
+        "{reply:?}"
+    );
+    until("the old release has the set", async || {
+        let mut count = us.call_args(&["SCARD", "ids"]);
+        if count == Reply::Integer(0) {
+            count = us.call_args(&command);
+        }
+        count == Reply::Integer(IDS)
+    })
+    .await;
+    until("it takes a later write", async || {
+        us.call("SET later 1") == "OK"
+    })
+    .await;
 
     // The old release reports nothing, so only a timeout shows that it is stuck.
     if old_version == STUCK_VERSION {
