@@ -913,6 +913,10 @@ impl Simulation {
         let region = machine.region;
         applier.limit_heads(self.rng.choice([0, 100, 300, HEAD_BYTES_MAX]).unwrap_or(0));
         applier.limit_rebuilds(1);
+        // Replicas with and without summaries must have equal digests.
+        if id.0 % 2 == 1 {
+            applier.want_summaries();
+        }
         let found: Vec<_> = partitions(&self.layout)
             .filter_map(|partition| node.applied(partition).cloned())
             .collect();
