@@ -19,6 +19,9 @@ from orders import Order
 SELL = Path(__file__).with_name("sell.lua").read_text()
 WORKER_PAUSE_S = 2
 
+# Only the script knows what is sold. An earlier attempt may have run in another region, and even its cookie may be lost.
+MAY_EXIST = "If you have tried to check out before, that order may exist. No item is sold twice."
+
 
 def draft(shopper: str, items: list[str], products: dict[str, Product]) -> Order:
     order_id = f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(4)}"
@@ -34,7 +37,7 @@ def place(node: Node, regions: dict[str, Region], order: Order) -> str:
     try:
         node.stock.exists("stock")
     except FAILURES:
-        return "This region cannot reach the stock, so this attempt ordered nothing. Please try again later."
+        return f"This region cannot reach the stock. Please try again later. {MAY_EXIST}"
 
     keys = ["stock", f"sold:{order.shopper}", *(f"outbox:{name}" for name in regions)]
     try:

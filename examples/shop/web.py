@@ -90,11 +90,11 @@ def check_out(visit: Visit) -> str:
 
     products = catalogue.products(visit.node)
     if any(cart.product_of(item) not in products for item in items):
-        return "A product is no longer on sale, so this attempt ordered nothing. Please check your cart."
+        return f"A product is no longer on sale. Please check your cart. {checkout.MAY_EXIST}"
 
     order = checkout.draft(visit.shopper, items, products)
     if str(order.cents) != request.form["cents"]:
-        return "A price has changed, so this attempt ordered nothing. Please check your cart."
+        return f"A price has changed. Please check your cart. {checkout.MAY_EXIST}"
 
     return checkout.place(visit.node, visit.regions, order)
 

@@ -314,6 +314,11 @@ impl Topology {
                                 old.priority_name().to_owned(),
                                 keyspace.priority_name().to_owned(),
                             ),
+                            (
+                                "causal",
+                                old.causal.unwrap_or_default().to_string(),
+                                keyspace.causal.unwrap_or_default().to_string(),
+                            ),
                             ("time to live", seconds(old.ttl), seconds(keyspace.ttl)),
                             (
                                 "time to keep conflicts",

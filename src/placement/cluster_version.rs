@@ -36,6 +36,11 @@ pub(super) fn without_options_above(
     if !Feature::EvenPlacement.is_in(cluster_version) {
         file.remove("even_placement");
     }
+    if !Feature::CausalOrder.is_in(cluster_version) {
+        for keyspace in tables(&mut file, "keyspace") {
+            keyspace.remove("causal");
+        }
+    }
     if !Feature::ArchiveBudget.is_in(cluster_version)
         && let Some(Value::Table(limits)) = file.get_mut("limits")
     {

@@ -102,6 +102,7 @@ fn keyspace(
             .map(|id| keyspace.origin(*id))
             .collect(),
         joining: keyspace.joining.iter().copied().collect(),
+        is_causal: keyspace.causal.unwrap_or_default(),
         cache: CacheOptions {
             capacity: keyspace.capacity,
             whole_sets: keyspace.whole_sets.unwrap_or_default(),
@@ -137,6 +138,7 @@ fn metadata(topology: &Topology) -> Keyspace {
         replicas: replicas.collect(),
         closing: BTreeSet::new(),
         joining: BTreeSet::new(),
+        is_causal: false,
         cache: CacheOptions::default(),
     }
 }

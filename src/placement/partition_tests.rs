@@ -59,7 +59,11 @@ fn the_options_are_read() {
 fn mistakes_are_refused_at_their_line() {
     let needs = "needs a keyspace with `merge = \"redis\"` and `partitions`";
     let limited = format!("{REDIS}\nmax_bytes = 262144");
+    let cache = format!("{limited}\neviction = 'allkeys-lru'");
+    let strong = "merge = 'redis'\nstrong = true\nregions = ['r0', 'r1', 'r2']";
     for (correct, mistake, words) in [
+        (cache.as_str(), "causal = true", "has no causal order"),
+        (strong, "causal = true", "in one order already"),
         ("merge = 'lww'", "partitions = 0", "1 to 4096"),
         ("merge = 'lww'", "partitions = 8192", "1 to 4096"),
         ("merge = 'redis'", "partitions = 12", "use 8 or 16"),
@@ -173,4 +177,19 @@ fn other_keyspaces_stay_where_they_are() {
         replicas.collect::<Vec<_>>()
     });
     assert_eq!(with, without);
+}
+
+#[test]
+fn causal_order_waits_for_its_version() {
+    let cluster_version = Feature::CausalOrder.cluster_version();
+    let earlier = first(&text(1, REDIS)).with_version(cluster_version - 1);
+    let causal = text(1, &format!("{REDIS}\ncausal = true"));
+
+    let refusal = change(&earlier, &causal).unwrap_err().to_string();
+    assert!(refusal.contains("`sterna upgrade finish`"), "{refusal}");
+    change(&earlier.with_version(cluster_version), &causal).unwrap();
+
+    let file = Revision::first("file", &causal).unwrap();
+    let deferred = file.at_version(cluster_version - 1, 1).unwrap();
+    assert!(deferred.topology_version() < cluster_version);
 }

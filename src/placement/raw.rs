@@ -97,6 +97,7 @@ pub(super) struct RawKeyspace {
     pub(super) conflicts_kept_s: Option<Spanned<i64>>,
     pub(super) whole_sets: Option<Spanned<bool>>,
     pub(super) priority: Option<Spanned<String>>,
+    pub(super) causal: Option<Spanned<bool>>,
 }
 
 /// `[[link]]`.

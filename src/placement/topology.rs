@@ -203,6 +203,8 @@ pub struct Keyspace {
     pub whole_sets: Option<bool>,
     /// Its share of a full link, if the file sets one.
     pub priority: Option<Priority>,
+    /// Whether it keeps causal order within each partition, if the file says.
+    pub causal: Option<bool>,
 }
 
 impl Keyspace {
@@ -309,6 +311,9 @@ impl Topology {
     pub fn cluster_version(&self) -> u16 {
         if self.limits.raft_archive_bytes_max.is_some() {
             return Feature::ArchiveBudget.cluster_version();
+        }
+        if self.keyspaces.iter().any(|it| it.causal.is_some()) {
+            return Feature::CausalOrder.cluster_version();
         }
         if self.even_placement.is_some() {
             return Feature::EvenPlacement.cluster_version();

@@ -392,6 +392,9 @@ pub struct KeyspaceSettings {
     /// Earlier releases omit it.
     #[serde(default)]
     pub whole_sets: bool,
+    /// Earlier releases omit it.
+    #[serde(default)]
+    pub causal: bool,
     pub ttl_s: Option<u64>,
     pub conflicts_kept_s: Option<u64>,
     /// `None` for a strong keyspace. Earlier releases omit it.

@@ -12,7 +12,7 @@ use sterna_placement::{Keyspace, MergePolicy, Topology};
 use sterna_wire::json::{GrowthPlan, GrowthState};
 
 use super::change::{POLL_INTERVAL, await_all_nodes};
-use super::keyspace::{path, post};
+use super::keyspace::{causal_scope, path, post};
 use super::plan::ask;
 
 #[derive(Args, Clone, Debug)]
@@ -200,6 +200,9 @@ fn notes(plan: &GrowthPlan, keyspace: &Keyspace, count: u16, new_count: u16) -> 
     });
     if keyspace.merge == MergePolicy::Tables && new_count > 64 {
         notes.push("for tables, more than 64 partitions are rarely worth that".to_owned());
+    }
+    if keyspace.causal == Some(true) {
+        notes.push(causal_scope(keyspace, new_count));
     }
     if let Some(capacity) = keyspace.capacity {
         let share = DecimalBytes(capacity.bytes_max / u64::from(new_count));

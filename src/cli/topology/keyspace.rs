@@ -14,7 +14,7 @@ use sterna_command::options::NodeArgs;
 use sterna_command::table::{or_dash, write};
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{Consistency, Duration};
-use sterna_placement::{Keyspace, KeyspaceOptions, Topology, units};
+use sterna_placement::{Keyspace, KeyspaceOptions, MergePolicy, Topology, units};
 use sterna_server::http::DYNAMODB_PATH;
 use sterna_wire::json::KeyspaceList;
 
@@ -142,6 +142,10 @@ struct Settings {
     /// For HTTP keyspaces and tables: how long to keep values or items that lost to concurrent ones, such as 7d, or `none`
     #[arg(long, value_name = "TIME", value_parser = |text: &str| or_none(text, units::seconds))]
     keep_conflicts: Option<Value>,
+    /// Never show a reply before its post: within a partition, a write appears only with all that its region had. A region then gets
+    /// all writes at the pace of its slowest link; --causal=false turns it off
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    causal: Option<bool>,
     /// Its share of a full link between regions. Each level gets four times as much as the one below [default: normal]
     #[arg(long, value_name = "LEVEL", value_parser = ["low", "normal", "high"])]
     priority: Option<String>,
@@ -180,6 +184,7 @@ impl Settings {
         });
         given([
             ("priority", priority),
+            ("causal", self.causal.map(Value::from)),
             ("max_bytes", self.max_size.clone()),
             ("eviction", eviction.map(Value::from)),
             ("whole_sets", self.whole_sets.map(Value::from)),
@@ -201,7 +206,8 @@ impl Settings {
 }
 
 /// The options of the file that the cluster's errors name, and their flags.
-const FLAGS: [(&str, &str); 12] = [
+const FLAGS: [(&str, &str); 13] = [
+    ("`causal`", "--causal"),
     ("`whole_sets`", "--whole-sets"),
     ("`priority`", "--priority"),
     ("`merge = \"redis\"`", "--redis"),
@@ -343,6 +349,9 @@ async fn follow(
     for line in old.consequences(new) {
         writeln!(out, "note: {line}")?;
     }
+    if let Some(note) = causal_note(&old, new, name) {
+        writeln!(out, "note: {note}")?;
+    }
     for line in name_warnings(client, &old, new).await {
         writeln!(out, "note: {line}")?;
     }
@@ -384,6 +393,28 @@ async fn follow(
     Ok(Exit::Success)
 }
 
+/// Warns if a keyspace with several partitions gets causal order, which its user may expect between all keys.
+fn causal_note(old: &Topology, new: &Topology, name: &str) -> Option<String> {
+    let keyspace = new.keyspace_named(name)?;
+    let was_causal = old
+        .keyspace_named(name)
+        .is_some_and(|it| it.causal == Some(true));
+    let count = keyspace.partition_count(new.partitions);
+
+    (keyspace.causal == Some(true) && !was_causal && count > 1)
+        .then(|| causal_scope(keyspace, count))
+}
+
+/// Says which writes keep their causal order in a keyspace with several partitions.
+pub(super) fn causal_scope(keyspace: &Keyspace, partitions: u16) -> String {
+    let related = match keyspace.merge {
+        MergePolicy::Redis => "keys with a common {tag}",
+        MergePolicy::Tables => "items of one table with the same partition key",
+        MergePolicy::Lww | MergePolicy::Siblings => "writes to one key",
+    };
+    format!("with {partitions} partitions, causal order holds only between {related}")
+}
+
 /// Whether a new keyspace works in the regions that can be reached. To found its Raft groups, it needs all nodes of each, or of the
 /// whole cluster if it is strong.
 fn can_start(keyspace: &Keyspace, topology: &Topology, away: &BTreeSet<String>) -> bool {
@@ -410,10 +441,11 @@ async fn list(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exi
     }
     let rows = list.keyspaces.into_iter().map(|it| {
         let strong = if it.strong { "strong " } else { "" };
+        let causal = if it.causal { "causal " } else { "" };
         let default = if it.default { " (default)" } else { "" };
         vec![
             it.name,
-            format!("{strong}{}{default}", it.merge),
+            format!("{strong}{causal}{}{default}", it.merge),
             it.partitions.to_string(),
             or_dash(it.max_bytes.map(DecimalBytes)),
             or_dash(it.eviction) + if it.whole_sets { ", whole sets" } else { "" },

@@ -189,6 +189,8 @@ pub enum Feature {
     Colocation,
     /// A large value has a summary, so that an overwrite need not read it.
     Summaries,
+    /// The keyspace option `causal`.
+    CausalOrder,
 }
 
 impl Feature {
@@ -269,7 +271,8 @@ impl Feature {
             | Self::EvenPlacement
             | Self::SparsePages
             | Self::Colocation
-            | Self::Summaries => 10,
+            | Self::Summaries
+            | Self::CausalOrder => 10,
         }
     }
 

@@ -61,6 +61,8 @@ pub struct Keyspace {
     pub closing: BTreeSet<RegionId>,
     /// Regions that have just got the keyspace. They serve no clients before they have heard from another region.
     pub joining: BTreeSet<RegionId>,
+    /// Whether a region shows a write only with all that its region had shown in that partition.
+    pub is_causal: bool,
     /// Its limit and its default time to live, if it is a Redis keyspace with `partitions`.
     pub cache: CacheOptions,
 }
@@ -267,6 +269,11 @@ impl Layout {
     pub(super) fn is_joining(&self, partition: PartitionId) -> bool {
         let keyspace = self.keyspaces.get(&partition.keyspace);
         keyspace.is_some_and(|keyspace| keyspace.joining.contains(&self.group(partition)))
+    }
+
+    pub(super) fn is_causal(&self, partition: PartitionId) -> bool {
+        let keyspace = self.keyspaces.get(&partition.keyspace);
+        keyspace.is_some_and(|keyspace| keyspace.is_causal)
     }
 
     /// The options of a partition's keyspace, with the partition's share of the limit.

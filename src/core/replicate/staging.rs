@@ -26,12 +26,14 @@ pub(super) enum Filling {
 
 /// What the leader knows about the staged batches, beside their stored state.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct StagingWatch {
     /// The number of the last step that was proposed.
     pub(super) proposed_step: Option<u64>,
     /// See [`Subscription::snapshot_round`](super::Subscription::snapshot_round).
     pub(super) snapshot_round: u64,
     is_space_low: bool,
+    is_causal: bool,
     pub(super) filling: Filling,
     /// When a new region last lacked data.
     filling_at: Option<Time>,
@@ -80,6 +82,11 @@ impl Replicator {
         } else {
             Filling::Done
         };
+    }
+
+    /// Says whether later batches are shown in causal order.
+    pub fn set_causal(&mut self, is_causal: bool) {
+        self.staging.is_causal = is_causal;
     }
 
     /// Says whether the leader's disk is nearly full.
@@ -163,13 +170,10 @@ impl Replicator {
     }
 
     fn staging_mode(&self, state: &State) -> StagingMode {
-        let may_stage = self.staged_bytes_max() > 0;
-        if self.is_filling(state) {
-            StagingMode::Filling { may_stage }
-        } else if may_stage {
-            StagingMode::Stage
-        } else {
-            StagingMode::Merge
+        StagingMode {
+            may_stage: self.staged_bytes_max() > 0,
+            is_filling: self.is_filling(state),
+            is_causal: self.staging.is_causal && Feature::CausalOrder.is_in(state.cluster_version),
         }
     }
 

@@ -18,9 +18,7 @@ use super::read::{read_record, without_cleared};
 use super::redis::fields::is_invisible_removal;
 use super::redis::merging::{has_new_sibling, merge_copies};
 use super::redis::view::Gaps;
-use super::{
-    ChangeLogEntry, Contention, ReplicationBatch, Reply, Rules, StagingMode, StateMachine, names,
-};
+use super::{ChangeLogEntry, Contention, ReplicationBatch, Reply, Rules, StateMachine, names};
 
 /// What the merge of a record has done.
 #[derive(Clone, Copy)]
@@ -410,7 +408,7 @@ impl StateMachine {
     /// Makes the change feed send these records again, in all regions.
     fn log_for_readers(&mut self, keys: Vec<RecordKey>, store: &mut impl Store) {
         // A region that is being filled has no readers, and its records would bring parts of transactions to the others.
-        if matches!(self.staging_mode, Some(StagingMode::Filling { .. })) {
+        if self.staging_mode.is_some_and(|mode| mode.is_filling) {
             return;
         }
 

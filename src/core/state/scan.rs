@@ -243,7 +243,7 @@ impl StateMachine {
         }
 
         let may_begin =
-            self.state.scan.is_none() && limits.mode.may_stage() && !has_missed_collection;
+            self.state.scan.is_none() && limits.mode.may_stage && !has_missed_collection;
         let mut cursor = batch.to.clone();
         let mut changed = Vec::new();
         if may_begin || self.state.staging.has_scan() {

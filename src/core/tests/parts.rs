@@ -141,7 +141,10 @@ fn without_parts_statuses_and_commands_have_the_bytes_of_version_9() {
         assert_eq!(codec::encode(1, &handled), codec::encode(1, &message));
     }
 
-    let modes = [StagingMode::Merge, StagingMode::Stage];
+    let modes = [false, true].map(|may_stage| StagingMode {
+        may_stage,
+        ..StagingMode::default()
+    });
     assert_eq!(codec::encode(1, &modes), codec::encode(1, &[false, true]));
 
     let standings = [Standing::Current, Standing::Behind];

@@ -192,7 +192,8 @@ fn a_new_region_logs_nothing_for_readers() {
         cluster.lose_record(EU, &record_key("k", Element::Value));
         let mut scan = cluster.first_scan_batch();
         if is_new && let Command::Receive { limits, .. } = &mut scan {
-            limits.mode = crate::state::StagingMode::Filling { may_stage: false };
+            limits.mode.is_filling = true;
+            limits.mode.may_stage = false;
         }
         cluster.apply(EU, &scan);
         assert_eq!(cluster.changes_of_eu(), changes);

@@ -28,7 +28,7 @@ pub(super) fn sized(bytes: usize) -> WriteOp {
 /// As in a region that stages nothing.
 fn receive(inbound: Inbound) -> Command {
     let limits = StagingLimits {
-        mode: StagingMode::Merge,
+        mode: StagingMode::default(),
         step_bytes: u64::MAX,
         outline_bytes_min: 0,
     };

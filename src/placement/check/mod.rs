@@ -267,6 +267,7 @@ fn keyspaces(
             conflicts_kept: seconds(source, "conflicts_kept_s", raw.conflicts_kept_s.as_ref())?,
             whole_sets: raw.whole_sets.as_ref().map(|at| *at.get_ref()),
             priority: traffic::priority(source, raw)?,
+            causal: raw.causal.as_ref().map(|at| *at.get_ref()),
         };
         partitions::check_ids(source, &mut ids, &keyspace, &raw.name)?;
         if let Some(other) = keyspaces.iter().find(|it| it.first_id == keyspace.first_id) {

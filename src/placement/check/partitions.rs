@@ -73,6 +73,12 @@ pub(super) fn capacity(
         let message = "`whole_sets` has no effect in a keyspace that does not evict: turn it off, or turn `eviction` on";
         return Err(source.error_at(at, message));
     }
+    if let Some(at) = raw.causal.as_ref().filter(|at| *at.get_ref())
+        && eviction != Eviction::Never
+    {
+        let message = "a cache may evict a post and keep its reply, so it has no causal order: turn `causal` off, or turn `eviction` off";
+        return Err(source.error_at(at, message));
+    }
 
     let Some(at) = &raw.max_bytes else {
         return Ok(None);

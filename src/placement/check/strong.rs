@@ -26,6 +26,11 @@ pub(super) fn is_strong(source: &Source<'_>, raw: &RawKeyspace) -> Result<bool, 
             kept.span(),
             "a strong keyspace has no conflicts: leave `conflicts_kept_s` out",
         )
+    } else if let Some(causal) = raw.causal.as_ref().filter(|at| *at.get_ref()) {
+        (
+            causal.span(),
+            "all regions see the writes of a strong keyspace in one order already: leave `causal` out",
+        )
     } else if let Some(priority) = &raw.priority {
         (
             priority.span(),

@@ -532,6 +532,7 @@ fn topology(limits: Limits) -> Topology {
         conflicts_kept: None,
         whole_sets: None,
         priority: None,
+        causal: None,
     };
     Topology {
         cluster: "test".to_owned(),

@@ -68,6 +68,13 @@ class Forms(unittest.TestCase):
         with patch.object(Redis, "eval", lose_reply):
             self.assertIn("We do not know yet", self.check_out())
 
+        with patch.object(Redis, "exists", side_effect=RedisError("the region is cut off")):
+            during_cut = self.check_out()
+
+        for page in during_cut, self.check_out(cents=1):
+            self.assertIn("that order may exist", page)
+            self.assertNotIn("ordered nothing", page)
+
         self.assertIn("Thank you", self.check_out("eu-west"))
         self.assert_sold(1)
 

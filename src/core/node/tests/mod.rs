@@ -157,6 +157,7 @@ impl Cluster {
             replicas: BTreeMap::from([(0, BTreeMap::from([(US, nodes.to_vec())]))]),
             closing: BTreeSet::new(),
             joining: BTreeSet::new(),
+            is_causal: false,
             cache: crate::CacheOptions::default(),
         };
         let layout = Layout {

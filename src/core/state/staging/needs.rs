@@ -33,6 +33,12 @@ pub(super) fn needs_of_page(
     needs.meet(&page.sender.applied)
 }
 
+/// The changes of other origins that the writers of a batch may have seen. A relay has shown these, too, before it passes the batch on.
+pub(super) fn causes_of_page(page: &ReplicationBatch) -> VersionVector {
+    let shown = page.sender.applied.iter();
+    shown.filter(|dot| dot.origin != page.origin).collect()
+}
+
 /// What a record from anti-entropy needs.
 pub(crate) fn needs_of_repair(record: &Record, sender: &Coverage) -> VersionVector {
     if matches!(record, Record::Clear(_)) {

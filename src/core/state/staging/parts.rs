@@ -117,7 +117,7 @@ impl StateMachine {
         if earlier.is_none() {
             self.drop_parts(origin, store)?;
         }
-        let Some(needs) = self.needs(page, outlines, store)? else {
+        let Some(needs) = self.needs(page, outlines, limits.mode, store)? else {
             return Ok(Reply::Ignored);
         };
 

@@ -8,7 +8,7 @@ use crate::state::{
 };
 use crate::{Coverage, Dot, Read, Record, RecordKey};
 
-use super::needs::needs_of_page;
+use super::needs::{causes_of_page, needs_of_page};
 use super::queues::{Cut, Phase, Queue};
 use super::reveal::{Revealed, Step};
 use super::rows::Body;
@@ -53,7 +53,7 @@ impl Inbound {
 /// The leader's [settings](crate::replicate::Settings) for staging. Commands carry them, like [`Rules`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StagingLimits {
-    /// What becomes of a batch that is not whole.
+    /// What a batch needs, and what becomes of it if that is missing.
     pub mode: StagingMode,
     /// About this much is merged by one command.
     pub step_bytes: u64,
@@ -61,23 +61,40 @@ pub struct StagingLimits {
     pub outline_bytes_min: usize,
 }
 
-/// What becomes of a batch that is not whole. Cluster version 9 encodes the first two as a boolean.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum StagingMode {
-    /// It is merged, unless it follows staged ones.
-    Merge,
-    /// It is staged.
-    Stage,
-    /// One of these, in a new region that serves no clients yet. Since cluster version 10.
-    Filling {
-        /// Whether it is staged.
-        may_stage: bool,
-    },
+/// How batches are staged. It is encoded as one bit for each field, so the first alone is the boolean of cluster version 9.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(try_from = "u8", into = "u8")]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct StagingMode {
+    /// Whether a batch that is not whole is staged. Otherwise it is merged, unless it follows staged ones.
+    pub may_stage: bool,
+    /// Whether this is a new region that serves no clients yet. Since cluster version 10.
+    pub is_filling: bool,
+    /// Whether a batch needs all that its sender had of other origins. Since cluster version 10.
+    pub is_causal: bool,
 }
 
-impl StagingMode {
-    pub(in crate::state) fn may_stage(self) -> bool {
-        matches!(self, Self::Stage | Self::Filling { may_stage: true })
+impl From<StagingMode> for u8 {
+    fn from(mode: StagingMode) -> Self {
+        Self::from(mode.may_stage)
+            | Self::from(mode.is_filling) << 1
+            | Self::from(mode.is_causal) << 2
+    }
+}
+
+impl TryFrom<u8> for StagingMode {
+    type Error = &'static str;
+
+    fn try_from(bits: u8) -> Result<Self, Self::Error> {
+        if bits > 0b111 {
+            return Err("unknown staging mode");
+        }
+
+        Ok(Self {
+            may_stage: bits & 0b001 != 0,
+            is_filling: bits & 0b010 != 0,
+            is_causal: bits & 0b100 != 0,
+        })
     }
 }
 
@@ -128,7 +145,7 @@ impl StateMachine {
         // This batch replaces the parts, so none of its outlines may rely on them.
         let origin = page.origin;
         self.drop_parts(origin, store)?;
-        let Some(mut needs) = self.needs(page, outlines, store)? else {
+        let Some(mut needs) = self.needs(page, outlines, limits.mode, store)? else {
             return Ok(Reply::Ignored);
         };
         self.waive_if_torn(page, &mut needs);
@@ -145,7 +162,7 @@ impl StateMachine {
 
         let mut revealed = Revealed::default();
         let outlined: Vec<_> = outlines.iter().map(|(key, _)| key.clone()).collect();
-        if is_next && (is_whole || !limits.mode.may_stage()) {
+        if is_next && (is_whole || !limits.mode.may_stage) {
             self.show_early(&changes);
             revealed.add(self.merge_page(page, &outlined, rules, store)?);
         } else {
@@ -187,9 +204,14 @@ impl StateMachine {
         &self,
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
+        mode: StagingMode,
         store: &impl Read,
     ) -> Result<Option<Cut>, StoreError> {
         let mut needs = Cut::of(&needs_of_page(page, outlines));
+        if mode.is_causal {
+            needs.join(&Cut::of(&causes_of_page(page)));
+        }
+
         for outline in outlines {
             if self.has_staged(Queue::Log(page.origin), outline, store)? {
                 continue;

@@ -87,6 +87,7 @@ impl Nodes {
             replicas: BTreeMap::from([(SIZED.index, replicas)]),
             closing: BTreeSet::new(),
             joining: BTreeSet::new(),
+            is_causal: false,
             cache,
         };
         let layout = Layout {

@@ -120,6 +120,7 @@ pub(crate) fn plain_keyspace() -> Keyspace {
         replicas: BTreeMap::new(),
         closing: BTreeSet::new(),
         joining: BTreeSet::new(),
+        is_causal: false,
         cache: CacheOptions::default(),
     }
 }

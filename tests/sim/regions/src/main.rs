@@ -24,8 +24,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// recovered from an old state. When all faults have ended, all regions must be equal and match the history of
 /// acknowledged writes.
 ///
-/// Each seed runs five times: with writes of HTTP clients, with commands of Redis clients, with tables in up to four partitions, with
-/// transfers between accounts in 16, and with transactions of which other regions must show a prefix.
+/// Each seed runs six times: with writes of HTTP clients, with commands of Redis clients, with tables in up to four partitions, with
+/// transfers between accounts in 16, with transactions of which other regions must show a prefix, and with these in causal order.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 struct Arguments {
@@ -57,6 +57,7 @@ enum Protocol {
     Tables,
     Transfers,
     WholeStates,
+    Causal,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
@@ -85,12 +86,14 @@ fn main() -> ExitCode {
             Some(Protocol::Tables) => tables::run_seed(seed, output),
             Some(Protocol::Transfers) => tables::transfers::run_seed(seed, output),
             Some(Protocol::WholeStates) => whole_states::run_seed(seed, output),
+            Some(Protocol::Causal) => whole_states::run_causal_seed(seed, output),
             None => [
                 keys::run_seed,
                 simulation::run_seed,
                 tables::run_seed,
                 tables::transfers::run_seed,
                 whole_states::run_seed,
+                whole_states::run_causal_seed,
             ]
             .iter()
             .try_for_each(|run| run(seed, output)),

@@ -49,6 +49,7 @@ pub(crate) struct Region {
     pub(crate) skew: i64,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Network {
     pub(crate) rng: Rng,
     pub(crate) now: u64,
@@ -59,6 +60,8 @@ pub(crate) struct Network {
     pub(crate) is_lossy: bool,
     /// If not, streams and scans must bring everything. Anti-entropy would otherwise hide what they miss.
     pub(crate) may_need_repairs: bool,
+    /// Whether the keyspace has the option `causal`.
+    pub(crate) is_causal: bool,
     settings: Settings,
     output: Output,
 }
@@ -112,6 +115,7 @@ impl Network {
             cuts: BTreeSet::new(),
             is_lossy: true,
             may_need_repairs: true,
+            is_causal: false,
             settings,
             output,
         };
@@ -374,11 +378,13 @@ impl Network {
         self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
         let now = self.time_at(to)?;
         let mut effects = Vec::new();
+        let is_causal = self.is_causal;
         let Region {
             machine,
             replicator,
             ..
         } = self.region(to)?;
+        replicator.set_causal(is_causal);
         replicator.on_message(now, from, message, machine.state(), &mut effects);
         self.carry_out(to, effects)
     }

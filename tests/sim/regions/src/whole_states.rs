@@ -1,5 +1,5 @@
 //! Transactions in several regions, with faults. After each command, a region must show exactly what a prefix of each region's
-//! transactions leads to, or report that it does not.
+//! transactions leads to, or report that it does not. With causal order, it must also show all that their writers had seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +38,8 @@ struct Change {
     dot: Dot,
     /// The key before it, in its region.
     before: Shown,
+    /// The changes that its region had shown.
+    causes: VersionVector,
 }
 
 struct Simulation {
@@ -54,7 +56,16 @@ struct Simulation {
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
+    run(Simulation::new(seed, output)?)
+}
+
+pub(crate) fn run_causal_seed(seed: u64, output: Output) -> SimResult {
     let mut simulation = Simulation::new(seed, output)?;
+    simulation.network.is_causal = true;
+    run(simulation)
+}
+
+fn run(mut simulation: Simulation) -> SimResult {
     for _ in 0..STEPS {
         simulation.step()?;
     }
@@ -193,6 +204,15 @@ impl Simulation {
             return Ok(());
         };
 
+        let causes = self
+            .network
+            .region(id)?
+            .machine
+            .state()
+            .coverage
+            .applied
+            .clone();
+
         let rng = &mut self.network.rng;
         let keys: BTreeSet<u8> = (0..3).map(|_| rng.u8(..KEYS)).collect();
         let unique = Bytes::from(self.transactions.len().to_string());
@@ -225,6 +245,7 @@ impl Simulation {
                     timestamp: written.timestamp,
                     dot: written.dot?,
                     before: before.remove(&key)?,
+                    causes: causes.clone(),
                 })
             });
         self.transactions.push(changes.collect());
@@ -301,8 +322,24 @@ impl Simulation {
             }
         }
 
+        if self.network.is_causal {
+            self.check_causes(id, &applied)?;
+        }
+
         match self.network.region(id)?.machine.state().torn().next() {
             Some(origin) => Err(format!("{} reports a part of {origin:?}", id.0)),
+            None => Ok(()),
+        }
+    }
+
+    fn check_causes(&self, id: RegionId, applied: &VersionVector) -> SimResult {
+        let mut changes = self.transactions.iter().flatten();
+        let is_early = |it: &&Change| applied.covers(it.dot) && !applied.includes(&it.causes);
+
+        match changes.find(is_early) {
+            Some(Change { dot, causes, .. }) => {
+                Err(format!("{} shows {dot:?} without {causes:?}", id.0))
+            }
             None => Ok(()),
         }
     }
@@ -404,6 +441,36 @@ fn draw(key: u8, before: Option<&Shown>, unique: &Bytes, rng: &mut Rng) -> Write
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fixed_seeds_keep_causal_order() {
+        for seed in 0..200 {
+            assert_eq!(
+                run_causal_seed(seed, Output::Nothing),
+                Ok(()),
+                "seed {seed}"
+            );
+        }
+    }
+
+    #[test]
+    fn without_the_option_writes_overtake_their_causes() {
+        let is_overtaken = |seed| {
+            let mut simulation = Simulation::new(seed, Output::Nothing).unwrap();
+            (0..STEPS).any(|_| {
+                simulation.step().unwrap();
+
+                let region = &simulation.network.regions[0];
+                let state = region.machine.state();
+                let is_whole = !simulation.has_overflowed && !state.staging.is_revealing();
+                is_whole
+                    && simulation
+                        .check_causes(region.id, &state.coverage.applied)
+                        .is_err()
+            })
+        };
+        assert!((0..50).any(is_overtaken));
+    }
 
     #[test]
     fn fixed_seeds_hold() {

@@ -271,6 +271,7 @@ impl Replica {
         }
 
         let mut effects = Vec::new();
+        replicator.set_causal(step.layout().is_causal(self.partition));
         replicator.on_message(moment, region, message, &self.applied.state, &mut effects);
         self.run_effects(effects, step);
     }

@@ -130,6 +130,15 @@ impl Cluster {
         }
     }
 
+    /// Turns causal order on, and waits until all nodes know.
+    pub(super) fn set_causal(&mut self) -> SimResult {
+        for keyspace in self.simulation.keyspaces() {
+            keyspace.is_causal = true;
+        }
+        self.simulation.announce_layout();
+        self.run(SECOND)
+    }
+
     /// Changes caps and priorities, and waits until all nodes know.
     pub(super) fn set_traffic(&mut self, traffic: TrafficPolicy) -> SimResult {
         self.simulation.layout.traffic = traffic;

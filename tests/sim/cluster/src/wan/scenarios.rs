@@ -57,6 +57,10 @@ pub(crate) enum Scenario {
     SlowSource,
     /// A new disk needs 170 s for its copy, under 3.3 MB/s of writes. The sender pauses at 70 %.
     LongCopy,
+    /// With causal order, three regions write 1.25 times the rate of their links.
+    CausalFullLinks,
+    /// The same, but two of them have a fast link of 2 ms.
+    CausalNeighbours,
 }
 
 impl Scenario {
@@ -80,6 +84,8 @@ impl Scenario {
             Self::BusyLargeKey => busy_large_key,
             Self::SlowSource => slow_source,
             Self::LongCopy => long_copy,
+            Self::CausalFullLinks => causal_full_links,
+            Self::CausalNeighbours => causal_neighbours,
         };
         Figures::collect(|figures| script(run, figures))
     }
@@ -587,6 +593,40 @@ fn slow_source(run: Run, figures: &mut Figures) -> SimResult {
     cluster.run_until(10 * SECOND, |it| it.sent_bytes(THIRD, WRITER) > 0)?;
     let took = cluster.run_until(200 * SECOND, Cluster::is_level)?;
     figures.at_most("seconds until level", took, 10.0);
+    cluster.finish()
+}
+
+fn causal_full_links(run: Run, figures: &mut Figures) -> SimResult {
+    causal_overload(run, link(4 * MBIT), figures)
+}
+
+/// Each batch of one neighbour needs what the other has just written, so only snapshots close a cut in the third region.
+fn causal_neighbours(run: Run, figures: &mut Figures) -> SimResult {
+    causal_overload(run, fast_link(2), figures)
+}
+
+fn causal_overload(run: Run, first_link: Shape, figures: &mut Figures) -> SimResult {
+    const REGIONS: [RegionId; 3] = [WRITER, READER, THIRD];
+
+    let setup = Setup {
+        regions: 3,
+        ..two_regions(4 * MBIT)
+    };
+    let mut cluster = Cluster::start(run, setup)?;
+    cluster
+        .simulation
+        .links
+        .set_shape(WRITER, READER, first_link);
+    cluster.set_causal()?;
+
+    cluster.loads = Vec::from(REGIONS.map(|region| Load::new(region, 5 * MBIT)));
+    cluster.run(60 * SECOND)?;
+
+    // The links alone leave a lag of 12 s. A region that showed nothing would have 60.
+    for region in REGIONS {
+        let lag = seconds(cluster.ledger(region)?.worst_lag(KEYSPACE));
+        figures.at_most("seconds of lag", lag, 35.0);
+    }
     cluster.finish()
 }
 
