@@ -89,12 +89,13 @@ async fn a_copy_is_shown_and_goes_on_after_a_pause() {
     cluster.start("us-3");
     cluster.wait_for_log("us-3", COPY_BEGINS).await;
 
-    let status = || printed_by(&cluster.run("us-2", "status"));
+    let mut status = String::new();
     until("the status has the time left", async || {
-        status().contains("MB of redis/0, and needs about")
+        status = printed_by(&cluster.run("us-2", "status"));
+        status.contains("MB of redis/0, and needs about")
     })
     .await;
-    assert_has(&status(), &["Node us-3 has copied"]);
+    assert_has(&status, &["Node us-3 has copied"]);
     until("70 % have arrived", async || {
         received_bytes(&cluster) > 21e6
     })
@@ -115,10 +116,11 @@ async fn a_copy_is_shown_and_goes_on_after_a_pause() {
 async fn the_status_warns_of_a_partition_whose_copy_takes_over_an_hour() {
     let cluster = launch_with_data(1, "copy_bytes_per_second = 100\n").await;
 
-    let status = || printed_by(&cluster.run("us-2", "status"));
+    let mut status = String::new();
     until("the size is known", async || {
-        status().contains("would take 3 hours")
+        status = printed_by(&cluster.run("us-2", "status"));
+        status.contains("would take 3 hours")
     })
     .await;
-    assert_has(&status(), &["`sterna keyspace grow redis --partitions N`"]);
+    assert_has(&status, &["`sterna keyspace grow redis --partitions N`"]);
 }

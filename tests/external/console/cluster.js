@@ -66,7 +66,9 @@ class Cluster {
   }
 
   async start(command) {
-    const options = { cwd: this.directory, stdio: ["ignore", "ignore", "pipe"] };
+    // On two cores, all nodes would share one thread, which gets too little time beside the browser.
+    const env = { ...process.env, STERNA_TEST_CORES: "8" };
+    const options = { cwd: this.directory, env, stdio: ["ignore", "ignore", "pipe"] };
     this.process = spawn(PROGRAM, [...command, "--topology", "topology.toml", "--data", "data"], options);
     this.ended = once(this.process, "close");
     process.once("exit", () => this.process.kill("SIGKILL"));

@@ -144,7 +144,9 @@ impl Writers {
 /// Returns whether a write over HTTP was acknowledged. While a leader is replaced, it may fail.
 fn write_http(client: &mut HttpClient, write: &str) -> bool {
     let (head, body) = write.rsplit_once(' ').unwrap();
-    let status = client.send(head, body).status;
+    let status = client
+        .send(&format!("{head}\nsterna-timeout: 30s"), body)
+        .status;
     assert!(status / 100 == 2 || status == 503, "{write}: {status}");
     status != 503
 }
@@ -511,5 +513,7 @@ fn shell(cluster: &ProcessCluster, endpoint: &str, script: &str) -> Output {
     let script = format!("set -uo pipefail; trap 'jobs -p | xargs -r kill' EXIT\n{script}");
     let mut shell = cluster.script("bash", &script);
     shell.env("STERNA_ENDPOINT", format!("http://{endpoint}"));
+    // The manual starts a second cluster, which needs threads like the first: see `ProcessCluster::dev`.
+    shell.env("STERNA_TEST_CORES", "8");
     shell.output().unwrap()
 }

@@ -104,6 +104,8 @@ async fn the_commands_of_the_runbook_work() {
         client.status().await.is_ok_and(|status| status.ready)
     })
     .await;
+    cluster.wait_for_log("dev", "\nready").await;
+
     let mut script = cluster.script("bash", &format!("set -x\n{script}"));
     let printed = expect_exit(0, script.env("STERNA_ENDPOINT", endpoint));
     assert_has(&printed, &["milk"]);
