@@ -29,7 +29,14 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
             .or_else(|| from_words(&text))
             .unwrap_or(text),
     };
-    from_iso(&text).ok_or_else(|| HELP.to_owned())
+    let time = from_iso(&text).ok_or_else(|| HELP.to_owned())?;
+
+    // ISO 8601 also has the end of a day, and leap seconds.
+    let ordinary = time.replace("T24", "T23").replace("T23:59:60", "T23:59:59");
+    if start_of(&ordinary).is_err() {
+        return Err("there is no such date or time: check its numbers. The month comes before the day, as in 2026-11-23T09:30".to_owned());
+    }
+    Ok(time)
 }
 
 /// Completes the beginning of a time.
@@ -148,6 +155,27 @@ mod tests {
             let time = start_of(&parse(text).expect(text)).unwrap();
             let wanted = format!("2026-11-23T09:30:15.{millis:03}Z");
             assert_eq!(Utc(time).to_string(), wanted, "{text}");
+        }
+    }
+
+    #[test]
+    fn impossible_dates_are_refused() {
+        for text in [
+            "2027-23-11T09:30",
+            "2027-02-29",
+            "2027-04-31 09:30",
+            "2027-01-01T25",
+            "2027-01-01T09:60",
+        ] {
+            assert!(parse(text).unwrap_err().contains("no such date"), "{text}");
+        }
+        for text in [
+            "2028-02-29",
+            "2027-01-01T09",
+            "2027-01-01T24:00",
+            "2016-12-31T23:59:60",
+        ] {
+            assert_eq!(parse(text).as_deref(), Ok(text));
         }
     }
 
