@@ -144,8 +144,12 @@ impl RoundTripArgs {
             let refuse = |problem: &str| CommandError::usage(format!("--rtt {text}: {problem}"));
             let mut found =
                 if Path::new(text).exists() {
-                    round_trip_file::parse(&read_topology(Path::new(text))?, regions)
-                        .map_err(|problem| refuse(&problem))?
+                    let file = round_trip_file::parse(&read_topology(Path::new(text))?, regions);
+                    let file = file.map_err(|problem| refuse(&problem))?;
+                    if let Some(note) = file.note {
+                        tracing::info!("--rtt {text}: {note}");
+                    }
+                    file.round_trips
                 } else {
                     vec![RoundTrip::parse(text).ok_or_else(|| {
                         refuse("this is no file, and no round trip such as a,b=80")
