@@ -17,7 +17,12 @@ if found ~= "none" and found ~= types[part] then return false end
 if part == "value" then
   return holds(call("GET")) and (new[1] and call("SET", new[1], "KEEPTTL") or call("DEL"))
 elseif part == "field" then
-  return holds(call("HGET", name)) and (new[1] and call("HSET", name, new[1]) or call("HDEL", name))
+  if not holds(call("HGET", name)) then return false end
+  if not new[1] then return call("HDEL", name) end
+
+  -- HSET would lift the field's deadline. Fields have those since Redis 7.4.
+  local expires = redis.REDIS_VERSION_NUM >= 0x070400 and call("HPTTL", "FIELDS", "1", name)[1] >= 0
+  return expires and call("HSETEX", "KEEPTTL", "FIELDS", "1", name, new[1]) or call("HSET", name, new[1])
 elseif part == "member" then
   return holds(call("SISMEMBER", name) == 1 and "") and call(new[1] and "SADD" or "SREM", name)
 elseif part == "score" then

@@ -274,3 +274,22 @@ async fn an_unknown_outcome_does_not_advise_to_append_again() {
     assert_eq!(answer.refusal(), "503 unknown_outcome");
     assert!(answer.text().contains("before you repeat it"));
 }
+
+#[tokio::test]
+async fn an_edited_field_keeps_its_own_deadline() {
+    let server = Server::start_upgraded().await;
+    server.fake.reset_partitions(CLUSTER_VERSION);
+    write(
+        &server,
+        "redis",
+        json!({"field": "f", "value": "1", "field_expires": LATER}),
+    )
+    .await;
+
+    let change = json!({"part": "field", "name": "f", "old": ["1"], "new": ["2"]});
+    assert_eq!(edit(&server, "redis", change).await, 200);
+
+    let page = server.get("/v1/changes/redis?after=start").await.json();
+    let field = page["items"].as_array().unwrap().last().unwrap();
+    assert_eq!([&field["value"], &field["field_expires"]], ["2", LATER]);
+}
