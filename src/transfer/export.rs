@@ -89,6 +89,9 @@ pub struct ExportArgs {
     /// Also export values with a time to live. After an import they never expire
     #[arg(long)]
     expiring: bool,
+    /// In CSV and TSV, put ' before cells that a spreadsheet would run as formulas, such as =1+1. An import keeps the '
+    #[arg(long, conflicts_with_all = ["all", "table"])]
+    escape_formulas: bool,
     /// Continue where an earlier export to this file stopped
     #[arg(long)]
     resume: bool,
@@ -114,6 +117,8 @@ struct Job {
     all: bool,
     #[serde(default)]
     table: Option<String>,
+    #[serde(default)]
+    escape_formulas: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -126,6 +131,9 @@ struct Progress {
     skipped: u64,
     /// Values with a time to live, which were left out unless the job includes them.
     expiring: u64,
+    /// Cells that were written as they are, although they look like formulas.
+    #[serde(default)]
+    formulas: u64,
     /// The columns of a table, known after the first row.
     header: Option<Vec<String>>,
     /// Rows that were left out, with the reasons.
@@ -250,15 +258,7 @@ impl ExportArgs {
         } else if progress.skipped > 0 {
             progress.report(notes, start.elapsed(), self.json)?;
         }
-        if progress.expiring > 0 {
-            let what = if self.expiring {
-                "exported without it"
-            } else {
-                "left out: --expiring exports them, too"
-            };
-            let count = progress.expiring;
-            writeln!(notes, "values with a time to live: {count} {what}")?;
-        }
+        progress.write_notes(notes)?;
         if is_plain {
             writeln!(
                 notes,
@@ -293,6 +293,7 @@ impl ExportArgs {
             records: self.records,
             expiring: self.expiring,
             all: self.all,
+            escape_formulas: self.escape_formulas,
         };
         let found = checkpoint::resume(path, &self.file, self.resume, &job)?;
         Ok(Progress {
@@ -372,9 +373,12 @@ impl Progress {
                 }
             };
             if self.header.is_none() && !names.is_empty() {
-                table.write_record(&names).map_err(io::Error::from)?;
+                let header = self.check_formulas(names.clone());
+                table.write_record(&header).map_err(io::Error::from)?;
                 self.header = Some(names);
             }
+
+            let cells = self.check_formulas(cells);
             table.write_record(&cells).map_err(io::Error::from)?;
             self.rows += 1;
             let others = item.sibling_count.unwrap_or(1).saturating_sub(1);
@@ -389,6 +393,43 @@ impl Progress {
         self.bytes += u64::try_from(text.len()).unwrap_or_default();
         self.cursor.clone_from(&page.next);
         Ok(text)
+    }
+
+    /// Escapes or counts the cells that a spreadsheet would run.
+    fn check_formulas(&mut self, mut cells: Vec<String>) -> Vec<String> {
+        for cell in cells.iter_mut().filter(|cell| is_formula(cell)) {
+            if self.job.escape_formulas {
+                cell.insert(0, '\'');
+            } else {
+                self.formulas += 1;
+            }
+        }
+        cells
+    }
+
+    /// Says what the file has in another way than its user may expect.
+    fn write_notes(&self, notes: &mut dyn Write) -> io::Result<()> {
+        if self.expiring > 0 {
+            let what = if self.job.expiring {
+                "exported without it"
+            } else {
+                "left out: --expiring exports them, too"
+            };
+            writeln!(
+                notes,
+                "values with a time to live: {} {what}",
+                self.expiring
+            )?;
+        }
+
+        if self.formulas > 0 {
+            writeln!(
+                notes,
+                "note: cells that a spreadsheet would run as formulas: {}. --escape-formulas writes them as text",
+                self.formulas
+            )?;
+        }
+        Ok(())
     }
 
     fn skip(&mut self, item: &Item, count: u64, reason: &str) {
@@ -468,6 +509,12 @@ impl Progress {
     }
 }
 
+/// Spreadsheets may skip white space, and they take the quotes off a cell of TSV. No line of NDJSON is a formula.
+fn is_formula(cell: &str) -> bool {
+    let start = cell.trim_start_matches(|it: char| it.is_whitespace() || it == '"');
+    start.starts_with(['=', '+', '-', '@']) && !cell.parse().is_ok_and(f64::is_finite)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -485,6 +532,28 @@ mod tests {
         progress.add(&page(&[("a", 1), ("b", 3)])).unwrap();
         let counts = (progress.rows, progress.skipped, progress.skipped_rows.len());
         assert_eq!(counts, (2, 2, 1));
+    }
+
+    #[test]
+    fn formulas_get_a_note_unless_they_are_escaped() {
+        for (is_escaped, rows) in [
+            (false, "k,=1+1\nk, @A1\nk,-1.5\nk,a=b\n"),
+            (true, "k,'=1+1\nk,' @A1\nk,-1.5\nk,a=b\n"),
+        ] {
+            let mut progress = Progress::default();
+            progress.job.format = Format::Csv;
+            progress.job.escape_formulas = is_escaped;
+            let values = ["=1+1", " @A1", "-1.5", "a=b"].map(|value| (value, 1));
+            let text = progress.add(&page(&values)).unwrap();
+            assert_eq!(text, format!("key,value\n{rows}").as_bytes());
+
+            let mut notes = Vec::new();
+            progress.write_notes(&mut notes).unwrap();
+            assert_eq!(
+                String::from_utf8(notes).unwrap().contains("formulas: 2"),
+                !is_escaped
+            );
+        }
     }
 
     #[test]
