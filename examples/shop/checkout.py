@@ -33,7 +33,7 @@ def draft(shopper: str, items: list[str], products: dict[str, Product]) -> Order
 
 def place(node: Node, regions: dict[str, Region], order: Order) -> str:
     """Returns what to tell the shopper."""
-    # A failed write leaves doubt, but a failed read does not. So a read finds out whether this region is cut off.
+    # A failed write may still become an order. So a read finds out first whether this region is cut off.
     try:
         node.stock.exists("stock")
     except FAILURES:

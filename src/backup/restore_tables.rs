@@ -126,7 +126,10 @@ pub(super) async fn drop_unsaved(
 
 /// Calls an operation for a table. The reply is `null` if there is none.
 pub(super) async fn call(target: &Target<'_>, operation: &str, table: &str) -> Result<Value> {
-    let (keyspace, request) = (&target.keyspace.name, json!({"TableName": table}));
+    let keyspace = &target.keyspace.name;
+
+    // Otherwise `DeleteTable` might only remove the replica that is declared for the node's region.
+    let request = json!({"TableName": table, "SternaAllRegions": true});
     match target
         .client
         .call_dynamodb(keyspace, operation, &request)

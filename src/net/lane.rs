@@ -89,6 +89,7 @@ impl Lane {
             Message::Link(_) => Self::Changes,
             Message::Region { message, .. } => match **message {
                 RegionMessage::StreamStatus(..)
+                | RegionMessage::Pinned { .. }
                 | RegionMessage::Watermark(_)
                 | RegionMessage::WantWatermarks { .. } => Self::Feedback,
                 RegionMessage::Stream(_)

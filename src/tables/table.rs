@@ -83,6 +83,9 @@ pub struct Description {
     /// Further parameters of DynamoDB, such as those for billing.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub settings: Map<String, serde_json::Value>,
+    /// The generation in the change record that has created the table. The feed does not show it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<u64>,
 }
 
 impl Description {

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
-use crate::harness::{ProcessCluster, TABLES_KEYSPACE, assert_has, topology, until};
+use crate::harness::{
+    ProcessCluster, TABLES_KEYSPACE, assert_has, call_head, printed_by, topology, until,
+};
 
 /// Makes a call for the table `orders`, again while the node is unavailable.
 async fn call(cluster: &ProcessCluster, node: &str, operation: &str, mut body: Value) -> Value {
@@ -214,4 +217,101 @@ async fn the_conflicts_of_several_partitions_come_in_pages() {
     }
     assert_eq!(keys.len(), 10);
     assert!(keys.contains(&json!("orders/%2F")));
+}
+
+/// The records in the only shard of a region, for a client that spells the region like its node.
+async fn records(cluster: &ProcessCluster, node: &str, arn: &Value) -> Vec<Value> {
+    let stream = call(cluster, node, "DescribeStream", json!({"StreamArn": arn})).await;
+    let shard = &stream["StreamDescription"]["Shards"][0]["ShardId"];
+    let start = json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"});
+    let iterator = call(cluster, node, "GetShardIterator", start).await;
+
+    let head = call_head("tables", "GetRecords")
+        + &format!(
+            "\nauthorization: AWS4-HMAC-SHA256 Credential=any/20270101/{node}/dynamodb/aws4_request, Signature=0"
+        );
+    let mut page = Value::Null;
+    until("the records are read", async || {
+        page = cluster
+            .http(node, &head, &iterator.to_string())
+            .body
+            .parse()
+            .unwrap();
+        page["Records"].is_array()
+    })
+    .await;
+    page["Records"].as_array().unwrap().clone()
+}
+
+/// The recipe of `docs/table-streams.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_of_their_own_region_handle_each_change_once_and_times_never_fall() {
+    let text = topology("once", &[("us", 1), ("eu", 1)]) + TABLES_KEYSPACE;
+    let cluster = ProcessCluster::launch_dev(&text).await;
+    let arn = create(&cluster).await;
+    cluster.retry("us-1", "verify").await;
+
+    let mut written = Vec::new();
+    let mut write = async |node, id: &str, is_deleted| {
+        let item =
+            json!({"id": {"S": id}, "written_in": {"S": node}, "deleted": {"BOOL": is_deleted}});
+        call(&cluster, node, "PutItem", json!({"Item": item})).await;
+        written.push(item);
+    };
+
+    cluster.succeed("us-1", "link cut eu");
+    write("eu-1", "stays", false).await;
+    let first_at = Instant::now();
+    for id in (0..100).map(|it| it.to_string()) {
+        write("eu-1", &id, false).await;
+        write("eu-1", &id, true).await;
+        call(
+            &cluster,
+            "eu-1",
+            "DeleteItem",
+            json!({"Key": {"id": {"S": id}}}),
+        )
+        .await;
+    }
+
+    // Records have their times in seconds.
+    until("a later second", async || first_at.elapsed().as_secs() > 0).await;
+    write("us-1", "later", false).await;
+    cluster.succeed("us-1", "link heal");
+    cluster.retry("us-1", "verify").await;
+
+    let mut handled = Vec::new();
+    for node in ["eu-1", "us-1"] {
+        let records = records(&cluster, node, &arn).await;
+        assert!(records.len() > 1);
+        assert!(records.is_sorted_by_key(|it| {
+            it["dynamodb"]["ApproximateCreationDateTime"]
+                .as_u64()
+                .unwrap()
+        }));
+        assert_eq!(records[0]["awsRegion"], node);
+
+        let images = records.iter().map(|it| it["dynamodb"]["NewImage"].clone());
+        handled.extend(images.filter(|it| it["written_in"]["S"] == node));
+    }
+    assert_eq!(handled, written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_warns_of_a_shard_that_keeps_less_than_an_hour() {
+    let cluster =
+        ProcessCluster::launch(&(topology("short", &[("us", 1)]) + TABLES_KEYSPACE)).await;
+    create(&cluster).await;
+    let limit = json!({"ResourceArn": "arn:aws:dynamodb:x:0:table/orders", "Tags": [{"Key": "sterna:stream-mib", "Value": "1"}]});
+    until("the limit is set", async || {
+        cluster.call_tables("us-1", "TagResource", &limit).status == 200
+    })
+    .await;
+
+    put(&cluster, "us-1", "abc", &"x".repeat(400_000)).await;
+    until("status warns", async || {
+        printed_by(&cluster.run("us-1", "status"))
+            .contains("The stream of table `orders` in keyspace `tables`")
+    })
+    .await;
 }

@@ -160,6 +160,7 @@ pub fn description() -> Description {
         indexes: Vec::new(),
         time_to_live: None,
         stream: None,
+        copy_of: None,
         tags: [].into(),
         settings: [].into_iter().collect(),
     }

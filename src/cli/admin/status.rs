@@ -197,7 +197,7 @@ impl Overview {
 
     /// The findings that the status of one node does not show.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        const KINDS: [&str; 14] = [
+        const KINDS: [&str; 15] = [
             "keyspace_full",
             "keyspace_nearly_full",
             "requests_fail",
@@ -212,6 +212,7 @@ impl Overview {
             "replication_stalled",
             "writes_overwritten",
             "items_taken_twice",
+            "stream_short",
         ];
         // A node that has one of these problems itself has a warning of its own.
         let waits_elsewhere = |finding: &Finding| {

@@ -412,7 +412,9 @@ pub(super) fn causal_scope(keyspace: &Keyspace, partitions: u16) -> String {
         MergePolicy::Tables => "items of one table with the same partition key",
         MergePolicy::Lww | MergePolicy::Siblings => "writes to one key",
     };
-    format!("with {partitions} partitions, causal order holds only between {related}")
+    format!(
+        "with {partitions} partitions, causal order holds only between {related}. Order between all keys needs a keyspace with --partitions 1"
+    )
 }
 
 /// Whether a new keyspace works in the regions that can be reached. To found its Raft groups, it needs all nodes of each, or of the

@@ -191,6 +191,8 @@ pub enum Feature {
     Summaries,
     /// The keyspace option `causal`.
     CausalOrder,
+    /// A record of a stream has the time at which it reached its shard, so times never fall.
+    StreamTimes,
 }
 
 impl Feature {
@@ -272,7 +274,8 @@ impl Feature {
             | Self::SparsePages
             | Self::Colocation
             | Self::Summaries
-            | Self::CausalOrder => 10,
+            | Self::CausalOrder
+            | Self::StreamTimes => 10,
         }
     }
 

@@ -11,6 +11,7 @@ use crate::model::store::{ColumnFamily, Disk, Memory, Read, Store, StoreError};
 use crate::node::fence::EndedTerm;
 use crate::replicate::LocalState;
 use crate::state::growth::Journal;
+use crate::state::tables::ShortStream;
 use crate::state::{
     Command, Erasure, HEAD_BYTES_MAX, Prefetch, Reply, SWEEP_BUDGET, State, StateMachine,
     SweepProgress,
@@ -118,6 +119,8 @@ pub struct Applied {
     pub written_bytes: u64,
     /// See [`StateMachine::has_transactions`].
     pub has_transactions: bool,
+    /// See [`StateMachine::short_stream`].
+    pub short_stream: Option<ShortStream>,
     /// See [`StateMachine::journal`].
     pub journal: Journal,
     /// The last term that these entries have ended.
@@ -138,6 +141,7 @@ impl Applied {
             sweeps: SweepProgress::default(),
             written_bytes: 0,
             has_transactions: false,
+            short_stream: None,
             journal: Journal::default(),
             ended_term: None,
             replies: Vec::new(),
@@ -166,6 +170,7 @@ impl Applied {
             sweeps: machine.sweep_progress(),
             written_bytes: machine.written_bytes(),
             has_transactions: machine.has_transactions(),
+            short_stream: machine.short_stream().cloned(),
             journal: machine.journal(),
             ended_term: None,
             replies,

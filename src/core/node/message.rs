@@ -179,6 +179,7 @@ impl Message {
             return matches!(
                 **message,
                 RegionMessage::StreamStatus(..)
+                    | RegionMessage::Pinned { .. }
                     | RegionMessage::Watermark(_)
                     | RegionMessage::WantWatermarks { .. }
             );

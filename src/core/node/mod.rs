@@ -11,6 +11,7 @@ mod chunks;
 mod clock;
 mod closing;
 mod colocation;
+mod contention;
 mod context;
 mod disk_speed;
 mod doubts;
@@ -58,6 +59,7 @@ pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
 pub use clock::ClockDifferences;
 pub use colocation::{COLOCATION_ENTRIES_MIN, ColocationChange, UTILISATION_EVERY};
+pub use contention::{Contention, ContentionView, Harm, RecentClaims};
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
     WINDOW_BYTES_MIN,

@@ -184,7 +184,19 @@ impl Node {
                 view.leaders.get(partition) == Some(node) && !view.silent.contains(node)
             });
         view.steady_leaders = steady.collect();
+        self.add_short_streams(&mut view, clocks.wall);
         view
+    }
+
+    fn add_short_streams(&self, view: &mut View, now: Wall) {
+        for (partition, replica) in &self.replicas {
+            if let Some(stream) = &replica.applied().short_stream
+                && now < stream.reported_until
+            {
+                view.short_streams
+                    .insert(partition.keyspace, stream.table.clone());
+            }
+        }
     }
 
     fn add_catch_ups(&self, view: &mut View, now: Time) {

@@ -10,6 +10,7 @@ use crate::node::admission::Admission;
 use crate::node::changed_keys::Changed;
 use crate::node::closing::Closing;
 use crate::node::colocation::Colocation;
+use crate::node::contention::RecentClaims;
 use crate::node::context::{Context, NodeConfig};
 use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::Layout;
@@ -43,6 +44,7 @@ pub(super) struct Services {
     pub(super) closing: Closing,
     pub(super) settled: SettledReport,
     pub(super) tracking: Tracking,
+    pub(super) claims: RecentClaims,
     /// Counts what merges have changed, and the stages of writes.
     pub(super) view: View,
     /// Up to cluster version 8: bytes of changes that were sent to other regions. What they have acknowledged is subtracted at each tick.
@@ -78,6 +80,7 @@ impl Services {
             closing: Closing::default(),
             settled: SettledReport::new(config.layout.epoch),
             tracking: Tracking::default(),
+            claims: RecentClaims::default(),
             view: View::default(),
             unacknowledged: 0,
             unapplied: 0,

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::contention::ContentionView;
 use crate::node::handicaps::Handicap;
 use crate::node::inventory::WitnessRecord;
 use crate::node::settled::SettledReport;
 use crate::node::stages::Stages;
 use crate::replicate::Stall;
-use crate::state::Contention;
 use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
 /// What a node knows about its partitions and other regions.
@@ -68,7 +68,9 @@ pub struct View {
     /// Versions of this region that lost to concurrent ones, by the winning region.
     pub lost: BTreeMap<RegionId, u64>,
     /// Collisions with the writes of other regions, in the partitions that this node has led.
-    pub contention: BTreeMap<KeyspaceId, Contention>,
+    pub contention: BTreeMap<KeyspaceId, ContentionView>,
+    /// For each keyspace, a table whose stream has lately lost records that were less than an hour old.
+    pub short_streams: BTreeMap<KeyspaceId, String>,
     /// The bytes of live data in the complete replicas here, if their keyspace is for Redis clients and has `partitions`.
     pub live_bytes: BTreeMap<PartitionId, u64>,
     /// How full each keyspace's fullest partition is, among those that are led here and cannot evict. From 100 on, it refuses writes.

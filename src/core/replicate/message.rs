@@ -72,6 +72,13 @@ pub enum RegionMessage {
         /// A session waits for one with at least this timestamp.
         needed: Timestamp,
     },
+    /// The sender pins a snapshot for a third region, and the receiver should, too. Since cluster version 10.
+    Pinned {
+        /// The region that has asked.
+        asker: RegionId,
+        /// Its [`Subscription::snapshot_round`].
+        round: u64,
+    },
 }
 
 /// What a status says about the streams between two regions.
@@ -304,7 +311,8 @@ impl RegionMessage {
             | Self::IdleRequest { .. }
             | Self::IdleResponse { .. }
             | Self::Watermark(_)
-            | Self::WantWatermarks { .. } => None,
+            | Self::WantWatermarks { .. }
+            | Self::Pinned { .. } => None,
         }
     }
 }

@@ -93,6 +93,7 @@ impl Replicator {
                 self.on_status(moment, from, status, None, state);
                 self.send_legacy_pages(moment, from, state, effects);
             }
+            RegionMessage::Pinned { asker, round } => self.on_pinned(asker, round, state, effects),
             RegionMessage::StreamStatus(status, mut subscription) => {
                 // Only their source can go on with the parts of an entry.
                 let parts = &mut subscription.handled.parts;

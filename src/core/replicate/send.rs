@@ -459,7 +459,8 @@ impl Replicator {
         let item = match read {
             // This is read beside the stream.
             StreamRead::Pinned(snapshot) => {
-                peer.snapshot = snapshot;
+                // A marker and a request may both ask. The earlier snapshot fits those of the other sources.
+                peer.snapshot = peer.snapshot.take().or(snapshot);
                 peer.is_status_due = true;
                 return;
             }

@@ -3,9 +3,9 @@
 //! This only serves progress. If the snapshot is lost, the stream reads the newest state, and the region asks again.
 
 use crate::state::{ChangesQuery, State};
-use crate::{Coverage, Origin, Pinned, Time, VersionVector};
+use crate::{Coverage, Origin, Pinned, RegionId, Time, VersionVector};
 
-use super::{Effect, Peer, Replicator, StreamQuery};
+use super::{Effect, Peer, RegionMessage, Replicator, StreamQuery};
 
 /// The state of a partition at one instant.
 #[derive(Clone, PartialEq, Debug)]
@@ -29,6 +29,10 @@ impl Peer {
         }
     }
 
+    fn lacks_snapshot(&self, state: &State) -> bool {
+        self.snapshot.is_none() && self.awaits_any(&state.coverage.applied, state)
+    }
+
     /// Whether the region waits for any of these changes from a log here.
     fn awaits_any(&self, changes: &VersionVector, state: &State) -> bool {
         let is_awaited = |origin: &Origin| {
@@ -42,6 +46,7 @@ impl Peer {
 impl Replicator {
     /// Takes the snapshots that regions have asked for, and releases those that are of no more use.
     pub(super) fn update_snapshots(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
+        let mut pinned = Vec::new();
         for (region, peer) in &mut self.peers {
             let is_reachable = peer.is_heard(now, &self.settings);
             let is_useful = |snapshot: &StreamSnapshot| {
@@ -56,12 +61,34 @@ impl Replicator {
 
             let round = peer.subscription.as_ref().map_or(0, |it| it.snapshot_round);
             let is_asked = std::mem::replace(&mut peer.snapshot_round, round) < round;
-            if is_asked
-                && peer.snapshot.is_none()
-                && peer.awaits_any(&state.coverage.applied, state)
-            {
+            if is_asked && peer.lacks_snapshot(state) {
                 effects.push(Effect::Pin(*region));
+                pinned.push((*region, round));
             }
+        }
+
+        // Like a marker of Chandy and Lamport: the other sources pin before they merge a change that this snapshot lacks.
+        if self.is_causal(state) {
+            for (asker, round) in pinned {
+                let sources = self.peers.keys().filter(|region| **region != asker);
+                effects.extend(
+                    sources.map(|to| Effect::Send(*to, RegionMessage::Pinned { asker, round })),
+                );
+            }
+        }
+    }
+
+    /// Handles [`RegionMessage::Pinned`], unless the request itself has come first.
+    pub(super) fn on_pinned(
+        &self,
+        asker: RegionId,
+        round: u64,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
+        let peer = self.peers.get(&asker);
+        if peer.is_some_and(|it| it.snapshot_round < round && it.lacks_snapshot(state)) {
+            effects.push(Effect::Pin(asker));
         }
     }
 }

@@ -169,11 +169,15 @@ impl Replicator {
         self.staging.filling != Filling::Done && Feature::EarlyRemovals.is_in(state.cluster_version)
     }
 
+    pub(super) fn is_causal(&self, state: &State) -> bool {
+        self.staging.is_causal && Feature::CausalOrder.is_in(state.cluster_version)
+    }
+
     fn staging_mode(&self, state: &State) -> StagingMode {
         StagingMode {
             may_stage: self.staged_bytes_max() > 0,
             is_filling: self.is_filling(state),
-            is_causal: self.staging.is_causal && Feature::CausalOrder.is_in(state.cluster_version),
+            is_causal: self.is_causal(state),
         }
     }
 

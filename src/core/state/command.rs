@@ -256,7 +256,7 @@ pub enum Reply {
         /// Versions of this region that lost to concurrent ones, by the winning region.
         lost: BTreeMap<RegionId, u64>,
         /// These losses, and other collisions with concurrent writes.
-        contention: super::Contention,
+        collisions: Vec<super::Collision>,
         /// The merged records, in a Redis keyspace.
         changed: Vec<RecordKey>,
     },

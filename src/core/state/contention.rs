@@ -1,58 +1,115 @@
-//! Counts the signs that regions compete for the same data, which a strong keyspace would prevent. The counts only feed warnings.
+//! Finds the signs that regions compete for the same data, which a strong keyspace would prevent. They only feed warnings.
 
-use std::ops::AddAssign;
-
-use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::model::element::{group_record, is_stream_entry};
-use crate::{Element, KeyspaceKind, Origin, Read, Record, RecordKey, Siblings, StoreError};
+use crate::{
+    Direction, Element, KeyspaceKind, Origin, Read, Record, RecordKey, Siblings, StoreError,
+    Version,
+};
 
 use super::{StateMachine, read_record};
 
-/// How often the writes of one region have collided with concurrent ones of others.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Contention {
-    /// Values, fields and items of tables that have lost to a concurrent write.
-    pub overwritten: u64,
-    /// Elements of Redis lists, sets and sorted sets that another region has removed, too.
-    pub taken_twice: u64,
+/// A write of this region has met a concurrent one of another.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Collision {
+    /// Where.
+    pub record: RecordKey,
+    /// What both have done.
+    pub kind: CollisionKind,
 }
 
-impl AddAssign for Contention {
-    fn add_assign(&mut self, other: Self) {
-        self.overwritten += other.overwritten;
-        self.taken_twice += other.taken_twice;
+/// What the records tell of a collision. Whether it does harm also depends on the commands, which only the leader knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CollisionKind {
+    /// A value, field, score or item of a table has lost.
+    Overwritten,
+    /// In a Redis keyspace: it has lost to an equal one.
+    Repeated,
+    /// Both have removed an element of a Redis list, set or sorted set.
+    RemovedTwice,
+}
+
+impl Collision {
+    /// The claim that this collision would make untrue.
+    pub(crate) fn claim(&self) -> Claim {
+        let RecordKey { key, element } = &self.record;
+        if self.kind == CollisionKind::RemovedTwice {
+            Claim::taken(key)
+        } else {
+            Claim::created(key, element.name())
+        }
+    }
+}
+
+/// The hash of something that a client was told only it has done.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Claim(u64);
+
+impl Claim {
+    /// It has created an element of a stored key, as by `SET NX`. A string has an empty name.
+    pub fn created(key: &[u8], name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, xxh3_64(key)))
+    }
+
+    /// It has taken some element out of a stored key, as by `LPOP`.
+    pub fn taken(key: &[u8]) -> Self {
+        Self(xxh3_64(key))
     }
 }
 
 impl StateMachine {
     /// Compares two copies of an element of a collection, before they merge. [`Self::note_conflict`] does that for whole values.
-    pub(super) fn contention_of(
+    pub(super) fn collision_of(
         &self,
         key: &RecordKey,
         ours: Option<&Record>,
         theirs: Option<&Record>,
         store: &impl Read,
-    ) -> Result<Contention, StoreError> {
-        let mut found = Contention::default();
+    ) -> Result<Option<Collision>, StoreError> {
         let (Some(Record::Siblings(ours)), Some(Record::Siblings(theirs)), Some(us)) =
             (ours, theirs, self.state.origin)
         else {
-            return Ok(found);
+            return Ok(None);
         };
 
-        if let Element::Field(_) = key.element {
-            found.overwritten = is_overwritten(ours, theirs, us).into();
-        } else if self.partition.kind() == KeyspaceKind::Redis
-            && can_be_taken(&key.element)
-            && is_removed_twice(ours, theirs, us)
+        if matches!(key.element, Element::Field(_) | Element::Score(_))
+            && let Some((loser, winner)) = overwritten(ours, theirs, us)
         {
-            // Each region deletes the elements of an expired key by itself.
-            let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
-            let expiry = read_record(self.partition.records(), &expiry, store)?;
-            found.taken_twice = expiry.is_none().into();
+            return Ok(Some(self.collision_between(key, loser, winner)));
         }
-        Ok(found)
+
+        let is_taken_twice = self.partition.kind() == KeyspaceKind::Redis
+            && can_be_taken(&key.element)
+            && is_removed_twice(ours, theirs, us);
+        if !is_taken_twice {
+            return Ok(None);
+        }
+
+        // Each region deletes the elements of an expired key by itself.
+        let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
+        let expiry = read_record(self.partition.records(), &expiry, store)?;
+        Ok(expiry.is_none().then(|| Collision {
+            record: key.clone(),
+            kind: CollisionKind::RemovedTwice,
+        }))
+    }
+
+    pub(super) fn collision_between(
+        &self,
+        key: &RecordKey,
+        loser: &Version,
+        winner: &Version,
+    ) -> Collision {
+        // Other protocols do not report their conditional writes, so an equal value may be a lock there.
+        let kind = if self.partition.kind() == KeyspaceKind::Redis && loser.value == winner.value {
+            CollisionKind::Repeated
+        } else {
+            CollisionKind::Overwritten
+        };
+
+        let record = key.clone();
+        Collision { record, kind }
     }
 }
 
@@ -65,14 +122,21 @@ fn can_be_taken(element: &Element) -> bool {
     matches!(element, Element::Member(_) | Element::Score(_))
 }
 
-/// Whether our clients see a version of our own, which a concurrent one is about to hide.
-fn is_overwritten(ours: &Siblings, theirs: &Siblings, us: Origin) -> bool {
-    let Some(shown) = ours.versions.iter().max_by_key(|it| it.rank()) else {
-        return false;
-    };
+/// The version of our own that our clients see, and the concurrent one that is about to hide it.
+fn overwritten<'a>(
+    ours: &'a Siblings,
+    theirs: &'a Siblings,
+    us: Origin,
+) -> Option<(&'a Version, &'a Version)> {
+    let shown = ours.versions.iter().max_by_key(|it| it.rank())?;
+    let latest = theirs.versions.iter().max_by_key(|it| it.rank())?;
 
-    let is_hidden = theirs.versions.iter().any(|it| it.rank() > shown.rank());
-    shown.dot.origin == us && is_hidden && !theirs.removed.covers(shown.dot)
+    let is_hidden = latest.rank() > shown.rank() && !theirs.removed.covers(shown.dot);
+    // Scores with `GT` or `LT` merge as their writers mean.
+    let merges = latest
+        .condition
+        .is_some_and(|it| it.direction != Direction::Neither);
+    (shown.dot.origin == us && is_hidden && !merges).then_some((shown, latest))
 }
 
 /// Whether both regions have removed the element, and neither knew that of the other.

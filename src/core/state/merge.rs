@@ -18,7 +18,7 @@ use super::read::{read_record, without_cleared};
 use super::redis::fields::is_invisible_removal;
 use super::redis::merging::{has_new_sibling, merge_copies};
 use super::redis::view::Gaps;
-use super::{ChangeLogEntry, Contention, ReplicationBatch, Reply, Rules, StateMachine, names};
+use super::{ChangeLogEntry, Collision, ReplicationBatch, Reply, Rules, StateMachine, names};
 
 /// What the merge of a record has done.
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ struct Merging<'a> {
     rules: &'a Rules,
     /// How many writes of this region have lost to each other region.
     lost: BTreeMap<RegionId, u64>,
-    contention: Contention,
+    collisions: Vec<Collision>,
     /// In a Redis keyspace: the records whose change clients may see.
     changed: Vec<RecordKey>,
     /// Whether the records come outside the order of a log, as from anti-entropy. They may then be older than the local ones, and change nothing.
@@ -55,7 +55,7 @@ impl<'a> Merging<'a> {
             sender,
             rules,
             lost: BTreeMap::new(),
-            contention: Contention::default(),
+            collisions: Vec::new(),
             changed: Vec::new(),
             is_out_of_order: false,
         }
@@ -64,7 +64,7 @@ impl<'a> Merging<'a> {
     fn into_reply(self) -> Reply {
         Reply::Merged {
             lost: self.lost,
-            contention: self.contention,
+            collisions: self.collisions,
             changed: self.changed,
         }
     }
@@ -113,7 +113,7 @@ impl StateMachine {
         if *upto <= applied {
             return Ok(Reply::Merged {
                 lost: BTreeMap::new(),
-                contention: Contention::default(),
+                collisions: Vec::new(),
                 changed: Vec::new(),
             });
         }
@@ -517,7 +517,8 @@ impl StateMachine {
         {
             self.note_conflict(key, ours, theirs, merging, store)?;
         }
-        merging.contention += self.contention_of(key, ours.as_ref(), theirs.as_ref(), store)?;
+        let collision = self.collision_of(key, ours.as_ref(), theirs.as_ref(), store)?;
+        merging.collisions.extend(collision);
 
         let merged = if self.are_same_version(ours.as_ref(), theirs.as_ref()) {
             // Neither region has deleted it, whatever their coverages suggest.
@@ -597,7 +598,9 @@ impl StateMachine {
             return Ok(());
         }
         *merging.lost.entry(theirs.dot.origin.region).or_default() += 1;
-        merging.contention.overwritten += 1;
+        merging
+            .collisions
+            .push(self.collision_between(key, ours, theirs));
 
         if merging.rules.conflicts_kept_s == 0 {
             return Ok(());

@@ -80,7 +80,7 @@ pub use collect::{ExpiredPage, ExpiredQuery, expired_values};
 pub(crate) use command::size_of_records;
 pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
-pub use contention::Contention;
+pub use contention::{Claim, Collision, CollisionKind};
 pub use edit::Edit;
 pub use erasure::Erasure;
 pub use estimate::{Size, estimate_size};
@@ -249,6 +249,7 @@ pub struct StateMachine {
     written_bytes: u64,
     derivations: Derivations,
     has_transactions: bool,
+    short_stream: Option<tables::ShortStream>,
     /// Whether the current command copies rows of a parent.
     is_importing: bool,
     /// How the current command receives batches.
@@ -289,6 +290,7 @@ impl StateMachine {
             has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
             is_importing: false,
             staging_mode: None,
+            short_stream: None,
             journal: Journal::load(partition, store)?,
             rebuild_budget: SWEEP_BUDGET,
             resets_max: SWEEP_BUDGET,

@@ -101,6 +101,7 @@ fn hsetnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     db.write_named::<Hash>(key, [name])?
         .set(name, value.clone());
     db.emit(Class::Hash, "hset", key);
+    db.claim_created(key, name);
     Ok(Reply::ONE)
 }
 

@@ -102,6 +102,7 @@ pub(super) fn take(
     let items = (0..count).map_while(|_| list.pop(end)).collect();
     if count > 0 {
         db.emit(Class::List, if end == Left { "lpop" } else { "rpop" }, key);
+        db.claim_taken(key);
     }
     Ok(Some(items))
 }
@@ -276,6 +277,9 @@ fn lrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
             Some(filter) => db.remove_matching(key, elements, filter, BTreeSet::new())?,
             None => db.remove_cut(key, elements)?,
         }
+    }
+    if !found.is_empty() {
+        db.claim_taken(key);
     }
     Ok(db.emit_counted(Class::List, "lrem", key, found.len()))
 }

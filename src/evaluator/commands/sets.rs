@@ -84,6 +84,9 @@ fn srem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     };
     let members = arguments.rest().iter();
     let removed = members.filter(|member| set.remove(member)).count();
+    if removed > 0 {
+        db.claim_taken(key);
+    }
     Ok(db.emit_counted(Class::Set, "srem", key, removed))
 }
 
@@ -113,6 +116,7 @@ fn spop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     if !popped.is_empty() {
         db.emit(Class::Set, "spop", key);
+        db.claim_taken(key);
     }
     Ok(match count {
         Some(_) => members(popped),
@@ -155,6 +159,7 @@ fn smove(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         db.needs_space = false;
         db.write_named::<Set>(from, [member])?.remove(member);
         db.emit(Class::Set, "srem", from);
+        db.claim_taken(from);
         if db.notifies() {
             db.end_command();
             if !db.exists(from)? {

@@ -194,6 +194,12 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             }
         }
     }
+    // The reply can serve as a guard only if it tells which members were new.
+    if new == written.len() {
+        for member in &written {
+            db.claim_created(key, member);
+        }
+    }
     if !adds && !only_old {
         db.note_added(key, written);
     }
@@ -216,6 +222,9 @@ fn zrem(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     };
     let members = arguments.rest().iter();
     let removed = members.filter(|member| set.remove(member)).count();
+    if removed > 0 {
+        db.claim_taken(key);
+    }
     Ok(db.emit_counted(Class::SortedSet, "zrem", key, removed))
 }
 
@@ -303,6 +312,7 @@ pub(super) fn take(
         End::Left => db.emit(Class::SortedSet, "zpopmin", key),
         End::Right => db.emit(Class::SortedSet, "zpopmax", key),
     }
+    db.claim_taken(key);
     Ok(Some(members))
 }
 

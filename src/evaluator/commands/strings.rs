@@ -127,6 +127,10 @@ fn set(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     if !is_met {
         return Ok(old.unwrap_or(Reply::Null));
     }
+    if condition == Some(Condition::IsNew) {
+        db.claim_created(key, b"");
+    }
+
     db.set_text(key, text.clone(), matches!(expiry, Expiry::Keep))?;
     db.emit(Class::String, "set", key);
     if let Some(deadline) = expires {
@@ -146,6 +150,7 @@ fn setnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
     db.set_text(key, arguments.next()?.clone(), false)?;
     db.emit(Class::String, "set", key);
+    db.claim_created(key, b"");
     Ok(Reply::ONE)
 }
 
@@ -245,7 +250,11 @@ fn msetnx(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
             return Ok(Reply::ZERO);
         }
     }
-    mset(db, arguments)?;
+
+    mset(db, Arguments::new(arguments.rest()))?;
+    for (key, _) in arguments.pairs() {
+        db.claim_created(key, b"");
+    }
     Ok(Reply::ONE)
 }
 

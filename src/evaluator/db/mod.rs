@@ -18,7 +18,7 @@ use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
 };
-use sterna_core::state::{ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
+use sterna_core::state::{Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
 use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
 
 use crate::cache::ObjectCache;
@@ -79,6 +79,7 @@ pub(crate) struct Db<'a> {
     changes: usize,
     published: Vec<(Bytes, Bytes)>,
     shard_published: Vec<(Bytes, Bytes)>,
+    claimed: Vec<Claim>,
     published_bytes: usize,
     notifications: Notifications,
     capacity: Capacity,
@@ -139,6 +140,7 @@ impl<'a> Db<'a> {
             published_bytes: 0,
             published: Vec::new(),
             shard_published: Vec::new(),
+            claimed: Vec::new(),
             notifications: Notifications::default(),
             capacity: Capacity::new(&round.cache, round.time.now.0 / 1000),
             blindness: Blindness::new(round),
@@ -579,6 +581,27 @@ impl<'a> Db<'a> {
         self.cache.undo_round()
     }
 
+    /// Nobody is warned about caches, and some claims of each round are enough for a warning.
+    fn notes_claims(&self) -> bool {
+        const CLAIMS_MAX: usize = 256;
+
+        !self.life.is_single_region && !self.life.is_cache && self.claimed.len() < CLAIMS_MAX
+    }
+
+    /// Notes a [`Claim::created`].
+    pub(crate) fn claim_created(&mut self, key: &Bytes, name: &[u8]) {
+        if self.notes_claims() {
+            self.claimed.push(Claim::created(&self.stored(key), name));
+        }
+    }
+
+    /// Notes a [`Claim::taken`].
+    pub(crate) fn claim_taken(&mut self, key: &Bytes) {
+        if self.notes_claims() {
+            self.claimed.push(Claim::taken(&self.stored(key)));
+        }
+    }
+
     /// Ends the round.
     pub(crate) fn finish(mut self, results: Vec<Evaluated>) -> Evaluation {
         let cache = self.take_cache_report();
@@ -619,6 +642,7 @@ impl<'a> Db<'a> {
             ready,
             published: self.published,
             shard_published: self.shard_published,
+            claimed: self.claimed,
             jobs: self.cache.jobs.unfinished(),
             cache,
         }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use sterna_core::{CLUSTER_VERSION, NodeId};
-use sterna_placement::{Placement, Region, Revision, Topology};
+use sterna_placement::{Keyspace, Placement, Region, Revision, Topology};
 
-use crate::api::NodeHandle;
+use crate::api::{Caller, NodeHandle, Privilege};
 
 use super::Console;
+use super::report::Report;
 use super::survey::Survey;
 
 /// The cluster as the node `me` sees it.
@@ -18,6 +19,8 @@ pub(super) struct Cluster<'a> {
     pub(super) revision: Arc<Revision>,
     pub(super) me: NodeId,
     pub(super) survey: &'a Survey,
+    /// Who asks.
+    pub(super) caller: &'a Caller,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -45,14 +48,33 @@ pub(super) struct Upgrade {
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) fn new<N: NodeHandle>(console: &'a Console<N>, survey: &'a Survey) -> Self {
+    pub(super) fn new<N: NodeHandle>(
+        console: &'a Console<N>,
+        survey: &'a Survey,
+        caller: &'a Caller,
+    ) -> Self {
         Self {
             topology: &console.api.topology,
             placement: console.placement(),
             revision: console.api.node.revision(),
             me: console.api.node.node(),
             survey,
+            caller,
         }
+    }
+
+    /// The reports of all nodes that have answered.
+    pub(super) fn reports(&self) -> impl Iterator<Item = &Report> {
+        let regions = self.topology.regions.iter();
+        regions.flat_map(|region| self.survey.reports(region))
+    }
+
+    /// Whether the caller may learn of a key or a table.
+    pub(super) fn may_read(&self, keyspace: &Keyspace, name: &[u8]) -> bool {
+        self.caller
+            .check(Privilege::Read, Some(&keyspace.name))
+            .is_ok()
+            && self.caller.check_key(name).is_ok()
     }
 
     pub(super) fn state_of(&self, region: &Region) -> RegionState {

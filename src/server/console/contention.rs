@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::KeyspaceId;
-use sterna_core::state::Contention;
+use sterna_core::node::{Contention, Harm};
 
 /// The steps of one minute.
 const STEPS: usize = 12;
@@ -13,7 +13,7 @@ const STEPS: usize = 12;
 #[derive(Debug, Default)]
 pub(super) struct ContentionHistory(VecDeque<BTreeMap<KeyspaceId, Contention>>);
 
-/// The collisions in one keyspace during the last minute.
+/// The collisions with one harm in one keyspace during the last minute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct RecentContention {
     pub(super) keyspace: KeyspaceId,
@@ -30,25 +30,21 @@ impl ContentionHistory {
 
     pub(super) fn recent(&self) -> Vec<RecentContention> {
         let keyspaces = self.0.front().into_iter().flat_map(BTreeMap::keys);
-        keyspaces.filter_map(|it| self.recent_in(*it)).collect()
+        let harms = [Harm::Overwritten, Harm::TakenTwice, Harm::WonTwice];
+        let found = keyspaces.flat_map(|it| harms.map(|harm| self.recent_in(*it, harm)));
+        found.flatten().collect()
     }
 
-    fn recent_in(&self, keyspace: KeyspaceId) -> Option<RecentContention> {
+    fn recent_in(&self, keyspace: KeyspaceId, harm: Harm) -> Option<RecentContention> {
         let total = |steps_ago: usize| {
             let found = self.0.get(steps_ago).and_then(|it| it.get(&keyspace));
-            found.copied().unwrap_or_default()
+            found.map_or(0, |it| it.of(harm))
         };
 
         let busy_steps = (0..STEPS).filter(|ago| total(*ago) != total(ago + 1));
         let steps = busy_steps.map(|ago| 1 << ago).sum();
-        let counts = Contention {
-            overwritten: total(0)
-                .overwritten
-                .saturating_sub(total(STEPS).overwritten),
-            taken_twice: total(0)
-                .taken_twice
-                .saturating_sub(total(STEPS).taken_twice),
-        };
+        let mut counts = Contention::default();
+        counts.add(harm, total(0).saturating_sub(total(STEPS)));
         (steps != 0).then_some(RecentContention {
             keyspace,
             counts,
@@ -67,7 +63,7 @@ mod tests {
         let mut step = |overwritten| {
             let total = Contention {
                 overwritten,
-                taken_twice: 0,
+                ..Contention::default()
             };
             history.record([(KeyspaceId(7), total)].into());
             history

@@ -89,7 +89,7 @@ pub(crate) async fn keyspaces<N: NodeHandle>(
     console: &Console<N>,
     caller: &Caller,
 ) -> impl Serialize {
-    let (survey, mut strong) = tokio::join!(current(console), strong_regions(console));
+    let (survey, mut strong) = tokio::join!(current(console), strong_regions(console, caller));
     let keyspaces = console.api.topology.keyspaces.iter();
     let allowed = keyspaces.filter(|keyspace| {
         caller
@@ -146,6 +146,7 @@ async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'_, Keyspace
 
 async fn strong_regions<N: NodeHandle>(
     console: &Console<N>,
+    caller: &Caller,
 ) -> BTreeMap<KeyspaceId, Vec<StrongRegion>> {
     let topology = &*console.api.topology;
     let strong = topology.keyspaces.iter().filter(|it| it.is_strong);
@@ -153,7 +154,7 @@ async fn strong_regions<N: NodeHandle>(
         return BTreeMap::new();
     }
     let survey = survey::current(console).await;
-    let cluster = Cluster::new(console, &survey);
+    let cluster = Cluster::new(console, &survey, caller);
     strong
         .map(|it| (it.id, cluster.strong_regions(it)))
         .collect()

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use sterna_placement::{NodeDescriptor, Region};
 use sterna_wire::StageTotals;
 
-use crate::api::NodeHandle;
+use crate::api::{Caller, NodeHandle};
 use crate::metrics::{Traffic, float};
 
 use super::cluster::{Cluster, RegionState, Upgrade};
@@ -87,10 +87,13 @@ struct Change {
     progress: Option<f64>,
 }
 
-pub(crate) async fn overview<N: NodeHandle>(console: &Console<N>) -> impl Serialize {
+pub(crate) async fn overview<N: NodeHandle>(
+    console: &Console<N>,
+    caller: &Caller,
+) -> impl Serialize {
     let survey = survey::current(console).await;
     let topology = &*console.api.topology;
-    let cluster = Cluster::new(console, &survey);
+    let cluster = Cluster::new(console, &survey, caller);
     let links = links(topology, &survey);
     Overview {
         cluster: &topology.cluster,

@@ -150,7 +150,8 @@ impl Recorder {
         recording.cpu_total = cpu;
         let before = std::mem::replace(&mut recording.totals, totals.clone());
         recording.samples.push(totals.since(&before));
-        recording.contention.record(view.contention.clone());
+        let totals = view.contention.iter().map(|(id, it)| (*id, it.totals));
+        recording.contention.record(totals.collect());
         let [_, second, third] = std::mem::take(&mut recording.stages);
         recording.stages = [second, third, StageTotals::of(&view.stages)];
         recording.sent.clear();

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::node::{CatchUpView, METADATA, RegionView};
+use sterna_core::node::{CatchUpView, Harm, METADATA, RegionView, View};
 use sterna_core::replicate::Stall;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::Keyspace;
@@ -55,6 +55,12 @@ pub(super) struct Report {
     pub(super) apart_from: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) contention: Vec<RecentContention>,
+    /// A stored key for each harm that `contention` counts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) contended_keys: Vec<(KeyspaceId, Harm, Blob)>,
+    /// See [`View::short_streams`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) short_streams: Vec<(KeyspaceId, String)>,
     /// The partitions that the node leads, and in which the changes from a region make no progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) stalls: Vec<(RegionId, PartitionId, Stall)>,
@@ -211,6 +217,7 @@ impl Report {
         let others = api.node.split().into_iter().flat_map(|it| it.other.members);
         let recording = recorder.lock();
         let [earlier_stages, ..] = &recording.stages;
+        let contention = recording.contention.recent();
         Self {
             state,
             warnings: warnings
@@ -222,7 +229,9 @@ impl Report {
             samples: recording.samples.after(after_ms).cloned().collect(),
             stages: StageTotals::of(&view.stages).since(earlier_stages),
             fill_percent: view.fill_percent.clone().into_iter().collect(),
-            contention: recording.contention.recent(),
+            contended_keys: contended_keys(&view, &contention),
+            contention,
+            short_streams: view.short_streams.clone().into_iter().collect(),
             stalls: stalls.collect(),
             slowdown,
             catching_up,
@@ -237,6 +246,19 @@ impl Report {
     pub(super) fn region(&self, region: RegionId) -> Option<&RegionReport> {
         self.regions.iter().find(|known| known.region == region)
     }
+}
+
+fn contended_keys(view: &View, contention: &[RecentContention]) -> Vec<(KeyspaceId, Harm, Blob)> {
+    let mut keys = Vec::new();
+    for recent in contention {
+        let seen = view.contention.get(&recent.keyspace);
+        for (harm, key) in seen.iter().flat_map(|it| &it.examples) {
+            if recent.counts.of(*harm) > 0 {
+                keys.push((recent.keyspace, *harm, Blob(key.clone())));
+            }
+        }
+    }
+    keys
 }
 
 fn flow_reports<N: NodeHandle>(

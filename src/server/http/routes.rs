@@ -377,7 +377,7 @@ impl Route {
                 refuse_foreign(caller)?;
                 Ok(json(&console::access(&http.console, caller)))
             }
-            Endpoint::Cluster => Ok(json(&console::overview(&http.console).await)),
+            Endpoint::Cluster => Ok(json(&console::overview(&http.console, caller).await)),
             Endpoint::History => Ok(json(&console::history(&http.console).await)),
             Endpoint::Keyspaces => Ok(json(&console::keyspaces(&http.console, caller).await)),
             Endpoint::Regions => Ok(status::regions(api)),

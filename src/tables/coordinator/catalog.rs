@@ -125,11 +125,11 @@ impl Coordinator<'_> {
         self.publish(present).await
     }
 
-    /// Drops a table, unless `check` refuses. Returns it, unless an earlier attempt has already dropped it.
+    /// Drops a table if `is_wanted` agrees. Returns it, dropped or not, unless an earlier attempt has already dropped it.
     pub async fn drop_table(
         &self,
         name: &str,
-        check: fn(&Description) -> Result<(), Error>,
+        is_wanted: impl Fn(&Table) -> Result<bool, Error>,
     ) -> Result<Option<Table>, Error> {
         self.ensure_mandate().await?;
         let mut definition = self.decided(name).await?;
@@ -140,7 +140,12 @@ impl Coordinator<'_> {
             {
                 break;
             }
-            check(&Table::of(definition.clone())?.description)?;
+
+            let table = Table::of(definition.clone())?;
+            if !is_wanted(&table)? {
+                return Ok(Some(table));
+            }
+
             definition.request = self.attempt.request;
             definition = self.decide(TableTask::Drop(definition)).await?;
         }

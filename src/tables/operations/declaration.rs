@@ -51,6 +51,7 @@ pub(super) fn create(request: &Object, regions: &Regions) -> Result<Description,
         indexes: Vec::new(),
         time_to_live: None,
         stream: None,
+        copy_of: None,
         tags: optional(request, "Tags", tags::parse)?.unwrap_or_default(),
         settings: Object::new(),
     };

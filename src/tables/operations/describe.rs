@@ -16,9 +16,9 @@ use super::settings;
 use super::streams::names;
 
 pub(super) fn table_description(status: &Status, context: &Context<'_>) -> Json {
-    let region = context.call.region;
+    let regions = Regions::of(context);
     let (table, TableRef { name, version }) = (&status.table.description, status.table.reference());
-    let arn = table_arn(name, region);
+    let arn = table_arn(name, regions.own_spelling());
     let created_micros = status.table.definition.created.0;
     let created = seconds(status.table.definition.created);
     let count = status.counts.get(&IndexKey::PRIMARY.id());
@@ -54,7 +54,7 @@ pub(super) fn table_description(status: &Status, context: &Context<'_>) -> Json 
         &status.table.definition,
         context.stream_region(),
     ));
-    members.extend(Regions::of(context).describe(table));
+    members.extend(regions.describe(table));
 
     let mut lists: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for index in &table.indexes {

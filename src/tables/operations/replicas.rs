@@ -5,7 +5,7 @@
 use serde_json::json;
 
 use crate::parameters::{Json, Object, array, get, object, string};
-use crate::{Description, Error, Placement};
+use crate::{Description, Error, ErrorKind, Placement};
 
 use super::context::Context;
 use super::input::{check_length, choice, optional, required, variant};
@@ -15,6 +15,8 @@ const REPLICAS: &str = "Replicas";
 const CONSISTENCY: &str = "MultiRegionConsistency";
 /// The member of a replica with the settings that it does not share with the table.
 const OWN_SETTINGS: &str = "Settings";
+/// The setting with the regions that were added and removed. `DeleteTable` there must not drop the table of the others.
+const DELETED: &str = "DeletedReplicas";
 
 #[derive(Clone, Copy)]
 enum Change {
@@ -53,6 +55,48 @@ impl Regions {
         }
     }
 
+    /// The region to name in the ARN of a table.
+    pub(super) fn own_spelling(&self) -> &str {
+        &self.own_spelling
+    }
+
+    /// The name of a region, as the client spells it if it is the client's.
+    pub(super) fn spelling<'a>(&'a self, region: &'a str) -> &'a str {
+        if region == self.own {
+            &self.own_spelling
+        } else {
+            region
+        }
+    }
+
+    /// Whether the client's region was added to the table of other regions, so that `DeleteTable` means only its replica.
+    pub(super) fn is_added(&self, table: &Description) -> bool {
+        let replicas = self.declared(table);
+        if let Some(own) = replicas.get(&self.own) {
+            return own.get(OWN_SETTINGS).is_some() && replicas.len() > 1;
+        }
+
+        // Some region must remain that can drop the table.
+        let deleted = deleted(table);
+        let mut regions = self.placement.regions.iter();
+        deleted.contains_key(&self.own) && regions.any(|it| !deleted.contains_key(it))
+    }
+
+    /// Removes the replica of the client's region.
+    pub(super) fn delete_own(&self, table: &mut Description) -> Result<(), Error> {
+        let mut replicas = self.declared(table);
+        if replicas.remove(&self.own).is_none() {
+            let message = format!(
+                "Requested resource not found: the replica in {} is deleted already. To delete the table everywhere, call DeleteTable in a region that has kept it",
+                self.own_spelling
+            );
+            return Err(Error::new(ErrorKind::ResourceNotFound, message));
+        }
+
+        store(table, replicas);
+        Ok(())
+    }
+
     /// Applies the parameters of `UpdateTable`.
     pub(super) fn update(&self, table: &mut Description, request: &Object) -> Result<(), Error> {
         if let Some(level) = choice(request, CONSISTENCY, &["EVENTUAL", "STRONG"])? {
@@ -78,12 +122,7 @@ impl Regions {
             self.change(&mut replicas, object(update)?)?;
         }
 
-        if replicas.len() > 1 {
-            table.settings.insert(REPLICAS.to_owned(), replicas.into());
-        } else {
-            table.settings.remove(REPLICAS);
-            table.settings.remove(CONSISTENCY);
-        }
+        store(table, replicas);
         Ok(())
     }
 
@@ -187,6 +226,35 @@ impl Regions {
             "Keyspace `{keyspace}` is in {regions}, and not in {region}. If the cluster has that region, add it by its name there, as in \
              `sterna keyspace set {keyspace} --regions {regions},{region}`. Otherwise add its nodes first, with `sterna topology apply`"
         ))
+    }
+}
+
+fn deleted(table: &Description) -> Object {
+    let stored = table.settings.get(DELETED).and_then(Json::as_object);
+    stored.cloned().unwrap_or_default()
+}
+
+fn store(table: &mut Description, replicas: Object) {
+    let before = table.settings.get(REPLICAS).and_then(Json::as_object);
+    let added = before
+        .into_iter()
+        .flatten()
+        .filter(|(_, it)| it.get(OWN_SETTINGS).is_some());
+
+    let mut deleted = deleted(table);
+    deleted.extend(added.map(|(region, _)| (region.clone(), true.into())));
+    deleted.retain(|region, _| !replicas.contains_key(region));
+    if deleted.is_empty() {
+        table.settings.remove(DELETED);
+    } else {
+        table.settings.insert(DELETED.to_owned(), deleted.into());
+    }
+
+    if replicas.len() > 1 {
+        table.settings.insert(REPLICAS.to_owned(), replicas.into());
+    } else {
+        table.settings.remove(REPLICAS);
+        table.settings.remove(CONSISTENCY);
     }
 }
 

@@ -8,7 +8,7 @@ use sterna_core::Span;
 use sterna_core::tables::{Count, IndexKey};
 
 use crate::parameters::{boolean, object, string};
-use crate::{Description, Error, ErrorKind, Status};
+use crate::{Description, Error, ErrorKind, Status, Table};
 
 use super::context::Context;
 use super::declaration;
@@ -84,15 +84,26 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
 pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
-    let Some(table) = context
-        .coordinator
-        .drop_table(name, Description::check_deletable)
-        .await?
-    else {
+    let regions = Regions::of(context);
+
+    // DynamoDB has no such parameter. A restore uses it.
+    let is_everywhere = optional(&request, "SternaAllRegions", boolean)? == Some(true);
+    let is_wanted = |table: &Table| {
+        table.description.check_deletable()?;
+        Ok(is_everywhere || !regions.is_added(&table.description))
+    };
+
+    let Some(table) = context.coordinator.drop_table(name, is_wanted).await? else {
         let description = json!({"TableName": name, "TableStatus": "DELETING"});
         return Ok(Response::of(&json!({"TableDescription": description})));
     };
-    let (table, counts) = (Arc::new(table), BTreeMap::new());
+    let table = if table.reference().version.is_live() {
+        context.alter(name, &|it| regions.delete_own(it)).await?
+    } else {
+        Arc::new(table)
+    };
+
+    let counts = BTreeMap::new();
     Ok(respond(
         context,
         "TableDescription",

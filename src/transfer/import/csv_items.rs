@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value as Json, json};
 use sterna_tables::Value;
 
-use super::layout::{Decimal, Layout};
+use super::layout::{Decimal, Layout, Notes};
 use super::table::Table;
 use crate::format::Fields;
 
@@ -87,9 +88,9 @@ impl CsvItems {
     }
 
     /// Converts a JSON object of cells to an item in DynamoDB's JSON.
-    pub(super) fn item(&self, cells: &str) -> Result<String, String> {
+    pub(super) fn item(&self, cells: &str, notes: &mut Notes) -> Result<String, String> {
         let mut item = Map::new();
-        for (name, cell) in Fields::read(cells)?.0 {
+        for (column, (name, cell)) in Fields::read(cells)?.0.into_iter().enumerate() {
             // NULL counts as empty.
             let cell: String = serde_json::from_str(cell.get()).unwrap_or_default();
             let kind = self.types.get(&name).map_or("S", String::as_str);
@@ -102,8 +103,20 @@ impl CsvItems {
             if text.is_empty() {
                 continue;
             }
+            if name.is_empty() && column == 0 {
+                notes.add("the first column has no name, like the index of pandas, and was left out. To keep it, name it in the first line");
+                continue;
+            }
             if name.is_empty() {
-                return Err("a value is in a column without a name".to_owned());
+                return Err(
+                    "a value is in a column without a name: name it in the first line".to_owned(),
+                );
+            }
+            if !self.types.contains_key(&name) && is_list_or_map(text) {
+                notes.add(&format!(
+                    "column `{}` has lists or maps, which were stored as strings. To keep their types, import DynamoDB's JSON",
+                    name.escape_debug()
+                ));
             }
 
             let value = self.value(text, kind).map_err(|why| {
@@ -152,6 +165,12 @@ impl CsvItems {
         }
         Ok(text.replace(thousands, "").replace(decimal, "."))
     }
+}
+
+/// Whether a cell has a list or a map, as JSON or as Python prints it.
+fn is_list_or_map(text: &str) -> bool {
+    let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
+    is_json || text.starts_with("['") || text.starts_with("{'")
 }
 
 /// Whether a separator divides this whole number into thousands.

@@ -11,8 +11,9 @@ use sterna_wire::change_record::{ChangeRecord, Json, PrimaryKey, TableChange};
 
 use super::csv_items::{self, CsvItems, Types};
 use super::input::Input;
-use super::layout::{Content, Layout};
+use super::layout::Layout;
 use super::manifest::DataFile;
+use super::repeated_keys::RepeatedKeys;
 use super::source::{Record, Source};
 use crate::format::{Fields, Format};
 use crate::tables::row_key;
@@ -105,6 +106,7 @@ impl TargetTable {
             ));
         }
 
+        let mut repeated = RepeatedKeys::default();
         Ok(Source::converted(layout.clone(), move |notes| {
             while let Some((file, start, source)) = &mut current {
                 let in_file = |error| {
@@ -117,10 +119,15 @@ impl TargetTable {
                     count += 1;
                     let content = content.and_then(|(_, text)| {
                         let text = String::from_utf8_lossy(&text);
-                        match &csv {
-                            Some(csv) => self.convert(&csv.item(&text)?),
-                            None => self.convert(&text),
-                        }
+                        let record = match &csv {
+                            Some(csv) => self.convert(&csv.item(&text, notes)?)?,
+                            None => self.convert(&text)?,
+                        };
+                        repeated.add(&record, line);
+
+                        let json =
+                            serde_json::to_vec(&record).map_err(|error| error.to_string())?;
+                        Ok((row_key(&record), json.into()))
                     });
                     return Ok(Some(Record {
                         line: *start + line,
@@ -145,11 +152,13 @@ impl TargetTable {
                     0,
                 );
             }
+
+            notes.texts.extend(repeated.note());
             Ok(None)
         }))
     }
 
-    fn convert(&self, text: &str) -> Content {
+    fn convert(&self, text: &str) -> Result<ChangeRecord, String> {
         let fields = Fields::read(text)?;
         let keys = fields.find("Keys")?.or(fields.find("Key")?);
         // An item may itself have attributes with these names.
@@ -166,9 +175,8 @@ impl TargetTable {
                 Some(serde_json::from_str(text).map_err(|error| error.to_string())?),
             ),
         };
-        let record = ChangeRecord::of_table(self.name.as_bytes(), 0, TableChange::Item(key?, item));
-        let text = serde_json::to_vec(&record).map_err(|error| error.to_string())?;
-        Ok((row_key(&record), text.into()))
+        let change = TableChange::Item(key?, item);
+        Ok(ChangeRecord::of_table(self.name.as_bytes(), 0, change))
     }
 
     /// The key of an item. Equal numbers get the same text.
@@ -180,7 +188,7 @@ impl TargetTable {
             let value = Value::from_json(&serde_json::from_str(found.get()).unwrap_or_default());
             let value = value.map_err(|error| {
                 format!(
-                    r#"`{name}` is no value of DynamoDB, such as {{"S":"text"}}: {}"#,
+                    r#"`{name}` is no value of DynamoDB, such as {{"S":"text"}}: {}. Save plain JSON as CSV, and import that"#,
                     error.message
                 )
             })?;

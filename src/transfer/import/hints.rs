@@ -84,7 +84,7 @@ pub(super) fn refuse_binary(path: &Path, head: &[u8]) -> Result<(), String> {
 /// Refuses a table where JSON is expected.
 pub(super) fn refuse_table(begin: &str, key: &str) -> Result<(), String> {
     match delimited(begin, key) {
-        Some(option) if !first_line(begin).starts_with('{') => Err(format!(
+        Some(option) if !key.is_empty() && !first_line(begin).starts_with('{') => Err(format!(
             "is not JSON: its columns are separated otherwise: give {option}"
         )),
         Some(_) | None => Ok(()),

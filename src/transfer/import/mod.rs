@@ -12,6 +12,7 @@ mod json;
 mod layout;
 mod manifest;
 mod quote_check;
+mod repeated_keys;
 mod source;
 mod table;
 mod table_records;
@@ -40,6 +41,7 @@ use crate::backoff::interrupted;
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::eviction_check::EvictionCheck;
 use crate::feed::{Feed, START, check_feed_version, find_keyspace, nearest, request_timeout};
+use crate::format::Format;
 use crate::migrate::{EndpointArgs, MigrateArgs, Target};
 use crate::sender::{RecordError, Row, Sender};
 use crate::tables::has_tables;
@@ -148,6 +150,9 @@ struct Progress {
     errors: u64,
     /// Length of the list of errors.
     errors_bytes: u64,
+    /// Whether `records` leaves out the repeated headers in a file of items. Release 0.4.0 counted them.
+    #[serde(default)]
+    skips_headers: bool,
 }
 
 /// Files beside the input. A pipe has none.
@@ -377,7 +382,19 @@ impl ImportArgs {
         };
         let path = with_suffix(&self.file, ".sterna-import");
         let found = checkpoint::resume(&path, &self.file, self.resume, &job)?;
-        let progress: Progress = found.unwrap_or_default();
+
+        // Another way to count would skip items that were never written, so such an import begins again.
+        let may_have_headers = self.layout.table.is_some()
+            && !matches!(
+                Format::of(self.layout.format, &self.file),
+                Ok(Format::Ndjson)
+            );
+        let found = found.filter(|it: &Progress| it.skips_headers || !may_have_headers);
+        let progress = Progress {
+            skips_headers: true,
+            ..found.unwrap_or_default()
+        };
+
         let mut files = None;
         if is_regular_file(&self.file) {
             let errors_path = with_suffix(&self.file, ".errors.ndjson");

@@ -29,6 +29,10 @@ pub(super) struct Table {
     value: Option<usize>,
     record: ByteRecord,
     not_utf8: String,
+    /// The first line that repeats the names.
+    repeated_header: Option<u64>,
+    /// Whether a note says that a record may be a header.
+    has_noted_header: bool,
     /// `None` if an option says what a backslash means.
     backslashes: Option<Backslashes>,
 }
@@ -141,6 +145,8 @@ impl Table {
             value,
             record: ByteRecord::new(),
             not_utf8,
+            repeated_header: None,
+            has_noted_header: false,
             backslashes: layout.escapes.is_none().then(Backslashes::default),
         })
     }
@@ -179,12 +185,39 @@ impl Table {
             let content = match fault {
                 Some(fault) => Err(fault),
                 None if is_end || self.record.iter().all(is_blank) => continue,
+                None if layout.table.is_some() && self.is_header() => {
+                    let first = self.repeated_header.get_or_insert(line);
+                    notes.add(&format!("line {first} repeats the names of the columns. All such lines were left out"));
+                    continue;
+                }
                 None => {
+                    self.look_for_header(line, notes);
                     self.look_for_quotes_and_escapes(line, notes)?;
                     self.content(layout)
                 }
             };
             return Ok(Some((line, content)));
+        }
+    }
+
+    /// Whether the record has the names of the columns, as where files were joined. A single cell may do that by chance.
+    fn is_header(&self) -> bool {
+        let cells = self.record.iter().map(|cell| {
+            let text = str::from_utf8(cell).unwrap_or_default();
+            text.trim_matches(['\u{feff}', '"', ' '])
+        });
+        self.names.len() > 1 && cells.eq(&self.names)
+    }
+
+    /// Notes the first record whose key is the name of a column. It may begin a joined file with other columns.
+    fn look_for_header(&mut self, line: u64, notes: &mut Notes) {
+        let key = self.record.get(self.key).unwrap_or_default();
+        let is_name = !key.is_empty() && self.names.iter().any(|name| name.as_bytes() == key);
+
+        if is_name && !std::mem::replace(&mut self.has_noted_header, true) {
+            notes.add(&format!(
+                "line {line} was read as a record, but its key is the name of a column. If you have joined several files, import each by itself"
+            ));
         }
     }
 

@@ -23,8 +23,8 @@ async fn a_shared_queue_and_a_shared_value_cause_warnings() {
         for worker in &mut workers {
             worker.ok("LPOP queue 5");
         }
-        for writer in &mut writers {
-            writer.ok("MSET a 1 b 1 c 1 d 1 e 1");
+        for (writer, value) in writers.iter_mut().zip(["us", "eu"]) {
+            writer.ok(&"MSET a # b # c # d # e #".replace('#', value));
         }
 
         status = cluster.succeed("eu-1", "status");
@@ -37,6 +37,7 @@ async fn a_shared_queue_and_a_shared_value_cause_warnings() {
         &[
             "the same items from lists or sets in keyspace `jobs`",
             "each other's keys or fields in keyspace `redis`",
+            "for example in \"queue\"",
             "need a strong keyspace",
         ],
     );

@@ -131,7 +131,7 @@ pub enum StreamEvent {
 pub struct StreamRecord {
     /// What has happened.
     pub event: StreamEvent,
-    /// When it was written, in any region.
+    /// When it reached the shard. Up to cluster version 9: when it was written, in any region.
     pub at: Wall,
     /// The item's key.
     pub key: ItemKey,

@@ -186,6 +186,7 @@ impl Replicator {
             }
             RegionMessage::Status(_)
             | RegionMessage::StreamStatus(..)
+            | RegionMessage::Pinned { .. }
             | RegionMessage::Stream(_)
             | RegionMessage::IdleRequest { .. }
             | RegionMessage::IdleResponse { .. }

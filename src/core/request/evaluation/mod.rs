@@ -213,6 +213,7 @@ pub struct EvalRound {
 
 /// What the evaluator has done with an [`EvalRound`].
 #[derive(Clone, PartialEq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all rounds are evaluated")]
 pub enum RoundOutcome {
     /// The round was evaluated.
     Evaluated(Evaluation),
@@ -245,6 +246,8 @@ pub struct Evaluation {
     pub published: Vec<(Bytes, Bytes)>,
     /// Messages for the subscribers of shard channels (`SPUBLISH`).
     pub shard_published: Vec<(Bytes, Bytes)>,
+    /// What another region must not tell its clients, too.
+    pub claimed: Vec<crate::state::Claim>,
     /// The jobs that are left for the next rounds.
     pub jobs: Jobs,
     /// What the leader needs to enforce the size limit of a cache.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::model::store::{Store, StoreError};
-use crate::state::Contention;
+use crate::state::Collision;
 use crate::state::merge::Arrival;
 use crate::state::{ReplicationBatch, Reply, Rules, StateMachine};
 use crate::{Read, RecordKey, RegionId, VersionVector};
@@ -40,7 +40,7 @@ pub(super) struct Revealed {
     /// The size of the batches that were staged.
     pub(super) bytes: u64,
     lost: BTreeMap<RegionId, u64>,
-    contention: Contention,
+    collisions: Vec<Collision>,
     changed: Vec<RecordKey>,
     has_changed_all: bool,
 }
@@ -51,11 +51,11 @@ impl Revealed {
 
         if let Reply::Merged {
             lost,
-            contention,
+            collisions,
             changed,
         } = reply
         {
-            self.contention += contention;
+            self.collisions.extend(collisions);
             self.changed.extend(changed);
             for (winner, count) in lost {
                 *self.lost.entry(winner).or_default() += count;
@@ -70,13 +70,13 @@ impl Revealed {
 
         let Self {
             lost,
-            contention,
+            collisions,
             changed,
             ..
         } = self;
         Reply::Merged {
             lost,
-            contention,
+            collisions,
             changed,
         }
     }

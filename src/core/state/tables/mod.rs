@@ -31,6 +31,8 @@ use super::{StateMachine, names};
 
 use rows::{Derivation, Location, Row};
 
+pub use stream::ShortStream;
+
 pub use fill::may_have_lost_items;
 pub(super) use fill::{fill_revision, keys_after};
 pub use read::{definition, item, local, open_transactions, read, response, table_count};

@@ -133,6 +133,10 @@ fn hsetex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         if names.iter().any(|name| exists(name) != must_exist) {
             return Ok(Reply::ZERO);
         }
+
+        for name in names.iter().filter(|_| !must_exist) {
+            db.claim_created(key, name);
+        }
     }
 
     let hash = db.write_named::<Hash>(key, &names)?;

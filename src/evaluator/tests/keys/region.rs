@@ -10,15 +10,15 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, EvictionWork, Job,
     KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
 };
-use sterna_core::node::{Applier, SnapshotCursor, StoreOp, snapshot_chunk};
+use sterna_core::node::{Applier, Harm, RecentClaims, SnapshotCursor, StoreOp, snapshot_chunk};
 use sterna_core::state::{
-    Contention, Inspection, KeyTime, LiveSize, Records, Sweepable, audit, feed, feed_with_cursor,
+    Collision, Inspection, KeyTime, LiveSize, Records, Sweepable, audit, feed, feed_with_cursor,
     inspect,
 };
 use sterna_core::{
     CLUSTER_VERSION, Command, CursorQuery, Eviction, FeedAnswer, FeedCursor, FeedExpiry,
     FeedPosition, FeedQuery, KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey,
-    RegionId, Reply, Rules, StateMachine, Timestamp, Token, Wall,
+    RegionId, Reply, Rules, StateMachine, Time, Timestamp, Token, Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes, change_record_of, commands_of};
 use sterna_wire::change_record::ChangeRecord;
@@ -57,6 +57,7 @@ pub(crate) struct Region {
     lagging: Option<(Memory, u64)>,
     /// What the other region has changed since the last round.
     changed: Option<Vec<RecordKey>>,
+    claims: RecentClaims,
     /// How many records the evaluator has read.
     pub(crate) reads: Cell<usize>,
     /// How many records the state machine has read.
@@ -127,6 +128,7 @@ impl Region {
             rounds: 0,
             lagging: None,
             changed: None,
+            claims: RecentClaims::default(),
             reads: Cell::new(0),
             applied_reads: 0,
             cost: RefCell::default(),
@@ -388,6 +390,8 @@ impl Region {
             assert!(self.lagging.take().is_some(), "postponed without a reason");
             return self.evaluate(now, batches, sweep);
         };
+        self.claims
+            .add(Time(0), self.partition.keyspace, &evaluation.claimed);
         if !evaluation.writes.is_empty() {
             let clock = Timestamp {
                 micros: now,
@@ -476,17 +480,19 @@ impl Region {
         self.merge_and_count(other);
     }
 
-    pub(crate) fn merge_and_count(&mut self, other: &Self) -> Contention {
+    pub(crate) fn merge_and_count(&mut self, other: &Self) -> Vec<Harm> {
         let applied = |region: &Self| region.machine.state().coverage.applied.get(other.origin);
 
-        let mut contention = self.merge_next_batch(other);
+        let mut collisions = self.merge_next_batch(other);
         while applied(self) < applied(other) {
-            contention += self.merge_next_batch(other);
+            collisions.extend(self.merge_next_batch(other));
         }
-        contention
+
+        let harm_of = |it| self.claims.harm_of(self.partition.keyspace, it);
+        collisions.iter().filter_map(harm_of).collect()
     }
 
-    fn merge_next_batch(&mut self, other: &Self) -> Contention {
+    fn merge_next_batch(&mut self, other: &Self) -> Vec<Collision> {
         let query = PageQuery {
             origin: other.origin,
             after: self.machine.state().coverage.applied.get(other.origin),
@@ -500,7 +506,7 @@ impl Region {
         let merged = self.apply(&Command::Merge { page, rules: RULES });
         let Reply::Merged {
             changed,
-            contention,
+            collisions,
             ..
         } = merged
         else {
@@ -510,7 +516,7 @@ impl Region {
         if let Some(known) = &mut self.changed {
             known.extend(changed);
         }
-        contention
+        collisions
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::tables::{Definition, FillRecord, ItemKey};
 use sterna_core::{RecordKey, VisibleValue};
-use sterna_tables::{Item, Value};
+use sterna_tables::{Description, Item, Value};
 use sterna_wire::change_record::{Change, ChangeRecord, Json, PrimaryKey, TableChange};
 
 use crate::api::{Error, ErrorKind};
@@ -75,6 +75,16 @@ fn latest(visible: &VisibleValue) -> Option<&Bytes> {
     Some(&values.first()?.value)
 }
 
+/// A description without what only a copy knows, so that it equals that of its source.
+fn public_description(stored: &[u8]) -> Option<Json> {
+    if let Ok(mut description) = serde_json::from_slice::<Description>(stored)
+        && description.copy_of.take().is_some()
+    {
+        return Some(Json::of(&description));
+    }
+    serde_json::from_slice(stored).ok()
+}
+
 /// `None` if the value cannot be decoded.
 fn record_of(key: &RecordKey, value: Option<&Bytes>) -> Option<ChangeRecord> {
     let Some((name, generation, item_key)) = ItemKey::of_record(key) else {
@@ -82,10 +92,7 @@ fn record_of(key: &RecordKey, value: Option<&Bytes>) -> Option<ChangeRecord> {
             table, description, ..
         } = Definition::decode(value?).ok()?;
         let change = if table.version.is_live() {
-            TableChange::Define(
-                table.version.revision,
-                serde_json::from_slice(&description).ok()?,
-            )
+            TableChange::Define(table.version.revision, public_description(&description)?)
         } else {
             TableChange::Drop
         };

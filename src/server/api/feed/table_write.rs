@@ -2,6 +2,8 @@
 //!
 //! Records may be old, repeated, or from another keyspace. So a definition only creates a table, with a new generation, and a drop must
 //! name the present one. Items go to the table that has their name now.
+//!
+//! A restore replaces a table without a drop. So a table remembers the generation of which it is a copy, and gives way to a restored one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::tables::{Action, ActionKind, Extras, ItemKey, Returns};
+use sterna_core::tables::{Action, ActionKind, Extras, FillId, ItemKey, Returns, TableRef};
 use sterna_tables::{
     Attempt, Coordinator, Description, Error, ErrorKind, Item, Table, Value, check_table_name,
     parse_object,
@@ -30,7 +32,7 @@ pub(super) const CONCURRENT_TABLES: usize = 16;
 #[derive(Default)]
 struct TableRecords {
     drops: Vec<(usize, u64)>,
-    definition: Option<(usize, Json)>,
+    definition: Option<(usize, u64, Json)>,
     items: Vec<ItemRecord>,
 }
 
@@ -67,7 +69,7 @@ impl<N: NodeHandle> Api<N> {
                 TableChange::Drop => table.drops.push((index, generation)),
                 _ if is_obsolete => drop(outcomes.insert(index, Ok(()))),
                 TableChange::Define(_, description) => {
-                    table.definition = Some((index, description));
+                    table.definition = Some((index, generation, description));
                 }
                 TableChange::Item(key, item) => table.items.push((index, key, item)),
             }
@@ -102,9 +104,9 @@ impl<N: NodeHandle> Tables<'_, N> {
             }
             results.push((index, result.clone()));
         }
-        if let Some((index, description)) = records.definition {
+        if let Some((index, generation, description)) = records.definition {
             if result.is_ok() {
-                result = self.create(name, &description).await;
+                result = self.create(name, generation, &description).await;
             }
             results.push((index, result.clone()));
         }
@@ -138,23 +140,49 @@ impl<N: NodeHandle> Tables<'_, N> {
         let Some(table) = self.live_table(name).await? else {
             return Ok(());
         };
-        if table.reference().version.generation != generation {
+
+        // After a restore, the generations of a copy no longer keep step with those of its source.
+        let is_copy =
+            restores_before(generation) > 0 && table.description.copy_of == Some(generation);
+        if table.reference().version.generation != generation
+            && !is_copy
+            && !is_replaced(&table, generation)
+        {
             let message = "the table of this name has another generation, so it is not dropped: if it should be, use DeleteTable";
             return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
         }
+        self.drop_table(&table).await
+    }
+
+    /// Drops a table, unless another request has replaced it meanwhile.
+    async fn drop_table(&self, table: &Table) -> Result<(), Error> {
         self.caller().check_full_write("to drop a table")?;
 
-        let coordinator = self.coordinator(attempt());
-        coordinator
-            .drop_table(name, Description::check_deletable)
+        let TableRef { name, version } = table.reference();
+        let is_wanted = |present: &Table| {
+            present.description.check_deletable()?;
+            Ok(present.reference().version.generation == version.generation)
+        };
+        self.coordinator(attempt())
+            .drop_table(name, is_wanted)
             .await
             .map(drop)
     }
 
     /// Creates a table, unless one exists that can take its place.
-    async fn create(&self, name: &str, description: &Json) -> Result<(), Error> {
-        let wanted = parse_description(description)?;
-        let table = if let Some(table) = self.live_table(name).await? {
+    async fn create(&self, name: &str, generation: u64, description: &Json) -> Result<(), Error> {
+        let mut wanted = parse_description(description)?;
+        wanted.copy_of = (generation > 0).then_some(generation);
+
+        let mut present = self.live_table(name).await?;
+        let is_outdated = |table: &mut Arc<Table>| {
+            table.description.key == wanted.key && is_replaced(table, generation)
+        };
+        if let Some(outdated) = present.take_if(is_outdated) {
+            self.drop_table(&outdated).await?;
+        }
+
+        let table = if let Some(table) = present {
             table
         } else {
             self.caller().check_full_write("to create a table")?;
@@ -179,6 +207,18 @@ impl<N: NodeHandle> Tables<'_, N> {
             }
         }
     }
+}
+
+/// How many restores of a table had begun when it got this generation.
+fn restores_before(generation: u64) -> u64 {
+    generation / FillId::GENERATION_STEP
+}
+
+/// Whether a table is a copy whose source was restored since. Records from the table's own feed do not say that.
+fn is_replaced(table: &Table, generation: u64) -> bool {
+    let is_earlier = |copied| restores_before(copied) < restores_before(generation);
+    table.description.copy_of.is_some_and(is_earlier)
+        && table.reference().version.generation != generation
 }
 
 /// Writes the last record of each item.
@@ -216,8 +256,9 @@ pub(super) async fn write_to_table(
 }
 
 pub(super) fn parse_description(json: &Json) -> Result<Description, Error> {
-    let description: Description = serde_json::from_value(parse(json)?)
+    let mut description: Description = serde_json::from_value(parse(json)?)
         .map_err(|cause| Error::validation(format!("invalid definition: {cause}")))?;
+    description.copy_of = None;
     description.check().map(|()| description)
 }
 

@@ -1,4 +1,4 @@
-//! Findings about what clients see although the nodes are healthy: full keyspaces, and errors.
+//! Findings about what clients see although the nodes are healthy: full keyspaces and streams, and errors.
 
 use sterna_placement::{Keyspace, Region};
 
@@ -21,6 +21,23 @@ pub(super) fn of_full_keyspaces(cluster: &Cluster<'_>) -> Vec<Finding> {
     keyspaces
         .filter_map(|it| of_keyspace(cluster, it))
         .collect()
+}
+
+pub(super) fn of_short_stream(cluster: &Cluster<'_>, keyspace: &Keyspace) -> Option<Finding> {
+    let mut reported = cluster.reports().flat_map(|it| &it.short_streams);
+    let (_, table) = reported.find(|(id, _)| *id == keyspace.id)?;
+
+    let table = if cluster.may_read(keyspace, table.as_bytes()) {
+        format!("table `{table}`")
+    } else {
+        "a table".to_owned()
+    };
+    let summary = format!(
+        "The stream of {table} in keyspace `{}` keeps its records for less than an hour, because a shard is full.",
+        keyspace.name
+    );
+    let advice = "A reader that pauses for that long misses changes. Raise the table's tag `sterna:stream-mib` (docs/table-streams.md).";
+    Some(Finding::new(Warning, "stream_short", summary, advice))
 }
 
 fn of_keyspace(cluster: &Cluster<'_>, keyspace: &Keyspace) -> Option<Finding> {

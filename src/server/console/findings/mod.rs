@@ -101,6 +101,7 @@ fn of_all_nodes(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
     }
     for keyspace in &cluster.topology.keyspaces {
         found.extend(replicas::of_large_partition(cluster, keyspace));
+        found.extend(clients::of_short_stream(cluster, keyspace));
         found.extend(contention::of_keyspace(cluster, keyspace));
     }
     found.extend(of_versions(cluster));

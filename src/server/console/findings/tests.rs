@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::node::{CatchUpStage, CatchUpView, RestartCause};
+use sterna_core::node::{CatchUpStage, CatchUpView, Contention, Harm, RestartCause};
 use sterna_core::replicate::{Stall, StallCause};
-use sterna_core::state::Contention;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
-use sterna_placement::{Placement, Revision};
+use sterna_placement::{AccessToken, Permission, Placement, Revision};
+use sterna_wire::Blob;
 
+use crate::api::Caller;
 use crate::metrics::Backlog;
 use crate::node::{NoAnswer, PeerAnswer};
 
@@ -84,6 +85,7 @@ fn with_cluster<T>(
         revision: revision.into(),
         me: NodeId::of("us-east-1"),
         survey: &survey,
+        caller: &Caller::Anybody,
     };
     look(&cluster)
 }
@@ -465,6 +467,7 @@ fn only_lasting_collisions_outside_of_caches_are_reported() {
             counts: Contention {
                 overwritten,
                 taken_twice,
+                won_twice: 0,
             },
             steps,
         };
@@ -479,7 +482,7 @@ fn only_lasting_collisions_outside_of_caches_are_reported() {
     );
     assert!(at_all_nodes("redis", 4, 4, 0b111)[0].contains("items_taken_twice"));
 
-    assert!(at_all_nodes("redis", 3, 3, 0b111).is_empty());
+    assert!(at_all_nodes("redis", 3, 0, 0b111).is_empty());
     assert!(at_all_nodes("redis", 900, 900, 0b110).is_empty());
     assert!(at_all_nodes("cache", 900, 900, 0b111).is_empty());
 }
@@ -549,4 +552,50 @@ fn all_slow_disks_and_the_nodes_that_shed_load_are_named() {
         "Warning disk_slow: Syncs take 100 ms or more on us-east-1, us-east-2.",
     ];
     assert_eq!(found, wanted);
+}
+
+#[test]
+fn a_rare_race_for_a_lock_names_its_key_to_those_who_may_read_it() {
+    let summaries = |won_twice, permission, prefix: &str| {
+        let race = |answers: &mut Answers| {
+            let report = reports(answers, "eu-west-1").next().unwrap();
+            let keyspace = KeyspaceId::of("redis");
+            let counts = Contention {
+                won_twice,
+                ..Contention::default()
+            };
+            report.contention.push(RecentContention {
+                keyspace,
+                counts,
+                steps: 0b10101,
+            });
+            report
+                .contended_keys
+                .push((keyspace, Harm::WonTwice, Blob("lock\n".into())));
+        };
+        let token = AccessToken {
+            permissions: [permission].into(),
+            prefix: Some(prefix.to_owned()),
+            ..AccessToken::default()
+        };
+        let caller = &Caller::Token("ada".to_owned(), Box::new(token));
+
+        with_cluster(CLUSTER_VERSION, race, |cluster| {
+            let revision = std::sync::Arc::clone(&cluster.revision);
+            let found = findings(
+                &Cluster {
+                    revision,
+                    caller,
+                    ..*cluster
+                },
+                &[],
+            );
+            String::from_iter(found.into_iter().map(|it| it.summary))
+        })
+    };
+
+    assert!(summaries(3, Permission::Read, "lo").ends_with(r#"for example in "lock\n"."#));
+    assert!(summaries(3, Permission::Read, "x").ends_with("in the last minute."));
+    assert!(summaries(3, Permission::Write, "lo").ends_with("in the last minute."));
+    assert_eq!(summaries(2, Permission::Read, "lo"), "");
 }

@@ -925,3 +925,76 @@ async fn numbers_in_csv_follow_the_given_decimal_separator() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_copy_of_the_feed_stays_equal_through_restores_and_a_drop() {
+    let setup = Setup::new().await;
+    let mut position = "after=start".to_owned();
+    let mut copy = async || loop {
+        let (records, next) = setup.page(&position).await;
+        position = next;
+        if records.is_empty() {
+            break;
+        }
+        // A page may be sent twice.
+        for _ in 0..2 {
+            assert_eq!(
+                setup.post("tables", &records).await,
+                vec![204; records.len()]
+            );
+        }
+    };
+
+    setup.write(&[put("a", 1)]).await;
+    setup.succeed("backup @b", "").await;
+    for _ in 0..2 {
+        setup.write(&[put("b", 2)]).await;
+        copy().await;
+        setup.succeed("restore @b -k wide --replace", "").await;
+
+        // An import never drops a table.
+        setup.succeed("export @a.ndjson --all -k wide", "").await;
+        setup.succeed("import @a.ndjson -k tables", "").await;
+        assert_eq!(setup.items("tables", "orders").await, "a1 b2");
+
+        copy().await;
+        assert_eq!(setup.items("tables", "orders").await, "a1");
+    }
+
+    setup.call("DeleteTable", json!({})).await;
+    copy().await;
+    setup.write(&[define("orders"), put("c", 3)]).await;
+    copy().await;
+    assert_eq!(setup.items("tables", "orders").await, "c3");
+
+    // The copy never sees this restored table, only its drop.
+    setup.succeed("restore @b -k wide --replace", "").await;
+    setup.call("DeleteTable", json!({})).await;
+    copy().await;
+}
+
+#[tokio::test]
+async fn an_import_of_items_says_what_its_user_may_not_have_meant() {
+    let array = format!("[{},\n{}]", item("a", 1), item("b", 2));
+    for (text, message) in [
+        (
+            "id,n\na,7\nb,7\na,7.0\n",
+            "same key as an earlier one: 1, such as \"orders/a/7\" in line 4",
+        ),
+        ("id,n\na,7\n\u{feff}id,n\nb,7\n", "line 3 repeats the names"),
+        (
+            "id,n,tags\na,7,\"[1,2]\"\nb,7,[x\n",
+            "column `tags` has lists",
+        ),
+        (",id,n\n0,a,7\n1,b,7\n", "first column has no name"),
+        ("id,n\na,7\nn,7\n", "line 3 was read as a record"),
+        (&array, "2 records"),
+    ] {
+        let setup = Setup::new().await;
+        setup.file("items.txt", text);
+        setup
+            .succeed("import @items.txt -k wide --table orders", message)
+            .await;
+        assert_eq!(setup.call("Scan", json!({})).await["Count"], 2, "{text}");
+    }
+}

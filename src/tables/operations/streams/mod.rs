@@ -12,6 +12,7 @@ use crate::{Error, ErrorKind};
 use super::context::Context;
 use super::describe::{key_schema, seconds};
 use super::input::{choice, integer, missing, optional, required, violation};
+use super::replicas::Regions;
 use super::response::{Builder, Response};
 
 use record::Record;
@@ -162,10 +163,16 @@ pub(super) async fn records(context: &mut Context<'_>) -> Result<Response, Error
     let page = context.coordinator.records(position, limit).await?;
     let page = page.ok_or_else(trimmed)?;
 
+    let regions = Regions::of(context);
     let region = context.call.region;
     let mut records = Vec::new();
     for (record, count) in page.records.iter().zip(page.first + 1..) {
-        records.push(Record::new(record, count, &page.shard, region)?);
+        records.push(Record::new(
+            record,
+            count,
+            &page.shard,
+            regions.spelling(region),
+        )?);
     }
     Ok(Builder::new()
         .with("Records", &records)

@@ -156,6 +156,15 @@ impl Keyspace {
             .apply(&Command::StartIncarnation { origin });
     }
 
+    pub(super) fn has_short_stream(&self) -> bool {
+        self.partitions[0]
+            .lock()
+            .unwrap()
+            .machine
+            .short_stream()
+            .is_some()
+    }
+
     pub(super) fn fill_disk(&self) {
         self.partitions[0].lock().unwrap().is_space_low = true;
     }

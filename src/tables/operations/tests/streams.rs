@@ -253,3 +253,21 @@ fn the_arn_of_a_stream_has_the_region_of_the_client() {
         DescribeStream {{'StreamArn':{arn}}} => {{'StreamDescription':{{'StreamArn':{arn}}}}}"
     ));
 }
+
+#[test]
+fn a_shard_is_reported_if_it_keeps_less_than_an_hour() {
+    for (minutes, is_short) in [(59, true), (61, false)] {
+        let mut keyspace = Keyspace::new(1);
+        keyspace.run("UpdateTable {$T, 'StreamSpecification':{'StreamEnabled':true, 'StreamViewType':'NEW_IMAGE'}}");
+        let arn = keyspace.answer("DescribeTable {$T}")["Table"]["TableArn"].take();
+        keyspace.run(&format!("TagResource {{'ResourceArn':{arn}, 'Tags':[{{'Key':'sterna:stream-mib', 'Value':'1'}}]}}"));
+
+        keyspace.put_large("$1", 400_000);
+        keyspace.wait_minutes(minutes);
+        keyspace.put_large("$1", 400_001);
+        assert!(!keyspace.has_short_stream());
+
+        keyspace.put_large("$1", 400_002);
+        assert_eq!(keyspace.has_short_stream(), is_short);
+    }
+}

@@ -209,3 +209,36 @@ fn the_recovery_of_a_missing_table_gets_table_not_found() {
     Keyspace::new(1).run("DescribeContinuousBackups {'TableName':'missing'} => TableNotFound;
         UpdateContinuousBackups {'TableName':'missing', 'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':true}} => TableNotFound");
 }
+
+#[test]
+fn a_region_that_was_added_deletes_only_its_replica() {
+    for (region, parameters) in [("us-1", ""), ("eu-1", ", 'SternaAllRegions':true")] {
+        let mut keyspace = Keyspace::new(1);
+        keyspace.run("PutItem {$T, 'Item':{$1}}; UpdateTable {$T, 'ReplicaUpdates':[{'Create':{'RegionName':'eu-1'}}]}");
+
+        keyspace.client_region = "eu-1";
+        keyspace.run("DeleteTable {$T}; DeleteTable {$T} => ResourceNotFound already");
+        keyspace.client_region = "us-1";
+        keyspace.run("DescribeTable {$T} => {'Table':{'Replicas':null}}; Scan {$T} => {'Count':1}");
+
+        keyspace.client_region = region;
+        keyspace.run(&format!(
+            "DeleteTable {{$T{parameters}}}; Scan {{$T}} => ResourceNotFound"
+        ));
+    }
+}
+
+#[test]
+fn the_arn_of_a_table_spells_the_region_as_the_client_does() {
+    let mut keyspace = Keyspace::new(1);
+    for (signed, named) in [
+        ("us-1", "us-1"),
+        ("eu-2", "eu-2"),
+        ("local", "us"),
+        ("", "us"),
+    ] {
+        keyspace.client_region = signed;
+        let arn = keyspace.answer("DescribeTable {$T}")["Table"]["TableArn"].take();
+        assert_eq!(arn.as_str().unwrap().split(':').nth(3), Some(named));
+    }
+}

@@ -728,6 +728,13 @@ impl Evaluations {
         let Some(evaluation) = running.evaluation else {
             return;
         };
+        let claims = &mut step.services.claims;
+        claims.add(
+            step.clocks.time,
+            self.partition.keyspace,
+            &evaluation.claimed,
+        );
+
         if evaluation.cache.evicted > 0 {
             let evicted = &mut step.services.view.evicted;
             *evicted.entry(self.partition.keyspace).or_default() += evaluation.cache.evicted;

@@ -24,7 +24,7 @@ use crate::replicate::{
     Completeness, Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery,
 };
 use crate::request::{Operation, Outcome, Unavailable, WhenBehind};
-use crate::state::{Command, Contention, Reply, State};
+use crate::state::{Command, Reply, State};
 use crate::{Feature, KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use super::Replica;
@@ -167,14 +167,19 @@ impl Replica {
         replicator.on_reply(reply);
         match reply {
             Reply::Merged {
-                lost, contention, ..
+                lost, collisions, ..
             } => {
                 let view = &mut step.services.view;
                 for (winner, count) in lost {
                     *view.lost.entry(*winner).or_default() += count;
                 }
-                if *contention != Contention::default() {
-                    *view.contention.entry(self.partition.keyspace).or_default() += *contention;
+
+                let keyspace = self.partition.keyspace;
+                for collision in collisions {
+                    if let Some(harm) = step.services.claims.harm_of(keyspace, collision) {
+                        let seen = view.contention.entry(keyspace).or_default();
+                        seen.add(harm, &collision.record.key);
+                    }
                 }
             }
             Reply::Repaired { records, .. } => {
@@ -253,6 +258,7 @@ impl Replica {
             }
             RegionMessage::Status(_)
             | RegionMessage::StreamStatus(..)
+            | RegionMessage::Pinned { .. }
             | RegionMessage::Stream(_)
             | RegionMessage::Page(_)
             | RegionMessage::Truncated(_)

@@ -10,7 +10,7 @@ use crate::model::tables::{
     ItemKey, Shard, StreamEvent, StreamId, StreamRecord, StreamSpec, StreamView,
 };
 use crate::state::{StateMachine, names};
-use crate::{PartitionId, Read, Record, RecordKey, Wall};
+use crate::{Feature, PartitionId, Read, Record, RecordKey, Wall};
 
 use super::bounded_log::{BoundedLog, Entry};
 use super::live;
@@ -23,6 +23,19 @@ const KEPT_MICROS: u64 = (24 * 60 + 5) * 60_000_000;
 /// What a record counts beside its key and images.
 const RECORD_BYTES: usize = 100;
 
+/// A shard that drops younger records leaves its readers too little time. That is reported for ten minutes.
+const SHORT_MICROS: u64 = 60 * 60_000_000;
+const REPORTED_MICROS: u64 = 10 * 60_000_000;
+
+/// A stream whose full shard has dropped a young record. It is only kept in memory, for a warning.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ShortStream {
+    /// The name of its table.
+    pub table: String,
+    /// When the warning ends.
+    pub reported_until: Wall,
+}
+
 impl Entry for StreamRecord {
     fn bytes(&self) -> usize {
         let images = self.old.iter().chain(&self.new).map(Bytes::len);
@@ -31,6 +44,11 @@ impl Entry for StreamRecord {
 }
 
 impl StateMachine {
+    /// The last stream that has dropped a young record.
+    pub fn short_stream(&self) -> Option<&ShortStream> {
+        self.short_stream.as_ref()
+    }
+
     /// Adds the change of an item's record to the stream of its table, if clients can see a difference.
     pub(super) fn append_to_stream(
         &mut self,
@@ -44,7 +62,7 @@ impl StateMachine {
         };
 
         let now = self.stream_time(store)?;
-        let Some(record) = record_of(key, [before, after], spec.view, now) else {
+        let Some(mut record) = record_of(key, [before, after], spec.view, now) else {
             return Ok(());
         };
 
@@ -57,13 +75,26 @@ impl StateMachine {
             return Ok(());
         };
         keep_from(now, &mut shard);
+        if Feature::StreamTimes.is_in(self.state.cluster_version) {
+            // A change of another region may be older than the record before it.
+            keep_from(record.at, &mut shard);
+            record.at = Wall(shard.kept_until.0 - KEPT_MICROS);
+        }
 
         // After the limit was lowered, the shard shrinks record by record, so that no write takes long.
         let shrunk = shard.extent.bytes().saturating_sub(record.bytes() as u64);
         let place = shard.id.holder(PartitionId::COUNT_MAX);
         let mut log = log_of(self.partition, &shard);
         log.append(record, shard.kept_until, place, self, store);
-        log.trim(spec.bytes_max.max(shrunk), self, store)?;
+        let trimmed = log.trim(spec.bytes_max.max(shrunk), self, store)?;
+
+        let is_young = |it: &StreamRecord| now.0.saturating_sub(it.at.0) < SHORT_MICROS;
+        if trimmed.last().is_some_and(is_young) {
+            self.short_stream = Some(ShortStream {
+                table: stream.table,
+                reported_until: Wall(now.0.saturating_add(REPORTED_MICROS)),
+            });
+        }
 
         shard.extent = log.extent;
         save(store, ColumnFamily::Meta, name, &shard);

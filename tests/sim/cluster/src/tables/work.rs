@@ -76,7 +76,7 @@ impl Work {
             Self::Backup => back_up(partitions, group).await,
             Self::PutScratch => put(coordinator, SCRATCH, call, Some(DISTANT)).await,
             Self::DropScratch => {
-                coordinator.drop_table(SCRATCH, |_| Ok(())).await?;
+                coordinator.drop_table(SCRATCH, |_| Ok(true)).await?;
                 Ok(Answer::Done)
             }
         }

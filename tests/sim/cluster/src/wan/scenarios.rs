@@ -617,6 +617,13 @@ fn causal_overload(run: Run, first_link: Shape, figures: &mut Figures) -> SimRes
         .simulation
         .links
         .set_shape(WRITER, READER, first_link);
+
+    // Requests for snapshots do not reach both sources at once.
+    let far = Shape {
+        delay: 110 * MILLISECOND,
+        ..link(4 * MBIT)
+    };
+    cluster.simulation.links.set_shape(READER, THIRD, far);
     cluster.set_causal()?;
 
     cluster.loads = Vec::from(REGIONS.map(|region| Load::new(region, 5 * MBIT)));

@@ -87,7 +87,7 @@ impl Work {
                     |present: Option<_>| Ok(self.changed(present.unwrap_or_else(description)));
                 coordinator.define(name, &change).await.map(drop)
             }
-            Self::Drop(name) => coordinator.drop_table(name, |_| Ok(())).await.map(drop),
+            Self::Drop(name) => coordinator.drop_table(name, |_| Ok(true)).await.map(drop),
             Self::Restore(name) => restore(coordinator, name, request).await,
             Self::Repair(partition) => coordinator.repair_definitions(*partition).await,
             Self::Write(name, writes) => {
