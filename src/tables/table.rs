@@ -83,7 +83,7 @@ pub struct Description {
     /// Further parameters of DynamoDB, such as those for billing.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub settings: Map<String, serde_json::Value>,
-    /// The generation in the change record that has created the table. The feed does not show it.
+    /// In a mirror of a change feed: the generation of its source. The feed does not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<u64>,
 }

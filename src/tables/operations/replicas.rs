@@ -15,7 +15,7 @@ const REPLICAS: &str = "Replicas";
 const CONSISTENCY: &str = "MultiRegionConsistency";
 /// The member of a replica with the settings that it does not share with the table.
 const OWN_SETTINGS: &str = "Settings";
-/// The setting with the regions that were added and removed. `DeleteTable` there must not drop the table of the others.
+/// The setting with the regions whose replicas `DeleteTable` has removed. A repeated call must not drop the table of the others.
 const DELETED: &str = "DeletedReplicas";
 
 #[derive(Clone, Copy)]
@@ -93,7 +93,9 @@ impl Regions {
             return Err(Error::new(ErrorKind::ResourceNotFound, message));
         }
 
-        store(table, replicas);
+        let mut deleted = deleted(table);
+        deleted.insert(self.own.clone(), true.into());
+        store(table, replicas, deleted);
         Ok(())
     }
 
@@ -122,7 +124,7 @@ impl Regions {
             self.change(&mut replicas, object(update)?)?;
         }
 
-        store(table, replicas);
+        store(table, replicas, deleted(table));
         Ok(())
     }
 
@@ -234,15 +236,7 @@ fn deleted(table: &Description) -> Object {
     stored.cloned().unwrap_or_default()
 }
 
-fn store(table: &mut Description, replicas: Object) {
-    let before = table.settings.get(REPLICAS).and_then(Json::as_object);
-    let added = before
-        .into_iter()
-        .flatten()
-        .filter(|(_, it)| it.get(OWN_SETTINGS).is_some());
-
-    let mut deleted = deleted(table);
-    deleted.extend(added.map(|(region, _)| (region.clone(), true.into())));
+fn store(table: &mut Description, replicas: Object, mut deleted: Object) {
     deleted.retain(|region, _| !replicas.contains_key(region));
     if deleted.is_empty() {
         table.settings.remove(DELETED);

@@ -4,7 +4,7 @@ use std::io::Seek as _;
 
 use indicatif::ProgressBar;
 use sterna_command::{CommandError, Result};
-use sterna_wire::change_record::{Change, ChangeRecord, NewestTables};
+use sterna_wire::change_record::{ChangeRecord, NewestTables};
 
 use super::input::Input;
 use super::layout::Layout;
@@ -52,12 +52,8 @@ pub(super) fn open(
         while let Some(mut record) = source.next()? {
             match parse(&record) {
                 Some(change) if tables.is_obsolete(record.line, &change) => continue,
-                Some(mut change) => {
-                    // The generation of a restored table could replace an existing one.
-                    if let Change::Table(generation, _) = &mut change.change {
-                        *generation = 0;
-                    }
-                    record.content = Ok((row_key(&change), serde_json::to_vec(&change)?.into()));
+                Some(change) => {
+                    record.content = record.content.map(|(_, text)| (row_key(&change), text));
                 }
                 // The import reports it.
                 None => {}

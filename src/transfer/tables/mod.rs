@@ -32,11 +32,16 @@ pub fn row_key(record: &ChangeRecord) -> Bytes {
     parts.join(&b'/').into()
 }
 
-/// The rows that create tables. They must be written before any item. They have no generation, so that they never replace a table.
+/// The rows that create tables. They must be written before any item.
 pub fn definitions(tables: &NewestTables) -> Vec<Row> {
     let rows = tables.iter().filter_map(|(name, table)| {
         let change = TableChange::Define(table.version.revision, table.description.clone()?);
-        let item = json!(ChangeRecord::of_table(name, 0, change)).to_string();
+        let item = json!(ChangeRecord::of_table(
+            name,
+            table.version.generation,
+            change
+        ))
+        .to_string();
         Some(Row {
             line: table.number,
             key: Blob(name.clone()),

@@ -3,7 +3,7 @@
 //! Records may be old, repeated, or from another keyspace. So a definition only creates a table, with a new generation, and a drop must
 //! name the present one. Items go to the table that has their name now.
 //!
-//! A restore replaces a table without a drop. So a table remembers the generation of which it is a copy, and gives way to a restored one.
+//! The feed may have a new generation without a drop, as after a restore. So a *mirror* remembers the generation that it copies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::tables::{Action, ActionKind, Extras, FillId, ItemKey, Returns, TableRef};
+use sterna_core::tables::{Action, ActionKind, Extras, ItemKey, Returns, TableRef};
 use sterna_tables::{
     Attempt, Coordinator, Description, Error, ErrorKind, Item, Table, Value, check_table_name,
     parse_object,
@@ -47,6 +47,7 @@ impl<N: NodeHandle> Api<N> {
     pub(super) async fn write_to_tables(
         &self,
         records: Vec<IndexedRecord>,
+        is_mirror: bool,
         request: &RequestContext<'_>,
     ) -> Outcomes {
         let (mut outcomes, mut newest) = (Outcomes::new(), NewestTables::default());
@@ -78,7 +79,7 @@ impl<N: NodeHandle> Api<N> {
         let writes = Vec::from_iter(
             by_name
                 .into_iter()
-                .map(|(name, records)| tables.write_records(name, records).boxed()),
+                .map(|(name, records)| tables.write_records(name, records, is_mirror).boxed()),
         );
         let results = stream::iter(writes)
             .buffer_unordered(CONCURRENT_TABLES)
@@ -95,18 +96,23 @@ impl<N: NodeHandle> Api<N> {
 
 impl<N: NodeHandle> Tables<'_, N> {
     /// Drops, defines, and then writes items. If a step fails, so do the later ones: they are meant for another table than the present one.
-    async fn write_records(&self, name: Bytes, records: TableRecords) -> Results {
+    async fn write_records(&self, name: Bytes, records: TableRecords, is_mirror: bool) -> Results {
         let name = &*String::from_utf8_lossy(&name);
         let (mut results, mut result) = (Results::new(), check_table_name(name));
         for (index, generation) in records.drops {
             if result.is_ok() {
-                result = self.drop_generation(name, generation).await;
+                result = if is_mirror {
+                    self.drop_mirror(name, generation).await
+                } else {
+                    self.drop_generation(name, generation).await
+                };
             }
             results.push((index, result.clone()));
         }
         if let Some((index, generation, description)) = records.definition {
             if result.is_ok() {
-                result = self.create(name, generation, &description).await;
+                let copy_of = is_mirror.then_some(generation);
+                result = self.create(name, copy_of, &description).await;
             }
             results.push((index, result.clone()));
         }
@@ -140,14 +146,7 @@ impl<N: NodeHandle> Tables<'_, N> {
         let Some(table) = self.live_table(name).await? else {
             return Ok(());
         };
-
-        // After a restore, the generations of a copy no longer keep step with those of its source.
-        let is_copy =
-            restores_before(generation) > 0 && table.description.copy_of == Some(generation);
-        if table.reference().version.generation != generation
-            && !is_copy
-            && !is_replaced(&table, generation)
-        {
+        if table.reference().version.generation != generation {
             let message = "the table of this name has another generation, so it is not dropped: if it should be, use DeleteTable";
             return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
         }
@@ -169,20 +168,37 @@ impl<N: NodeHandle> Tables<'_, N> {
             .map(drop)
     }
 
-    /// Creates a table, unless one exists that can take its place.
-    async fn create(&self, name: &str, generation: u64, description: &Json) -> Result<(), Error> {
-        let mut wanted = parse_description(description)?;
-        wanted.copy_of = (generation > 0).then_some(generation);
-
-        let mut present = self.live_table(name).await?;
-        let is_outdated = |table: &mut Arc<Table>| {
-            table.description.key == wanted.key && is_replaced(table, generation)
+    /// Drops a mirror whose source had at most this generation.
+    async fn drop_mirror(&self, name: &str, generation: u64) -> Result<(), Error> {
+        let Some(table) = self.live_table(name).await? else {
+            return Ok(());
         };
-        if let Some(outdated) = present.take_if(is_outdated) {
-            self.drop_table(&outdated).await?;
+        let Some(copied) = table.description.copy_of else {
+            let message = "the table of this name was not created with `mirror=true`: delete it, and copy the feed from its start";
+            return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
+        };
+
+        if copied <= generation {
+            self.drop_table(&table).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a table, unless one exists that can take its place. A mirror of an earlier generation cannot.
+    async fn create(
+        &self,
+        name: &str,
+        copy_of: Option<u64>,
+        description: &Json,
+    ) -> Result<(), Error> {
+        let mut wanted = parse_description(description)?;
+        wanted.copy_of = copy_of;
+
+        if let Some(earlier) = copy_of.and_then(|generation| generation.checked_sub(1)) {
+            self.drop_mirror(name, earlier).await?;
         }
 
-        let table = if let Some(table) = present {
+        let table = if let Some(table) = self.live_table(name).await? {
             table
         } else {
             self.caller().check_full_write("to create a table")?;
@@ -207,18 +223,6 @@ impl<N: NodeHandle> Tables<'_, N> {
             }
         }
     }
-}
-
-/// How many restores of a table had begun when it got this generation.
-fn restores_before(generation: u64) -> u64 {
-    generation / FillId::GENERATION_STEP
-}
-
-/// Whether a table is a copy whose source was restored since. Records from the table's own feed do not say that.
-fn is_replaced(table: &Table, generation: u64) -> bool {
-    let is_earlier = |copied| restores_before(copied) < restores_before(generation);
-    table.description.copy_of.is_some_and(is_earlier)
-        && table.reference().version.generation != generation
 }
 
 /// Writes the last record of each item.

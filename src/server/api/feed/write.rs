@@ -52,6 +52,7 @@ impl<N: NodeHandle> Api<N> {
         &self,
         records: Vec<Result<ChangeRecord, ChangeRecordError>>,
         missing_expiry: MissingExpiry,
+        is_mirror: bool,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         self.check_feed_version()?;
@@ -59,7 +60,7 @@ impl<N: NodeHandle> Api<N> {
         outcomes.extend(if has_evaluator(request.keyspace) {
             self.write_as_commands(valid, missing_expiry, request).await
         } else if request.keyspace.merge == MergePolicy::Tables {
-            self.write_to_tables(valid, request).await
+            self.write_to_tables(valid, is_mirror, request).await
         } else {
             self.write_directly(valid, request).await
         });

@@ -221,9 +221,12 @@ pub(crate) async fn write<N: NodeHandle>(
     let keys: Vec<Blob> = records.iter().map(|record| record.key.clone()).collect();
     let records = records.into_iter().map(ChangeRecord::try_from).collect();
     let outcomes = match query {
-        WriteQuery::Visible(missing_expiry) => {
+        WriteQuery::Visible {
+            missing_expiry,
+            is_mirror,
+        } => {
             http.api
-                .write_changes(records, missing_expiry, &request)
+                .write_changes(records, missing_expiry, is_mirror, &request)
                 .await?
         }
         WriteQuery::Fill(id, step) => http.api.fill_tables(records, &id, step, &request).await?,
@@ -242,7 +245,10 @@ pub(crate) async fn write<N: NodeHandle>(
 
 /// Where a request writes its records.
 enum WriteQuery {
-    Visible(MissingExpiry),
+    Visible {
+        missing_expiry: MissingExpiry,
+        is_mirror: bool,
+    },
     /// To the hidden tables of the restore with this id.
     Fill(Vec<u8>, FillStep),
 }
@@ -252,17 +258,19 @@ impl WriteQuery {
         let invalid = || {
             let steps = FillStep::ALL.map(FillStep::name).join(", ");
             bad_query(format!(
-                "this route takes only `ttl=default` or `ttl=none`, and `fill=ID` together with a `step`: {steps}"
+                "this route takes only `ttl=default` or `ttl=none`, `mirror=true`, and `fill=ID` together with a `step`: {steps}"
             ))
         };
 
         let mut missing_expiry = MissingExpiry::Default;
+        let mut is_mirror = false;
         let mut id = None;
         let mut step = None;
         for (name, value) in query_bytes(uri)? {
             match (name.as_str(), value.as_slice()) {
                 ("ttl", b"default") => missing_expiry = MissingExpiry::Default,
                 ("ttl", b"none") => missing_expiry = MissingExpiry::Never,
+                ("mirror", b"true" | b"false") => is_mirror = value == b"true",
                 ("fill", [_, ..]) => id = Some(value),
                 ("step", _) => {
                     let mut all = FillStep::ALL.into_iter();
@@ -276,7 +284,10 @@ impl WriteQuery {
         }
 
         match (id, step) {
-            (None, None) => Ok(Self::Visible(missing_expiry)),
+            (None, None) => Ok(Self::Visible {
+                missing_expiry,
+                is_mirror,
+            }),
             (Some(id), Some(step)) => Ok(Self::Fill(id, step)),
             _ => Err(invalid()),
         }

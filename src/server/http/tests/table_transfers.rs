@@ -939,7 +939,7 @@ async fn a_copy_of_the_feed_stays_equal_through_restores_and_a_drop() {
         // A page may be sent twice.
         for _ in 0..2 {
             assert_eq!(
-                setup.post("tables", &records).await,
+                setup.post("tables?mirror=true", &records).await,
                 vec![204; records.len()]
             );
         }
@@ -962,7 +962,6 @@ async fn a_copy_of_the_feed_stays_equal_through_restores_and_a_drop() {
     }
 
     setup.call("DeleteTable", json!({})).await;
-    copy().await;
     setup.write(&[define("orders"), put("c", 3)]).await;
     copy().await;
     assert_eq!(setup.items("tables", "orders").await, "c3");
@@ -997,4 +996,19 @@ async fn an_import_of_items_says_what_its_user_may_not_have_meant() {
             .await;
         assert_eq!(setup.call("Scan", json!({})).await["Count"], 2, "{text}");
     }
+}
+
+#[tokio::test]
+async fn a_mirror_does_not_replace_a_table_that_it_has_not_created() {
+    let setup = Setup::new().await;
+    setup.write(&[put("a", 1)]).await;
+
+    let restored = [with(
+        define("orders"),
+        "generation",
+        FillId::GENERATION_STEP,
+    )];
+    assert_eq!(setup.post("wide", &restored).await, [204]);
+    assert_eq!(setup.post("wide?mirror=true", &restored).await, [412]);
+    assert_eq!(setup.items("wide", "orders").await, "a1");
 }
