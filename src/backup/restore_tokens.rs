@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sterna_client::{Client, Outcome};
 use sterna_command::Result;
+use sterna_command::backoff::repeat_if_failed;
 use sterna_placement::AccessToken;
-use sterna_transfer::backoff::repeat_if_failed;
 use sterna_wire::json::Status;
 
 use super::catalog::Manifest;

@@ -1,5 +1,6 @@
 //! Internal to the Sterna server, without a stable interface: what the commands of `sterna` share.
 
+pub mod backoff;
 pub mod clock;
 pub mod current_topology;
 mod error;

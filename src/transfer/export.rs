@@ -11,6 +11,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use sterna_client::Error;
 use sterna_client::internal::{Page, keyspace_path};
+use sterna_command::backoff::{Backoff, interrupted};
 use sterna_command::listing::{Listing, ListingArgs};
 use sterna_command::options::{KeyspaceName, NodeArgs, duration};
 use sterna_command::table::scaled;
@@ -19,7 +20,6 @@ use sterna_wire::Blob;
 use sterna_wire::json::Item;
 use tokio::time::Instant;
 
-use crate::backoff::{Backoff, interrupted};
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::feed::{Feed, START};
 use crate::format::{Fields, Format};

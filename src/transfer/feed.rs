@@ -9,12 +9,11 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use sterna_client::internal::{Failure, JsonReply, keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
+use sterna_command::backoff::Backoff;
 use sterna_command::{CommandError, Result};
 use sterna_core::{Consistency, Feature};
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
-
-use super::backoff::Backoff;
 
 /// The position before all data.
 pub const START: &str = "start";

@@ -1,11 +1,10 @@
 //! Internal to the Sterna server, without a stable interface: the commands that move data in and out.
 //!
 //! `import`, `export` and `watch` read and write files, and `migrate` does their work for RDB files and running Redis servers. The public
-//! modules are what they share with backups: the change feed, batched writes and retries.
+//! modules are what they share with backups: the change feed and batched writes.
 //!
 //! Their memory does not grow with the data, except for expiry times in a live migration, and the elements written to a cache.
 
-pub mod backoff;
 mod checkpoint;
 pub mod eviction_check;
 mod export;

@@ -7,10 +7,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use sterna_client::internal::keyspace_path;
 use sterna_client::{Client, Error, Outcome};
+use sterna_command::backoff::Backoff;
 use sterna_wire::Blob;
 use sterna_wire::json::{ErrorDetails, KeyspaceEntry, Status};
-
-use super::backoff::Backoff;
 
 /// Bytes of one request. The HTTP API takes 32 MiB.
 const BATCH_BYTES_MAX: usize = 4 << 20;

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
+use sterna_command::backoff::interrupted;
 use sterna_command::options::{KeyspaceArgs, duration};
 use sterna_command::table::scaled;
 use sterna_command::{CommandError, Exit, Result, RunningCommand};
@@ -37,7 +38,6 @@ use sterna_wire::json::{Limits, PutItem, Status};
 use sterna_wire::{Blob, millis};
 use tokio::time::Instant;
 
-use crate::backoff::interrupted;
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::eviction_check::EvictionCheck;
 use crate::feed::{Feed, START, check_feed_version, find_keyspace, nearest, request_timeout};

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sterna_client::{Client, Error};
-
-use crate::backoff::Backoff;
+use sterna_command::backoff::Backoff;
 
 /// A page of items.
 pub(crate) struct ItemLines {

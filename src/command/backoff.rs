@@ -5,8 +5,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use sterna_client::{Error, Outcome};
-use sterna_command::signals::stop_signal;
 use tokio::time::Instant;
+
+use crate::signals::stop_signal;
 
 /// The first pause. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
