@@ -5,8 +5,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use sterna_core::{Timestamp, Wall};
+use time::{Date, Month, UtcDateTime};
 
-const DAY_SECONDS: u64 = 86_400;
+/// The calendar repeats after this many years. Redis keys may expire after the year 9999, where the `time` crate ends. So it gets
+/// only dates of the first cycle after 1970.
+const CYCLE_YEARS: u64 = 400;
+const CYCLE_SECONDS: u64 = 146_097 * 86_400;
 
 /// A time as RFC 3339 in UTC with milliseconds, such as `2026-11-23T06:38:27.042Z`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,11 +18,16 @@ pub struct Utc(pub Wall);
 
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = self.0.0 / 1000;
-        let (seconds, millis) = (millis / 1000, millis % 1000);
-        let (year, month, day) = date(seconds / DAY_SECONDS);
-        let of_day = seconds % DAY_SECONDS;
-        let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+        let seconds = self.0.0 / 1_000_000;
+        let cycles = seconds / CYCLE_SECONDS;
+        let time = UtcDateTime::UNIX_EPOCH + Duration::from_secs(seconds % CYCLE_SECONDS);
+
+        let year = u64::from(time.year().unsigned_abs()) + cycles * CYCLE_YEARS;
+        let month = u8::from(time.month());
+        let day = time.day();
+        let (hour, minute, second) = time.as_hms();
+        let millis = self.0.0 / 1000 % 1000;
+
         write!(
             f,
             "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z"
@@ -31,32 +40,7 @@ impl FromStr for Utc {
     type Err = InvalidTime;
 
     fn from_str(text: &str) -> Result<Self, InvalidTime> {
-        let parse = || {
-            let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-            let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-            let numbers = |text: &str, separator| {
-                let numbers = text.split(separator).map(|digits| {
-                    // Redis keys may expire after the year 9999.
-                    let is_number = (2..=6).contains(&digits.len());
-                    digits.parse::<u64>().ok().filter(|_| is_number)
-                });
-                <[u64; 3]>::try_from(numbers.collect::<Option<Vec<_>>>()?).ok()
-            };
-            let ([year, month, day], [hour, minute, second]) =
-                (numbers(date, '-')?, numbers(time, ':')?);
-            let is_fraction = fraction.len() <= 9 && fraction.bytes().all(|it| it.is_ascii_digit());
-            let micros: u64 = format!("{fraction:0<6}").get(..6)?.parse().ok()?;
-            let days =
-                days(year, month, day).filter(|days| self::date(*days) == (year, month, day))?;
-            if hour > 23 || minute > 59 || second > 59 || !is_fraction {
-                return None;
-            }
-            let seconds = days * DAY_SECONDS + hour * 3600 + minute * 60 + second;
-            Some(Self(Wall(
-                seconds.checked_mul(1_000_000)?.checked_add(micros)?,
-            )))
-        };
-        parse().ok_or(InvalidTime)
+        parse_utc(text).map(Self).ok_or(InvalidTime)
     }
 }
 
@@ -79,29 +63,38 @@ pub fn parse_timestamp(text: &str) -> Option<Timestamp> {
     })
 }
 
-/// Converts days since 1970 to year, month and day. Years start in March, so that the leap day is the last day, and
-/// repeat every 400 years (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
-fn date(days: u64) -> (u64, u64, u64) {
-    const ERA_DAYS: u64 = 146_097;
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / ERA_DAYS, days % ERA_DAYS);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * from_march + 2) / 5 + 1;
-    let month = (from_march + 2) % 12 + 1;
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    (year, month, day)
+fn parse_utc(text: &str) -> Option<Wall> {
+    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
+    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
+    if fraction.len() > 9 || !fraction.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
+    }
+
+    let (year, month, day) = three_numbers(date, '-')?;
+    let (hour, minute, second) = three_numbers(time, ':')?;
+    let micros: u64 = format!("{fraction:0<6}").get(..6)?.parse().ok()?;
+
+    let years = year.checked_sub(1970)?;
+    let year_in_cycle = i32::try_from(1970 + years % CYCLE_YEARS).ok()?;
+    let month = Month::try_from(month).ok()?;
+    let date = Date::from_calendar_date(year_in_cycle, month, day).ok()?;
+    let time = date.with_hms(hour.try_into().ok()?, minute, second).ok()?;
+
+    let seconds_in_cycle = time.as_utc().unix_timestamp().unsigned_abs();
+    let seconds = years / CYCLE_YEARS * CYCLE_SECONDS + seconds_in_cycle;
+    Some(Wall(seconds.checked_mul(1_000_000)?.checked_add(micros)?))
 }
 
-/// The inverse of [`date`], for years from 1970 on.
-fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    let year = year.checked_sub(u64::from(month <= 2))?;
-    let from_march = (month + 9) % 12;
-    let of_year = (153 * from_march + 2) / 5 + day.checked_sub(1)?;
-    let before = year * 365 + year / 4 - year / 100 + year / 400;
-    (before + of_year).checked_sub(719_468)
+/// Splits a date or a time of day. A number has two to six digits, which suffice for the year of any [`Wall`].
+fn three_numbers(text: &str, separator: char) -> Option<(u64, u8, u8)> {
+    let mut parts = text.splitn(3, separator);
+    let mut next = || parts.next().filter(|it| (2..=6).contains(&it.len()));
+
+    Some((
+        next()?.parse().ok()?,
+        next()?.parse().ok()?,
+        next()?.parse().ok()?,
+    ))
 }
 
 #[cfg(test)]
@@ -117,6 +110,11 @@ mod tests {
             (1_709_251_200, "2024-03-01T00:00:00.007Z"),
             (4_107_542_400, "2100-03-01T00:00:00.007Z"),
             (1_764_000_000, "2025-11-24T16:00:00.007Z"),
+            (CYCLE_SECONDS - 1, "2369-12-31T23:59:59.007Z"),
+            (CYCLE_SECONDS, "2370-01-01T00:00:00.007Z"),
+            (253_402_300_800, "10000-01-01T00:00:00.007Z"),
+            (253_407_398_400, "10000-02-29T00:00:00.007Z"),
+            (18_446_744_073_709, "586524-01-19T08:01:49.007Z"),
         ] {
             let wall = Wall(seconds * 1_000_000 + 7_999);
             assert_eq!(Utc(wall).to_string(), text);
@@ -130,6 +128,10 @@ mod tests {
             "2026-12-24T24:00:00Z",
             "2026-12-24T10:00:00.Z0Z",
             "1969-12-31T10:00:00Z",
+            "10100-02-29T00:00:00Z",
+            "586525-01-01T00:00:00Z",
+            "2016-12-31T23:59:60Z",
+            "2026-12-24T10:00:00:00Z",
             "0000-00-00T00:00:00Z",
         ] {
             assert_eq!(text.parse::<Utc>(), Err(InvalidTime), "{text}");
