@@ -11,11 +11,12 @@ use indicatif::ProgressBar;
 use ring::digest::{Context, SHA256};
 use sterna_client::{Client, Error, Outcome};
 use sterna_command::current_topology::current;
+use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{NodeArgs, duration};
 use sterna_command::table::scaled;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{Consistency, Feature};
-use sterna_placement::units;
+use sterna_placement::{MergePolicy, units};
 use sterna_transfer::feed::{
     Feed, START, can_complete_transactions, cut_off, has_distributed_transactions,
 };
@@ -455,7 +456,10 @@ impl CreateArgs {
 
     /// Warns if the last pages may come from replicas that lag behind the switch to a restored table.
     fn note_restored_tables(&self, status: &Status, notes: &mut dyn Write) -> io::Result<()> {
-        let has_tables = status.keyspaces.iter().any(|it| it.merge == "tables");
+        let has_tables = status
+            .keyspaces
+            .iter()
+            .any(|it| policy_of(it) == Some(MergePolicy::Tables));
         let has_fills = status.level >= Some(Feature::TableFills.cluster_version());
         if !has_tables || !has_fills || self.consistency >= Consistency::Regional {
             return Ok(());

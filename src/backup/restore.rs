@@ -12,10 +12,11 @@ use futures_util::future::try_join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_client::Client;
+use sterna_command::merge_policy::parse_policy;
 use sterna_command::options::{DEFAULT_KEYSPACE, NodeArgs, duration};
 use sterna_command::{CommandError, Exit, Result, RunningCommand, clock};
 use sterna_core::{Consistency, Wall};
-use sterna_placement::KeyspaceOptions;
+use sterna_placement::{KeyspaceOptions, MergePolicy};
 use sterna_transfer::eviction_check::EvictionCheck;
 use sterna_transfer::feed::{START, check_feed_version, find_keyspace};
 use sterna_transfer::sender::{RecordError, Row, Sender, restore_path};
@@ -648,13 +649,15 @@ impl RestoreArgs {
         for &(source, backup) in sources {
             let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
             let merge = chain.last().map_or("", |(_, entry)| &entry.merge);
-            if self.keys.database.is_some() && merge != "redis" {
+            if self.keys.database.is_some() && parse_policy(merge) != Some(MergePolicy::Redis) {
                 return Err(CommandError::usage(format!(
                     "--database is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis"
                 )));
             }
             let name = self.target.as_deref().unwrap_or(source);
             let found = find_keyspace(status, name)?;
+
+            // Only their names tell two policies of a later release apart.
             if found.merge != merge {
                 return Err(CommandError::usage(format!(
                     "keyspace `{name}` merges by \"{}\", and the data of `{source}` needs \"{merge}\": restore it to another \
@@ -679,7 +682,7 @@ impl RestoreArgs {
             });
         }
         // Tables depend on other regions, which must not hold up the other keyspaces.
-        jobs.sort_by_key(|job| job.target.keyspace.merge == "tables");
+        jobs.sort_by_key(|job| job.target.has_tables());
         Ok(jobs)
     }
 
@@ -711,8 +714,8 @@ impl RestoreArgs {
         }
 
         // Redis clients may have fields and members as long as values.
-        let is_like_value =
-            job.target.keyspace.merge == "redis" && summary.name_bytes > limits.key_bytes_max;
+        let is_like_value = job.target.merge == Some(MergePolicy::Redis)
+            && summary.name_bytes > limits.key_bytes_max;
         let (key_bytes, value_bytes) = if is_like_value {
             (
                 summary.key_bytes,
@@ -751,7 +754,7 @@ impl RestoreArgs {
     async fn make_all_empty(&self, jobs: &[Job<'_>], summaries: &[Summary]) -> Result<()> {
         let (mut drops, mut others) = (Vec::new(), Vec::new());
         for (job, summary) in jobs.iter().zip(summaries) {
-            if job.target.keyspace.merge != "tables" {
+            if !job.target.has_tables() {
                 others.push(job);
             } else if let Some(name) = &self.as_table {
                 if !self.replace {
@@ -804,7 +807,7 @@ impl RestoreArgs {
                         return Err(job.has_data());
                     }
                     let key = Blob(record.key.clone());
-                    let change = Change::Delete(deletion(content, &job.target.keyspace.merge));
+                    let change = Change::Delete(deletion(content, job.target.merge));
                     let item = json!(ChangeRecord { change, ..record }).to_string();
                     if rows.last().is_none_or(|last: &Row| last.item != item) {
                         bytes += item.len();
@@ -1037,9 +1040,9 @@ impl Job<'_> {
 }
 
 /// The deletion of the whole value, counter, set, map or Redis key that `content` belongs to.
-fn deletion(content: &Content, merge: &str) -> Deletion {
+fn deletion(content: &Content, merge: Option<MergePolicy>) -> Deletion {
     match content {
-        _ if merge == "redis" => Deletion::Key,
+        _ if merge == Some(MergePolicy::Redis) => Deletion::Key,
         Content::Value(_) | Content::Siblings(_) => Deletion::Value,
         Content::Counter(_) => Deletion::Counter,
         Content::Member(_) => Deletion::Set,

@@ -65,7 +65,7 @@ pub(super) async fn check_creatable(target: &Target<'_>, saved: &NewestTables) -
 
 /// Fails unless the backup has the table, and the cluster can restore it under another name.
 pub(super) fn check_renamable(target: &Target<'_>, saved: &NewestTables) -> Result<()> {
-    let problem = if target.keyspace.merge != "tables" {
+    let problem = if !target.has_tables() {
         "--as-table is for keyspaces with tables: choose one with -k"
     } else if !target.has_fills() {
         "--as-table needs cluster version 9. If all nodes run this release, type `sterna upgrade finish`"

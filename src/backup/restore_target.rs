@@ -8,8 +8,10 @@ use futures_util::future::join_all;
 use sterna_client::internal::{keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 use sterna_command::backoff::{Backoff, explain_wait};
+use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result};
 use sterna_core::{Consistency, Feature};
+use sterna_placement::MergePolicy;
 use sterna_transfer::feed::{Feed, NOW, START, cut_off, nearest, nodes, request_timeout};
 use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
 use sterna_wire::header;
@@ -21,6 +23,8 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Target<'a> {
     pub(super) keyspace: &'a KeyspaceEntry,
+    /// `None` for a policy of a later release.
+    pub(super) merge: Option<MergePolicy>,
     /// The node that the user named, and its view of the cluster.
     endpoint: &'a Client,
     status: &'a Status,
@@ -43,6 +47,7 @@ impl<'a> Target<'a> {
         let (region, client) = nearest(endpoint, status, &keyspace.name)?;
         Ok(Self {
             keyspace,
+            merge: policy_of(keyspace),
             endpoint,
             status,
             region,
@@ -52,10 +57,14 @@ impl<'a> Target<'a> {
         })
     }
 
+    pub(super) fn has_tables(&self) -> bool {
+        self.merge == Some(MergePolicy::Tables)
+    }
+
     /// Whether the keyspace has tables, and the cluster can fill them unseen.
     pub(super) fn has_fills(&self) -> bool {
         let has_feature = |version| Feature::TableFills.is_in(version);
-        self.keyspace.merge == "tables" && self.status.level.is_some_and(has_feature)
+        self.has_tables() && self.status.level.is_some_and(has_feature)
     }
 
     /// Fails if the fields of hashes cannot expire in the cluster.

@@ -5,6 +5,7 @@ pub mod clock;
 pub mod current_topology;
 mod error;
 pub mod listing;
+pub mod merge_policy;
 pub mod options;
 pub mod signals;
 pub mod table;

@@ -10,8 +10,10 @@ use serde_json::value::RawValue;
 use sterna_client::internal::{Failure, JsonReply, keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 use sterna_command::backoff::Backoff;
+use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result};
 use sterna_core::{Consistency, Feature};
+use sterna_placement::MergePolicy;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
 
@@ -293,7 +295,7 @@ impl Feed {
 
 /// Whether a keyspace may have transactions over several partitions.
 pub fn has_distributed_transactions(keyspace: &KeyspaceEntry) -> bool {
-    keyspace.merge == "tables" && keyspace.partition_count > 1
+    policy_of(keyspace) == Some(MergePolicy::Tables) && keyspace.partition_count > 1
 }
 
 /// Whether the cluster version allows [`Feed::complete_transactions`].

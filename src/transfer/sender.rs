@@ -8,6 +8,8 @@ use serde_json::json;
 use sterna_client::internal::keyspace_path;
 use sterna_client::{Client, Error, Outcome};
 use sterna_command::backoff::Backoff;
+use sterna_command::merge_policy::policy_of;
+use sterna_placement::MergePolicy;
 use sterna_wire::Blob;
 use sterna_wire::json::{ErrorDetails, KeyspaceEntry, Status};
 
@@ -157,7 +159,7 @@ impl Sender {
 pub fn restore_path(status: &Status, keyspace: &KeyspaceEntry) -> String {
     let path = keyspace_path("changes", &keyspace.name);
     // No other keyspace applies a default to change records.
-    if keyspace.merge != "redis" || keyspace.partitions.is_none() {
+    if policy_of(keyspace) != Some(MergePolicy::Redis) || keyspace.partitions.is_none() {
         return path;
     }
 

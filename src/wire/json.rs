@@ -190,7 +190,7 @@ pub struct NodeEntry {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KeyspaceEntry {
     pub name: String,
-    /// `lww`, `siblings` or `redis`.
+    /// `lww`, `siblings`, `redis` or `tables`. Later releases may have more.
     pub merge: String,
     #[serde(default)]
     pub strong: bool,

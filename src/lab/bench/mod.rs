@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use clap::Args;
 use sterna_client::Client;
+use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{KeyspaceArgs, duration, warn_if_obsolete};
 use sterna_command::signals::stop_signal;
 use sterna_command::{CommandError, Exit, Result, RunningCommand, clock};
-use sterna_placement::units;
+use sterna_placement::{MergePolicy, units};
 use sterna_wire::json::Status;
 
 use load::workload::{Distribution, Mix, Spec};
@@ -129,7 +130,7 @@ impl BenchArgs {
         if status
             .keyspaces
             .iter()
-            .any(|it| it.name == name && it.merge == "tables")
+            .any(|it| it.name == name && policy_of(it) == Some(MergePolicy::Tables))
         {
             return Err(CommandError::usage(format!(
                 "keyspace `{name}` has tables instead of keys: choose another, or use a benchmark for DynamoDB"
@@ -200,7 +201,9 @@ impl BenchArgs {
     async fn lag_plan(&self, client: &Client, status: &Status) -> Result<LagPlan> {
         let name = self.target.keyspace.name();
         let mut keyspaces = status.keyspaces.iter();
-        if keyspaces.any(|it| it.name == name && it.strong && it.merge == "redis") {
+        if keyspaces
+            .any(|it| it.name == name && it.strong && policy_of(it) == Some(MergePolicy::Redis))
+        {
             return Err(CommandError::usage(format!(
                 "the strong keyspace `{name}` has no lag, because its leader answers the reads of all regions: leave --lag out"
             )));

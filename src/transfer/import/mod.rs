@@ -30,9 +30,11 @@ use serde_json::json;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 use sterna_command::backoff::interrupted;
+use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{KeyspaceArgs, duration};
 use sterna_command::table::scaled;
 use sterna_command::{CommandError, Exit, Result, RunningCommand};
+use sterna_placement::MergePolicy;
 use sterna_wire::change_record::ChangeRecord;
 use sterna_wire::json::{Limits, PutItem, Status};
 use sterna_wire::{Blob, millis};
@@ -434,7 +436,8 @@ impl ImportArgs {
         tracker: &mut Tracker<'_>,
         eviction_check: &mut EvictionCheck,
     ) -> Result<()> {
-        let has_siblings = find_keyspace(status, self.target.keyspace.name())?.merge == "siblings";
+        let merge = policy_of(find_keyspace(status, self.target.keyspace.name())?);
+        let has_siblings = merge == Some(MergePolicy::Siblings);
         for _ in 0..tracker.progress.records {
             let done = source
                 .next()

@@ -10,10 +10,12 @@ use rustls::ClientConfig;
 use serde::Deserialize;
 use sterna_client::Client;
 use sterna_client::internal::redis::{Connection, SILENCE_MAX, encode, error_of};
+use sterna_command::merge_policy::policy_of;
 use sterna_command::options::KeyspaceName;
 use sterna_command::{CommandError, Result};
 use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
+use sterna_placement::MergePolicy;
 use sterna_wire::json::{KeyspaceEntry, Limits, Status};
 use sterna_wire::rdb::quoted;
 use tokio::time::{Instant, sleep};
@@ -127,7 +129,9 @@ impl Target {
         let rights: Rights = client.get_json("/v1/access").await?.body;
         let access = client.access();
         let mut keyspaces = status.keyspaces.iter();
-        let first = keyspaces.find(|it| it.merge == "redis").map(|it| &it.name);
+        let first = keyspaces
+            .find(|it| policy_of(it) == Some(MergePolicy::Redis))
+            .map(|it| &it.name);
         let default_name = rights
             .default_keyspace
             .as_ref()
@@ -136,7 +140,7 @@ impl Target {
         let default_name = default_name.map_or(named.name(), String::as_str);
         let keyspace = find_keyspace(&status, named.given.as_deref().unwrap_or(default_name))?;
         let name = &keyspace.name;
-        if keyspace.merge != "redis" {
+        if policy_of(keyspace) != Some(MergePolicy::Redis) {
             return Err(CommandError::usage(format!(
                 "the keyspace `{name}` is not for Redis clients: use one with merge = \"redis\""
             )));

@@ -4,6 +4,8 @@ pub(crate) mod scan;
 
 use bytes::Bytes;
 use serde_json::json;
+use sterna_command::merge_policy::policy_of;
+use sterna_placement::MergePolicy;
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, NewestTables, TableChange};
 use sterna_wire::json::Status;
@@ -16,7 +18,8 @@ pub const DEFAULT_KEYSPACE: &str = "tables";
 
 /// Whether this is a keyspace for tables.
 pub fn has_tables(status: &Status, keyspace: &str) -> bool {
-    find_keyspace(status, keyspace).is_ok_and(|keyspace| keyspace.merge == "tables")
+    find_keyspace(status, keyspace)
+        .is_ok_and(|keyspace| policy_of(keyspace) == Some(MergePolicy::Tables))
 }
 
 /// The key of a record's [`Row`]. Each item has its own, such as `orders/ada/7`, so that a table is written by concurrent requests.
