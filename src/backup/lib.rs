@@ -8,20 +8,14 @@ mod follow;
 mod hold;
 mod loss;
 mod marks;
-mod rebuild;
 mod recorder;
 mod restore;
-mod restore_fill;
-mod restore_tables;
-mod restore_target;
-mod restore_tokens;
 mod segment;
 mod selection;
 mod store;
 mod summary;
 #[cfg(test)]
 mod tests;
-mod time;
 mod timeline;
 mod verify;
 

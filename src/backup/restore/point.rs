@@ -4,7 +4,7 @@ use sterna_command::{CommandError, Result};
 use sterna_core::Wall;
 use sterna_wire::Utc;
 
-use super::catalog::is_name;
+use crate::catalog::is_name;
 
 const FORM: &str = "0000-00-00T00:00:00.000";
 const WEEKDAYS: [&str; 7] = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];

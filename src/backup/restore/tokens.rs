@@ -11,8 +11,8 @@ use sterna_command::backoff::repeat_if_failed;
 use sterna_placement::AccessToken;
 use sterna_wire::json::Status;
 
-use super::catalog::Manifest;
-use super::description::tokens;
+use crate::catalog::Manifest;
+use crate::description::tokens;
 
 /// The newest tokens in the history of a cluster. Those of an earlier time would include revoked ones.
 pub(super) fn newest(

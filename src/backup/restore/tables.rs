@@ -1,6 +1,6 @@
 //! Checks which tables a restore can replace, and drops tables.
 //!
-//! Before cluster version 9, a restore drops each table that it replaces, and creates it again. Later it uses [fills](super::restore_fill).
+//! Before cluster version 9, a restore drops each table that it replaces, and creates it again. Later it uses [fills](super::fill).
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
@@ -8,8 +8,8 @@ use sterna_command::{CommandError, Result};
 use sterna_tables::Description;
 use sterna_wire::change_record::NewestTables;
 
-use super::restore_target::Target;
-use super::selection::Selection;
+use super::target::Target;
+use crate::selection::Selection;
 
 /// Calls that are made at the same time. Each may take a round trip to another region.
 const CONCURRENT_CALLS: usize = 32;

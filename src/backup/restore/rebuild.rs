@@ -15,8 +15,8 @@ use sterna_transfer::feed::find_keyspace;
 use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep};
 
-use super::description::{file_entry, regions};
-use super::restore_target::Target;
+use super::target::Target;
+use crate::description::{file_entry, regions};
 
 /// To get other values of these, a keyspace is dropped and created again.
 const FIXED: [&str; 4] = ["merge", "strong", "partitions", "regions"];

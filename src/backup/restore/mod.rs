@@ -1,0 +1,284 @@
+//! `sterna restore`: writes the data of a backup to a cluster.
+//!
+//! It chooses a backup (`choose.rs`), checks that the cluster can take it (`check.rs`), and only then changes data (`write.rs`).
+
+mod check;
+mod choose;
+mod fill;
+mod point;
+mod rebuild;
+mod tables;
+mod target;
+mod tokens;
+mod write;
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use sterna_command::options::{NodeArgs, duration};
+use sterna_command::{CommandError, Exit, Result, RunningCommand};
+use sterna_core::Consistency;
+use sterna_transfer::feed::check_feed_version;
+use sterna_transfer::sender::Sender;
+use tokio::time::Instant;
+
+use crate::catalog::{Keyspace, load};
+use crate::description::Description;
+use crate::selection::{Selection, SelectionArgs};
+use crate::store::{Store, open};
+use crate::{clusters, timeline};
+use rebuild::{Rebuild, region_pair};
+use target::Target;
+
+/// How many errors the report names.
+const PRINTED_MAX: usize = 20;
+
+/// Write the data of a backup to a cluster.
+///
+/// The cluster may have other regions, nodes and partitions than before. Its keyspaces must exist, with the same `merge` policy,
+/// and be empty. The whole backup is checked before anything is written.
+///
+/// With --rebuild, an administrator also brings back the keyspaces with all their options, and the tokens.
+///
+/// With --key or --prefix, only these keys are made as they were, and all others stay as they are. In a keyspace for tables, they
+/// select whole tables by name.
+///
+/// Tables are filled unseen, and then each replaces the present one at once. Until then, clients use the present tables.
+///
+/// An empty keyspace does not wait for a region that is cut off: that region is named, and gets the data later.
+///
+/// A token needs `read` and `write`, and must have no prefix.
+///
+/// The command ends when all regions have the data. If one lacks it, it is named, and the exit code is 1. If a restore was
+/// interrupted, repeat it: for whole keyspaces, with --replace.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+Examples:
+  sterna restore /backups
+  sterna restore /backups --at 2026-11-23T09:30
+  sterna restore s3://bucket/shop --print-topology            to set up new nodes
+  sterna restore s3://bucket/shop --rebuild                   keyspaces, data and tokens
+  sterna restore /backups --keyspace users --key user:1       undo a mistake
+  sterna restore /backups --keyspace redis --prefix app:      of a Redis client
+  sterna restore /backups -k shop --key cart --as-table old   beside the present table
+  sterna restore /backups --keyspace users --as users-old     beside the present data
+  sterna restore /backups --keyspace users --replace          instead of the present data")]
+#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
+pub struct RestoreArgs {
+    /// The directory or URL of the backups
+    dir: PathBuf,
+    /// Go back to this time, in UTC or with an offset such as +01:00, or to the backup with this name. Timestamps from logs and
+    /// seconds since 1970 work, too. Without `backup --follow`, a time chooses the last backup that ended before it [default: the newest]
+    #[arg(long, value_parser = point::parse, value_name = "TIME")]
+    at: Option<String>,
+    /// If the follower has a gap at that time, restore what it had saved by then
+    #[arg(long, requires = "at")]
+    allow_gap: bool,
+    /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
+    #[arg(long, short = 'k', value_name = "NAME")]
+    keyspace: Option<String>,
+    /// Write it to this keyspace
+    #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
+    target: Option<String>,
+    /// Give the table that --key selects this name, and leave the present one as it is. If that name is taken, --replace is needed
+    #[arg(long, requires_all = ["keyspace", "key"], conflicts_with = "prefix", value_name = "NAME")]
+    as_table: Option<String>,
+    #[command(flatten)]
+    keys: SelectionArgs,
+    /// First delete everything that the keyspaces have
+    #[arg(long)]
+    replace: bool,
+    /// In an empty cluster, first create the keyspaces as they were, and at the end the tokens. A keyspace that was restricted to some
+    /// regions gets no others
+    #[arg(long, conflicts_with_all = ["keyspace", "some"])]
+    rebuild: bool,
+    /// Allow region NEW to have the keyspaces that were restricted to region OLD. May be repeated
+    #[arg(long, requires = "rebuild", value_parser = region_pair, value_delimiter = ',', value_name = "OLD=NEW")]
+    map_region: Vec<(String, String)>,
+    /// Only print the newest topology file that the backups have. This needs no cluster
+    #[arg(long, conflicts_with_all = ["rebuild", "replace", "at", "keyspace", "some"])]
+    print_topology: bool,
+    /// If several clusters have used this path, take the backups of this one: see `sterna backup list` [default: the cluster's own]
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<String>,
+    /// With `regional`, restore although another region cannot be reached. What only that region has is not deleted
+    #[arg(long, default_value = "all_regions", value_name = "LEVEL")]
+    consistency: Consistency,
+    /// Give up if the cluster accepts nothing for this long
+    #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
+    patience: Duration,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// A keyspace to restore.
+struct Job<'a> {
+    target: Target<'a>,
+    keys: &'a Selection,
+    /// The backup folders with the keyspace's records, the oldest first.
+    chain: Vec<(&'a str, &'a Keyspace)>,
+    sender: Sender,
+    /// The name that the only selected table gets instead of its own.
+    new_name: Option<Bytes>,
+}
+
+impl RestoreArgs {
+    /// Runs the command. `out` gets its results, and `notes` its warnings.
+    pub fn start<'a>(
+        &'a self,
+        out: &'a mut dyn Write,
+        notes: &'a mut dyn Write,
+    ) -> RunningCommand<'a> {
+        Box::pin(self.run(out, notes))
+    }
+
+    /// Whether the user has allowed to delete what the backup lacks, by `--replace` or by naming keys.
+    fn may_delete(&self, keys: &Selection) -> bool {
+        self.replace || *keys != Selection::All
+    }
+
+    async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
+        let store = &*open(&self.dir)?;
+        if self.print_topology {
+            return self.print_topology(store, out, notes);
+        }
+
+        let (client, keys) = (self.node.client()?, self.keys.selection()?);
+        if self.as_table.is_some()
+            && !matches!(&keys, Selection::Keys(_, names) if names.len() == 1)
+        {
+            return Err(CommandError::usage(
+                "--as-table names one table: give --key only once",
+            ));
+        }
+        let (mut status, mut own) = Description::fetch(&client).await?;
+        // Before the backups are read, which may take long.
+        check_feed_version(&status)?;
+        let (mut catalog, start) = (load(store, notes)?, Instant::now());
+        clusters::add_missed_ids(&mut catalog.backups, Some(&mut own));
+        self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;
+        self.check_losses(&catalog)?;
+        let tokens = self
+            .rebuild
+            .then(|| tokens::newest(&catalog.backups, notes));
+        let tokens = tokens.transpose()?;
+
+        let backup = &self.choose(store, &mut catalog, &keys, notes)?;
+        self.check_not_archived(&catalog, backup)?;
+        let mut backups = catalog.backups;
+        for name in self.keyspaces(backup, &keys)? {
+            if !backup.keyspaces.contains_key(name) {
+                timeline::end_at_restore_point(store, &mut backups, name)?;
+            }
+        }
+
+        let (mut sources, mut errors) = (Vec::new(), Vec::new());
+        for name in self.keyspaces(backup, &keys)? {
+            match backups.iter().rfind(|one| one.keyspaces.contains_key(name)) {
+                Some(source) => sources.push((name, source)),
+                None => errors.push(format!("keyspace {name}: no backup up to this one has it")),
+            }
+        }
+        for (name, source) in sources
+            .iter()
+            .filter(|(_, source)| source.name != backup.name)
+        {
+            writeln!(
+                notes,
+                "note: the backup lacks `{name}`, so that comes from backup {}",
+                source.name
+            )?;
+        }
+
+        let options = self.saved_options(store, &sources)?;
+        if self.rebuild {
+            let rebuild = Rebuild {
+                client: &client,
+                status: &status,
+                region_map: &self.map_region,
+                may_replace: self.replace,
+                patience: self.patience,
+            };
+            Box::pin(rebuild.run(&options, out, notes)).await?;
+            status = client.status().await?;
+        } else {
+            self.check_keyspaces(&status, &sources, &options, notes)?;
+        }
+
+        let jobs = self.jobs(&client, &status, &backups, &sources, &keys)?;
+        for job in &jobs {
+            job.target.check_token().await?;
+        }
+        let bytes = jobs
+            .iter()
+            .flat_map(|job| &job.chain)
+            .map(|(_, entry)| entry.bytes);
+        // Everything is read twice.
+        let bar = ProgressBar::new(2 * bytes.sum::<u64>());
+        if let Ok(style) = ProgressStyle::with_template("{bar:30} {percent} %") {
+            bar.set_style(style);
+        }
+
+        let summaries = self.check_data(store, &jobs, status.limits, &bar)?;
+        let is_empty = summaries.iter().all(|summary| summary.records == 0);
+        if is_empty && keys != Selection::All && self.as_table.is_none() {
+            self.report_no_match(backup, notes)?;
+        }
+        self.check_regions(&jobs).await?;
+
+        self.make_all_empty(&jobs, &summaries).await?;
+        for (job, summary) in jobs.iter().zip(&summaries) {
+            let refused = self.write_keyspace(store, job, summary, &bar, out, notes);
+            errors.extend(refused.await?);
+        }
+        bar.finish_and_clear();
+
+        // Tokens come last, so that no application sees a part of the data.
+        if let Some(tokens) = tokens {
+            let refused = tokens::restore(&client, &status, tokens, self.patience, out).await?;
+            errors.extend(refused);
+        }
+        for reason in errors.iter().take(PRINTED_MAX) {
+            writeln!(out, "  not restored: {reason}")?;
+        }
+        let is_everywhere = self.await_regions(&jobs, out).await?;
+        let (count, seconds) = (errors.len(), start.elapsed().as_secs_f64());
+        writeln!(
+            out,
+            "restored {}, which ended at {}: {seconds:.1} s, {count} errors",
+            backup.name, backup.ended
+        )?;
+        Ok(Exit::success_if(errors.is_empty() && is_everywhere))
+    }
+
+    fn print_topology(
+        &self,
+        store: &dyn Store,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit> {
+        let mut catalog = load(store, notes)?;
+        self.choose_cluster(&mut catalog, None, notes)?;
+
+        for backup in catalog.backups.iter().rev() {
+            if let Some(text) = backup.topology(store)? {
+                writeln!(
+                    notes,
+                    "note: this is the topology of backup {}",
+                    backup.series.as_ref().map_or(&backup.name, |it| &it.base)
+                )?;
+                write!(out, "{text}")?;
+                return Ok(Exit::Success);
+            }
+        }
+        Err(CommandError::Negative(format!(
+            "{} has no backup that an administrator has made, so it has no topology: write one with `sterna init`. --rebuild then \
+             adds the keyspaces",
+            self.dir.display()
+        )))
+    }
+}
