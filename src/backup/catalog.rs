@@ -216,6 +216,13 @@ pub(super) fn time_of(text: &str) -> Wall {
     text.parse().map_or(Wall(0), |Utc(time)| time)
 }
 
+/// Parses a time as the names of backups and segments spell it, without colons.
+pub(super) fn time_in_name(name: &str) -> Option<Wall> {
+    let (day, time) = name.split_once('T')?;
+    let Utc(time) = format!("{day}T{}", time.replace('-', ":")).parse().ok()?;
+    Some(time)
+}
+
 /// Whether a name is like `2026-11-23T06-38-27.042Z`.
 pub(super) fn is_name(name: &str) -> bool {
     name.len() == 24 && name.ends_with('Z') && name.get(10..11) == Some("T") && !name.contains(':')

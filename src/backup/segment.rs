@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 use sterna_wire::Utc;
 
-use super::catalog::{FORMAT_MAX, Keyspace, Manifest, RECORDS_SUFFIX, ZSTD_LEVEL};
+use super::catalog::{FORMAT_MAX, Keyspace, Manifest, RECORDS_SUFFIX, ZSTD_LEVEL, time_in_name};
 use super::description::Description;
 use super::store::Store;
 
@@ -86,8 +86,7 @@ impl Segment {
     fn parse(file: &str) -> Option<Self> {
         let mut parts = file.strip_suffix(RECORDS_SUFFIX)?.split('_');
         let number = parts.next()?.parse().ok()?;
-        let (day, time) = parts.next()?.split_once('T')?;
-        let Utc(ended) = format!("{day}T{}", time.replace('-', ":")).parse().ok()?;
+        let ended = time_in_name(parts.next()?)?;
         Some(Self {
             number,
             ended,

@@ -10,8 +10,8 @@ use sterna_placement::KeyspaceOptions;
 use sterna_wire::Utc;
 
 use super::RestoreArgs;
-use super::point::start_of;
-use crate::catalog::{Catalog, Manifest, ends, is_name, recorded_losses, unreadable_newest};
+use super::point::{RestorePoint, RestoreTime};
+use crate::catalog::{Catalog, Manifest, ends, recorded_losses, time_in_name, unreadable_newest};
 use crate::clusters;
 use crate::segment::PRECISION_MICROS;
 use crate::selection::Selection;
@@ -44,7 +44,7 @@ impl RestoreArgs {
         let backups = &catalog.backups;
         let named = backups
             .iter()
-            .find(|one| self.at.as_ref() == Some(&one.name));
+            .find(|one| self.backup_name() == Some(&one.name));
 
         // A rebuild also brings tokens, so it must know their cluster. And the new cluster's own backups may be nearly empty.
         let named = named.filter(|one| !self.rebuild || one.description.cluster_id.is_some());
@@ -83,16 +83,21 @@ impl RestoreArgs {
 
     /// Fails if an archived backup may be nearer to --at than the chosen one.
     pub(super) fn check_not_archived(&self, catalog: &Catalog, chosen: &Manifest) -> Result<()> {
-        let at = self.at.as_deref().unwrap_or_default().replace(':', "-");
-        // Segments cover the time from their base on.
-        let is_nearer =
-            |name: &&String| **name > chosen.name && name.rsplit('+').next() < Some(at.as_str());
+        let Some(time) = self.time() else {
+            return Ok(());
+        };
+
+        let is_nearer = |name: &&String| {
+            // Segments cover the time from their base on.
+            let began = name.rsplit('+').next().and_then(time_in_name);
+            **name > chosen.name && began.is_some_and(|began| time.is_after(began))
+        };
 
         match catalog.archived.iter().rfind(is_nearer) {
-            Some(name) if !is_name(&at) => Err(CommandError::Stopped(format!(
+            Some(name) => Err(CommandError::Stopped(format!(
                 "nothing was changed: backup {name} is archived: retrieve its objects, or choose another time"
             ))),
-            Some(_) | None => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -142,16 +147,22 @@ impl RestoreArgs {
                 "{dir} has no backups: give the directory that `sterna backup` got, and choose one with --at"
             )));
         }
+
         let mut all = backups.iter().zip(ends(backups));
-        let found = all.rposition(|(backup, end)| match self.at.as_deref() {
-            Some(at) if is_name(at) => at == backup.name,
+        let found = all.rposition(|(backup, end)| match &self.at {
+            Some(RestorePoint::Backup(name)) => *name == backup.name,
             _ if backup.series.is_some() => false,
             None => true,
-            Some(at) => end.trim_end_matches('Z') <= at,
+            Some(RestorePoint::Time(time)) => {
+                // A damaged date in a manifest must not silently lead to an older backup.
+                let end = end.parse().ok().map(|Utc(end)| end);
+                let end = end.or_else(|| time_in_name(&backup.name));
+                end.is_some_and(|end| time.includes(end))
+            }
         });
+
         let is_followed = backups.iter().any(|one| one.series.is_some());
-        let at = self.at.as_deref();
-        let moments = match found.filter(|_| is_followed && !at.is_some_and(is_name)) {
+        let moments = match found.filter(|_| is_followed && self.backup_name().is_none()) {
             Some(index) => timeline::best(store, backups, index, self.query(keys, notes)?)?,
             None => Vec::new(),
         };
@@ -165,6 +176,7 @@ impl RestoreArgs {
             }
             writeln!(notes, "note: {gaps}")?;
         }
+
         let bases = Vec::from_iter(moments.iter().flat_map(|one| &one.backup.previous));
         let base = backups.iter().rposition(|one| bases.contains(&&one.name));
         backups.truncate(found.max(base).map_or(0, |index| index + 1));
@@ -178,7 +190,8 @@ impl RestoreArgs {
 
     /// What to look for in the segments of followers.
     fn query(&self, keys: &Selection, notes: &mut dyn Write) -> Result<Query<'_>> {
-        let (time, now) = (self.at.as_deref().map(start_of).transpose()?, clock::wall());
+        let time = self.time().map(RestoreTime::in_segments).transpose()?;
+        let now = clock::wall();
         if time > Some(Wall(now.0 + PRECISION_MICROS)) {
             return Err(CommandError::Negative(format!(
                 "nothing was changed: --at is in the future: it is {} now. Write the time in UTC, or with an offset such as +01:00",
@@ -193,6 +206,14 @@ impl RestoreArgs {
         }
         let keyspace = self.only_keyspace(keys);
         Ok(Query { time, keyspace })
+    }
+
+    fn backup_name(&self) -> Option<&str> {
+        self.at.as_ref()?.name()
+    }
+
+    fn time(&self) -> Option<&RestoreTime> {
+        self.at.as_ref()?.time()
     }
 
     fn only_keyspace(&self, keys: &Selection) -> Option<&str> {

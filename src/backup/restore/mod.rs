@@ -31,6 +31,7 @@ use crate::description::Description;
 use crate::selection::{Selection, SelectionArgs};
 use crate::store::{Store, open};
 use crate::{clusters, timeline};
+use point::RestorePoint;
 use rebuild::{Rebuild, region_pair};
 use target::Target;
 
@@ -74,7 +75,7 @@ pub struct RestoreArgs {
     /// Go back to this time, in UTC or with an offset such as +01:00, or to the backup with this name. Timestamps from logs and
     /// seconds since 1970 work, too. Without `backup --follow`, a time chooses the last backup that ended before it [default: the newest]
     #[arg(long, value_parser = point::parse, value_name = "TIME")]
-    at: Option<String>,
+    at: Option<RestorePoint>,
     /// If the follower has a gap at that time, restore what it had saved by then
     #[arg(long, requires = "at")]
     allow_gap: bool,

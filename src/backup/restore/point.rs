@@ -2,10 +2,11 @@
 
 use sterna_command::{CommandError, Result};
 use sterna_core::Wall;
-use sterna_wire::Utc;
+use sterna_wire::{InvalidTime, Utc};
 
 use crate::catalog::is_name;
 
+const DAY_MICROS: u64 = 86_400_000_000;
 const FORM: &str = "0000-00-00T00:00:00.000";
 const WEEKDAYS: [&str; 7] = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
 const MONTHS: [&str; 12] = [
@@ -13,12 +14,88 @@ const MONTHS: [&str; 12] = [
 ];
 const HELP: &str = "write a time in UTC as 2026-11-23T09:30, with an offset as 2026-11-23T10:30+01:00, in seconds since 1970, or the \
     name of a backup. Names of zones other than UTC are ambiguous";
+const NO_SUCH_TIME: &str = "there is no such date or time: check its numbers. The month comes before the day, as in 2026-11-23T09:30";
 
-/// Returns the name of a backup, or the beginning of a time in UTC such as `2026-11-23T09:30:00.000`.
-pub(super) fn parse(text: &str) -> Result<String, String> {
+/// The state to which a restore goes back.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum RestorePoint {
+    /// The backup with this name.
+    Backup(String),
+    Time(RestoreTime),
+}
+
+/// A time to go back to. Its spelling decides whether a backup that ended just then counts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum RestoreTime {
+    /// A millisecond, such as the end of a backup in `sterna backup list`. That backup counts.
+    Exact(Wall),
+    /// The start of a longer period, such as the minute `09:30`. No backup that ended in this period counts.
+    StartOf(Wall),
+    /// `24:00`, or a leap second. It follows all backups of its day, but the clock of a follower never shows it.
+    EndOfDay { midnight: Wall, text: String },
+}
+
+impl RestorePoint {
+    pub(super) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Backup(name) => Some(name),
+            Self::Time(_) => None,
+        }
+    }
+
+    pub(super) fn time(&self) -> Option<&RestoreTime> {
+        match self {
+            Self::Backup(_) => None,
+            Self::Time(time) => Some(time),
+        }
+    }
+}
+
+impl RestoreTime {
+    /// Whether a backup with this end is early enough.
+    pub(super) fn includes(&self, end: Wall) -> bool {
+        self.is_after(end) || *self == Self::Exact(end)
+    }
+
+    pub(super) fn is_after(&self, other: Wall) -> bool {
+        match self {
+            Self::Exact(time) | Self::StartOf(time) => *time > other,
+            Self::EndOfDay { midnight, .. } => *midnight > other,
+        }
+    }
+
+    /// The time to look for in the segments of followers.
+    pub(super) fn in_segments(&self) -> Result<Wall> {
+        match self {
+            Self::Exact(time) | Self::StartOf(time) => Ok(*time),
+            Self::EndOfDay { text, .. } => {
+                Err(CommandError::usage(format!("--at {text}: {InvalidTime}")))
+            }
+        }
+    }
+
+    /// Converts a beginning of [`FORM`]. `None` if the calendar has no such time.
+    fn from_form(text: String) -> Option<Self> {
+        match start_of(&text) {
+            Some(time) if text.len() == FORM.len() => Some(Self::Exact(time)),
+            Some(time) => Some(Self::StartOf(time)),
+            None => {
+                // ISO 8601 also has the end of a day, and leap seconds.
+                let ordinary = text.replace("T24", "T23").replace("T23:59:60", "T23:59:59");
+                let Wall(micros) = start_of(&ordinary)?;
+
+                let midnight = Wall(micros.next_multiple_of(DAY_MICROS));
+                Some(Self::EndOfDay { midnight, text })
+            }
+        }
+    }
+}
+
+/// Parses the value of `--at`. The error is advice for the user.
+pub(super) fn parse(text: &str) -> Result<RestorePoint, String> {
     let text = text.trim().to_ascii_uppercase();
     if is_name(&text) {
-        return Ok(text);
+        return Ok(RestorePoint::Backup(text));
     }
 
     // The name of segments stands for their end, because it changes with the next segment.
@@ -29,22 +106,17 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
             .or_else(|| from_words(&text))
             .unwrap_or(text),
     };
-    let time = from_iso(&text).ok_or_else(|| HELP.to_owned())?;
 
-    // ISO 8601 also has the end of a day, and leap seconds.
-    let ordinary = time.replace("T24", "T23").replace("T23:59:60", "T23:59:59");
-    if start_of(&ordinary).is_err() {
-        return Err("there is no such date or time: check its numbers. The month comes before the day, as in 2026-11-23T09:30".to_owned());
-    }
-    Ok(time)
+    let time = from_iso(&text).ok_or_else(|| HELP.to_owned())?;
+    let time = RestoreTime::from_form(time).ok_or_else(|| NO_SUCH_TIME.to_owned())?;
+    Ok(RestorePoint::Time(time))
 }
 
 /// Completes the beginning of a time.
-pub(super) fn start_of(text: &str) -> Result<Wall> {
+fn start_of(text: &str) -> Option<Wall> {
     let rest = FORM.get(text.len()..).unwrap_or_default();
-    let time = format!("{text}{rest}Z").parse::<Utc>();
-    time.map(|time| time.0)
-        .map_err(|error| CommandError::usage(format!("--at {text}: {error}")))
+    let Utc(time) = format!("{text}{rest}Z").parse().ok()?;
+    Some(time)
 }
 
 fn is_number(text: &str) -> bool {
@@ -100,7 +172,7 @@ fn from_iso(text: &str) -> Option<String> {
         return None;
     }
 
-    let Wall(local) = start_of(&in_form(&format!("{day}T{local}"))?).ok()?;
+    let Wall(local) = start_of(&in_form(&format!("{day}T{local}"))?)?;
     let micros = if time.contains('+') {
         local.checked_sub(offset_micros(offset)?)
     } else {
@@ -131,6 +203,39 @@ fn in_form(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn restore_time(text: &str) -> RestoreTime {
+        parse(text).expect(text).time().expect(text).clone()
+    }
+
+    #[test]
+    fn the_name_of_a_backup_is_no_time() {
+        let wanted = RestorePoint::Backup("2026-11-23T09-30-15.042Z".to_owned());
+        assert_eq!(parse(" 2026-11-23t09-30-15.042z"), Ok(wanted));
+    }
+
+    #[test]
+    fn a_time_includes_the_backups_that_had_ended() {
+        for (text, last_end) in [
+            ("2026-11-23T09:30:15.042", "2026-11-23T09:30:15.042Z"),
+            ("2026-11-23T10:30+01:00", "2026-11-23T09:30:00.000Z"),
+            ("2026-11-23T09:30", "2026-11-23T09:29:59.999Z"),
+            ("2026-11-23", "2026-11-22T23:59:59.999Z"),
+            ("2026-11-23T24:00", "2026-11-23T23:59:59.999Z"),
+            ("2016-12-31T23:59:60.500", "2016-12-31T23:59:59.999Z"),
+        ] {
+            let time = restore_time(text);
+            let Utc(last_end) = last_end.parse().unwrap();
+
+            assert!(time.includes(last_end), "{text}");
+            assert!(!time.includes(Wall(last_end.0 + 1000)), "{text}");
+        }
+    }
+
+    #[test]
+    fn segments_have_no_end_of_a_day() {
+        assert!(restore_time("2026-11-23T24:00").in_segments().is_err());
+    }
+
     #[test]
     fn usual_spellings_mean_the_same_time() {
         for (text, millis) in [
@@ -152,7 +257,7 @@ mod tests {
             ("1795426215042917.3", 42),
             ("2026-11-23T09-30-15.042Z+2026-11-20T00-00-00.000Z", 42),
         ] {
-            let time = start_of(&parse(text).expect(text)).unwrap();
+            let time = restore_time(text).in_segments().unwrap();
             let wanted = format!("2026-11-23T09:30:15.{millis:03}Z");
             assert_eq!(Utc(time).to_string(), wanted, "{text}");
         }
@@ -175,7 +280,7 @@ mod tests {
             "2027-01-01T24:00",
             "2016-12-31T23:59:60",
         ] {
-            assert_eq!(parse(text).as_deref(), Ok(text));
+            assert!(matches!(parse(text), Ok(RestorePoint::Time(_))), "{text}");
         }
     }
 
