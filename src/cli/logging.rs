@@ -15,7 +15,7 @@ use super::command::Command;
 use super::messages::CleanFields;
 
 /// Modules as earlier releases name them, and as they are named now. Filters may use either name, and the log shows the first.
-const MOVED: [(&str, &str); 19] = [
+const MOVED: [(&str, &str); 21] = [
     ("sterna::net", "sterna_net"),
     ("sterna::storage", "sterna_storage"),
     ("sterna::api", "sterna_server::api"),
@@ -32,6 +32,11 @@ const MOVED: [(&str, &str); 19] = [
     ("sterna::cli::import", "sterna_transfer::import"),
     ("sterna::cli::migrate", "sterna_transfer::migrate"),
     ("sterna::cli::watch", "sterna_transfer::watch"),
+    ("sterna::cli::transfer::backoff", "sterna_command::backoff"),
+    (
+        "sterna::cli::backup::restore_target",
+        "sterna_backup::restore::target",
+    ),
     ("sterna::cli::listing", "sterna_command::listing"),
     ("sterna::cli::options", "sterna_command::options"),
     (
