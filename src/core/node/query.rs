@@ -296,11 +296,11 @@ fn stream(
     store: &impl Read,
 ) -> Result<StreamRead, StoreError> {
     let state = State::load(partition, store)?;
-    let is_within_cut = state.staging.is_within_cut();
+    let is_within_frontier = state.staging.is_within_frontier();
 
     Ok(match query {
-        StreamQuery::Pin if is_within_cut => StreamRead::Pinned(None),
-        _ if is_within_cut => StreamRead::Revealing,
+        StreamQuery::Pin if is_within_frontier => StreamRead::Pinned(None),
+        _ if is_within_frontier => StreamRead::Revealing,
         StreamQuery::Pin => StreamRead::Pinned(rows.pin().map(|store| StreamSnapshot {
             store,
             coverage: state.coverage,

@@ -1,4 +1,4 @@
-//! Bounds what a cache keeps for regions that are away. Since cluster version 8.
+//! Ends the incarnations of regions that are removed, and bounds what a cache keeps for those that are away (since cluster version 8).
 //!
 //! When tombstones take too much space, the other regions *give up* such a region: they end its incarnation, and collect once without it.
 //! When it learns of that, it empties its copy, and is filled like a new region.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::state::{Command, State};
-use crate::{Duration, Feature, RegionId, VersionVector, Wall};
+use crate::{Duration, Feature, Origin, RegionId, VersionVector, Wall};
 
 use super::{Effect, RegionMessage, ReplicationContext, Replicator};
 
@@ -22,6 +22,19 @@ pub(super) struct GivenUp {
     applied: VersionVector,
 }
 
+impl GivenUp {
+    /// If the next collection need not wait for a region: the changes that it may cover. The region may be back before this leader hears
+    /// of it, and then needs the tombstones of later changes.
+    pub(super) fn collectable_without(
+        &self,
+        region: RegionId,
+        state: &State,
+    ) -> Option<&VersionVector> {
+        let is_ended = state.coverage.incarnations.get(&region) == Some(&self.incarnation);
+        is_ended.then_some(&self.applied)
+    }
+}
+
 impl Replicator {
     /// The size limit of tombstones, if the partition is a cache that may evict any key.
     fn garbage_bytes_max(&self, state: &State) -> Option<u64> {
@@ -30,7 +43,25 @@ impl Replicator {
     }
 
     fn may_be_emptied(&self, state: &State) -> bool {
-        state.cache.was_cache || self.garbage_bytes_max(state).is_some()
+        state.cache.was_cache() || self.garbage_bytes_max(state).is_some()
+    }
+
+    /// A region that no longer holds the partition gets a new incarnation, in which it makes no changes. Once all regions
+    /// know it, they ignore late messages of the old one.
+    pub(super) fn retire_regions(&mut self, wall: Wall, state: &State, effects: &mut Vec<Effect>) {
+        let coverage = &state.coverage;
+        for (&region, &incarnation) in &coverage.incarnations {
+            let old = Origin {
+                region,
+                incarnation,
+            };
+            let is_removed = region != self.region && !self.peers.contains_key(&region);
+            if is_removed && state.received(old) > 0 && self.retired.insert(region) {
+                let next = coverage.new_origin(region, wall).incarnation;
+                let incarnations = BTreeMap::from([(region, next)]);
+                effects.push(Effect::Propose(Command::Incarnations(incarnations)));
+            }
+        }
     }
 
     /// Gives up the silent regions once tombstones exceed their limit. Only the reachable region with the lowest id does this.
@@ -46,7 +77,7 @@ impl Replicator {
             .retain(|region, ended| known.get(region) <= Some(&ended.incarnation));
         let is_full = self
             .garbage_bytes_max(state)
-            .is_some_and(|limit| state.cache.garbage_bytes > limit);
+            .is_some_and(|limit| state.cache.garbage_bytes() > limit);
         let peers = self.peers.iter();
         let (away, present): (Vec<_>, Vec<_>) = peers
             .filter(|_| is_full)
@@ -85,18 +116,6 @@ impl Replicator {
             effects.extend(ended.keys().copied().map(Effect::GivenUp));
             effects.push(Effect::Propose(Command::Incarnations(ended)));
         }
-    }
-
-    /// If the next collection need not wait for a region: the changes that it may cover. The region may be back before this leader hears
-    /// of it, and then needs the tombstones of later changes.
-    pub(super) fn collectable_without(
-        &self,
-        region: RegionId,
-        state: &State,
-    ) -> Option<&VersionVector> {
-        let given_up = self.given_up.get(&region)?;
-        let is_ended = state.coverage.incarnations.get(&region) == Some(&given_up.incarnation);
-        is_ended.then_some(&given_up.applied)
     }
 
     /// Whether a message must be dropped because this region was given up. If so, proposes to empty the partition.
@@ -142,7 +161,7 @@ impl Replicator {
             let others = self.peers.keys().copied();
             *self = Self {
                 origin: state.origin,
-                sweeps: std::mem::take(&mut self.sweeps),
+                collector: std::mem::take(&mut self.collector).for_new_origin(),
                 ..Self::new(
                     moment.time,
                     self.region,

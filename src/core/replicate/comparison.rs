@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::model::tables::{Definition, ItemKey};
+use crate::state::data_model;
 use crate::state::ranges::{Finding, OwnSummary, Scope, Summaries, Summary};
 use crate::{DigestNode, Duration, Record, RecordKey, RegionId, Time};
 
@@ -106,14 +106,13 @@ impl Comparison {
             }
         }
 
-        // An item waits with the definition of its table, which may begin a stream.
+        // A record also waits if its prerequisite does.
         let must_wait = |(_, record): &mut (RecordKey, Option<Record>)| {
             !record.as_ref().is_none_or(&may_repair)
         };
         let waiting = BTreeSet::from_iter(repairs.extract_if(.., must_wait).map(|(key, _)| key));
         repairs.retain(|(key, _)| {
-            ItemKey::of_record(key)
-                .is_none_or(|(table, ..)| !waiting.contains(&Definition::key(table)))
+            data_model::prerequisite(key).is_none_or(|it| !waiting.contains(&it))
         });
 
         self.unapplied_repairs += usize::from(!repairs.is_empty());

@@ -34,15 +34,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::state::{
-    BATCH_BYTES_MAX, Command, ExpiredQuery, PageQuery, Part, Reply, Rules, State, SweepProgress,
+    BATCH_BYTES_MAX, Command, ExpiredPage, ExpiredQuery, PageQuery, Part, Reply, Rules, ScanCursor,
+    State, SweepProgress, Sweepable,
 };
 use crate::{Duration, Feature, Limits, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use backlog::Backlog;
 use comparison::Comparison;
 use early::EarlyMessages;
-use expired::ExpiredValues;
-use garbage::{GarbageCollectionCandidate, Sweeps};
+use garbage::{Collector, Regions};
 use lag::Milestones;
 use legacy::{Legacy, LegacyPeer};
 use scan::Scan;
@@ -50,7 +50,7 @@ use send::Stream;
 use sources::Detour;
 use staging::StagingWatch;
 use stalls::Stalls;
-use truncate::KeptChanges;
+use truncate::{LogReaders, Truncator};
 
 pub use lag::Completeness;
 pub(crate) use legacy::read_digests;
@@ -325,11 +325,7 @@ pub struct Replicator {
     waiting_until: Time,
     rest: rest::Rest,
     legacy: Legacy,
-    /// Up to where this leader has proposed to truncate the change logs.
-    truncated: VersionVector,
-    /// The last change in each log when no truncation of it was under way.
-    log_ends: BTreeMap<Origin, u64>,
-    kept: KeptChanges,
+    truncator: Truncator,
     /// The cluster version of the last statuses.
     told_version: u16,
     /// The last periodic status, and its time.
@@ -337,10 +333,8 @@ pub struct Replicator {
     status_at: Time,
     /// The changes that the other regions had when this leader first heard of them.
     first_seen: VersionVector,
-    candidate: Option<GarbageCollectionCandidate>,
     comparison: Option<Comparison>,
-    expired: ExpiredValues,
-    sweeps: Sweeps,
+    collector: Collector,
     /// Removed regions for which this leader has proposed a new incarnation.
     retired: BTreeSet<RegionId>,
     /// The regions that this leader has given up.
@@ -385,17 +379,13 @@ impl Replicator {
             waiting_until: Time(0),
             rest: rest::Rest::default(),
             legacy: Legacy::default(),
-            truncated: VersionVector::default(),
-            log_ends: BTreeMap::new(),
-            kept: KeptChanges::default(),
+            truncator: Truncator::default(),
             told_version: 0,
             last_status: None,
             status_at: Time(0),
             first_seen: VersionVector::default(),
-            candidate: None,
             comparison: None,
-            expired: ExpiredValues::default(),
-            sweeps: Sweeps::default(),
+            collector: Collector::default(),
             retired: BTreeSet::new(),
             given_up: BTreeMap::new(),
             origin: None,
@@ -419,7 +409,7 @@ impl Replicator {
         self.rest.end();
         self.follow_origin(moment, state, effects);
         if state.cache.is_emptying() {
-            return self.sweep(moment.time, true, local, effects);
+            return self.collector.sweep(moment.time, true, local, effects);
         }
         let regions: Vec<RegionId> = self.peers.keys().copied().collect();
         for &region in &regions {
@@ -439,10 +429,57 @@ impl Replicator {
         self.watch_for_stalls(moment.time, state);
         self.probe_streams(moment.time, effects);
         self.run_legacy_timers(moment, state, effects);
-        self.collect(moment, local, effects);
-        self.truncate_logs(moment.time, state, effects);
+        self.free_space(moment, local, effects);
         self.compare(moment, local, effects);
         self.rest_if_idle(moment.time, local);
+    }
+
+    /// Collects garbage, and truncates the change logs.
+    fn free_space(
+        &mut self,
+        moment: ReplicationContext,
+        local: &LocalState<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let regions = Regions {
+            peers: &self.peers,
+            given_up: &self.given_up,
+            settings: &self.settings,
+            timestamp_limit: self.timestamp_limit(moment),
+        };
+        if self.collector.collect(moment, local, &regions, effects) {
+            self.given_up.clear();
+        }
+
+        let adoptable = match &local.state.scan {
+            Some(scan) if scan.cursor == ScanCursor::End => Some(&scan.target),
+            Some(_) | None => self.legacy.comparison.as_ref().and_then(|it| it.adopting()),
+        };
+        let readers = LogReaders {
+            peers: &self.peers,
+            settings: &self.settings,
+            is_being_compared: self.is_being_compared(moment.time),
+            adoptable,
+        };
+        self.truncator
+            .truncate_logs(moment.time, local.state, &readers, effects);
+    }
+
+    /// Handles the result of [`Effect::ReadExpired`].
+    pub fn on_expired(
+        &mut self,
+        now: Time,
+        page: ExpiredPage,
+        state: &State,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.collector
+            .on_expired(now, page, &state.coverage, self.rules, effects);
+    }
+
+    /// The expired keys that can be deleted, if there may be any.
+    pub fn sweepable(&self, now: Wall, local: &LocalState<'_>) -> Option<Sweepable> {
+        garbage::sweepable(self.peers.is_empty(), now, local)
     }
 
     /// A command has been applied.
@@ -481,9 +518,8 @@ impl Replicator {
     pub(crate) fn on_proposal_rejected(&mut self) {
         self.on_merge_dropped();
         self.given_up.clear();
-        self.truncated = VersionVector::default();
-        self.sweeps.unapplied = 0;
-        self.expired = ExpiredValues::default();
+        self.truncator.on_proposal_rejected();
+        self.collector.on_proposal_rejected();
         // It may have been a repair, without which the comparison is incomplete.
         self.comparison = None;
         self.legacy.comparison = None;

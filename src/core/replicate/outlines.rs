@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::model::codec;
-use crate::model::tables::Definition;
+use crate::state::data_model;
 use crate::state::{ReplicationBatch, ScanBatch, ScannedSlices};
 use crate::{Dot, Record, RecordKey, Token, VersionVector};
 
@@ -132,10 +132,7 @@ pub(super) fn abridge_scanned(
 /// `None` if the record is too small to be worth it, or if its merge does more than store it.
 fn outline_of(key: &RecordKey, record: Option<&Record>, bytes_min: usize) -> Option<Record> {
     let record = record?;
-    if record.size() < bytes_min
-        || key.element.is_about_life()
-        || Definition::with_stream(key, Some(record)).is_some()
-    {
+    if record.size() < bytes_min || data_model::has_side_effects(key, record) {
         return None;
     }
     record.outline()

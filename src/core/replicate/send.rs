@@ -537,7 +537,7 @@ impl Replicator {
             || !peer.streams(state)
             || !self.may_be_reachable(now, to)
             || state.cache.is_emptying()
-            || state.staging.is_within_cut()
+            || state.staging.is_within_frontier()
         {
             return None;
         }

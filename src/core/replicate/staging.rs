@@ -115,8 +115,8 @@ impl Replicator {
 
     pub(super) fn continue_staging(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
         let stored = &state.staging;
-        if self.staging.generation != stored.generation {
-            self.staging.generation = stored.generation;
+        if self.staging.generation != stored.generation() {
+            self.staging.generation = stored.generation();
             self.on_merge_dropped();
         }
 
@@ -130,11 +130,11 @@ impl Replicator {
             is_stuck = self.check_stuck(now, state);
         }
 
-        if self.staging.proposed_step != Some(stored.steps)
+        if self.staging.proposed_step != Some(stored.steps())
             && let Some(step) = self.next_step(now, is_stuck, state)
         {
-            self.staging.proposed_step = Some(stored.steps);
-            self.propose_inbound(Inbound::Step(stored.steps, step), state, effects);
+            self.staging.proposed_step = Some(stored.steps());
+            self.propose_inbound(Inbound::Step(stored.steps(), step), state, effects);
         }
     }
 

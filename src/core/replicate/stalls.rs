@@ -78,7 +78,7 @@ impl Progress {
             received: state.received(awaited),
             part: state.staging.latest_part(awaited),
             scan: state.scan_cursor(),
-            steps: state.staging.is_merging().then_some(state.staging.steps),
+            steps: state.staging.is_merging().then_some(state.staging.steps()),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Decides how far the change logs are truncated.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::state::{Command, ScanCursor, State};
-use crate::{Coverage, Dot, Duration, Feature, Origin, Time, VersionVector};
+use crate::state::{Command, State};
+use crate::{Coverage, Dot, Duration, Feature, Origin, RegionId, Time, VersionVector};
 
-use super::{Effect, Replicator, STEPS_MAX};
+use super::{Effect, Peer, STEPS_MAX, Settings};
 
 /// A change log is truncated once more than this many changes can be dropped.
 const TRUNCATE_CHANGES: u64 = 4_096;
@@ -14,9 +14,9 @@ pub(crate) const TRUNCATE_STEP: u64 = 1_024;
 /// The most bytes that one command truncates, approximately.
 const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
 
-/// Remembers which changes there were at earlier times, to truncate only what is older than [`super::Settings::changes_kept`].
+/// Remembers which changes there were at earlier times, to truncate only what is older than [`Settings::changes_kept`].
 #[derive(Debug, Default)]
-pub(super) struct KeptChanges(VecDeque<(Time, VersionVector)>);
+struct KeptChanges(VecDeque<(Time, VersionVector)>);
 
 impl KeptChanges {
     /// Samples per retention period. A change is kept too long by at most one sampling interval.
@@ -39,24 +39,70 @@ impl KeptChanges {
     }
 }
 
-impl Replicator {
+/// Who may still need the change logs.
+pub(super) struct LogReaders<'a> {
+    pub(super) peers: &'a BTreeMap<RegionId, Peer>,
+    pub(super) settings: &'a Settings,
+    /// Up to cluster version 8: whether a region is being repaired from this one.
+    pub(super) is_being_compared: bool,
+    /// The changes that this region has got outside their logs, and is about to adopt.
+    pub(super) adoptable: Option<&'a Coverage>,
+}
+
+impl LogReaders<'_> {
+    /// The change after which the regions that are catching up need a log. Without it, they would begin one scan after the other.
+    fn needed_after(&self, now: Time, origin: Origin, state: &State) -> u64 {
+        if !Feature::Streaming.is_in(state.cluster_version) {
+            return u64::MAX;
+        }
+
+        let peers = self.peers.values();
+        let present = peers.filter(|peer| peer.is_heard(now, self.settings));
+        let needs = present.map(|peer| peer.provided(origin));
+        needs.min().unwrap_or(u64::MAX)
+    }
+}
+
+/// The truncation of one partition's change logs, on its leader.
+#[derive(Debug, Default)]
+pub(super) struct Truncator {
+    /// Up to where this leader has proposed to truncate the change logs.
+    truncated: VersionVector,
+    /// The last change in each log when no truncation of it was under way.
+    log_ends: BTreeMap<Origin, u64>,
+    kept: KeptChanges,
+}
+
+impl Truncator {
+    pub(super) fn on_proposal_rejected(&mut self) {
+        self.truncated = VersionVector::default();
+    }
+
     /// Truncates the changes that all regions have received. If a change log is too large, truncates more.
-    pub(super) fn truncate_logs(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
-        let factor = if self.is_being_compared(now) { 2 } else { 1 };
-        let bytes_max = self.settings.log_bytes_max.saturating_mul(factor);
-        let reserve = self.settings.log_reserve_bytes.max(bytes_max);
-        let kept = self.settings.changes_kept;
+    pub(super) fn truncate_logs(
+        &mut self,
+        now: Time,
+        state: &State,
+        readers: &LogReaders<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let factor = if readers.is_being_compared { 2 } else { 1 };
+        let bytes_max = readers.settings.log_bytes_max.saturating_mul(factor);
+        let reserve = readers.settings.log_reserve_bytes.max(bytes_max);
+        let kept = readers.settings.changes_kept;
         let outdated = self.kept.update(now, kept, &state.coverage.applied);
+
         for (&origin, log) in &state.logs {
             if self.truncated.get(origin) > log.start {
                 // The last step is not applied yet.
                 continue;
             }
+
             let applied = state.coverage.applied.get(origin);
             let before = self.log_ends.insert(origin, applied).unwrap_or(applied);
-            let peers = self.peers.values().map(|peer| peer.applied(origin));
+            let peers = readers.peers.values().map(|peer| peer.applied(origin));
             let all_have = peers.fold(applied, u64::min);
-            let adopted = self.adoptable(state).map(|it| it.applied.get(origin));
+            let adopted = readers.adoptable.map(|it| it.applied.get(origin));
             let is_replaced = adopted > Some(applied);
             let half = log.start.midpoint(applied);
             let upto = if is_replaced {
@@ -64,18 +110,20 @@ impl Replicator {
             } else if log.bytes > bytes_max.saturating_add(reserve) {
                 all_have.max(half)
             } else if log.bytes > bytes_max {
-                all_have.max(half.min(self.needed_after(now, origin, state)))
+                all_have.max(half.min(readers.needed_after(now, origin, state)))
             } else {
                 all_have.min(outdated.get(origin))
             };
+
             let count = upto.saturating_sub(log.start);
             // Truncate in bulk, because each truncation costs a log entry.
             let is_worth_it = count > TRUNCATE_CHANGES
-                || log.bytes > self.settings.truncate_bytes_min
+                || log.bytes > readers.settings.truncate_bytes_min
                 || is_replaced && count > TRUNCATE_STEP;
             if count == 0 || !is_worth_it {
                 continue;
             }
+
             let change_bytes = log.bytes / applied.saturating_sub(log.start).max(1);
             let step = (TRUNCATE_STEP_BYTES / change_bytes.max(1)).clamp(1, TRUNCATE_STEP);
             // Take one step more than the changes since the last truncation need, so that the log shrinks.
@@ -88,26 +136,6 @@ impl Replicator {
                 });
                 effects.push(Effect::Propose(Command::TruncateLog { origin, upto }));
             }
-        }
-    }
-
-    /// The change after which the regions that are catching up need a log. Without it, they would begin one scan after the other.
-    fn needed_after(&self, now: Time, origin: Origin, state: &State) -> u64 {
-        if !Feature::Streaming.is_in(state.cluster_version) {
-            return u64::MAX;
-        }
-
-        let peers = self.peers.iter();
-        let present = peers.filter(|(region, _)| self.may_be_reachable(now, **region));
-        let needs = present.map(|(_, peer)| peer.provided(origin));
-        needs.min().unwrap_or(u64::MAX)
-    }
-
-    /// The changes that this region has got outside their logs, and is about to adopt.
-    fn adoptable<'a>(&'a self, state: &'a State) -> Option<&'a Coverage> {
-        match &state.scan {
-            Some(scan) if scan.cursor == ScanCursor::End => Some(&scan.target),
-            Some(_) | None => self.legacy.comparison.as_ref()?.adopting(),
         }
     }
 }

@@ -8,7 +8,8 @@ use crate::{
     Version,
 };
 
-use super::{StateMachine, read_record};
+use super::partition::PartitionData;
+use super::read_record;
 
 /// A write of this region has met a concurrent one of another.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,59 +59,57 @@ impl Claim {
     }
 }
 
-impl StateMachine {
-    /// Compares two copies of an element of a collection, before they merge. [`Self::note_conflict`] does that for whole values.
-    pub(super) fn collision_of(
-        &self,
-        key: &RecordKey,
-        ours: Option<&Record>,
-        theirs: Option<&Record>,
-        store: &impl Read,
-    ) -> Result<Option<Collision>, StoreError> {
-        let (Some(Record::Siblings(ours)), Some(Record::Siblings(theirs)), Some(us)) =
-            (ours, theirs, self.state.origin)
-        else {
-            return Ok(None);
-        };
+/// Compares two copies of an element of a collection, before they merge. `RecordMerge::note_conflict` does that for whole values.
+pub(super) fn collision_of(
+    data: &PartitionData,
+    key: &RecordKey,
+    ours: Option<&Record>,
+    theirs: Option<&Record>,
+    store: &impl Read,
+) -> Result<Option<Collision>, StoreError> {
+    let (Some(Record::Siblings(ours)), Some(Record::Siblings(theirs)), Some(us)) =
+        (ours, theirs, data.state().origin)
+    else {
+        return Ok(None);
+    };
 
-        if matches!(key.element, Element::Field(_) | Element::Score(_))
-            && let Some((loser, winner)) = overwritten(ours, theirs, us)
-        {
-            return Ok(Some(self.collision_between(key, loser, winner)));
-        }
-
-        let is_taken_twice = self.partition.kind() == KeyspaceKind::Redis
-            && can_be_taken(&key.element)
-            && is_removed_twice(ours, theirs, us);
-        if !is_taken_twice {
-            return Ok(None);
-        }
-
-        // Each region deletes the elements of an expired key by itself.
-        let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
-        let expiry = read_record(self.partition.records(), &expiry, store)?;
-        Ok(expiry.is_none().then(|| Collision {
-            record: key.clone(),
-            kind: CollisionKind::RemovedTwice,
-        }))
+    if matches!(key.element, Element::Field(_) | Element::Score(_))
+        && let Some((loser, winner)) = overwritten(ours, theirs, us)
+    {
+        return Ok(Some(collision_between(data, key, loser, winner)));
     }
 
-    pub(super) fn collision_between(
-        &self,
-        key: &RecordKey,
-        loser: &Version,
-        winner: &Version,
-    ) -> Collision {
-        // Other protocols do not report their conditional writes, so an equal value may be a lock there.
-        let kind = if self.partition.kind() == KeyspaceKind::Redis && loser.value == winner.value {
-            CollisionKind::Repeated
-        } else {
-            CollisionKind::Overwritten
-        };
-
-        let record = key.clone();
-        Collision { record, kind }
+    let is_taken_twice = data.id().kind() == KeyspaceKind::Redis
+        && can_be_taken(&key.element)
+        && is_removed_twice(ours, theirs, us);
+    if !is_taken_twice {
+        return Ok(None);
     }
+
+    // Each region deletes the elements of an expired key by itself.
+    let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
+    let expiry = read_record(data.id().records(), &expiry, store)?;
+    Ok(expiry.is_none().then(|| Collision {
+        record: key.clone(),
+        kind: CollisionKind::RemovedTwice,
+    }))
+}
+
+pub(super) fn collision_between(
+    data: &PartitionData,
+    key: &RecordKey,
+    loser: &Version,
+    winner: &Version,
+) -> Collision {
+    // Other protocols do not report their conditional writes, so an equal value may be a lock there.
+    let kind = if data.id().kind() == KeyspaceKind::Redis && loser.value == winner.value {
+        CollisionKind::Repeated
+    } else {
+        CollisionKind::Overwritten
+    };
+
+    let record = key.clone();
+    Collision { record, kind }
 }
 
 /// Whether a command can hand this element to one client, as `LPOP` does. Streams keep their entries, and consumer groups

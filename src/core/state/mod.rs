@@ -5,11 +5,11 @@
 
 mod audit;
 mod batch;
-mod clears;
-mod collect;
+mod change;
 mod command;
 mod contention;
-mod edit;
+pub(crate) mod data_model;
+mod elements;
 mod erasure;
 mod estimate;
 mod feed;
@@ -22,19 +22,20 @@ mod key_names;
 mod legacy;
 mod list;
 mod live;
+mod machine;
 mod merge;
 mod names;
 mod outgoing;
-mod overwrite;
+mod partition;
 mod prefetch;
 pub mod ranges;
 mod read;
+mod record_merge;
 mod redis;
 mod scan;
 mod slices;
 mod staging;
 mod survey;
-mod sweep;
 pub mod tables;
 #[cfg(test)]
 mod tests;
@@ -45,29 +46,17 @@ mod write_op;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_consensus::Position;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::model::codec::CodingError;
-use crate::model::digest::{DIGEST_LEAVES, Tree};
-use crate::model::store::{
-    ColumnFamily, Span, Store, StoreError, Visit, decode_value, encode_value, load, save,
-};
+use crate::model::digest::Tree;
+use crate::model::store::{ColumnFamily, Span, StoreError, Visit, decode_value, load};
 use crate::{
-    CLUSTER_VERSION, Coverage, Dot, Element, FIRST_CLUSTER_VERSION, Feature, KeyspaceKind, Origin,
-    PartitionId, Read, Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
+    CLUSTER_VERSION, Coverage, FIRST_CLUSTER_VERSION, Feature, Origin, PartitionId, Read, Record,
+    RecordKey, RegionId, Timestamp, VersionVector, Wall,
 };
-
-use garbage::GarbageIndexes;
-use growth::{Journal, RowKey};
-use heads::{Converted, RecordWriter};
-use key_names::stored_deadlines;
-use live::{live_bytes, stored_live_bytes};
-use merge::Arrival;
-use sweep::{SweptMembers, sweep_cost};
-use tables::Derivations;
 
 pub use crate::model::element::KeyType;
 pub use crate::model::element::STREAM_POSITION_BYTES;
@@ -76,24 +65,26 @@ pub use crate::model::element::is_stream_entry;
 pub use audit::{AuditCursor, audit, audit_step};
 pub(crate) use batch::BATCH_BYTES_MAX;
 pub use batch::{ChangesQuery, LogPosition, PageQuery, Part};
-pub use collect::{ExpiredPage, ExpiredQuery, expired_values};
 pub(crate) use command::size_of_records;
 pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use contention::{Claim, Collision, CollisionKind};
-pub use edit::Edit;
+pub use elements::Edit;
 pub use erasure::Erasure;
 pub use estimate::{Size, estimate_size};
 pub use feed::{
     CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
     VisibleValue, feed, feed_with_cursor,
 };
+pub(crate) use garbage::SWEEP_BUDGET;
+pub use garbage::{ExpiredPage, ExpiredQuery, SweepProgress, expired_values};
 pub use heads::{Census, HEAD_BYTES_MAX, KeyCount, LARGE_VALUE_BYTES, Presence, Records};
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, SweepPlan, Sweepable, key_names};
 pub use legacy::{LeafRecords, leaf_records};
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
+pub use machine::StateMachine;
 pub use names::summarised_record;
 pub use outgoing::Outgoing;
 pub use prefetch::Prefetch;
@@ -117,8 +108,6 @@ pub use slices::ScannedSlices;
 pub(crate) use staging::needs_of_repair;
 pub use staging::{Inbound, Queue, Staging, StagingLimits, StagingMode, Step};
 pub use survey::TrimSurvey;
-pub(crate) use sweep::SWEEP_BUDGET;
-pub use sweep::SweepProgress;
 pub use write_op::{Condition, Denied, Etag, IdempotencyKey, Write, WriteOp, Written};
 
 /// The state of a partition, except its records.
@@ -233,392 +222,6 @@ pub struct ChangeLog {
     pub bytes: u64,
 }
 
-/// The state machine. Records are in a store; this keeps what every command needs.
-#[derive(Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub struct StateMachine {
-    partition: PartitionId,
-    partitions: u16,
-    state: State,
-    digest: Tree,
-    /// Leaves of the digest that must be saved, with repetitions.
-    changed_leaves: Vec<u16>,
-    garbage: GarbageIndexes,
-    swept: Option<SweptMembers>,
-    progress: SweepProgress,
-    written_bytes: u64,
-    derivations: Derivations,
-    has_transactions: bool,
-    short_stream: Option<tables::ShortStream>,
-    /// Whether the current command copies rows of a parent.
-    is_importing: bool,
-    /// How the current command receives batches.
-    staging_mode: Option<StagingMode>,
-    journal: Journal,
-    /// What one step of a table's rebuild or purge spends.
-    rebuild_budget: usize,
-    /// The most counters of a Redis key that its deletion resets at once.
-    resets_max: usize,
-    /// The row layout, which may differ between replicas; see [`heads`].
-    converted: Converted,
-    head_bytes_max: usize,
-    has_summaries: bool,
-}
-
-impl StateMachine {
-    /// Loads a partition, of `partitions` in its keyspace.
-    pub fn open(
-        partition: PartitionId,
-        partitions: u16,
-        store: &impl Read,
-    ) -> Result<Self, StoreError> {
-        Ok(Self {
-            partition,
-            partitions: partition.range(partitions).1,
-            state: State {
-                scan: ScanProgress::load(partition, store)?,
-                scanned: ScannedSlices::load(partition, store)?,
-                staging: Staging::load_with_parts(partition, store)?,
-                ..State::load(partition, store)?
-            },
-            written_bytes: 0,
-            digest: load_digest(partition, &(0..DIGEST_LEAVES), store)?,
-            changed_leaves: Vec::new(),
-            garbage: GarbageIndexes::load(partition, store)?,
-            swept: None,
-            derivations: Derivations::default(),
-            has_transactions: !tables::open_transactions(partition, store)?.is_empty(),
-            is_importing: false,
-            staging_mode: None,
-            short_stream: None,
-            journal: Journal::load(partition, store)?,
-            rebuild_budget: SWEEP_BUDGET,
-            resets_max: SWEEP_BUDGET,
-            progress: SweepProgress::default(),
-            converted: Converted::load(partition, store)?,
-            head_bytes_max: HEAD_BYTES_MAX,
-            has_summaries: load(store, ColumnFamily::Meta, &names::has_summaries(partition))?
-                .unwrap_or(false),
-        })
-    }
-
-    /// Replaces [`HEAD_BYTES_MAX`], which changes no result.
-    pub fn limit_heads(&mut self, bytes_max: usize) {
-        self.head_bytes_max = bytes_max;
-    }
-
-    /// Lets tests rebuild and purge tables in steps of this many items. All replicas need the same number.
-    pub fn limit_rebuilds(&mut self, items: usize) {
-        self.rebuild_budget = items;
-    }
-
-    /// Lets tests treat a key with more counters than this as a large one when it is deleted. All replicas need the same number.
-    pub fn limit_resets(&mut self, counters: usize) {
-        self.resets_max = counters;
-    }
-
-    /// Whether [`StateMachine::convert`] has something to do.
-    pub fn is_converting(&self) -> bool {
-        self.partition.kind() == KeyspaceKind::Redis
-            && Feature::HeadRows.is_in(self.state.cluster_version)
-            && self.converted != Converted::All
-    }
-
-    /// Converts about this many more records to head rows. Each replica does this at its own pace, since it changes no result.
-    pub fn convert(&mut self, records: usize, rows: &mut impl Store) -> Result<(), StoreError> {
-        if self.is_converting() {
-            self.converted = self.writer(rows).convert(records)?;
-        }
-        Ok(())
-    }
-
-    fn writer<'a>(&self, rows: &'a mut dyn Store) -> RecordWriter<'a> {
-        RecordWriter::new(
-            self.partition,
-            rows,
-            self.converted.clone(),
-            self.head_bytes_max,
-        )
-        .with_summaries(self.has_summaries)
-    }
-
-    /// When [`Command::Sweep`] has something to do: once [`Coverage::collected_at`] has reached this time. `None` if there
-    /// is no garbage.
-    pub fn garbage_at(&self) -> Option<Wall> {
-        if self.state.cache.is_emptying() {
-            return Some(Wall(0));
-        }
-        self.garbage.due_at(self.state.responses_until())
-    }
-
-    /// The earliest expiry of any Redis key or item.
-    pub fn earliest_expiry(&self) -> Option<Wall> {
-        self.garbage.deadlines.first().map(names::time_of)
-    }
-
-    /// How the sweeps keep up with the writes.
-    pub fn sweep_progress(&self) -> SweepProgress {
-        self.progress
-    }
-
-    /// The approximate size of what clients have written since the partition was opened.
-    pub fn written_bytes(&self) -> u64 {
-        self.written_bytes
-    }
-
-    /// The state, except the records.
-    pub fn state(&self) -> &State {
-        &self.state
-    }
-
-    /// The hash tree over all records.
-    pub fn digest(&self) -> &Tree {
-        &self.digest
-    }
-
-    /// Applies the next log entry. Call [`StateMachine::save`] before the store's changes are committed.
-    pub fn apply(
-        &mut self,
-        at: Position,
-        command: &Command,
-        rows: &mut impl Store,
-    ) -> Result<Reply, StoreError> {
-        let mut store = self.writer(rows);
-        let reply = self.execute(command, &mut store)?;
-        store.finish()?;
-        if let Command::Raise { .. } = command {
-            // An empty partition is done at once.
-            self.convert(0, rows)?;
-        }
-        self.state.last_applied = at;
-        Ok(reply)
-    }
-
-    fn execute(
-        &mut self,
-        command: &Command,
-        store: &mut RecordWriter<'_>,
-    ) -> Result<Reply, StoreError> {
-        let reply = match command {
-            Command::StartIncarnation { origin } => {
-                // Two leaders may both have proposed one.
-                if self.state.origin.is_none_or(|own| own < *origin) {
-                    if self.state.origin.replace(*origin).is_some() {
-                        self.forget_ancestors(store)?;
-                    }
-                    let own = BTreeMap::from([(origin.region, origin.incarnation)]);
-                    self.merge_incarnations(&own, store);
-                    self.roll_shards(store)?;
-                }
-                Reply::Done
-            }
-            Command::Write {
-                clock,
-                rules,
-                writes,
-            } => {
-                self.written_bytes += command.size_hint() as u64;
-                Reply::Written(self.apply_writes(*clock, rules, writes, store)?)
-            }
-            Command::Merge { page, rules } => self.merge_page(page, &[], rules, store)?,
-            Command::Receive {
-                inbound,
-                rules,
-                limits,
-            } => self.receive(inbound, rules, *limits, store)?,
-            Command::Repair {
-                records,
-                sender,
-                rules,
-            } => {
-                let (records, changed) =
-                    self.merge_records(records, sender, rules, Arrival::Repair, store)?;
-                Reply::Repaired { records, changed }
-            }
-            Command::Adopt(peer) => self.adopt(peer, store)?,
-            Command::Empty { origin, sender } => self.begin_emptying(*origin, sender, store),
-            Command::Collect { .. } if self.state.cache.is_emptying() => Reply::Done,
-            Command::Collect { collected, at } => {
-                self.collect(collected, *at);
-                Reply::Done
-            }
-            Command::Journal { epoch, after } => {
-                self.keep_journal(*epoch, *after, store);
-                Reply::Done
-            }
-            Command::Import(page) => {
-                self.import(page, store)?;
-                Reply::Done
-            }
-            Command::Reach(watermark) => {
-                self.reach(watermark);
-                Reply::Done
-            }
-            Command::NoteTime(now) => {
-                save(store, ColumnFamily::Meta, names::time(self.partition), now);
-                Reply::Done
-            }
-            Command::Sweep => {
-                self.sweep(store)?;
-                Reply::Done
-            }
-            Command::TruncateLog { origin, upto } => {
-                self.truncate_log(*origin, *upto, store)?;
-                Reply::Done
-            }
-            Command::Incarnations(incarnations) => {
-                self.learn_incarnations(incarnations, store);
-                Reply::Done
-            }
-            Command::Raise { cluster_version } => {
-                check_version(*cluster_version)?;
-                self.state.cluster_version = self.state.cluster_version.max(*cluster_version);
-                Reply::Done
-            }
-        };
-
-        // During an upgrade, staged batches may wait for changes that come by the old protocol.
-        if matches!(command, Command::Merge { .. } | Command::Adopt(_))
-            && self.state.staging.bytes() > 0
-        {
-            self.request_step();
-            self.save_staging(store);
-        }
-
-        self.drop_overtaken_parts(store)?;
-        self.derivations.flush(self.partition, store);
-        self.garbage.refill(store)?;
-        Ok(reply)
-    }
-
-    /// Skips a log entry without a command.
-    pub fn skip(&mut self, at: Position) {
-        self.state.last_applied = at;
-    }
-
-    /// Saves the state and the changed leaves of the digest. Each command saves its records itself.
-    pub fn save(&mut self, store: &mut impl Store) {
-        let name = names::state(self.partition);
-        save(store, ColumnFamily::Meta, name, &self.state);
-        self.save_cache_state(store);
-        self.save_journal(store);
-        if !self.changed_leaves.is_empty() {
-            self.state.live.save(self.partition, store);
-        }
-        self.changed_leaves.sort_unstable();
-        self.changed_leaves.dedup();
-        for leaf in std::mem::take(&mut self.changed_leaves) {
-            let sum = self.digest.leaf(leaf);
-            let name = names::leaf(self.partition, leaf);
-            if sum == 0 {
-                store.set(ColumnFamily::Meta, name, None);
-            } else {
-                save(store, ColumnFamily::Meta, name, &sum);
-            }
-        }
-    }
-
-    fn load(&self, key: &RecordKey, store: &impl Read) -> Result<Option<Record>, StoreError> {
-        load_record(self.partition.records(), key, store)
-    }
-
-    /// Replaces a record, and updates the digest, the size, the list of garbage and the derived rows. Returns whether it changed.
-    fn replace(
-        &mut self,
-        key: &RecordKey,
-        record: Option<&Record>,
-        written: Wall,
-        store: &mut impl Store,
-    ) -> Result<bool, StoreError> {
-        let name = key.stored(self.partition.records());
-        let before = store.get(ColumnFamily::Records, &name)?;
-        let after = record.map(|record| encode_value(ColumnFamily::Records, &name, record));
-        let derived_from = (self.partition.kind() == KeyspaceKind::Tables).then(|| before.clone());
-        let row = RowChange {
-            name,
-            before,
-            after,
-        };
-        let has_changed = self.replace_stored(key, row, record, written, store);
-        if let Some(before) = derived_from.filter(|_| has_changed) {
-            self.derive(key, before.as_ref(), record, store)?;
-        }
-        Ok(has_changed)
-    }
-
-    /// Like [`StateMachine::replace`], with the stored forms already at hand. It derives no rows.
-    fn replace_stored(
-        &mut self,
-        key: &RecordKey,
-        row: RowChange,
-        record: Option<&Record>,
-        written: Wall,
-        store: &mut impl Store,
-    ) -> bool {
-        let (name, before, after) = (row.name, row.before, row.after);
-        if before == after {
-            return false;
-        }
-        let leaf = Token::of(&key.key).leaf_index(self.partitions, DIGEST_LEAVES);
-        let hash = |stored: &Option<Bytes>| stored.as_ref().map_or(0, |stored| hash(&name, stored));
-        self.digest
-            .add(leaf, hash(&after).wrapping_sub(hash(&before)));
-        self.changed_leaves.push(leaf);
-        if LiveSize::is_kept(self.partition) {
-            let stored = before.as_ref();
-            self.state.live.replace(
-                stored.map_or(0, |stored| stored_live_bytes(key, &name, stored)),
-                record.map_or(0, |record| live_bytes(key, record)),
-            );
-        }
-        self.progress.written += sweep_cost(&key.element, after.as_ref().map_or(0, Bytes::len));
-        self.delete_summary(key, &name, before.as_ref(), store);
-        if key.element == Element::Expiry {
-            let old = stored_deadlines(&name, before.as_ref());
-            let new = stored_deadlines(&name, after.as_ref());
-            for &at in old.iter().filter(|at| !new.contains(at)) {
-                let entry = names::deadline(self.partition, at, &key.key);
-                self.garbage.deadlines.remove(entry, store);
-            }
-            for &at in new.iter().filter(|at| !old.contains(at)) {
-                let entry = names::deadline(self.partition, at, &key.key);
-                self.garbage.deadlines.add(entry, store);
-            }
-        }
-        if let Element::FieldDeadline(field) = &key.element {
-            // Damage is left for the next reader to find.
-            let before = before.and_then(|it| decode_value(ColumnFamily::Records, &name, &it).ok());
-            self.index_field_deadlines(&key.key, field, [before.as_ref(), record], store);
-        }
-        if let Some(at) = record.and_then(|record| record.garbage_at(written)) {
-            let entry = names::garbage(self.partition, at, &name);
-            self.garbage.records.add(entry, store);
-            self.count_garbage(&name);
-        }
-        self.add_to_journal(|| RowKey::Record(key.clone()), store);
-        store.set(ColumnFamily::Records, name, after);
-        true
-    }
-
-    /// Appends an entry to the change log of an origin.
-    fn append_change(
-        &mut self,
-        origin: Origin,
-        entry: &ChangeLogEntry,
-        upto: u64,
-        store: &mut impl Store,
-    ) {
-        let name = names::change(self.partition, origin, upto);
-        let stored = encode_value(ColumnFamily::Logs, &name, entry);
-        self.state.logs.entry(origin).or_default().bytes += stored.len() as u64;
-        store.set(ColumnFamily::Logs, name, Some(stored));
-        self.state.coverage.applied.add(Dot {
-            origin,
-            number: upto,
-        });
-    }
-}
-
 /// Loads some leaves of a partition's digest.
 pub fn load_digest(
     partition: PartitionId,
@@ -652,13 +255,6 @@ fn hash(name: &[u8], stored: &[u8]) -> u128 {
     hash.update(name);
     hash.update(stored);
     hash.digest128()
-}
-
-/// The name of a record, and its stored value before and after a change.
-struct RowChange {
-    name: Vec<u8>,
-    before: Option<Bytes>,
-    after: Option<Bytes>,
 }
 
 /// An entry of a change log. Its storage key contains its last change.

@@ -4,28 +4,21 @@
 //! all changes of my version vector". The receiver stores how far the ranges reach, and which changes all of them include. So neither
 //! side needs a snapshot, and any leader can go on with any source.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::element::{HASH_END, split_stored};
-use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
+use crate::model::element::split_stored;
+use crate::model::store::{ColumnFamily, StoreError, decode_value, load};
 use crate::{Collection, Coverage, Element, PartitionId, Read, Record, RecordKey, VersionVector};
 
-use super::merge::{Arrival, partition_span};
 use super::outgoing::Outgoing;
 use super::read::load_record;
 use super::slices::{SLICES, ScannedSlices};
 use super::walk::{Next, token_of, walk};
-use super::{Reply, Rules, StagingLimits, State, StateMachine, names};
+use super::{State, names};
 
 /// A batch ends after this [`read_cost`], even if it has found nothing to send. That takes a reader thread about 10 ms.
 const READ_COST_MAX: usize = 16_384;
-/// The most records of this region, beside those of a batch, that one command examines.
-const UNLISTED_MAX: usize = 4_096;
 
 /// How far a scan has got.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -50,7 +43,7 @@ impl ScanCursor {
     }
 
     /// How many slices of such a range are done.
-    fn slice(&self, partitions: u16) -> u16 {
+    pub(super) fn slice(&self, partitions: u16) -> u16 {
         match self {
             Self::At(name) => token_of(name).leaf_index(partitions, SLICES),
             Self::End => SLICES,
@@ -208,185 +201,5 @@ impl State {
     pub(crate) fn scan_cursor(&self) -> ScanCursor {
         let scan = self.scan.as_ref();
         scan.map_or(ScanCursor::START, |scan| scan.cursor.clone())
-    }
-}
-
-impl StateMachine {
-    /// Applies [`Inbound::Scan`](super::Inbound::Scan).
-    pub(super) fn receive_scan(
-        &mut self,
-        batch: &ScanBatch,
-        rules: &Rules,
-        limits: StagingLimits,
-        store: &mut impl Store,
-    ) -> Result<Reply, StoreError> {
-        // A repetition is no refusal: that would make the source repeat the batches behind it, too.
-        if batch.to <= self.state.scan_cursor() {
-            return Ok(Reply::Done);
-        }
-
-        let sender = &batch.sender;
-        let applied = &self.state.coverage.applied;
-        if !batch.continues(&self.state.scan_cursor())
-            || !applied.includes(&batch.skipped)
-            || !self.state.scanned.includes(applied, &batch.scanned)
-            || self.is_outdated(sender)
-        {
-            return Ok(Reply::Ignored);
-        }
-
-        // A region that has missed a collection is new or has lost data, so it has no whole state to keep.
-        let has_missed_collection = !applied.includes(&sender.collected);
-        if has_missed_collection && self.state.staging.has_scan() {
-            self.discard_staged(store);
-            return Ok(Reply::Ignored);
-        }
-
-        let may_begin =
-            self.state.scan.is_none() && limits.mode.may_stage && !has_missed_collection;
-        let mut cursor = batch.to.clone();
-        let mut changed = Vec::new();
-        if may_begin || self.state.staging.has_scan() {
-            self.stage_scan(batch, limits, store);
-        } else {
-            let mut records = batch.records.clone();
-            if has_missed_collection {
-                cursor = self.add_unlisted(batch, &mut records, store)?;
-            }
-
-            self.show_early(&sender.applied);
-            (_, changed) = self.merge_records(&records, sender, rules, Arrival::Scan, store)?;
-        }
-
-        let in_slice = self.pass_slices(&cursor, &sender.applied, store);
-        let mut target = sender.clone();
-        if let Some(scan) = &self.state.scan {
-            target.applied = target.applied.meet(&scan.target.applied);
-        }
-
-        // The rest of an old scan, or of one whose sources have little in common, may bring no change. Then a new one must begin.
-        let is_useful = !self.state.has_received(&target.applied);
-        let is_whole = is_useful && cursor == batch.to;
-        let progress = ScanProgress {
-            target,
-            cursor,
-            in_slice,
-        };
-        self.set_scan(Some(progress), store);
-        if !is_useful {
-            self.end_scan(store)?;
-        }
-
-        Ok(Reply::Scanned { changed, is_whole })
-    }
-
-    /// Notes the slices that a batch with these changes completes. Returns the next [`ScanProgress::in_slice`].
-    fn pass_slices(
-        &mut self,
-        to: &ScanCursor,
-        changes: &VersionVector,
-        store: &mut impl Store,
-    ) -> VersionVector {
-        let first = self.state.scan_cursor().slice(self.partitions);
-        let last = to.slice(self.partitions);
-        let in_first = match &self.state.scan {
-            Some(scan) => scan.in_slice.meet(changes),
-            None => changes.clone(),
-        };
-        if last <= first {
-            return in_first;
-        }
-
-        self.add_to_slices(first..first + 1, &in_first, store);
-        self.add_to_slices(first + 1..last, changes, store);
-        changes.clone()
-    }
-
-    /// Adds the records that only this region has in the range of a batch, so that the merge decides whether the sender has deleted them.
-    /// Returns how far it got.
-    fn add_unlisted(
-        &self,
-        batch: &ScanBatch,
-        records: &mut Vec<(RecordKey, Option<Record>)>,
-        store: &impl Read,
-    ) -> Result<ScanCursor, StoreError> {
-        let mut span = partition_span(self.partition, self.partitions);
-        if let ScanCursor::At(from) = self.state.scan_cursor() {
-            span = span.starting_at(&from);
-        }
-        if let ScanCursor::At(to) = &batch.to {
-            span = span.before(to);
-        }
-
-        let listed: BTreeSet<&RecordKey> = batch.records.iter().map(|(key, _)| key).collect();
-        let mut reached = batch.to.clone();
-        store.range(ColumnFamily::Records, &span, &mut |name, _| {
-            if records.len() >= batch.records.len() + UNLISTED_MAX {
-                reached = ScanCursor::At(Bytes::copy_from_slice(name));
-                return ControlFlow::Break(());
-            }
-
-            let unlisted = RecordKey::of_stored(name).filter(|key| !listed.contains(key));
-            records.extend(unlisted.map(|key| (key, None)));
-            ControlFlow::Continue(())
-        })?;
-        Ok(reached)
-    }
-
-    /// What this region knows about a record. Behind the cursor, a version of the target that is absent was deleted, and must not come
-    /// back from a region that has missed that.
-    pub(super) fn coverage_of(&self, key: &RecordKey) -> Cow<'_, Coverage> {
-        let mut coverage = Cow::Borrowed(&self.state.coverage);
-        if let Some(scan) = &self.state.scan
-            && !self.state.staging.has_scan()
-            && ScanCursor::At(key.stored(self.partition.records()).into()) < scan.cursor
-        {
-            coverage.to_mut().applied.join(&scan.target.applied);
-        }
-        coverage
-    }
-
-    /// Applies [`Inbound::EndScan`](super::Inbound::EndScan).
-    pub(super) fn end_scan(&mut self, store: &mut impl Store) -> Result<Reply, StoreError> {
-        let Some(ScanProgress { target, cursor, .. }) = self.state.scan.clone() else {
-            return Ok(Reply::Done);
-        };
-        let is_useful = !self.state.has_received(&target.applied);
-        if is_useful && cursor != ScanCursor::End {
-            return Ok(Reply::Done);
-        }
-
-        // If an incarnation has begun since the last batch, the source must confirm the target by one more, which is empty.
-        if is_useful && self.is_outdated(&target) {
-            let unconfirmed = ScanProgress {
-                in_slice: target.applied.clone(),
-                cursor: ScanCursor::At(Bytes::from_static(&[u8::MAX; HASH_END])),
-                target,
-            };
-            self.set_scan(Some(unconfirmed), store);
-            return Ok(Reply::Done);
-        }
-
-        self.set_scan(None, store);
-        let mut reply = Reply::Done;
-        if self.state.staging.has_scan() {
-            self.stage_scan_end(is_useful.then_some(target), store);
-        } else if is_useful {
-            reply = self.adopt(&target, store)?;
-        }
-
-        self.request_step();
-        Ok(reply)
-    }
-
-    /// Stores the state of the scan, or ends it.
-    pub(super) fn set_scan(&mut self, scan: Option<ScanProgress>, store: &mut impl Store) {
-        let name = names::scan(self.partition);
-        match &scan {
-            Some(scan) => save(store, ColumnFamily::Meta, name, scan),
-            None if self.state.scan.is_some() => store.set(ColumnFamily::Meta, name, None),
-            None => {}
-        }
-        self.state.scan = scan;
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
 use crate::{Dot, Origin, PartitionId, Read, Record, Timestamp, Token, VersionVector};
 
-use super::{StateMachine, names};
+use super::names;
 
 /// Only what is written to a slice while the scan is in it may travel twice. More slices would make each status longer.
 pub(super) const SLICES: u16 = 32;
@@ -57,6 +57,42 @@ impl ScannedSlices {
         })
     }
 
+    /// Notes that all records of some slices have these changes.
+    pub(super) fn add(
+        &mut self,
+        partitions: u16,
+        slices: &Range<u16>,
+        changes: impl Iterator<Item = Dot>,
+    ) {
+        self.partitions = partitions;
+        for dot in changes {
+            let numbers = self.last_changes.entry(dot.origin).or_default();
+            let from_first = numbers.iter_mut().skip(slices.start.into());
+            for number in from_first.take(slices.len()) {
+                *number = dot.number.max(*number);
+            }
+        }
+    }
+
+    /// Forgets the origins in which a version vector has caught up with all slices. Returns whether there were any.
+    pub(super) fn prune(&mut self, applied: &VersionVector) -> bool {
+        let origins = &mut self.last_changes;
+        let before = origins.len();
+        origins.retain(|origin, numbers| numbers.iter().any(|it| *it > applied.get(*origin)));
+        origins.len() < before
+    }
+
+    pub(super) fn save(&mut self, partition: PartitionId, store: &mut impl Store) {
+        let name = names::scanned_slices(partition);
+        if self.is_empty() {
+            // That is what a replica has after a restart.
+            *self = Self::default();
+            store.set(ColumnFamily::Meta, name, None);
+        } else {
+            save(store, ColumnFamily::Meta, name, self);
+        }
+    }
+
     fn changes_in(&self, slice: u16, applied: &VersionVector) -> VersionVector {
         applied.iter().chain(self.last_in(slice)).collect()
     }
@@ -67,60 +103,5 @@ impl ScannedSlices {
             let number = *numbers.get(usize::from(slice))?;
             Some(Dot { origin, number })
         })
-    }
-}
-
-impl StateMachine {
-    /// Notes that all records of some slices have these changes.
-    pub(super) fn add_to_slices(
-        &mut self,
-        slices: Range<u16>,
-        changes: &VersionVector,
-        store: &mut impl Store,
-    ) {
-        if slices.is_empty() {
-            return;
-        }
-
-        let applied = &self.state.coverage.applied;
-        let scanned = &mut self.state.scanned;
-        scanned.partitions = self.partitions;
-        for dot in changes.iter().filter(|dot| !applied.covers(*dot)) {
-            let numbers = scanned.last_changes.entry(dot.origin).or_default();
-            let from_first = numbers.iter_mut().skip(slices.start.into());
-            for number in from_first.take(slices.len()) {
-                *number = dot.number.max(*number);
-            }
-        }
-        self.save_slices(store);
-    }
-
-    /// Forgets the origins in which the version vector has caught up with all slices.
-    pub(super) fn prune_slices(&mut self, store: &mut impl Store) {
-        let applied = &self.state.coverage.applied;
-        let origins = &mut self.state.scanned.last_changes;
-        let before = origins.len();
-        origins.retain(|origin, numbers| numbers.iter().any(|it| *it > applied.get(*origin)));
-
-        if origins.len() < before {
-            self.save_slices(store);
-        }
-    }
-
-    /// Forgets all, because the records are deleted.
-    pub(super) fn clear_slices(&mut self, store: &mut impl Store) {
-        self.state.scanned.last_changes.clear();
-        self.save_slices(store);
-    }
-
-    fn save_slices(&mut self, store: &mut impl Store) {
-        let name = names::scanned_slices(self.partition);
-        if self.state.scanned.is_empty() {
-            // That is what a replica has after a restart.
-            self.state.scanned = ScannedSlices::default();
-            store.set(ColumnFamily::Meta, name, None);
-        } else {
-            save(store, ColumnFamily::Meta, name, &self.state.scanned);
-        }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sterna_consensus::Position;
 
+use super::partition::PartitionData;
 use super::{
     Command, KeyChange, KeyTime, NamesQuery, PageQuery, ReplicationBatch, Reply, Rules,
     SWEEP_BUDGET, StateMachine, estimate_size, key_names, read_record,
@@ -425,11 +426,16 @@ fn logs_repair(ours: &Clear, theirs: Clear, known: Dot) -> bool {
     let mut region = Region::at_version(CLUSTER_VERSION);
     let key = RecordKey::new("k".into(), Element::Clear(Collection::Set));
     let ours = Record::Clear(ours.clone());
-    region
-        .machine
-        .replace(&key, Some(&ours), Wall(0), &mut region.store)
-        .unwrap();
-    region.machine.state.coverage.applied.add(known);
+
+    let store = &mut region.store;
+    let mut data = PartitionData::open(PARTITION, 1, store).unwrap();
+    data.replace(&key, Some(&ours), Wall(0), store).unwrap();
+
+    let mut coverage = data.state().coverage.clone();
+    coverage.applied.add(known);
+    data.adopt_coverage(&coverage, store).unwrap();
+    data.save(store);
+    region.machine = StateMachine::open(PARTITION, 1, store).unwrap();
 
     let mut sender = region.machine.state().coverage.clone();
     for dot in theirs.writers() {

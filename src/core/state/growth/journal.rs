@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
-use crate::state::{StateMachine, names};
+use crate::state::names;
 use crate::{PartitionId, Read, RecordKey, Wall};
 
 /// The most entries that one command deletes. There is one command for each page.
@@ -37,75 +37,59 @@ impl Journal {
         Ok(load(store, ColumnFamily::Meta, &names::journal(partition))?.unwrap_or_default())
     }
 
-    /// Whether it records, or has entries.
-    pub fn is_used(self) -> bool {
-        self.is_recording || self.start < self.end
-    }
-}
-
-impl StateMachine {
-    /// The extent of the journal.
-    pub fn journal(&self) -> Journal {
-        self.journal
-    }
-
     /// Applies [`Command::Journal`](crate::Command::Journal).
-    pub(in crate::state) fn keep_journal(
+    pub(in crate::state) fn keep(
         &mut self,
+        partition: PartitionId,
         epoch: u64,
         after: Option<u64>,
         store: &mut impl Store,
     ) {
-        let journal = &mut self.journal;
-        if epoch < journal.epoch {
+        if epoch < self.epoch {
             return;
         }
-        (journal.epoch, journal.is_recording) = (epoch, after.is_some());
+        (self.epoch, self.is_recording) = (epoch, after.is_some());
         let upto = after
             .unwrap_or(u64::MAX)
-            .min(journal.end)
-            .min(journal.start + TRUNCATED_MAX);
-        while journal.start < upto {
-            journal.start += 1;
+            .min(self.end)
+            .min(self.start + TRUNCATED_MAX);
+        while self.start < upto {
+            self.start += 1;
             store.set(
                 ColumnFamily::Meta,
-                names::journal_entry(self.partition, journal.start),
+                names::journal_entry(partition, self.start),
                 None,
             );
         }
-        save(
-            store,
-            ColumnFamily::Meta,
-            names::journal(self.partition),
-            journal,
-        );
+        save(store, ColumnFamily::Meta, names::journal(partition), self);
     }
 
     /// Notes that a row has changed, if the partition is being copied.
-    pub(in crate::state) fn add_to_journal(
+    pub(in crate::state) fn add(
         &mut self,
+        partition: PartitionId,
         row: impl FnOnce() -> RowKey,
         store: &mut impl Store,
     ) {
-        if self.journal.is_recording {
-            self.journal.end += 1;
+        if self.is_recording {
+            self.end += 1;
             save(
                 store,
                 ColumnFamily::Meta,
-                names::journal_entry(self.partition, self.journal.end),
+                names::journal_entry(partition, self.end),
                 &row(),
             );
         }
     }
 
-    pub(in crate::state) fn save_journal(&self, store: &mut impl Store) {
-        if self.journal.is_recording {
-            save(
-                store,
-                ColumnFamily::Meta,
-                names::journal(self.partition),
-                &self.journal,
-            );
+    pub(in crate::state) fn save(&self, partition: PartitionId, store: &mut impl Store) {
+        if self.is_recording {
+            save(store, ColumnFamily::Meta, names::journal(partition), self);
         }
+    }
+
+    /// Whether it records, or has entries.
+    pub fn is_used(self) -> bool {
+        self.is_recording || self.start < self.end
     }
 }

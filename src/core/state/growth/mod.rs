@@ -7,7 +7,7 @@ mod request;
 
 use crate::{PartitionId, Read, State, StoreError, Wall};
 
-pub(super) use import::progress;
+pub(super) use import::{import, progress};
 pub use journal::Journal;
 pub(super) use journal::RowKey;
 pub use request::{

@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use crate::model::databases::{DATABASES, client_key};
 use crate::model::record::Record;
 use crate::model::store::{ColumnFamily, Store, StoreError, continue_if, load, save};
-use crate::{
-    Coverage, Feature, Origin, PartitionId, Read, RecordKey, Timestamp, VersionVector, Wall,
-};
-
-use super::floors::Floor;
+use crate::state::garbage::sweep_cost;
 use crate::state::index::names_in;
 use crate::state::merge::partition_span;
-use crate::state::sweep::{SWEEP_BUDGET, sweep_cost};
-use crate::state::{LiveSize, Reply, State, StateMachine, names, scan_records};
+use crate::state::staging::merge_incarnations;
+use crate::state::{LiveSize, Reply, SWEEP_BUDGET, State, names, scan_records};
+use crate::{Coverage, Origin, PartitionId, Read, RecordKey, Timestamp, VersionVector, Wall};
+
+use super::RedisKeys;
+use super::floors::Floor;
 
 /// What a tombstone and its entry in the index take beside their names, in bytes.
 const TOMBSTONE_BYTES: usize = 100;
@@ -26,11 +26,11 @@ const TOMBSTONE_BYTES: usize = 100;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CacheState {
     /// When each database was last flushed here.
-    pub(in crate::state) flushed: BTreeMap<u8, Timestamp>,
+    flushed: BTreeMap<u8, Timestamp>,
     /// The approximate size of the tombstones written since the last collection, in bytes.
-    pub(crate) garbage_bytes: u64,
+    garbage_bytes: u64,
     /// Whether a client has written here while the keyspace evicted. Its options may change before a region hears that it was given up.
-    pub(crate) was_cache: bool,
+    was_cache: bool,
     emptying: Option<Emptying>,
 }
 
@@ -57,6 +57,32 @@ impl CacheState {
         Ok(load(store, ColumnFamily::Meta, &names::cache(partition))?.unwrap_or_default())
     }
 
+    pub(in crate::state) fn save(&self, partition: PartitionId, store: &mut impl Store) {
+        save(store, ColumnFamily::Meta, names::cache(partition), self);
+    }
+
+    pub(crate) fn garbage_bytes(&self) -> u64 {
+        self.garbage_bytes
+    }
+
+    /// Counts the tombstone of the record with this stored key.
+    pub(in crate::state) fn count_garbage(&mut self, name: &[u8]) {
+        self.garbage_bytes += (2 * name.len() + TOMBSTONE_BYTES) as u64;
+    }
+
+    pub(in crate::state) fn forget_garbage(&mut self) {
+        self.garbage_bytes = 0;
+    }
+
+    pub(crate) fn was_cache(&self) -> bool {
+        self.was_cache
+    }
+
+    /// A client has written while the keyspace evicts.
+    pub(super) fn note_cache_write(&mut self) {
+        self.was_cache = true;
+    }
+
     /// When the database of a key was last flushed here.
     pub(in crate::state) fn last_flush_of(&self, key: &Bytes) -> Option<Timestamp> {
         self.flushed.get(&client_key(key).0).copied()
@@ -68,33 +94,15 @@ impl CacheState {
     }
 }
 
-impl StateMachine {
-    pub(in crate::state) fn has_cache_state(&self) -> bool {
-        LiveSize::is_kept(self.partition) && Feature::Floors.is_in(self.state.cluster_version)
-    }
-
-    pub(in crate::state) fn save_cache_state(&self, store: &mut impl Store) {
-        if self.has_cache_state() {
-            let name = names::cache(self.partition);
-            save(store, ColumnFamily::Meta, name, &self.state.cache);
-        }
-    }
-
-    /// Adds the tombstone of a record to [`CacheState::garbage_bytes`].
-    pub(in crate::state) fn count_garbage(&mut self, name: &[u8]) {
-        if self.has_cache_state() {
-            self.state.cache.garbage_bytes += (2 * name.len() + TOMBSTONE_BYTES) as u64;
-        }
-    }
-
+impl RedisKeys<'_> {
     /// A flush deletes the keys that this region has. Those that it lacks get their floors when they arrive.
     pub(in crate::state) fn note_flush(&mut self, database: Option<u8>, at: Timestamp) {
         let flushed = (0..DATABASES).filter(|it| database.is_none_or(|only| only == *it));
-        self.state
-            .cache
+        self.data
+            .cache_mut()
             .flushed
             .extend(flushed.map(|database| (database, at)));
-        self.state.closed_timestamp = at;
+        self.data.close_timestamp(at);
     }
 
     /// Applies [`Command::Empty`](crate::state::Command::Empty).
@@ -104,42 +112,27 @@ impl StateMachine {
         sender: &Coverage,
         store: &mut impl Store,
     ) -> Reply {
-        if !self.state.is_given_up_by(sender) {
+        if !self.data.state().is_given_up_by(sender) {
             return Reply::Done;
         }
-        self.set_scan(None, store);
-        self.clear_slices(store);
-        self.merge_incarnations(&sender.incarnations, store);
-        self.merge_incarnations(
-            &BTreeMap::from([(origin.region, origin.incarnation)]),
-            store,
-        );
-        let old = std::mem::take(&mut self.state);
-        let emptying = Emptying {
+
+        self.data.forget_scan(store);
+        merge_incarnations(self.data, &sender.incarnations, store);
+        let own = BTreeMap::from([(origin.region, origin.incarnation)]);
+        merge_incarnations(self.data, &own, store);
+        self.data.forget_changes(origin);
+
+        let floor = self.data.state().closed_timestamp.next();
+        self.data.close_timestamp(floor);
+
+        let cache = self.data.cache_mut();
+        cache.forget_garbage();
+        cache.emptying = Some(Emptying {
             known: sender.applied.clone(),
-            floor: old.closed_timestamp.next(),
+            floor,
             has_logs: true,
             after: Vec::new(),
-        };
-        self.state = State {
-            cluster_version: old.cluster_version,
-            last_applied: old.last_applied,
-            origin: Some(origin),
-            coverage: Coverage {
-                collected_at: old.coverage.collected_at,
-                incarnations: old.coverage.incarnations,
-                ..Coverage::default()
-            },
-            closed_timestamp: emptying.floor,
-            live: old.live,
-            staging: old.staging,
-            cache: CacheState {
-                garbage_bytes: 0,
-                emptying: Some(emptying),
-                ..old.cache
-            },
-            ..State::default()
-        };
+        });
         Reply::AllKeysChanged(Vec::new())
     }
 
@@ -148,7 +141,7 @@ impl StateMachine {
         &mut self,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        let Some(mut emptying) = self.state.cache.emptying.take() else {
+        let Some(mut emptying) = self.data.cache_mut().emptying.take() else {
             return Ok(false);
         };
         let is_left = if emptying.has_logs {
@@ -163,7 +156,7 @@ impl StateMachine {
         } else {
             self.delete_next_records(&mut emptying, store)?
         };
-        self.state.cache.emptying = Some(emptying).filter(|_| is_left);
+        self.data.cache_mut().emptying = Some(emptying).filter(|_| is_left);
         Ok(true)
     }
 
@@ -173,7 +166,7 @@ impl StateMachine {
         emptying: &mut Emptying,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        let span = partition_span(self.partition, self.partitions).after(&emptying.after);
+        let span = partition_span(self.partition, self.data.partitions()).after(&emptying.after);
         let (mut found, mut spent) = (Vec::new(), 0);
         scan_records(store, &span, |name, record| {
             emptying.after = name.to_vec();
@@ -181,15 +174,14 @@ impl StateMachine {
             spent += key
                 .as_ref()
                 .map_or(1, |it| sweep_cost(&it.element, record.size()));
-            let is_new =
-                matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.state.origin);
+            let is_new = matches!(&record, Record::Latest(it) if Some(it.dot.origin) == self.data.state().origin);
             // The notification setting is not cached data, so it stays.
             let key = key.filter(|it| !is_new && client_key(&it.key).0 < DATABASES);
             found.extend(key.zip(Some(record.is_within(&emptying.known))));
             continue_if(spent < SWEEP_BUDGET)
         })?;
         for (key, _) in &found {
-            self.replace(key, None, Wall(0), store)?;
+            self.data.replace(key, None, Wall(0), store)?;
         }
         // Raise the floors last, because the old floors were among the deleted records.
         for (key, _) in found.iter().filter(|(_, is_known)| !is_known) {

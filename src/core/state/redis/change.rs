@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::model::element::stored_key;
 use crate::model::record::{Record, WriteKind};
 use crate::model::store::{ColumnFamily, Span, Store, StoreError};
+use crate::state::change::Change;
+use crate::state::index::names_in;
 use crate::{Addition, Element, RecordKey, Timestamp};
 
-use crate::state::StateMachine;
-use crate::state::index::names_in;
-use crate::state::write::Change;
+use super::RedisKeys;
 
 /// What command batches change about a key: first its deletion, then the removals, then the rest. Since cluster version 4.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -57,9 +57,9 @@ impl KeyChange {
     }
 }
 
-impl StateMachine {
+impl RedisKeys<'_> {
     /// Removes and writes elements. `kind_of` takes an index into [`KeyChange::put`].
-    pub(in crate::state) fn change_elements(
+    pub(super) fn change_elements(
         &mut self,
         wanted: &KeyChange,
         kind_of: impl Fn(usize) -> WriteKind,
@@ -76,11 +76,18 @@ impl StateMachine {
                     self.write_latest(element.clone(), Some(value), change, store)?;
                 }
                 Element::Field(_) | Element::Member(_) | Element::Score(_) | Element::Item(_) => {
-                    self.write_element(element.clone(), Some(value.clone()), change, store)?;
+                    self.elements().write_element(
+                        element.clone(),
+                        Some(value.clone()),
+                        change,
+                        store,
+                    )?;
                 }
                 Element::Counter | Element::FieldCounter(_) | Element::AddedScore(_) => {
                     let added = Addition::decode(value.clone());
-                    let _in_range = self.add_with(element.clone(), 0, added, change, store)?;
+                    let _in_range =
+                        self.elements()
+                            .add_with(element.clone(), 0, added, change, store)?;
                 }
                 Element::Clear(_)
                 | Element::Conflict(_)
@@ -92,13 +99,15 @@ impl StateMachine {
         }
         for (element, delta) in &wanted.add {
             // The evaluator adds no numbers that could overflow.
-            let _in_range = self.add(element.clone(), *delta, change, store)?;
+            let _in_range = self
+                .elements()
+                .add(element.clone(), *delta, change, store)?;
         }
         Ok(())
     }
 
     /// The first elements of a key that have records, at most `limit`.
-    pub(in crate::state) fn first_elements(
+    pub(super) fn first_elements(
         &self,
         key: &[u8],
         limit: usize,
@@ -110,7 +119,7 @@ impl StateMachine {
         Ok(keys.map(|key| key.element).collect())
     }
 
-    pub(in crate::state) fn remove_element(
+    pub(super) fn remove_element(
         &mut self,
         element: Element,
         change: &mut Change<'_>,
@@ -119,10 +128,10 @@ impl StateMachine {
         match element {
             Element::Value | Element::Expiry => self.write_latest(element, None, change, store),
             Element::Field(_) | Element::Member(_) | Element::Score(_) | Element::Item(_) => {
-                self.write_element(element, None, change, store)
+                self.elements().write_element(element, None, change, store)
             }
             Element::Counter | Element::FieldCounter(_) | Element::AddedScore(_) => {
-                self.reset(element, change, store)
+                self.elements().reset(element, change, store)
             }
             Element::Clear(_)
             | Element::Conflict(_)
@@ -134,7 +143,7 @@ impl StateMachine {
     }
 
     /// Sets or deletes a last-writer-wins element.
-    pub(in crate::state) fn write_latest(
+    pub(super) fn write_latest(
         &mut self,
         element: Element,
         value: Option<&Bytes>,
@@ -142,7 +151,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.element(element);
-        let (has_value, replaced) = match self.load(&key, store)? {
+        let (has_value, replaced) = match self.data.load(&key, store)? {
             Some(Record::Latest(before)) => (before.value.is_some(), change.replaced(&before)),
             Some(Record::Expired(before)) => (false, before.of.0),
             // An expiry from a region that has cluster version 9 already.
@@ -153,6 +162,6 @@ impl StateMachine {
             return Ok(());
         }
         let record = Record::Latest(change.version(replaced, value.cloned()));
-        self.put(key, &record, change, store)
+        self.elements().put(key, &record, change, store)
     }
 }

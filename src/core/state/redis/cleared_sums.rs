@@ -6,24 +6,14 @@
 use bytes::Bytes;
 
 use crate::model::store::{Store, StoreError};
-use crate::{Clear, Collection, Element, KeyspaceId, KeyspaceKind, Read, Record, RecordKey, Sum};
-
-use crate::state::StateMachine;
 use crate::state::read::{clear_of, load_record};
+use crate::{
+    Clear, Collection, Element, KeyspaceId, KeyspaceKind, PartitionId, Read, Record, RecordKey, Sum,
+};
 
-impl StateMachine {
-    /// The clear that may hide sums of this record. Even at cluster version 8, a region that is ahead may have sent one.
-    pub(in crate::state) fn clear_of_sums(
-        &self,
-        key: &RecordKey,
-        store: &impl Read,
-    ) -> Result<Option<Clear>, StoreError> {
-        if self.partition.kind() != KeyspaceKind::Redis {
-            return Ok(None);
-        }
-        clear_over(self.partition.records(), key, store)
-    }
+use super::RedisKeys;
 
+impl RedisKeys<'_> {
     /// Resets the hidden sums of these counters, in one change.
     pub(in crate::state) fn reset_hidden(
         &mut self,
@@ -35,9 +25,10 @@ impl StateMachine {
         self.change_internally(key, store, |this, change, store| {
             for counter in counters {
                 let name = change.element(counter);
-                let mut sums = this.sums(&name, store)?;
+                let mut sums = this.data.sums(&name, store)?;
                 if clear.reset_hidden(&mut sums, change.dot) {
-                    this.put(name, &Record::Counter(sums), change, store)?;
+                    this.elements()
+                        .put(name, &Record::Counter(sums), change, store)?;
                 }
             }
             Ok(())
@@ -45,7 +36,7 @@ impl StateMachine {
     }
 
     /// Prepares the merge of a counter whose key has this clear. Returns whether either copy has a sum that clients can see.
-    pub(in crate::state) fn prepare_sums(
+    pub(super) fn prepare_sums(
         &mut self,
         key: &RecordKey,
         theirs: Option<&Record>,
@@ -57,8 +48,20 @@ impl StateMachine {
             self.reset_hidden(&key.key, vec![key.element.clone()], clear, store)?;
             return Ok(true);
         }
-        Ok(self.sums(key, store)?.iter().any(is_visible))
+        Ok(self.data.sums(key, store)?.iter().any(is_visible))
     }
+}
+
+/// The clear that may hide sums of this record. Even at cluster version 8, a region that is ahead may have sent one.
+pub(in crate::state) fn clear_of_sums(
+    partition: PartitionId,
+    key: &RecordKey,
+    store: &impl Read,
+) -> Result<Option<Clear>, StoreError> {
+    if partition.kind() != KeyspaceKind::Redis {
+        return Ok(None);
+    }
+    clear_over(partition.records(), key, store)
 }
 
 /// Whether this record of a Redis key is a counter whose sums a clear has all removed.

@@ -1,22 +1,22 @@
 //! Writes and sweeps the [siblings](super::deadlines) in the expiry of a Redis key. Since cluster version 9.
 
+use crate::model::record::{Record, Version};
+use crate::model::store::{Store, StoreError};
+use crate::state::change::Change;
+use crate::{Dot, Element, Timestamp};
+
+use super::RedisKeys;
+use super::deadlines::{DeadlineChange, siblings_of};
 use super::floors::Floor;
 use super::update::{Keep, KeyUpdate, Life, Ttl};
 use super::view::KeyView;
-use crate::model::record::{Record, Version};
-use crate::model::store::{Store, StoreError};
-use crate::state::StateMachine;
-use crate::state::write::Change;
-use crate::{Dot, Element, Timestamp};
-
-use super::deadlines::{DeadlineChange, siblings_of};
 
 /// An expiry keeps this many passed deadlines. An earlier one would matter only if other regions had renewed each of them.
 const PASSED_MAX: usize = 4;
 
-impl StateMachine {
+impl RedisKeys<'_> {
     /// Sets or removes the deadline of a key with this birth, or of a new one, if the update changes it.
-    pub(in crate::state) fn update_expiry(
+    pub(super) fn update_expiry(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -42,7 +42,7 @@ impl StateMachine {
         };
 
         let name = change.element(Element::Expiry);
-        let mut siblings = siblings_of(self.load(&name, store)?);
+        let mut siblings = siblings_of(self.data.load(&name, store)?);
         let mut lifetimes = view.lifetimes(&siblings, store)?.0;
         let current = lifetimes.pop_if(|it| !it.has_ended_by(view.expired_below()));
         lifetimes.retain(|it| it.has_ended_by(view.expired_below()));
@@ -80,11 +80,12 @@ impl StateMachine {
                 ..change.version(birth, Some(wanted.encode()))
             });
         }
-        self.put(name, &Record::Siblings(siblings), change, store)
+        self.elements()
+            .put(name, &Record::Siblings(siblings), change, store)
     }
 
     /// Removes the deadlines that no region can renew any more, and what they hide.
-    pub(in crate::state) fn sweep_key(
+    pub(super) fn sweep_key(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -92,7 +93,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let name = change.element(Element::Expiry);
-        let Some(Record::Siblings(mut siblings)) = self.load(&name, store)? else {
+        let Some(Record::Siblings(mut siblings)) = self.data.load(&name, store)? else {
             return self.update_key_v8(update, life, change, store);
         };
 
@@ -116,6 +117,7 @@ impl StateMachine {
         }
 
         siblings.remove_if(|version| due.removed.contains(&version.dot), change.dot);
-        self.put(name, &Record::Siblings(siblings), change, store)
+        self.elements()
+            .put(name, &Record::Siblings(siblings), change, store)
     }
 }

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use crate::model::element::KeyType;
 use crate::model::record::{Record, Version};
 use crate::model::store::{Store, StoreError};
+use crate::state::change::Change;
+use crate::state::growth::progress;
 use crate::{Dot, Element, Feature, KeyspaceKind, Origin, Read, RecordKey, Timestamp};
 
+use super::RedisKeys;
 use super::view::{Gaps, KeyTime, KeyView};
-use crate::state::StateMachine;
-use crate::state::growth::progress;
-use crate::state::write::Change;
 
 /// The tombstone of a whole key. Of two floors, the greater timestamps count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -52,15 +52,15 @@ impl Floor {
     }
 }
 
-impl StateMachine {
+impl RedisKeys<'_> {
     /// Returns whether the floor rose.
-    pub(in crate::state) fn raise_floor(
+    pub(super) fn raise_floor(
         &mut self,
         mut wanted: Floor,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        if !Feature::CausalExpiry.is_in(self.state.cluster_version) {
+        if !Feature::CausalExpiry.is_in(self.data.state().cluster_version) {
             wanted.flushed = Timestamp::ZERO;
         }
         if wanted == Floor::default() {
@@ -68,14 +68,14 @@ impl StateMachine {
         }
 
         let name = change.element(Element::Floor);
-        let stored = self.load(&name, store)?;
+        let stored = self.data.load(&name, store)?;
         let before = Floor::of(stored.as_ref());
         if wanted.timestamp <= before.timestamp && wanted.flushed <= before.flushed {
             return Ok(false);
         }
 
         // No later write may be below the floor.
-        self.state.closed_timestamp = self.state.closed_timestamp.max(wanted.timestamp);
+        self.data.close_timestamp(wanted.timestamp);
         let mut floor = match stored {
             Some(Record::Latest(stored)) if stored.timestamp >= wanted.timestamp => stored,
             Some(_) | None => Version {
@@ -84,22 +84,23 @@ impl StateMachine {
             },
         };
         floor.birth = before.flushed.max(wanted.flushed);
-        self.put(name, &Record::Latest(floor), change, store)?;
+        self.elements()
+            .put(name, &Record::Latest(floor), change, store)?;
         Ok(true)
     }
 
     /// Raises the floor before a remote record is merged, if the record predates a flush. Returns whether the floor rose.
-    pub(in crate::state) fn raise_floor_before(
+    pub(super) fn raise_floor_before(
         &mut self,
         name: &RecordKey,
         theirs: &Record,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        if !Feature::Floors.is_in(self.state.cluster_version) {
+        if !Feature::Floors.is_in(self.data.state().cluster_version) {
             return Ok(false);
         }
 
-        let flushed = self.state.cache.last_flush_of(&name.key);
+        let flushed = self.data.state().cache.last_flush_of(&name.key);
         let is_flushed = |at: &Timestamp| {
             KeyType::of(&name.element).is_some() && theirs.marks().any(|mark| mark < *at)
         };
@@ -117,7 +118,7 @@ impl StateMachine {
     }
 
     /// Whether a key has anything below its floor. Counts the records that it reads.
-    pub(in crate::state) fn is_floor_hiding(
+    pub(super) fn is_floor_hiding(
         &self,
         key: &Bytes,
         records: &mut usize,
@@ -146,7 +147,9 @@ impl StateMachine {
     /// Makes a new key of blind additions or an edit that have outlived a floor. Without the floor, later writes would inherit a birth that a
     /// flush has ended. Returns whether there were any.
     fn adopt_survivors(&mut self, key: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
-        if !Feature::CausalExpiry.is_in(self.state.cluster_version) || !self.state.cache.was_cache {
+        if !Feature::CausalExpiry.is_in(self.data.state().cluster_version)
+            || !self.data.state().cache.was_cache()
+        {
             return Ok(false);
         }
 
@@ -169,7 +172,7 @@ impl StateMachine {
         }
 
         // A new birth would show a collection whose creation has not arrived whole, so the floor must wait for that.
-        let shown = view.without_early(&Gaps::of(self.partition, &self.state), store)?;
+        let shown = view.without_early(&Gaps::of(self.partition, self.data.state()), store)?;
         if survivors.iter().any(|key_type| shown.is_early(*key_type)) {
             return Ok(true);
         }
@@ -180,7 +183,7 @@ impl StateMachine {
                 ..change.version(Timestamp::ZERO, Some(Bytes::new()))
             });
             for &key_type in &survivors {
-                this.put(
+                this.elements().put(
                     change.element(Element::Birth(key_type)),
                     &birth,
                     change,
@@ -206,7 +209,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
         if self.partition.kind() != KeyspaceKind::Redis
-            || !Feature::Floors.is_in(self.state.cluster_version)
+            || !Feature::Floors.is_in(self.data.state().cluster_version)
         {
             return Ok(true);
         }
@@ -224,7 +227,7 @@ impl StateMachine {
         {
             return Ok(true);
         }
-        let (coverage, mut rest) = (&self.state.coverage, Vec::new());
+        let (coverage, mut rest) = (&self.data.state().coverage, Vec::new());
         // Only current incarnations count: changes of earlier ones may be lost everywhere, and never arrive.
         let is_being_filled = coverage.collected.iter().any(|dot| {
             let current = coverage.incarnations.get(&dot.origin.region);
@@ -242,7 +245,7 @@ impl StateMachine {
             // Only a region whose own change was collected surely has all other records of the key. It may be from before a growth.
             let has_written = |origin: &Origin| dots.iter().any(|dot| dot.origin == *origin);
             if element != Element::Expiry
-                || self.state.origin.iter().any(has_written)
+                || self.data.state().origin.iter().any(has_written)
                 || progress(self.partition, store)?
                     .ancestors
                     .iter()
@@ -253,9 +256,10 @@ impl StateMachine {
         }
         self.change_internally(key, store, |this, change, store| {
             for element in rest {
-                match this.load(&change.element(element.clone()), store)? {
+                match this.data.load(&change.element(element.clone()), store)? {
                     Some(Record::Siblings(_)) => {
-                        this.write_element(element, None, change, store)?;
+                        this.elements()
+                            .write_element(element, None, change, store)?;
                     }
                     Some(_) | None => this.remove_expired(element, change, store)?,
                 }
@@ -273,7 +277,10 @@ impl StateMachine {
         store: &impl Read,
     ) -> Result<Vec<Dot>, StoreError> {
         Ok(
-            match self.load(&RecordKey::new(key.clone(), element), store)? {
+            match self
+                .data
+                .load(&RecordKey::new(key.clone(), element), store)?
+            {
                 Some(Record::Latest(version)) if version.value.is_some() => vec![version.dot],
                 Some(Record::Siblings(siblings)) => {
                     siblings.versions.iter().map(|it| it.dot).collect()

@@ -5,16 +5,17 @@
 
 use bytes::Bytes;
 
-use super::change::{Deletion, KeyChange};
-use super::update::{End, Keep, KeyUpdate, Life, Ttl};
-use super::view::{KeyTime, KeyView, SMALL_KEY_RECORDS, expiry, floor, latest};
 use crate::model::record::{Expired, Record, Siblings, Version, WriteKind};
 use crate::model::store::{Store, StoreError};
-use crate::state::StateMachine;
-use crate::state::write::Change;
+use crate::state::State;
+use crate::state::change::Change;
 use crate::{Collection, Element, Feature, Read, RecordKey, Timestamp, Wall, Write, WriteOp};
 
+use super::RedisKeys;
+use super::change::{Deletion, KeyChange};
 use super::deadlines::siblings_of;
+use super::update::{End, Keep, KeyUpdate, Life, Ttl};
+use super::view::{KeyTime, KeyView, SMALL_KEY_RECORDS, expiry, floor, latest};
 
 /// The expiry of a deleted key is kept for this long, in microseconds. Until then, other regions may not have deleted the key, and a writer
 /// that recreates it must know.
@@ -72,7 +73,20 @@ pub(super) fn later_expiry(old: Record, new: Siblings) -> Record {
     }
 }
 
-impl StateMachine {
+/// Up to cluster version 6, a sweep marks an expiry by setting `expires`. This clears the mark if the change that wrote the
+/// expiry has arrived only in part.
+///
+/// If that change is lost for good, no other region sweeps the expiry and none collects it, so the copies would differ forever.
+pub(super) fn undo_early_sweep(state: &State, expiry: &mut Version) {
+    // At lower cluster versions, replicas with an earlier release must reach the same result.
+    if Feature::CausalExpiry.is_in(state.cluster_version)
+        && !state.coverage.applied.covers(expiry.dot)
+    {
+        expiry.expires = None;
+    }
+}
+
+impl RedisKeys<'_> {
     /// Applies a change by the rules of cluster versions 4 to 6.
     pub(in crate::state) fn update_key_v4(
         &mut self,
@@ -97,8 +111,8 @@ impl StateMachine {
         }
         let mut elements = self.first_elements(change.key, SMALL_KEY_RECORDS + 1, store)?;
         if elements.len() > SMALL_KEY_RECORDS {
-            self.clear(Collection::Set, change, store)?;
-            self.clear(Collection::Map, change, store)?;
+            self.elements().clear(Collection::Set, change, store)?;
+            self.elements().clear(Collection::Map, change, store)?;
             elements = vec![Element::Value, Element::Counter, Element::Expiry];
         }
         for element in elements {
@@ -114,7 +128,7 @@ impl StateMachine {
         store: &impl Store,
     ) -> Result<bool, StoreError> {
         let written = |element| {
-            Ok(match self.load(&change.element(element), store)? {
+            Ok(match self.data.load(&change.element(element), store)? {
                 Some(Record::Latest(version)) if version.value.is_some() => version.timestamp,
                 Some(_) | None => Timestamp::ZERO,
             })
@@ -135,7 +149,7 @@ impl StateMachine {
 
         let is_expiry = element == Element::Expiry;
         let key = change.element(element);
-        if let Some(Record::Latest(version)) = self.load(&key, store)? {
+        if let Some(Record::Latest(version)) = self.data.load(&key, store)? {
             // The version keeps its rank, so that any later write of another region wins. The expiry goes on hiding the key until
             // all regions have deleted what they had.
             let deadline = version.value.as_deref().and_then(expiry);
@@ -145,22 +159,9 @@ impl StateMachine {
                 value: version.value.filter(|_| is_expiry),
                 ..version
             });
-            self.put(key, &expired, change, store)?;
+            self.elements().put(key, &expired, change, store)?;
         }
         Ok(())
-    }
-
-    /// Up to cluster version 6, a sweep marks an expiry by setting `expires`. This clears the mark if the change that wrote the
-    /// expiry has arrived only in part.
-    ///
-    /// If that change is lost for good, no other region sweeps the expiry and none collects it, so the copies would differ forever.
-    pub(in crate::state) fn undo_early_sweep(&self, expiry: &mut Version) {
-        // At lower cluster versions, replicas with an earlier release must reach the same result.
-        if Feature::CausalExpiry.is_in(self.state.cluster_version)
-            && !self.state.coverage.applied.covers(expiry.dot)
-        {
-            expiry.expires = None;
-        }
     }
 
     /// Applies an update by the rules of cluster version 7.
@@ -185,7 +186,7 @@ impl StateMachine {
                 }
             }
             Ttl::Same => {
-                let set_at = match self.load(&change.element(Element::Expiry), store)? {
+                let set_at = match self.data.load(&change.element(Element::Expiry), store)? {
                     Some(Record::Latest(it)) if it.value.is_some() => Some(it.timestamp),
                     Some(Record::Siblings(it)) => it.versions.iter().map(|it| it.timestamp).max(),
                     Some(_) | None => None,
@@ -252,7 +253,7 @@ impl StateMachine {
         let birth = match (birth, view.time_to_live()) {
             (None, _) => change.timestamp,
             (Some(_), Some((_, recorded))) => recorded,
-            (Some(birth), None) => match self.load(&name, store)? {
+            (Some(birth), None) => match self.data.load(&name, store)? {
                 Some(Record::Latest(removed)) if removed.value.is_none() => removed.birth,
                 // The evaluator knows only when it created the key. The stored mark may be later.
                 Some(_) | None => birth.max(view.first_mark(store)?),
@@ -260,21 +261,23 @@ impl StateMachine {
         };
         let version = change.version(Timestamp::ZERO, deadline);
         let record = Record::Latest(Version { birth, ..version });
-        self.put(name, &record, change, store)
+        self.elements().put(name, &record, change, store)
     }
 
     /// The floor that must take the place of an old expiry before a remote record replaces or cancels it.
-    pub(in crate::state) fn replaced_deadline_v8(
+    pub(super) fn replaced_deadline_v8(
         &mut self,
         RecordKey { key, element }: &RecordKey,
         theirs: &Record,
         store: &impl Store,
     ) -> Result<Option<Timestamp>, StoreError> {
         // An earlier record of this command may have replaced the first deadline.
-        self.garbage.deadlines.refill(store)?;
+        self.data.garbage_mut().refill_deadlines(store)?;
 
         if *element == Element::Expiry
-            && let Some(ours) = self.load(&RecordKey::new(key.clone(), Element::Expiry), store)?
+            && let Some(ours) = self
+                .data
+                .load(&RecordKey::new(key.clone(), Element::Expiry), store)?
             && let (Record::Latest(old), Record::Siblings(new))
             | (Record::Siblings(new), Record::Latest(old)) = (&ours, theirs)
             && !new.context().covers(old.dot)
@@ -304,10 +307,8 @@ impl StateMachine {
         birth: Timestamp,
         store: &impl Read,
     ) -> Result<Option<Timestamp>, StoreError> {
-        if self
-            .earliest_expiry()
-            .is_none_or(|first| first.0 > birth.micros)
-        {
+        let earliest = self.data.garbage().earliest_expiry();
+        if earliest.is_none_or(|first| first.0 > birth.micros) {
             return Ok(None);
         }
         let keyspace = self.partition.records();
@@ -321,7 +322,7 @@ impl StateMachine {
 
     /// Whether the sweep's removal of an expiry would leave elements that its deadline hides, now or later. That removal may arrive
     /// before the removals of these elements.
-    pub(in crate::state) fn leaves_expiring_elements(
+    pub(super) fn leaves_expiring_elements(
         &self,
         key: &Bytes,
         removal: &Expired,
@@ -333,7 +334,7 @@ impl StateMachine {
             return Ok(false);
         };
 
-        let after_deadline = KeyTime::at(Wall(u64::MAX), &self.state);
+        let after_deadline = KeyTime::at(Wall(u64::MAX), self.data.state());
         let view = KeyView::with_expiry(keyspace, key, Some(&removed), after_deadline, store)?;
         if view.lowest_mark() == floor(keyspace, key, store)?.timestamp {
             // The deadline is cancelled, or the floor hides as much.
@@ -344,16 +345,16 @@ impl StateMachine {
     }
 
     /// The expiries that have passed here, and that these records renew or remove.
-    pub(in crate::state) fn passed_expiries(
+    pub(super) fn passed_expiries(
         &self,
         records: &[(RecordKey, Option<Record>)],
         store: &impl Read,
     ) -> Result<Vec<(Bytes, Version)>, StoreError> {
-        let closed = Wall(self.state.closed_timestamp.micros);
+        let closed = Wall(self.data.state().closed_timestamp.micros);
         let mut passed = Vec::new();
         for (RecordKey { key, element }, theirs) in records {
             if let (Element::Expiry, Some(Record::Latest(theirs))) = (element, theirs)
-                && Feature::KeyLife.is_in(self.state.cluster_version)
+                && Feature::KeyLife.is_in(self.data.state().cluster_version)
                 && let Some(ours) = latest(self.partition.records(), key, Element::Expiry, store)?
                 && ours.rank() < theirs.rank()
                 && let Some(deadline) = ours.value.as_deref().and_then(expiry)
@@ -366,12 +367,15 @@ impl StateMachine {
     }
 
     /// The keys that still have elements which the `passed` expiries were hiding. The change feed may have left those out.
-    pub(in crate::state) fn revived(
+    pub(super) fn revived(
         &self,
         passed: &[(Bytes, Version)],
         store: &impl Read,
     ) -> Result<Vec<RecordKey>, StoreError> {
-        let time = KeyTime::at(Wall(self.state.closed_timestamp.micros), &self.state);
+        let time = KeyTime::at(
+            Wall(self.data.state().closed_timestamp.micros),
+            self.data.state(),
+        );
         let mut revived = Vec::new();
         for (key, expiry) in passed {
             let view =

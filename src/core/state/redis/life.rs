@@ -5,18 +5,18 @@ use bytes::Bytes;
 use crate::model::element::KeyType;
 use crate::model::record::{Record, WriteKind};
 use crate::model::store::{Store, StoreError};
+use crate::state::change::Change;
 use crate::{Element, Feature, Timestamp};
 
+use super::RedisKeys;
 use super::floors::Floor;
 use super::update::{End, Keep, KeyUpdate, Life, Ttl};
 use super::view::{Gaps, KeyView, floor, latest};
-use crate::state::StateMachine;
-use crate::state::write::Change;
 
 /// The births and floors of up to this many regions never have equal timestamps.
 const REGIONS_APART: u32 = 256;
 
-impl StateMachine {
+impl RedisKeys<'_> {
     pub(in crate::state) fn update_key(
         &mut self,
         update: &KeyUpdate,
@@ -25,7 +25,7 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         for range in &update.trimmed {
-            self.trim_items(range, change, store)?;
+            self.elements().trim_items(range, change, store)?;
         }
         if update.ttl == Ttl::Swept {
             return self.sweep_key(update, life, change, store);
@@ -97,7 +97,7 @@ impl StateMachine {
     }
 
     /// Settles the timestamp of an update, and reads as much of the floor and the expiry as it needs.
-    pub(in crate::state) fn open_update(
+    pub(super) fn open_update(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -105,7 +105,9 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &impl Store,
     ) -> Result<KeyView, StoreError> {
-        self.state.cache.was_cache |= life.is_cache && self.has_cache_state();
+        if life.is_cache && self.data.has_cache_state() {
+            self.data.cache_mut().note_cache_write();
+        }
         if life.is_cache && (inherited.is_none() || life.end == End::Deleted) {
             change.timestamp = self.own_timestamp(change);
         }
@@ -119,7 +121,7 @@ impl StateMachine {
     }
 
     /// Chooses the mark of the written elements. Without a `birth` the key is new, which a cache records.
-    pub(in crate::state) fn mark_change(
+    pub(super) fn mark_change(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -158,7 +160,7 @@ impl StateMachine {
     }
 
     /// Raises the floor to at least `floor`, and removes what the update does not keep. Returns the view afterwards.
-    pub(in crate::state) fn end_key(
+    pub(super) fn end_key(
         &mut self,
         view: KeyView,
         mut floor: Timestamp,
@@ -189,19 +191,19 @@ impl StateMachine {
             // Without blind additions, the floor hides the rest of an early collection.
             Keep::Nothing
                 if life.end != End::None
-                    && !Feature::CausalExpiry.is_in(self.state.cluster_version) =>
+                    && !Feature::CausalExpiry.is_in(self.data.state().cluster_version) =>
             {
                 self.keep_only(&view, &|_| false, change, store)?;
             }
             Keep::Nothing => {
-                let gaps = Gaps::of(self.partition, &self.state);
+                let gaps = Gaps::of(self.partition, self.data.state());
                 let seen = view.clone().without_early(&gaps, store)?;
                 self.keep_only(&view, &|of| seen.is_early(of), change, store)?;
 
                 // The blind additions of an early collection outlive a `DEL`, which has not seen them, but not a flush.
                 if life.end == End::Deleted
                     && seen.has_early()
-                    && let Some(flushed) = self.state.cache.last_flush_of(change.key)
+                    && let Some(flushed) = self.data.state().cache.last_flush_of(change.key)
                 {
                     self.raise_floor(Floor::of_all(flushed), change, store)?;
                 }
@@ -222,17 +224,17 @@ impl StateMachine {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let name = change.element(Element::Value);
-        let replaced = match self.load(&name, store)? {
+        let replaced = match self.data.load(&name, store)? {
             Some(Record::Latest(before)) => change.replaced(&before),
             Some(_) | None => Timestamp::ZERO,
         };
         let record = Record::Latest(change.version(replaced, None));
-        self.put(name, &record, change, store)
+        self.elements().put(name, &record, change, store)
     }
 
     /// Rounds the timestamp of a change up to one that no other region uses for a birth or a floor. Of two refills, one must be later.
     fn own_timestamp(&self, change: &Change<'_>) -> Timestamp {
-        let regions = self.state.coverage.incarnations.keys().zip(1..);
+        let regions = self.data.state().coverage.incarnations.keys().zip(1..);
         let before = regions.take_while(|(it, _)| **it < change.dot.origin.region);
         let own = before.last().map_or(0, |(_, count)| count % REGIONS_APART);
         let Timestamp { micros, logical } = change.timestamp;

@@ -9,17 +9,18 @@ use serde::{Deserialize, Serialize};
 use crate::model::element::KeyType;
 use crate::model::record::{Expired, Record, Version};
 use crate::model::store::{Store, StoreError};
+use crate::state::change::Change;
+use crate::state::read::read_record;
+use crate::state::scan_records;
 use crate::{
     Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, Trim, TrimRange,
     Wall, Write, WriteOp,
 };
 
+use super::RedisKeys;
 use super::change::KeyChange;
 use super::deadlines::ExpireIf;
 use super::view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, latest};
-use crate::state::read::read_record;
-use crate::state::write::Change;
-use crate::state::{StateMachine, scan_records};
 
 /// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -165,9 +166,9 @@ impl KeyUpdate {
     }
 }
 
-impl StateMachine {
+impl RedisKeys<'_> {
     /// Removes all elements except the unexpired ones of the types that `is_kept` accepts.
-    pub(in crate::state) fn keep_only(
+    pub(super) fn keep_only(
         &mut self,
         view: &KeyView,
         is_kept: &dyn Fn(KeyType) -> bool,
@@ -180,7 +181,7 @@ impl StateMachine {
             let spared: BTreeSet<Collection> = kept.filter_map(KeyType::collection).collect();
             for collection in [Collection::Set, Collection::Map] {
                 if !spared.contains(&collection) {
-                    self.clear(collection, change, store)?;
+                    self.elements().clear(collection, change, store)?;
                 }
             }
             for &collection in &spared {
@@ -225,7 +226,7 @@ impl StateMachine {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let applied = self.state.coverage.applied.iter();
+        let applied = self.data.state().coverage.applied.iter();
         let mut upto: BTreeMap<Origin, u64> = applied.map(|dot| (dot.origin, dot.number)).collect();
         let mut sums_upto = upto.clone();
         let (mut clears, mut hidden, mut hidden_sums) = (Clears::default(), 0, 0);
@@ -254,8 +255,8 @@ impl StateMachine {
             ControlFlow::Continue(())
         })?;
 
-        let hides_sums =
-            hidden_sums > self.resets_max && Feature::ClearedSums.is_in(self.state.cluster_version);
+        let hides_sums = hidden_sums > self.data.resets_max()
+            && Feature::ClearedSums.is_in(self.data.state().cluster_version);
         if hidden <= SMALL_KEY_RECORDS && !hides_sums {
             return Ok(());
         }
@@ -271,7 +272,8 @@ impl StateMachine {
             range: TrimRange::Sums,
             observed: observed(sums_upto),
         });
-        self.put_clear(collection, observed(upto), sums, change, store)
+        self.elements()
+            .put_clear(collection, observed(upto), sums, change, store)
     }
 
     /// Removes the versions or sums of an element that a view hides. Without a view, all of them.
@@ -299,13 +301,13 @@ impl StateMachine {
             }
         }
         if is_changed && let Some(record) = &record {
-            self.put(key, record, change, store)?;
+            self.elements().put(key, record, change, store)?;
         }
         Ok(())
     }
 
     /// Removes the value, the expiry or a birth, but nothing that another region has written later.
-    pub(in crate::state) fn remove_expired(
+    pub(super) fn remove_expired(
         &mut self,
         element: Element,
         change: &mut Change<'_>,
@@ -319,6 +321,7 @@ impl StateMachine {
             of: version.rank(),
             dot: change.dot,
         });
-        self.put(change.element(element), &tombstone, change, store)
+        self.elements()
+            .put(change.element(element), &tombstone, change, store)
     }
 }

@@ -16,8 +16,8 @@ impl State {
             require(is_new, "parts are kept only for changes that are missing")?;
         }
 
-        if let Phase::Revealing(cut) | Phase::Overdue(cut) = &self.staging.phase {
-            let has_arrived = self.missing(cut).next().is_none();
+        if let Phase::Revealing(frontier) | Phase::Overdue(frontier) = &self.staging.phase {
+            let has_arrived = self.missing(frontier).next().is_none();
             require(has_arrived, "all that a reveal needs has arrived")?;
         }
         Ok(())

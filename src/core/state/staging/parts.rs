@@ -5,13 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::element::is_stream_entry;
 use crate::model::store::{Store, StoreError, load, save};
-use crate::state::{LogPosition, Part, ReplicationBatch, Reply, Rules, StateMachine, names};
-use crate::{Element, Origin, PartitionId, Read, Record, RecordKey};
+use crate::state::partition::PartitionData;
+use crate::state::{LogPosition, Part, ReplicationBatch, Reply, data_model, names};
+use crate::{Origin, PartitionId, Read, Record, RecordKey};
 
-use super::StagingLimits;
-use super::queues::{Cut, Queue, Staging};
+use super::Receiver;
+use super::queues::{Frontier, Queue, Staging};
 use super::reveal::Revealed;
 use super::rows::{Body, INCOMPLETE, PART, PART_HASHES, PART_KEYS, SPACE, take_row};
 
@@ -23,7 +23,7 @@ pub(super) struct IncompleteEntry {
     latest: Part,
     parts: u64,
     bytes: u64,
-    needs: Cut,
+    needs: Frontier,
 }
 
 /// An entry of which all parts have arrived.
@@ -81,6 +81,39 @@ impl Staging {
         (entry.bytes > bytes).then_some(entry.upto)
     }
 
+    /// Deletes the incomplete entry of an origin, if it has one.
+    pub(super) fn drop_parts(
+        &mut self,
+        partition: PartitionId,
+        origin: Origin,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let Some(entry) = self.incomplete.remove(&origin) else {
+            return Ok(());
+        };
+
+        let rows = self.rows(partition);
+        let queue = Queue::Log(origin);
+        for index in 0..entry.parts {
+            let number = part_number(entry.upto, index);
+            let hashes: Vec<u128> = take_row(rows.name(PART_HASHES, queue, number), store)?;
+            rows.delete_outlines(queue, &hashes, store);
+            store.set(SPACE, rows.name(PART, queue, number), None);
+        }
+
+        self.save_incomplete(partition, store);
+        Ok(())
+    }
+
+    fn save_incomplete(&self, partition: PartitionId, store: &mut impl Store) {
+        let name = self.incomplete_row(partition);
+        if self.incomplete.is_empty() {
+            store.set(SPACE, name, None);
+        } else {
+            save(store, SPACE, name, &self.incomplete);
+        }
+    }
+
     fn incomplete_row(&self, partition: PartitionId) -> Vec<u8> {
         let mut name = names::staged(partition, self.generation);
         name.push(INCOMPLETE);
@@ -88,14 +121,13 @@ impl Staging {
     }
 }
 
-impl StateMachine {
+impl Receiver<'_> {
     /// Applies [`Inbound::Part`](super::Inbound::Part).
     pub(super) fn receive_part(
         &mut self,
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
         part: Part,
-        limits: StagingLimits,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
         if let Some(reply) = self.check_order(page) {
@@ -103,7 +135,7 @@ impl StateMachine {
         }
 
         let origin = page.origin;
-        let earlier = self.state.staging.incomplete.get(&origin);
+        let earlier = self.staging().incomplete.get(&origin);
         let earlier = earlier.filter(|it| it.upto == page.upto && it.latest.source == part.source);
         let position = earlier.map_or(LogPosition::after(page.after), |it| it.latest.end);
         if part.end <= position {
@@ -115,21 +147,23 @@ impl StateMachine {
 
         // A first part replaces those of another source.
         if earlier.is_none() {
-            self.drop_parts(origin, store)?;
+            self.data
+                .staging_mut()
+                .drop_parts(self.partition, origin, store)?;
         }
-        let Some(needs) = self.needs(page, outlines, limits.mode, store)? else {
+        let Some(needs) = self.needs(page, outlines, store)? else {
             return Ok(Reply::Ignored);
         };
 
-        let earlier = self.state.staging.incomplete.remove(&origin);
+        let earlier = self.data.staging_mut().incomplete.remove(&origin);
         let mut entry = earlier.unwrap_or(IncompleteEntry {
             upto: page.upto,
             latest: part,
             parts: 0,
             bytes: 0,
-            needs: Cut::default(),
+            needs: Frontier::default(),
         });
-        entry.bytes += self.save_part(page, outlines, entry.parts, limits, store);
+        entry.bytes += self.save_part(page, outlines, entry.parts, store);
         entry.parts += 1;
         entry.latest = part;
         entry.needs.join(&needs);
@@ -137,9 +171,9 @@ impl StateMachine {
         if part.is_last() {
             self.push_divided(page, entry, store);
         } else {
-            self.state.staging.incomplete.insert(origin, entry);
+            self.data.staging_mut().incomplete.insert(origin, entry);
         }
-        self.save_incomplete(store);
+        self.staging().save_incomplete(self.partition, store);
         Ok(Reply::Done)
     }
 
@@ -147,40 +181,40 @@ impl StateMachine {
     pub(super) fn merge_divided(
         &mut self,
         entry: &DividedEntry,
-        rules: &Rules,
         revealed: &mut Revealed,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let ReplicationBatch { origin, upto, .. } = entry.page;
         let queue = Queue::Log(origin);
-        let row = |this: &Self, kind, index| this.row(kind, queue, part_number(upto, index));
+        let rows = self.rows();
+        let row = |kind, index| rows.name(kind, queue, part_number(upto, index));
 
         if entry.merged_parts == entry.parts {
             let mut keys = Vec::new();
             for index in 0..entry.parts {
-                keys.append(&mut take_row(row(self, PART_KEYS, index), store)?);
+                keys.append(&mut take_row(row(PART_KEYS, index), store)?);
             }
-            revealed.add(self.end_divided(&entry.page, &keys, rules, store)?);
+            revealed.add(self.end_divided(&entry.page, &keys, store)?);
             return Ok(());
         }
 
         let index = entry.merged_parts;
-        let body: Body = take_row(row(self, PART, index), store)?;
-        let hashes: Vec<u128> = take_row(row(self, PART_HASHES, index), store)?;
-        self.delete_outlines(queue, &hashes, store);
+        let body: Body = take_row(row(PART, index), store)?;
+        let hashes: Vec<u128> = take_row(row(PART_HASHES, index), store)?;
+        rows.delete_outlines(queue, &hashes, store);
 
-        let is_overtaken = upto <= self.state.coverage.applied.get(origin);
+        let is_overtaken = upto <= self.data.state().coverage.applied.get(origin);
         let keys = if !is_overtaken && let Body::Changes(part, outlined) = &body {
-            let (reply, keys) = self.merge_part(part, outlined, rules, store)?;
+            let (reply, keys) = self.merger().merge_part(part, outlined, store)?;
             revealed.add(reply);
             revealed.bytes += body.size();
             keys
         } else {
-            self.merge_body(queue, body, rules, revealed, store)?;
+            self.merge_body(queue, body, revealed, store)?;
             Vec::new()
         };
 
-        save(store, SPACE, row(self, PART_KEYS, index), &keys);
+        save(store, SPACE, row(PART_KEYS, index), &keys);
         Ok(())
     }
 
@@ -189,56 +223,16 @@ impl StateMachine {
         &mut self,
         page: &ReplicationBatch,
         keys: &[RecordKey],
-        rules: &Rules,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
-        let mut reply = self.merge_page(page, keys, rules, store)?;
+        let mut reply = self.merger().merge_page(page, keys, store)?;
 
-        // The parts have reported their changes. But if clients have looked since, what waits for the version vector changes again:
-        // the keys of a cache, and the entries of a stream.
-        let was_seen = self.state.staging.is_merging() && !self.state.staging.is_revealing();
-        let may_be_cache = self.partition.own_place().is_some();
-        let is_in_stream =
-            |key: &RecordKey| matches!(&key.element, Element::Item(at) if is_stream_entry(at));
+        // The parts have reported their changes. But if clients have looked since, what waits for the version vector changes again.
+        let was_seen = self.staging().is_merging() && !self.staging().is_revealing();
         if let Reply::Merged { changed, .. } = &mut reply {
-            changed.retain(|key| was_seen && (may_be_cache || is_in_stream(key)));
+            changed.retain(|key| was_seen && data_model::may_await_changes(self.data, key));
         }
         Ok(reply)
-    }
-
-    /// Deletes the parts of entries whose changes have come in another way, such as a scan.
-    pub(in crate::state) fn drop_overtaken_parts(
-        &mut self,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let entries = self.state.staging.incomplete.iter();
-        let overtaken = entries.filter(|(origin, it)| it.upto <= self.state.received(**origin));
-        for origin in Vec::from_iter(overtaken.map(|(origin, _)| *origin)) {
-            self.drop_parts(origin, store)?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the incomplete entry of an origin, if it has one.
-    pub(super) fn drop_parts(
-        &mut self,
-        origin: Origin,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let Some(entry) = self.state.staging.incomplete.remove(&origin) else {
-            return Ok(());
-        };
-
-        let queue = Queue::Log(origin);
-        for index in 0..entry.parts {
-            let number = part_number(entry.upto, index);
-            let hashes: Vec<u128> = take_row(self.row(PART_HASHES, queue, number), store)?;
-            self.delete_outlines(queue, &hashes, store);
-            store.set(SPACE, self.row(PART, queue, number), None);
-        }
-
-        self.save_incomplete(store);
-        Ok(())
     }
 
     /// Returns the size of the part.
@@ -247,17 +241,17 @@ impl StateMachine {
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
         index: u64,
-        limits: StagingLimits,
         store: &mut impl Store,
     ) -> u64 {
         let queue = Queue::Log(page.origin);
         let outlined = outlines.iter().map(|(key, _)| key.clone());
         let body = Body::Changes(page.clone(), outlined.collect());
-        let hashes = self.save_outlines(queue, &body, limits.outline_bytes_min, store);
+        let rows = self.rows();
+        let hashes = rows.save_outlines(queue, &body, self.limits.outline_bytes_min, store);
 
         let number = part_number(page.upto, index);
-        save(store, SPACE, self.row(PART, queue, number), &body);
-        save(store, SPACE, self.row(PART_HASHES, queue, number), &hashes);
+        save(store, SPACE, rows.name(PART, queue, number), &body);
+        save(store, SPACE, rows.name(PART_HASHES, queue, number), &hashes);
         body.size()
     }
 
@@ -282,19 +276,23 @@ impl StateMachine {
 
         self.waive_if_torn(last, &mut entry.needs);
         let position = (Queue::Log(last.origin), last.upto);
-        self.push_staged(position, &entry.needs, &body, 0, store);
-        self.request_step();
+        self.push_staged(position, &entry.needs, &body, store);
+        self.data.staging_mut().request_step();
     }
+}
 
-    fn save_incomplete(&self, store: &mut impl Store) {
-        let staging = &self.state.staging;
-        let name = staging.incomplete_row(self.partition);
-        if staging.incomplete.is_empty() {
-            store.set(SPACE, name, None);
-        } else {
-            save(store, SPACE, name, &staging.incomplete);
-        }
+/// Deletes the parts of entries whose changes have come in another way, such as a scan.
+pub(in crate::state) fn drop_overtaken_parts(
+    data: &mut PartitionData,
+    store: &mut impl Store,
+) -> Result<(), StoreError> {
+    let partition = data.id();
+    let entries = data.state().staging.incomplete.iter();
+    let overtaken = entries.filter(|(origin, it)| it.upto <= data.state().received(**origin));
+    for origin in Vec::from_iter(overtaken.map(|(origin, _)| *origin)) {
+        data.staging_mut().drop_parts(partition, origin, store)?;
     }
+    Ok(())
 }
 
 /// The number of a part's rows, from the last change of its entry.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::store::{ColumnFamily, StoreError, load};
+use crate::model::store::{ColumnFamily, Store, StoreError, load};
 use crate::state::{State, names};
 use crate::{Dot, Origin, PartitionId, Read, RegionId, VersionVector};
 
@@ -21,9 +21,9 @@ pub enum Queue {
 
 /// A number in each queue. Like a version vector, it includes all lower ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Cut(BTreeMap<Queue, u64>);
+pub(super) struct Frontier(BTreeMap<Queue, u64>);
 
-impl Cut {
+impl Frontier {
     pub(super) fn of(changes: &VersionVector) -> Self {
         let numbers = changes.iter().map(|it| (Queue::Log(it.origin), it.number));
         Self(numbers.collect())
@@ -65,7 +65,7 @@ impl Cut {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) number: u64,
-    pub(super) needs: Cut,
+    pub(super) needs: Frontier,
     pub(super) bytes: u64,
     pub(super) batches: u64,
 }
@@ -77,39 +77,39 @@ pub(super) struct Extent {
     pub(super) merged: Header,
     pub(super) last: Header,
     /// What the first batch is known to need, directly or through others.
-    pub(super) wanted: Cut,
+    pub(super) wanted: Frontier,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) enum Phase {
-    /// A cut is merged when it is closed.
+    /// A frontier is merged when it is closed.
     #[default]
     Gathering,
-    /// A closed cut is merged in steps. Clients wait for the last.
-    Revealing(Cut),
+    /// A closed frontier is merged in steps. Clients wait for the last.
+    Revealing(Frontier),
     /// That has taken too long. Clients see the remaining steps.
-    Overdue(Cut),
+    Overdue(Frontier),
     /// Too much was staged. All is merged in steps, and clients see each.
     Overflowing,
 }
 
-/// The staged batches of a partition.
+/// The staged batches of a partition. Only the files of this folder can change them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Staging {
     pub(super) queues: BTreeMap<Queue, Extent>,
     pub(super) phase: Phase,
     /// The last number in [`Queue::Scan`].
     pub(super) scan_batches: u64,
-    /// Whether a cut may be closed.
+    /// Whether a frontier may be closed.
     pub(super) may_reveal: bool,
     /// Incarnations that became known during a reveal. They would make its remaining batches outdated.
     pub(super) incarnations: BTreeMap<RegionId, u32>,
     /// While discarded rows are left: the last that was deleted.
     pub(super) garbage_after: Option<Vec<u8>>,
     /// How often the queues were discarded.
-    pub(crate) generation: u64,
+    pub(super) generation: u64,
     /// How many [steps](super::Step) were applied.
-    pub(crate) steps: u64,
+    pub(super) steps: u64,
     /// For each origin, the entry of which only the first parts have arrived. It is stored apart.
     #[serde(skip)]
     pub(super) incomplete: BTreeMap<Origin, IncompleteEntry>,
@@ -123,8 +123,33 @@ impl Staging {
         Ok(load(store, ColumnFamily::Meta, &names::staging(partition))?.unwrap_or_default())
     }
 
-    /// Whether a part of a closed cut is merged. Other regions get no records meanwhile.
-    pub(crate) fn is_within_cut(&self) -> bool {
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// Has a step look for closed frontiers, because something has arrived.
+    pub(super) fn request_step(&mut self) {
+        self.may_reveal = !self.queues.is_empty();
+    }
+
+    /// During an upgrade, staged batches may wait for changes that come by the old protocol.
+    pub(in crate::state) fn on_legacy_merge(
+        &mut self,
+        partition: PartitionId,
+        store: &mut impl Store,
+    ) {
+        if self.bytes() > 0 {
+            self.request_step();
+            self.save(partition, store);
+        }
+    }
+
+    /// Whether a part of a closed frontier is merged. Other regions get no records meanwhile.
+    pub(crate) fn is_within_frontier(&self) -> bool {
         matches!(self.phase, Phase::Revealing(_) | Phase::Overdue(_))
     }
 
@@ -139,7 +164,7 @@ impl Staging {
         extents.map(|it| it.last.bytes - it.merged.bytes).sum()
     }
 
-    /// Whether steps are merging a cut or an overflow.
+    /// Whether steps are merging a frontier or an overflow.
     pub(crate) fn is_merging(&self) -> bool {
         self.phase != Phase::Gathering
     }
@@ -156,7 +181,7 @@ impl Staging {
 
     /// The last staged change of each origin.
     pub(crate) fn changes(&self) -> VersionVector {
-        let mut ends = Cut::default();
+        let mut ends = Frontier::default();
         for (queue, extent) in &self.queues {
             ends.add(*queue, extent.last.number);
         }
@@ -189,9 +214,10 @@ impl State {
         queues.flat_map(|(queue, extent)| self.missing(&extent.wanted).map(|it| (*queue, it)))
     }
 
-    /// The parts of a cut that have not arrived.
-    pub(super) fn missing(&self, cut: &Cut) -> impl Iterator<Item = (Queue, u64)> {
-        cut.iter()
+    /// The parts of a frontier that have not arrived.
+    pub(super) fn missing(&self, frontier: &Frontier) -> impl Iterator<Item = (Queue, u64)> {
+        frontier
+            .iter()
             .filter(|(queue, number)| *number > self.received_in(*queue))
     }
 

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::store::{Store, StoreError};
-use crate::state::{
-    Part, ReplicationBatch, Reply, Rules, ScanBatch, StateMachine, size_of_records,
-};
-use crate::{Coverage, Dot, Read, Record, RecordKey};
+use crate::state::merge::has_merged;
+use crate::state::{Part, ReplicationBatch, Reply, ScanBatch, size_of_records};
+use crate::{Dot, Read, Record, RecordKey};
 
+use super::Receiver;
 use super::needs::{causes_of_page, needs_of_page};
-use super::queues::{Cut, Phase, Queue};
+use super::queues::{Frontier, Phase, Queue};
 use super::reveal::{Revealed, Step};
 use super::rows::Body;
 
@@ -50,7 +50,7 @@ impl Inbound {
     }
 }
 
-/// The leader's [settings](crate::replicate::Settings) for staging. Commands carry them, like [`Rules`].
+/// The leader's [settings](crate::replicate::Settings) for staging. Commands carry them, like [`Rules`](crate::Rules).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StagingLimits {
     /// What a batch needs, and what becomes of it if that is missing.
@@ -98,34 +98,28 @@ impl TryFrom<u8> for StagingMode {
     }
 }
 
-impl StateMachine {
+impl Receiver<'_> {
     /// Applies [`Command::Receive`](crate::Command::Receive).
     pub(in crate::state) fn receive(
         &mut self,
         inbound: &Inbound,
-        rules: &Rules,
-        limits: StagingLimits,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
-        let before = self.state.staging.clone();
-        self.staging_mode = Some(limits.mode);
+        let before = self.staging().clone();
 
         let reply = match inbound {
-            Inbound::Changes(page, outlines) => {
-                self.receive_page(page, outlines, rules, limits, store)?
-            }
+            Inbound::Changes(page, outlines) => self.receive_page(page, outlines, store)?,
             Inbound::Part(page, outlines, part) => {
-                self.receive_part(page, outlines, *part, limits, store)?
+                self.receive_part(page, outlines, *part, store)?
             }
-            Inbound::Scan(batch) => self.receive_scan(batch, rules, limits, store)?,
+            Inbound::Scan(batch) => self.receive_scan(batch, store)?,
             Inbound::EndScan => self.end_scan(store)?,
             Inbound::Step(earlier, _) if *earlier != before.steps => Reply::Done,
-            Inbound::Step(_, step) => self.step(*step, rules, limits, store)?,
+            Inbound::Step(_, step) => self.step(*step, store)?,
         };
 
-        self.staging_mode = None;
-        if self.state.staging != before {
-            self.save_staging(store);
+        if *self.staging() != before {
+            self.staging().save(self.partition, store);
         }
         Ok(reply)
     }
@@ -134,8 +128,6 @@ impl StateMachine {
         &mut self,
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
-        rules: &Rules,
-        limits: StagingLimits,
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
         if let Some(reply) = self.check_order(page) {
@@ -144,8 +136,10 @@ impl StateMachine {
 
         // This batch replaces the parts, so none of its outlines may rely on them.
         let origin = page.origin;
-        self.drop_parts(origin, store)?;
-        let Some(mut needs) = self.needs(page, outlines, limits.mode, store)? else {
+        self.data
+            .staging_mut()
+            .drop_parts(self.partition, origin, store)?;
+        let Some(mut needs) = self.needs(page, outlines, store)? else {
             return Ok(Reply::Ignored);
         };
         self.waive_if_torn(page, &mut needs);
@@ -153,49 +147,49 @@ impl StateMachine {
         let queue = Queue::Log(origin);
         let changes = needs.changes();
         let is_whole = changes.iter().all(|dot| {
-            self.state.coverage.applied.covers(dot)
+            self.data.state().coverage.applied.covers(dot)
                 || dot.origin == origin && dot.number <= page.upto
         });
-        let is_next = !self.state.staging.queues.contains_key(&queue)
+        let is_next = !self.staging().queues.contains_key(&queue)
             && needs.get(Queue::Scan) == 0
-            && !self.state.staging.is_within_cut();
+            && !self.staging().is_within_frontier();
 
         let mut revealed = Revealed::default();
         let outlined: Vec<_> = outlines.iter().map(|(key, _)| key.clone()).collect();
-        if is_next && (is_whole || !limits.mode.may_stage) {
-            self.show_early(&changes);
-            revealed.add(self.merge_page(page, &outlined, rules, store)?);
+        if is_next && (is_whole || !self.limits.mode.may_stage) {
+            self.data.show_early(changes.iter());
+            revealed.add(self.merger().merge_page(page, &outlined, store)?);
         } else {
             let body = Body::Changes(page.clone(), outlined);
             let position = (queue, page.upto);
-            self.push_staged(position, &needs, &body, limits.outline_bytes_min, store);
+            self.push_staged(position, &needs, &body, store);
         }
 
-        if self.state.staging.phase == Phase::Gathering {
-            self.reveal_small_cuts(rules, limits, &mut revealed, store)?;
+        if self.staging().phase == Phase::Gathering {
+            self.reveal_small_frontiers(&mut revealed, store)?;
         }
         Ok(revealed.into_reply())
     }
 
     /// The reply to a batch that would leave a gap, is outdated, or brings nothing new.
     pub(super) fn check_order(&self, page: &ReplicationBatch) -> Option<Reply> {
-        let received = self.state.received(page.origin);
-        if page.after > received || self.is_outdated(&page.sender) {
+        let received = self.data.state().received(page.origin);
+        if page.after > received || self.data.is_outdated(&page.sender) {
             return Some(Reply::Ignored);
         }
         (page.upto <= received).then_some(Reply::Done)
     }
 
     /// If clients see only a part of a batch's origin already, waiting for the rest of it would gain nothing.
-    pub(super) fn waive_if_torn(&mut self, page: &ReplicationBatch, needs: &mut Cut) {
+    pub(super) fn waive_if_torn(&mut self, page: &ReplicationBatch, needs: &mut Frontier) {
         let origin = page.origin;
         let queue = Queue::Log(origin);
-        if !self.state.staging.is_within_cut()
-            && self.state.torn().any(|it| it == origin)
+        if !self.staging().is_within_frontier()
+            && self.data.state().torn().any(|it| it == origin)
             && needs.get(queue) > page.upto
         {
             let number = needs.replace(queue, page.upto);
-            self.state.ahead.add(Dot { origin, number });
+            self.data.show_early([Dot { origin, number }]);
         }
     }
 
@@ -204,62 +198,25 @@ impl StateMachine {
         &self,
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
-        mode: StagingMode,
         store: &impl Read,
-    ) -> Result<Option<Cut>, StoreError> {
-        let mut needs = Cut::of(&needs_of_page(page, outlines));
-        if mode.is_causal {
-            needs.join(&Cut::of(&causes_of_page(page)));
+    ) -> Result<Option<Frontier>, StoreError> {
+        let mut needs = Frontier::of(&needs_of_page(page, outlines));
+        if self.limits.mode.is_causal {
+            needs.join(&Frontier::of(&causes_of_page(page)));
         }
 
+        let staging = self.staging();
         for outline in outlines {
-            if self.has_staged(Queue::Log(page.origin), outline, store)? {
+            if staging.has_staged(self.partition, Queue::Log(page.origin), outline, store)? {
                 continue;
             }
 
-            if self.has_staged(Queue::Scan, outline, store)? {
-                needs.add(Queue::Scan, self.state.staging.scan_batches);
-            } else if !self.has_merged(&outline.0, &outline.1, &page.sender, store)? {
+            if staging.has_staged(self.partition, Queue::Scan, outline, store)? {
+                needs.add(Queue::Scan, staging.scan_batches);
+            } else if !has_merged(self.data, &outline.0, &outline.1, &page.sender, store)? {
                 return Ok(None);
             }
         }
         Ok(Some(needs))
-    }
-
-    /// Stages a batch of a scan. Its range may lack records because of any change of the sender, and it needs the rest of the scan.
-    pub(in crate::state) fn stage_scan(
-        &mut self,
-        batch: &ScanBatch,
-        limits: StagingLimits,
-        store: &mut impl Store,
-    ) {
-        let number = self.state.staging.scan_batches + 1;
-        let mut needs = Cut::of(&batch.sender.applied);
-        needs.add(Queue::Scan, number + 1);
-
-        let body = Body::Scanned(batch.records.clone(), batch.sender.clone());
-        let position = (Queue::Scan, number);
-        self.push_staged(position, &needs, &body, limits.outline_bytes_min, store);
-    }
-
-    /// Ends a staged scan. If it has brought the changes of a target, the logs go on after them.
-    pub(in crate::state) fn stage_scan_end(
-        &mut self,
-        target: Option<Coverage>,
-        store: &mut impl Store,
-    ) {
-        let number = self.state.staging.scan_batches + 1;
-        let mut needs = Cut::default();
-        needs.add(Queue::Scan, number);
-
-        for dot in target.iter().flat_map(|it| it.applied.iter()) {
-            if dot.number > self.state.received(dot.origin) {
-                let position = (Queue::Log(dot.origin), dot.number);
-                self.push_staged(position, &needs, &Body::Marker, 0, store);
-            }
-        }
-
-        let body = target.map_or(Body::Marker, Body::Adoption);
-        self.push_staged((Queue::Scan, number), &needs, &body, 0, store);
     }
 }

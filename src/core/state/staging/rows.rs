@@ -1,6 +1,5 @@
 //! Stores staged batches. Each has a header, a body, and a row for each record that a later batch may bring as an outline.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -10,11 +9,12 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::model::codec;
 use crate::model::store::{ColumnFamily, Span, Store, StoreError, continue_if, load, save};
-use crate::state::{ReplicationBatch, StateMachine, entries, names, size_of_records};
-use crate::{Coverage, Feature, Read, Record, RecordKey, RegionId};
+use crate::state::{ReplicationBatch, Staging, entries, names, size_of_records};
+use crate::{Coverage, PartitionId, Read, Record, RecordKey};
 
+use super::Receiver;
 use super::parts::DividedEntry;
-use super::queues::{Cut, Extent, Header, Phase, Queue};
+use super::queues::{Extent, Frontier, Header, Queue};
 
 pub(super) const SPACE: ColumnFamily = ColumnFamily::Logs;
 const HEADER: u8 = b'h';
@@ -106,21 +106,185 @@ pub(super) fn take_row<T: DeserializeOwned>(
     Ok(value)
 }
 
-impl StateMachine {
+/// The rows of what a partition has staged since its queues were last discarded.
+#[derive(Clone, Copy)]
+pub(super) struct Rows {
+    partition: PartitionId,
+    generation: u64,
+}
+
+impl Rows {
+    pub(super) fn name(self, kind: u8, queue: Queue, number: impl Into<u128>) -> Vec<u8> {
+        let mut name = names::staged(self.partition, self.generation);
+        name.push(kind);
+
+        match queue {
+            Queue::Scan => name.push(0),
+            Queue::Log(origin) => {
+                name.push(1);
+                name.extend(origin.region.0.to_be_bytes());
+                name.extend(origin.incarnation.to_be_bytes());
+            }
+        }
+
+        name.extend(number.into().to_be_bytes());
+        name
+    }
+
+    /// Notes the records of a body that may come again as outlines. Returns their hashes.
+    pub(super) fn save_outlines(
+        self,
+        queue: Queue,
+        body: &Body,
+        bytes_min: usize,
+        store: &mut impl Store,
+    ) -> Vec<u128> {
+        let hashes = body.outline_hashes(bytes_min);
+        for hash in &hashes {
+            store.set(SPACE, self.name(OUTLINE, queue, *hash), Some(Bytes::new()));
+        }
+        hashes
+    }
+
+    pub(super) fn delete_outlines(self, queue: Queue, hashes: &[u128], store: &mut impl Store) {
+        for hash in hashes {
+            store.set(SPACE, self.name(OUTLINE, queue, *hash), None);
+        }
+    }
+
+    /// The header of the staged batch that includes a number.
+    pub(super) fn header(
+        self,
+        queue: Queue,
+        number: u64,
+        store: &impl Read,
+    ) -> Result<Header, StoreError> {
+        let span = Span {
+            from: self.name(HEADER, queue, number),
+            to: Some(self.name(HEADER, queue, u128::MAX)),
+        };
+
+        let mut first = None;
+        entries(store, SPACE, &span, |_, header| {
+            first = Some(header);
+            ControlFlow::Break(())
+        })?;
+        first.ok_or(StoreError::Damaged {
+            space: SPACE,
+            name: span.from,
+        })
+    }
+}
+
+impl Staging {
+    pub(super) fn rows(&self, partition: PartitionId) -> Rows {
+        Rows {
+            partition,
+            generation: self.generation,
+        }
+    }
+
+    /// Removes the first batch of a queue. A divided entry is returned once for each part, and is removed only after that.
+    pub(super) fn pop(
+        &mut self,
+        partition: PartitionId,
+        queue: Queue,
+        store: &mut impl Store,
+    ) -> Result<(Header, Body), StoreError> {
+        let rows = self.rows(partition);
+        let extent = self.queues.remove(&queue).unwrap_or_default();
+        let header = rows.header(queue, extent.merged.number + 1, store)?;
+
+        let name = rows.name(BODY, queue, header.number);
+        let (body, hashes): (Body, Vec<u128>) = take_row(name.clone(), store)?;
+        if let Body::Divided(entry) = &body
+            && let Some(rest) = entry.after_next_part()
+        {
+            save(store, SPACE, name, &(&Body::Divided(rest), hashes));
+            self.queues.insert(queue, extent);
+            return Ok((header, body));
+        }
+
+        store.set(SPACE, rows.name(HEADER, queue, header.number), None);
+        rows.delete_outlines(queue, &hashes, store);
+
+        if header.number < extent.last.number {
+            let rest = Extent {
+                merged: header.clone(),
+                last: extent.last,
+                wanted: Frontier::default(),
+            };
+            self.queues.insert(queue, rest);
+        }
+        Ok((header, body))
+    }
+
+    /// Whether a queue has the record of an outline.
+    pub(super) fn has_staged(
+        &self,
+        partition: PartitionId,
+        queue: Queue,
+        (key, outline): &(RecordKey, Record),
+        store: &impl Read,
+    ) -> Result<bool, StoreError> {
+        if !self.queues.contains_key(&queue) && self.incomplete.is_empty() {
+            return Ok(false);
+        }
+
+        let name = self
+            .rows(partition)
+            .name(OUTLINE, queue, outline_hash(key, outline));
+        Ok(store.get(SPACE, &name)?.is_some())
+    }
+
+    /// Deletes about so many bytes of discarded rows.
+    pub(super) fn delete_discarded(
+        &mut self,
+        partition: PartitionId,
+        bytes_max: u64,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let Some(after) = &self.garbage_after else {
+            return Ok(());
+        };
+        let current = names::staged(partition, self.generation);
+        let span = names::all_staged(partition).before(&current);
+
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        store.range(SPACE, &span.after(after), &mut |name, stored| {
+            found.push(name.to_vec());
+            bytes += (OVERHEAD_BYTES + stored.len()) as u64;
+            continue_if(bytes < bytes_max)
+        })?;
+
+        self.garbage_after = found.last().cloned();
+        for name in found {
+            store.set(SPACE, name, None);
+        }
+        Ok(())
+    }
+
+    pub(super) fn save(&self, partition: PartitionId, store: &mut impl Store) {
+        let name = names::staging(partition);
+        save(store, ColumnFamily::Meta, name, self);
+    }
+}
+
+impl Receiver<'_> {
     /// Appends a batch to a queue.
     pub(super) fn push_staged(
         &mut self,
         (queue, number): (Queue, u64),
-        needs: &Cut,
+        needs: &Frontier,
         body: &Body,
-        outline_bytes_min: usize,
         store: &mut impl Store,
     ) {
         let start = Header {
-            number: self.state.received_in(queue),
+            number: self.data.state().received_in(queue),
             ..Header::default()
         };
-        let staging = &mut self.state.staging;
+        let staging = self.data.staging_mut();
         let extent = staging.queues.entry(queue).or_insert_with(|| Extent {
             merged: start,
             ..Extent::default()
@@ -140,190 +304,14 @@ impl StateMachine {
             staging.scan_batches = number;
         }
 
-        let hashes = self.save_outlines(queue, body, outline_bytes_min, store);
-        save(store, SPACE, self.row(HEADER, queue, number), &header);
-        save(store, SPACE, self.row(BODY, queue, number), &(body, hashes));
-    }
-
-    /// Notes the records of a body that may come again as outlines. Returns their hashes.
-    pub(super) fn save_outlines(
-        &self,
-        queue: Queue,
-        body: &Body,
-        bytes_min: usize,
-        store: &mut impl Store,
-    ) -> Vec<u128> {
-        let hashes = body.outline_hashes(bytes_min);
-        for hash in &hashes {
-            store.set(SPACE, self.row(OUTLINE, queue, *hash), Some(Bytes::new()));
-        }
-        hashes
-    }
-
-    pub(super) fn delete_outlines(&self, queue: Queue, hashes: &[u128], store: &mut impl Store) {
-        for hash in hashes {
-            store.set(SPACE, self.row(OUTLINE, queue, *hash), None);
-        }
-    }
-
-    /// Removes the first batch of a queue. A divided entry is returned once for each part, and is removed only after that.
-    pub(super) fn pop_staged(
-        &mut self,
-        queue: Queue,
-        store: &mut impl Store,
-    ) -> Result<(Header, Body), StoreError> {
-        let extent = self.state.staging.queues.remove(&queue).unwrap_or_default();
-        let header = self.staged_header(queue, extent.merged.number + 1, store)?;
-
-        let name = self.row(BODY, queue, header.number);
-        let (body, hashes): (Body, Vec<u128>) = take_row(name.clone(), store)?;
-        if let Body::Divided(entry) = &body
-            && let Some(rest) = entry.after_next_part()
-        {
-            save(store, SPACE, name, &(&Body::Divided(rest), hashes));
-            self.state.staging.queues.insert(queue, extent);
-            return Ok((header, body));
-        }
-
-        store.set(SPACE, self.row(HEADER, queue, header.number), None);
-        self.delete_outlines(queue, &hashes, store);
-
-        if header.number < extent.last.number {
-            let rest = Extent {
-                merged: header.clone(),
-                last: extent.last,
-                wanted: Cut::default(),
-            };
-            self.state.staging.queues.insert(queue, rest);
-        }
-        Ok((header, body))
-    }
-
-    /// The header of the staged batch that includes a number.
-    pub(super) fn staged_header(
-        &self,
-        queue: Queue,
-        number: u64,
-        store: &impl Read,
-    ) -> Result<Header, StoreError> {
-        let span = Span {
-            from: self.row(HEADER, queue, number),
-            to: Some(self.row(HEADER, queue, u128::MAX)),
-        };
-
-        let mut first = None;
-        entries(store, SPACE, &span, |_, header| {
-            first = Some(header);
-            ControlFlow::Break(())
-        })?;
-        first.ok_or(StoreError::Damaged {
-            space: SPACE,
-            name: span.from,
-        })
-    }
-
-    /// Whether a queue has the record of an outline.
-    pub(super) fn has_staged(
-        &self,
-        queue: Queue,
-        (key, outline): &(RecordKey, Record),
-        store: &impl Read,
-    ) -> Result<bool, StoreError> {
-        let staging = &self.state.staging;
-        if !staging.queues.contains_key(&queue) && staging.incomplete.is_empty() {
-            return Ok(false);
-        }
-
-        let name = self.row(OUTLINE, queue, outline_hash(key, outline));
-        Ok(store.get(SPACE, &name)?.is_some())
-    }
-
-    /// Forgets all staged batches, so that they are fetched again. Steps delete their rows.
-    pub(in crate::state) fn discard_staged(&mut self, store: &mut impl Store) {
-        if self.state.staging.queues.is_empty() && self.state.staging.incomplete.is_empty() {
-            return;
-        }
-        if self.state.staging.has_scan() {
-            self.set_scan(None, store);
-            self.clear_slices(store);
-        }
-
-        let staging = &mut self.state.staging;
-        staging.queues.clear();
-        staging.incomplete.clear();
-        staging.phase = Phase::Gathering;
-        staging.generation += 1;
-        staging.garbage_after.get_or_insert_default();
-        self.save_staging(store);
-    }
-
-    /// Applies [`Command::Incarnations`](crate::Command::Incarnations). During a reveal, they take effect at its end.
-    pub(in crate::state) fn learn_incarnations(
-        &mut self,
-        incarnations: &BTreeMap<RegionId, u32>,
-        store: &mut impl Store,
-    ) {
-        // An overflow may be between two parts of an entry, whose records would then be in no log.
-        let staging = &self.state.staging;
-        let has_parts = Feature::BatchParts.is_in(self.state.cluster_version);
-        let must_wait = staging.is_within_cut() || has_parts && staging.is_merging();
-        if !must_wait {
-            return self.merge_incarnations(incarnations, store);
-        }
-
-        for (region, incarnation) in incarnations {
-            let known = self.state.staging.incarnations.entry(*region).or_default();
-            *known = (*known).max(*incarnation);
-        }
-        self.save_staging(store);
-    }
-
-    /// Deletes about so many bytes of discarded rows.
-    pub(super) fn delete_discarded(
-        &mut self,
-        bytes_max: u64,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let Some(after) = &self.state.staging.garbage_after else {
-            return Ok(());
-        };
-        let current = names::staged(self.partition, self.state.staging.generation);
-        let span = names::all_staged(self.partition).before(&current);
-
-        let mut found = Vec::new();
-        let mut bytes = 0;
-        store.range(SPACE, &span.after(after), &mut |name, stored| {
-            found.push(name.to_vec());
-            bytes += (OVERHEAD_BYTES + stored.len()) as u64;
-            continue_if(bytes < bytes_max)
-        })?;
-
-        self.state.staging.garbage_after = found.last().cloned();
-        for name in found {
-            store.set(SPACE, name, None);
-        }
-        Ok(())
-    }
-
-    pub(in crate::state) fn save_staging(&self, store: &mut impl Store) {
-        let name = names::staging(self.partition);
-        save(store, ColumnFamily::Meta, name, &self.state.staging);
-    }
-
-    pub(super) fn row(&self, kind: u8, queue: Queue, number: impl Into<u128>) -> Vec<u8> {
-        let mut name = names::staged(self.partition, self.state.staging.generation);
-        name.push(kind);
-
-        match queue {
-            Queue::Scan => name.push(0),
-            Queue::Log(origin) => {
-                name.push(1);
-                name.extend(origin.region.0.to_be_bytes());
-                name.extend(origin.incarnation.to_be_bytes());
-            }
-        }
-
-        name.extend(number.into().to_be_bytes());
-        name
+        let rows = self.rows();
+        let hashes = rows.save_outlines(queue, body, self.limits.outline_bytes_min, store);
+        save(store, SPACE, rows.name(HEADER, queue, number), &header);
+        save(
+            store,
+            SPACE,
+            rows.name(BODY, queue, number),
+            &(body, hashes),
+        );
     }
 }

@@ -8,8 +8,10 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::model::store::{ColumnFamily, Store, StoreError, load};
 use crate::model::tables::{Extent, Offset};
-use crate::state::{StateMachine, names};
+use crate::state::names;
 use crate::{PartitionId, Read, Wall};
+
+use super::Tables;
 
 /// What a [`BoundedLog`] holds.
 pub(super) trait Entry: Serialize + DeserializeOwned {
@@ -60,7 +62,7 @@ impl<T: Entry> BoundedLog<T> {
         entry: T,
         until: Wall,
         place: u16,
-        machine: &mut StateMachine,
+        tables: &mut Tables<'_>,
         store: &mut impl Store,
     ) {
         let offset = self.extent.end;
@@ -72,16 +74,16 @@ impl<T: Entry> BoundedLog<T> {
             until,
             entry,
         };
-        machine.remember(self.key(offset.number), &stored, until, place, store);
+        tables.remember(self.key(offset.number), &stored, until, place, store);
         // Sweeps must keep pace with these, too.
-        machine.progress.written += 1;
+        tables.data.garbage_mut().count_written(1);
     }
 
     /// Deletes the oldest entries before their time, until the log is within a limit. Returns them.
     pub(super) fn trim(
         &mut self,
         bytes_max: u64,
-        machine: &mut StateMachine,
+        tables: &mut Tables<'_>,
         store: &mut impl Store,
     ) -> Result<Vec<T>, StoreError> {
         let mut trimmed = Vec::new();
@@ -91,7 +93,9 @@ impl<T: Entry> BoundedLog<T> {
                 continue;
             };
 
-            machine.forget(self.key(oldest.offset.number), oldest.until, store);
+            tables
+                .data
+                .forget_response(self.key(oldest.offset.number), oldest.until, store);
             self.extent.start.number += 1;
             self.extent.start.bytes += oldest.entry.bytes() as u64;
             trimmed.push(oldest.entry);

@@ -7,19 +7,20 @@ use crate::model::tables::{
     Definition, FillId, FillRecord, IndexKey, Schema, TableRef, TableVersion, table_prefix,
 };
 use crate::state::growth::Progress;
-use crate::state::{State, StateMachine, load_record, names};
+use crate::state::{State, load_record, names};
 use crate::{Feature, KeyspaceKind, Order, PartitionId, Read, Record, RecordKey};
 
+use super::Tables;
 use super::read::{definition, scan_index};
 
-impl StateMachine {
+impl Tables<'_> {
     /// After a loss of data, a grown partition can no longer vouch for a fill that its ancestors began; see [`may_have_lost_items`].
     pub(in crate::state) fn forget_ancestors(
         &self,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         if self.partition.kind() != KeyspaceKind::Tables
-            || !Feature::TableFills.is_in(self.state.cluster_version)
+            || !Feature::TableFills.is_in(self.data.state().cluster_version)
         {
             return Ok(());
         }
@@ -49,7 +50,7 @@ impl StateMachine {
         }
 
         let prefix = Bytes::from(table_prefix(&fill.hidden_table()));
-        let derivation = self.derivations.open(self.partition, &prefix, store)?;
+        let derivation = self.derivation(&prefix, store)?;
         if revision == FillId::ABANDONED {
             derivation.revision = TableVersion::DROPPED;
         } else {

@@ -6,6 +6,7 @@
 //! The items of a dropped table need no tombstones: its definition is in the same partition, and keeps them from being merged again.
 
 mod bounded_log;
+mod dependencies;
 mod fill;
 mod read;
 mod rebuild;
@@ -26,13 +27,16 @@ use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, load, s
 use crate::model::tables::{Definition, Effect, FillId, FillRecord, ItemKey, LocalKey};
 use crate::{Element, Expired, PartitionId, Read, Record, RecordKey, Timestamp, Version, Wall};
 
-use super::write::Change;
-use super::{StateMachine, names};
+use super::change::Change;
+use super::elements::Elements;
+use super::partition::PartitionData;
+use super::{SWEEP_BUDGET, names};
 
 use rows::{Derivation, Location, Row};
 
 pub use stream::ShortStream;
 
+pub(super) use dependencies::ItemDependencies;
 pub use fill::may_have_lost_items;
 pub(super) use fill::{fill_revision, keys_after};
 pub use read::{definition, item, local, open_transactions, read, response, table_count};
@@ -44,7 +48,7 @@ pub const RESPONSE_MICROS: u64 = 600_000_000;
 
 /// The derivations that the current command has used, by the prefixes of their tables.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Derivations(BTreeMap<Bytes, Derivation>);
+struct Derivations(BTreeMap<Bytes, Derivation>);
 
 impl Derivations {
     fn open(
@@ -63,7 +67,7 @@ impl Derivations {
     }
 
     /// Saves and forgets them.
-    pub(super) fn flush(&mut self, partition: PartitionId, store: &mut impl Store) {
+    fn flush(&mut self, partition: PartitionId, store: &mut impl Store) {
         for (prefix, derivation) in std::mem::take(&mut self.0) {
             save(
                 store,
@@ -75,9 +79,109 @@ impl Derivations {
     }
 }
 
-impl StateMachine {
+/// What the rules of tables keep in memory.
+#[derive(Clone, Debug)]
+pub(super) struct TablesState {
+    derivations: Derivations,
+    has_transactions: bool,
+    short_stream: Option<ShortStream>,
+    /// Whether the current command copies rows of a parent.
+    is_importing: bool,
+    /// What one step of a table's rebuild or purge spends.
+    rebuild_budget: usize,
+}
+
+impl TablesState {
+    pub(super) fn load(partition: PartitionId, store: &impl Read) -> Result<Self, StoreError> {
+        Ok(Self {
+            derivations: Derivations::default(),
+            has_transactions: !open_transactions(partition, store)?.is_empty(),
+            short_stream: None,
+            is_importing: false,
+            rebuild_budget: SWEEP_BUDGET,
+        })
+    }
+
+    pub(super) fn limit_rebuilds(&mut self, items: usize) {
+        self.rebuild_budget = items;
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        self.has_transactions
+    }
+
+    pub(super) fn short_stream(&self) -> Option<&ShortStream> {
+        self.short_stream.as_ref()
+    }
+
+    /// Until [`Self::end_import`], streams ignore all changes.
+    pub(super) fn begin_import(&mut self) {
+        self.is_importing = true;
+    }
+
+    pub(super) fn end_import(&mut self) {
+        self.is_importing = false;
+    }
+
+    /// Whether this is an item of a dropped table or an abandoned fill. One of an unknown generation is not: it may arrive before its
+    /// definition.
+    pub(super) fn is_dropped(
+        &self,
+        partition: PartitionId,
+        key: &RecordKey,
+        store: &impl Read,
+    ) -> Result<bool, StoreError> {
+        let Some((name, generation, _)) = ItemKey::of_record(key) else {
+            return Ok(false);
+        };
+        if let Some(known) = Location::of(key).and_then(|it| self.derivations.0.get(&it.prefix)) {
+            return Ok(known.is_dropped());
+        }
+        let version = definition(partition, name, store)?.table.version;
+        if version.generation < generation
+            && let Some(fill) = FillId::of(name, generation)
+        {
+            let revision = fill_revision(partition, fill, FillRecord::State, store)?;
+            return Ok(revision == FillId::ABANDONED);
+        }
+        Ok(version.has_dropped(generation))
+    }
+
+    /// Call it when a command ends.
+    pub(super) fn flush(&mut self, partition: PartitionId, store: &mut impl Store) {
+        self.derivations.flush(partition, store);
+    }
+}
+
+/// Writes items and definitions, and keeps indexes and streams in line with them.
+pub(super) struct Tables<'a> {
+    partition: PartitionId,
+    data: &'a mut PartitionData,
+}
+
+impl<'a> Tables<'a> {
+    pub(super) fn new(data: &'a mut PartitionData) -> Self {
+        let partition = data.id();
+        Self { partition, data }
+    }
+
+    /// Applies the effects of one write.
+    pub(super) fn apply(
+        &mut self,
+        effects: &[Effect],
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        for effect in effects {
+            self.apply_effect(effect, change, store)?;
+        }
+
+        let dot = (!change.changed_keys.is_empty()).then_some(change.dot);
+        self.append_redo(effects, dot, change.timestamp, store)
+    }
+
     /// Applies an effect of the evaluator.
-    pub(super) fn apply_effect(
+    fn apply_effect(
         &mut self,
         effect: &Effect,
         change: &mut Change<'_>,
@@ -86,7 +190,7 @@ impl StateMachine {
         let kept_until = Wall(change.timestamp.micros.saturating_add(RESPONSE_MICROS));
         let (key, record) = match effect {
             Effect::Item(key, item) => {
-                let replaced = match self.load(key, store)? {
+                let replaced = match self.data.load(key, store)? {
                     Some(Record::Latest(before)) => change.replaced(&before),
                     Some(Record::Expired(expired)) => expired.of.0,
                     Some(_) | None => Timestamp::ZERO,
@@ -97,7 +201,7 @@ impl StateMachine {
                 )
             }
             Effect::Expire(key) => {
-                let Some(Record::Latest(version)) = self.load(key, store)? else {
+                let Some(Record::Latest(version)) = self.data.load(key, store)? else {
                     return Ok(());
                 };
                 let (of, dot) = (version.rank(), change.dot);
@@ -128,7 +232,7 @@ impl StateMachine {
                 replaces,
             } => {
                 if let Some(earlier) = replaces {
-                    self.forget(*id, *earlier, store);
+                    self.data.forget_response(*id, *earlier, store);
                 }
                 self.remember(*id, value, *until, *place, store);
                 return Ok(());
@@ -139,7 +243,7 @@ impl StateMachine {
                 return self.set_local(key, value.as_ref(), change.expired_until, store);
             }
         };
-        self.put(key, &record, change, store)
+        Elements::new(self.data).put(key, &record, change, store)
     }
 
     fn set_local(
@@ -156,39 +260,13 @@ impl StateMachine {
                 Some(_) => open.insert(*id, now),
                 None => open.remove(id),
             };
-            self.has_transactions = !open.is_empty();
+            let has_transactions = !open.is_empty();
+            self.data.tables_mut().has_transactions = has_transactions;
+
             let name = names::open_transactions(self.partition);
-            save_or_delete(store, name, self.has_transactions.then_some(&open));
+            save_or_delete(store, name, has_transactions.then_some(&open));
         }
         Ok(())
-    }
-
-    /// Whether the partition has intents, or decisions that others have not applied.
-    pub fn has_transactions(&self) -> bool {
-        self.has_transactions
-    }
-
-    /// Whether this is an item of a dropped table or an abandoned fill. One of an unknown generation is not: it may arrive before its
-    /// definition.
-    pub(super) fn is_dropped(
-        &self,
-        key: &RecordKey,
-        store: &impl Read,
-    ) -> Result<bool, StoreError> {
-        let Some((name, generation, _)) = ItemKey::of_record(key) else {
-            return Ok(false);
-        };
-        if let Some(known) = Location::of(key).and_then(|it| self.derivations.0.get(&it.prefix)) {
-            return Ok(known.is_dropped());
-        }
-        let version = definition(self.partition, name, store)?.table.version;
-        if version.generation < generation
-            && let Some(fill) = FillId::of(name, generation)
-        {
-            let revision = fill_revision(self.partition, fill, FillRecord::State, store)?;
-            return Ok(revision == FillId::ABANDONED);
-        }
-        Ok(version.has_dropped(generation))
     }
 
     /// Updates what is derived from a record, which was stored as `before`.
@@ -215,16 +293,17 @@ impl StateMachine {
         let Some(location) = Location::of(key).filter(|_| versions != [None, None]) else {
             return Ok(());
         };
-        let derivation = self
-            .derivations
-            .open(self.partition, &location.prefix, store)?;
+
+        let partition = self.partition;
+        let is_importing = self.data.tables().is_importing;
+        let derivation = self.derivation(&location.prefix, store)?;
         let schema = derivation.schema_at(&location);
-        let [old, new] = versions
-            .map(|it| it.map_or_else(Vec::new, |it| location.rows(self.partition, schema, it)));
+        let [old, new] =
+            versions.map(|it| it.map_or_else(Vec::new, |it| location.rows(partition, schema, it)));
         derivation.recount(&old, &new);
 
         // Neither a purge nor the copy of a growth changes what clients see.
-        let is_visible = !derivation.is_dropped() && !self.is_importing;
+        let is_visible = !derivation.is_dropped() && !is_importing;
         let stream = derivation.schema.stream.as_ref();
         if let Some(spec) = stream.filter(|it| it.is_enabled && is_visible).cloned() {
             self.append_to_stream(&spec, key, [before.as_ref(), after], store)?;
@@ -234,19 +313,29 @@ impl StateMachine {
         Ok(())
     }
 
+    /// The derivation of the table with this prefix. It is saved when the command ends.
+    fn derivation(
+        &mut self,
+        prefix: &Bytes,
+        store: &impl Read,
+    ) -> Result<&mut Derivation, StoreError> {
+        let derivations = &mut self.data.tables_mut().derivations;
+        derivations.open(self.partition, prefix, store)
+    }
+
     /// Replaces the rows of an item, except those that stay.
     fn replace_rows(&mut self, old: &[Row], new: &[Row], store: &mut impl Store) {
         let lacks = |rows: &[Row], row: &Row| rows.iter().all(|it| it.name != row.name);
         for Row { name, index, .. } in old.iter().filter(|row| lacks(new, row)) {
             match index {
                 Some(_) => store.set(ColumnFamily::Meta, name.clone(), None),
-                None => self.garbage.deadlines.remove(name.clone(), store),
+                None => self.data.garbage_mut().remove_deadline(name.clone(), store),
             }
         }
         for Row { name, index, .. } in new.iter().filter(|row| lacks(old, row)) {
             match index {
                 Some(_) => store.set(ColumnFamily::Meta, name.clone(), Some(Bytes::new())),
-                None => self.garbage.deadlines.add(name.clone(), store),
+                None => self.data.garbage_mut().add_deadline(name.clone(), store),
             }
         }
     }

@@ -10,11 +10,12 @@ use crate::model::store::{ColumnFamily, Span, Store, StoreError, continue_if, lo
 use crate::model::tables::{
     Definition, FillRecord, IndexKey, Schema, TableVersion, split_key, table_prefix,
 };
+use crate::state::garbage::sweep_cost;
 use crate::state::index::names_in;
-use crate::state::sweep::sweep_cost;
-use crate::state::{StateMachine, names};
+use crate::state::names;
 use crate::{Element, Order, PartitionId, Read, Wall};
 
+use super::Tables;
 use super::read::{Indexed, scan_index};
 use super::rows::{Derivation, Rebuild};
 
@@ -65,7 +66,7 @@ impl Derivation {
     }
 }
 
-impl StateMachine {
+impl Tables<'_> {
     /// The record of a definition has changed. Small tables are rebuilt or purged at once.
     pub(super) fn follow_definition(
         &mut self,
@@ -77,8 +78,8 @@ impl StateMachine {
 
         let Definition { table, schema, .. } = definition;
         let (partition, own) = (self.partition, Bytes::from(table_prefix(&table)));
-        self.derivations.open(partition, &own, store)?;
-        self.derivations.flush(partition, store);
+        self.derivation(&own, store)?;
+        self.data.tables_mut().flush(partition, store);
         let mut catalog = Catalog::load(partition, store)?;
         let generations = names::table(partition, &[table.name.as_bytes(), &[0]].concat());
         for name in names_in(
@@ -88,7 +89,7 @@ impl StateMachine {
             store,
         )? {
             let prefix = Bytes::copy_from_slice(names::table_of(&name));
-            let derivation = self.derivations.open(partition, &prefix, store)?;
+            let derivation = self.derivation(&prefix, store)?;
             catalog.add(-1, &prefix, derivation);
             if split_key(&prefix)
                 .is_some_and(|(_, generation, _)| table.version.has_dropped(generation))
@@ -117,7 +118,7 @@ impl StateMachine {
         &mut self,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let first = self.garbage.tables.first().map(names::table_of);
+        let first = self.data.garbage().unfinished_table();
         first
             .map(Bytes::copy_from_slice)
             .map_or(Ok(()), |prefix| self.advance_table(&prefix, store))
@@ -129,33 +130,26 @@ impl StateMachine {
         prefix: &Bytes,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let is_left = if self
-            .derivations
-            .open(self.partition, prefix, store)?
-            .is_dropped()
-        {
+        let is_left = if self.derivation(prefix, store)?.is_dropped() {
             self.purge_some(prefix, store)?
         } else {
             self.rebuild_some(prefix, store)?
         };
-        let entry = names::unfinished_table(self.partition, prefix);
-        if is_left {
-            self.garbage.tables.add(entry, store);
-        } else {
-            self.garbage.tables.remove(entry, store);
-        }
+        self.data.garbage_mut().note_table(prefix, is_left, store);
         Ok(())
     }
 
     fn purge_some(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
-        let cursor = &mut self.derivations.open(self.partition, prefix, store)?.purged;
-        let (items, is_left) =
-            next_items(self.partition, prefix, (cursor, self.rebuild_budget), store)?;
+        let partition = self.partition;
+        let budget = self.data.tables().rebuild_budget;
+        let cursor = &mut self.derivation(prefix, store)?.purged;
+        let (items, is_left) = next_items(partition, prefix, (cursor, budget), store)?;
         for found in items {
-            self.replace(&found.location.record(), None, Wall(0), store)?;
+            self.data
+                .replace(&found.location.record(), None, Wall(0), store)?;
         }
         if !is_left {
-            self.derivations.0.remove(prefix);
+            self.data.tables_mut().derivations.0.remove(prefix);
             store.set(
                 ColumnFamily::Meta,
                 names::table(self.partition, prefix),
@@ -167,11 +161,11 @@ impl StateMachine {
 
     fn rebuild_some(&mut self, prefix: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
         let partition = self.partition;
-        let mut derivation = self.derivations.open(partition, prefix, store)?.clone();
+        let mut derivation = self.derivation(prefix, store)?.clone();
         let Some(mut rebuild) = derivation.rebuild.take() else {
             return Ok(false);
         };
-        let step = (&mut rebuild.cursor, self.rebuild_budget);
+        let step = (&mut rebuild.cursor, self.data.tables().rebuild_budget);
         let (items, is_left) = next_items(partition, prefix, step, store)?;
         for found in items {
             let rows = |schema| {
@@ -189,7 +183,11 @@ impl StateMachine {
             Rebuild::between(rebuild.new, &derivation.schema)
         };
         let is_left = derivation.rebuild.is_some();
-        self.derivations.0.insert(prefix.clone(), derivation);
+        self.data
+            .tables_mut()
+            .derivations
+            .0
+            .insert(prefix.clone(), derivation);
         Ok(is_left)
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::model::store::{ColumnFamily, Store, StoreError, save};
 use crate::model::tables::{Effect, LocalKey, RedoEntry, RedoPosition, RedoQuery, RedoTail};
-use crate::state::{State, StateMachine, names};
+use crate::state::{State, names};
 use crate::{Dot, Feature, KeyspaceKind, PartitionId, Read, Timestamp, Wall};
 
 use super::bounded_log::{BoundedLog, Entry};
-use super::{local, open_transactions};
+use super::{Tables, local, open_transactions};
 
 /// How long an entry is kept, in microseconds. A reader needs it for one page of the feed, and begins the page again if it is gone.
 const KEPT_MICROS: u64 = 30_000_000;
@@ -21,9 +21,9 @@ impl Entry for RedoEntry {
     }
 }
 
-impl StateMachine {
+impl Tables<'_> {
     /// Adds the items of a write to the redo log, if it has an [`Effect::Redo`].
-    pub(in crate::state) fn append_redo(
+    pub(super) fn append_redo(
         &mut self,
         effects: &[Effect],
         dot: Option<Dot>,

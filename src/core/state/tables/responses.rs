@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Wall;
 use crate::model::store::{ColumnFamily, Store, StoreError, save};
-use crate::state::{RowKey, StateMachine, names};
+use crate::state::names;
 
+use super::Tables;
 use super::bounded_log::{BoundedLog, Entry};
 
 /// The most bytes of large responses in a partition.
@@ -26,7 +27,7 @@ impl Entry for LargeResponse {
     }
 }
 
-impl StateMachine {
+impl Tables<'_> {
     /// Stores a value under an idempotency key.
     pub(super) fn remember(
         &mut self,
@@ -36,7 +37,7 @@ impl StateMachine {
         place: u16,
         store: &mut impl Store,
     ) {
-        self.index_response(until, id, Some(place), store);
+        self.data.index_response(until, id, Some(place), store);
         save(
             store,
             ColumnFamily::Meta,
@@ -45,19 +46,7 @@ impl StateMachine {
         );
     }
 
-    /// Deletes such a value before its time.
-    pub(in crate::state) fn forget(&mut self, id: u128, until: Wall, store: &mut impl Store) {
-        let expiry = names::idempotency_expires(self.partition, until, id);
-        self.garbage.responses.remove(expiry, store);
-        store.set(
-            ColumnFamily::Meta,
-            names::idempotency(self.partition, id),
-            None,
-        );
-        self.add_to_journal(|| RowKey::Response(until, id), store);
-    }
-
-    /// Like [`StateMachine::remember`], but the oldest large responses make room.
+    /// Like [`Self::remember`], but the oldest large responses make room.
     pub(super) fn remember_large(
         &mut self,
         id: u128,
@@ -79,7 +68,7 @@ impl StateMachine {
             store,
         );
         for oldest in log.trim(LARGE_BYTES_MAX, self, store)? {
-            self.forget(oldest.id, oldest.until, store);
+            self.data.forget_response(oldest.id, oldest.until, store);
         }
 
         save(store, ColumnFamily::Meta, name, &log.extent);

@@ -210,14 +210,14 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "7: the sweep removes what a floor hides",
-        "core/state/sweep.rs",
-        "self.remove_below_floor(&key.key, &mut spent, store)?",
+        "core/state/garbage/sweep.rs",
+        "redis.remove_below_floor(&key.key, &mut spent, store)?",
         "false",
     ),
     rule(
         "7: and the rest of a key",
-        "core/state/sweep.rs",
-        "self.remove_rest(&key, store)?",
+        "core/state/garbage/sweep.rs",
+        "self.redis().remove_rest(&key, store)?",
         "true",
     ),
     rule(
@@ -234,13 +234,13 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "8: a record travels with its floor and birth",
-        "core/state/outgoing.rs",
+        "core/state/redis/dependencies.rs",
         "other != *key && self.sent.insert(other.clone())",
         "false",
     ),
     rule(
         "8: and with its expiry",
-        "core/state/outgoing.rs",
+        "core/state/redis/dependencies.rs",
         "(self.sends_expiries || matches!(record, Record::Expired(_)))",
         "false",
     ),
@@ -348,14 +348,14 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "tables: merges ignore the items of dropped tables",
-        "core/state/merge.rs",
-        "if self.is_dropped(key, store)?",
+        "core/state/data_model.rs",
+        "if is_dropped(data, key, store)?",
         "if false",
     ),
     rule(
         "an early removal is no change of the region that it reaches",
-        "core/state/merge.rs",
-        "!Feature::EarlyRemovals.is_in(self.state.cluster_version)",
+        "core/state/record_merge.rs",
+        "!Feature::EarlyRemovals.is_in(cluster_version)",
         "true",
     ),
     rule(

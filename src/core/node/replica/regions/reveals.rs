@@ -40,13 +40,13 @@ impl Replica {
         state.staging.is_revealing() || is_new_leader && state.staging.bytes() > 0
     }
 
-    /// Whether this leader is merging a cut, or may be about to. A reveal ends sooner if the partitions of a keyspace take turns.
+    /// Whether this leader is merging a frontier, or may be about to. A reveal ends sooner if the partitions of a keyspace take turns.
     pub(in crate::node) fn has_turn_to_reveal(&self) -> bool {
         let state = &self.applied.state;
         self.leading_raft().is_some_and(|raft| {
             let is_stepping =
                 self.last_step.term == raft.term() && self.is_applying(self.last_step.index);
-            is_stepping || state.staging.is_within_cut()
+            is_stepping || state.staging.is_within_frontier()
         })
     }
 

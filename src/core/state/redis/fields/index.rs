@@ -7,7 +7,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use crate::model::databases::FIELD_ENTRY;
 use crate::model::record::Record;
 use crate::model::store::Store;
-use crate::state::{Deadline, StateMachine, names};
+use crate::state::partition::PartitionData;
+use crate::state::{Deadline, names};
 use crate::{KeyspaceKind, PartitionId, Wall};
 
 use super::FieldDeadline;
@@ -47,34 +48,33 @@ fn split_field(subject: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-impl StateMachine {
-    /// Updates the index when the first record with the deadlines of a field is replaced by the second.
-    pub(in crate::state) fn index_field_deadlines(
-        &mut self,
-        key: &Bytes,
-        field: &Bytes,
-        records: [Option<&Record>; 2],
-        store: &mut impl Store,
-    ) {
-        let [before, after]: [BTreeSet<Wall>; 2] = records.map(|record| {
-            // Damage is left for the next reader to find.
-            let deadlines = FieldDeadline::all_of(record).unwrap_or_default();
-            deadlines.iter().map(FieldDeadline::due_at).collect()
-        });
-        let entry = |&at: &Wall| {
-            let deadline = Deadline {
-                at,
-                key: key.clone(),
-                field: Some(field.clone()),
-            };
-            deadline.entry(self.partition)
+/// Updates the index when the first record with the deadlines of a field is replaced by the second.
+pub(in crate::state) fn index_field_deadlines(
+    data: &mut PartitionData,
+    key: &Bytes,
+    field: &Bytes,
+    records: [Option<&Record>; 2],
+    store: &mut impl Store,
+) {
+    let [before, after]: [BTreeSet<Wall>; 2] = records.map(|record| {
+        // Damage is left for the next reader to find.
+        let deadlines = FieldDeadline::all_of(record).unwrap_or_default();
+        deadlines.iter().map(FieldDeadline::due_at).collect()
+    });
+    let partition = data.id();
+    let entry = |&at: &Wall| {
+        let deadline = Deadline {
+            at,
+            key: key.clone(),
+            field: Some(field.clone()),
         };
+        deadline.entry(partition)
+    };
 
-        for removed in before.difference(&after).map(entry) {
-            self.garbage.deadlines.remove(removed, store);
-        }
-        for added in after.difference(&before).map(entry) {
-            self.garbage.deadlines.add(added, store);
-        }
+    for removed in before.difference(&after).map(entry) {
+        data.garbage_mut().remove_deadline(removed, store);
+    }
+    for added in after.difference(&before).map(entry) {
+        data.garbage_mut().add_deadline(added, store);
     }
 }

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::model::codec::{self, CodingError};
 use crate::model::record::{Record, Siblings, Sum, Version};
 use crate::model::store::{Store, StoreError};
+use crate::state::change::Change;
 use crate::state::read::clear_of;
+use crate::state::redis::RedisKeys;
 use crate::state::redis::deadlines::unreadable_deadline;
-use crate::state::write::Change;
-use crate::state::{KeyTime, KeyUpdate, KeyView, StateMachine, read_record};
+use crate::state::{KeyTime, KeyUpdate, KeyView, read_record};
 use crate::{Collection, Dot, Element, KeyChange, Wall};
 
 use super::{FieldDeadline, NEVER, StoredField};
@@ -78,10 +79,10 @@ impl FieldWrite {
     }
 }
 
-impl StateMachine {
+impl RedisKeys<'_> {
     /// Writes the deadlines of the fields that an update changes, and removes those fields first if they have expired. Call it just before
     /// the elements are changed.
-    pub(in crate::state) fn update_field_deadlines(
+    pub(in crate::state::redis) fn update_field_deadlines(
         &mut self,
         update: &KeyUpdate,
         change: &mut Change<'_>,
@@ -116,8 +117,10 @@ impl StateMachine {
             let mut field = view.stored_field(name, deadlines, store)?;
 
             if field.has_expired(now) {
-                self.write_element(Element::Field(name.clone()), None, change, store)?;
-                self.reset(Element::FieldCounter(name.clone()), change, store)?;
+                self.elements()
+                    .write_element(Element::Field(name.clone()), None, change, store)?;
+                self.elements()
+                    .reset(Element::FieldCounter(name.clone()), change, store)?;
                 field.values.clear();
                 field.sums.clear();
             }
@@ -126,7 +129,7 @@ impl StateMachine {
             deadline.take_if(|it| write.is_swept && it.due_at() <= now);
             if let Some(deadline) = &mut deadline {
                 // The records no longer name the deadlines that were removed.
-                deadline.seen.join(&self.state.coverage.applied);
+                deadline.seen.join(&self.data.state().coverage.applied);
             }
 
             // The new deadline would give hidden writes a new life.
@@ -137,7 +140,8 @@ impl StateMachine {
             }
 
             let value = deadline.map(|it| it.encode());
-            self.write_element(record.element, value, change, store)?;
+            self.elements()
+                .write_element(record.element, value, change, store)?;
         }
         Ok(())
     }
@@ -156,7 +160,8 @@ impl StateMachine {
         let key = change.element(Element::Field(name.clone()));
         let mut siblings = Siblings::of(read_record(self.partition.records(), &key, store)?);
         siblings.remove_if(|it| values.contains(&it.dot), change.dot);
-        self.put(key, &Record::Siblings(siblings), change, store)
+        self.elements()
+            .put(key, &Record::Siblings(siblings), change, store)
     }
 
     fn reset_hidden_sums(
@@ -172,11 +177,12 @@ impl StateMachine {
         }
 
         let key = change.element(Element::FieldCounter(name.clone()));
-        let mut sums = self.sums(&key, store)?;
+        let mut sums = self.data.sums(&key, store)?;
         for sum in sums.iter_mut().filter(|sum| is_hidden(sum)) {
             sum.reset_by(change.dot);
         }
-        self.put(key, &Record::Counter(sums), change, store)
+        self.elements()
+            .put(key, &Record::Counter(sums), change, store)
     }
 }
 

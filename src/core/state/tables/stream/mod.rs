@@ -9,11 +9,11 @@ use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
 use crate::model::tables::{
     ItemKey, Shard, StreamEvent, StreamId, StreamRecord, StreamSpec, StreamView,
 };
-use crate::state::{StateMachine, names};
+use crate::state::names;
 use crate::{Feature, PartitionId, Read, Record, RecordKey, Wall};
 
 use super::bounded_log::{BoundedLog, Entry};
-use super::live;
+use super::{Tables, live};
 
 pub(super) use read::answer;
 pub(in crate::state) use shards::all_shards;
@@ -43,12 +43,7 @@ impl Entry for StreamRecord {
     }
 }
 
-impl StateMachine {
-    /// The last stream that has dropped a young record.
-    pub fn short_stream(&self) -> Option<&ShortStream> {
-        self.short_stream.as_ref()
-    }
-
+impl Tables<'_> {
     /// Adds the change of an item's record to the stream of its table, if clients can see a difference.
     pub(super) fn append_to_stream(
         &mut self,
@@ -75,7 +70,7 @@ impl StateMachine {
             return Ok(());
         };
         keep_from(now, &mut shard);
-        if Feature::StreamTimes.is_in(self.state.cluster_version) {
+        if Feature::StreamTimes.is_in(self.data.state().cluster_version) {
             // A change of another region may be older than the record before it.
             keep_from(record.at, &mut shard);
             record.at = Wall(shard.kept_until.0 - KEPT_MICROS);
@@ -90,7 +85,7 @@ impl StateMachine {
 
         let is_young = |it: &StreamRecord| now.0.saturating_sub(it.at.0) < SHORT_MICROS;
         if trimmed.last().is_some_and(is_young) {
-            self.short_stream = Some(ShortStream {
+            self.data.tables_mut().short_stream = Some(ShortStream {
                 table: stream.table,
                 reported_until: Wall(now.0.saturating_add(REPORTED_MICROS)),
             });
@@ -104,7 +99,7 @@ impl StateMachine {
     /// About the present time. Timestamps alone would not do: after a long cut, those of the merged changes are old.
     fn stream_time(&self, store: &impl Read) -> Result<Wall, StoreError> {
         let noted: Option<Wall> = load(store, ColumnFamily::Meta, &names::time(self.partition))?;
-        let closed = Wall(self.state.closed_timestamp.micros);
+        let closed = Wall(self.data.state().closed_timestamp.micros);
         Ok(closed.max(noted.unwrap_or_default()))
     }
 }

@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 use crate::model::store::{ColumnFamily, Span, Store, StoreError, load, save};
 use crate::model::tables::{Definition, Extent, Shard, ShardId, StreamId};
 use crate::state::index::names_in;
-use crate::state::{StateMachine, entries, names};
+use crate::state::tables::Tables;
+use crate::state::{entries, names};
 use crate::{KeyspaceKind, Origin, PartitionId, Read, RegionId, Wall};
 
 use super::keep_from;
@@ -13,7 +14,7 @@ use super::keep_from;
 /// Each shard that closes deletes up to this many whose time has ended.
 const FORGOTTEN_MAX: usize = 4;
 
-impl StateMachine {
+impl Tables<'_> {
     /// The id of the shards that the partition writes now.
     pub(super) fn own_shard(&self) -> ShardId {
         let none = Origin {
@@ -21,7 +22,7 @@ impl StateMachine {
             incarnation: 0,
         };
         ShardId {
-            origin: self.state.origin.unwrap_or(none),
+            origin: self.data.state().origin.unwrap_or(none),
             index: self.partition.index,
         }
     }
@@ -32,7 +33,7 @@ impl StateMachine {
         definition: &Definition,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        if self.is_importing {
+        if self.data.tables().is_importing {
             return Ok(());
         }
 
@@ -138,7 +139,7 @@ impl StateMachine {
 
     /// Deletes some of the shards that readers no longer see. Sweeps delete their records.
     fn forget_shards(&self, store: &mut impl Store) -> Result<(), StoreError> {
-        let now = self.state.responses_until();
+        let now = self.data.state().responses_until();
         let due = Span {
             from: names::closed_shard(self.partition, Wall(0), &[]),
             to: Some(names::closed_shard(self.partition, now, &[])),

@@ -1,4 +1,4 @@
-//! [`Command::Sweep`](super::Command::Sweep): deletes some of the garbage that is due. See [`super::collect`] for when it is.
+//! [`Command::Sweep`](crate::Command::Sweep): deletes some of the garbage that is due. See [`super`] for when it is.
 //!
 //! All replicas delete the same. So what ends a sweep is counted in stored records, never in time or in what a replica remembers.
 
@@ -9,9 +9,11 @@ use crate::model::clear::Clear;
 use crate::model::element::{cleared_tags, stored_key};
 use crate::model::record::Record;
 use crate::model::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
-use crate::{Element, Feature, RecordKey, Wall};
-
-use super::{StateMachine, names, scan_records};
+use crate::state::partition::PartitionData;
+use crate::state::redis::RedisKeys;
+use crate::state::tables::Tables;
+use crate::state::{names, scan_records};
+use crate::{Element, Feature, PartitionId, RecordKey, Wall};
 
 /// What one sweep spends on each kind of garbage, so that client writes need not wait long. See [`sweep_cost`].
 pub(crate) const SWEEP_BUDGET: usize = 512;
@@ -19,7 +21,7 @@ pub(crate) const SWEEP_BUDGET: usize = 512;
 const CLEAR_COST: usize = 4;
 
 /// What it costs to sweep a record of this size, in bytes.
-pub(super) fn sweep_cost(element: &Element, bytes: usize) -> usize {
+pub(in crate::state) fn sweep_cost(element: &Element, bytes: usize) -> usize {
     if matches!(element, Element::Clear(_)) {
         CLEAR_COST
     } else {
@@ -49,18 +51,33 @@ pub(super) struct SweptMembers {
     upto: Vec<u8>,
 }
 
-impl StateMachine {
+/// Deletes garbage, and lets the data models delete theirs.
+pub(in crate::state) struct Sweeper<'a> {
+    partition: PartitionId,
+    data: &'a mut PartitionData,
+}
+
+impl<'a> Sweeper<'a> {
+    pub(in crate::state) fn new(data: &'a mut PartitionData) -> Self {
+        let partition = data.id();
+        Self { partition, data }
+    }
+
+    fn redis(&mut self) -> RedisKeys<'_> {
+        RedisKeys::new(self.data)
+    }
+
     /// Deletes some garbage.
-    pub(super) fn sweep(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
-        let before = self.progress;
-        if !self.empty_some(store)? {
+    pub(in crate::state) fn sweep(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
+        let before = self.data.garbage().progress;
+        if !self.redis().empty_some(store)? {
             self.sweep_garbage(store)?;
         }
-        self.garbage.refill(store)?;
-        let now = Wall(self.state.coverage.collected_at.micros);
-        self.progress = SweepProgress {
+        self.data.garbage_mut().refill(store)?;
+        let now = Wall(self.data.state().coverage.collected_at.micros);
+        self.data.garbage_mut().progress = SweepProgress {
             sweeps: before.sweeps + 1,
-            is_behind: self.garbage_at().is_some_and(|at| at <= now),
+            is_behind: self.data.garbage_at().is_some_and(|at| at <= now),
             written: before.written,
         };
         Ok(())
@@ -68,15 +85,20 @@ impl StateMachine {
 
     fn sweep_garbage(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
         self.sweep_records(store)?;
-        self.sweep_responses(self.state.responses_until(), SWEEP_BUDGET, store)?;
-        self.sweep_tables(store)?;
+
+        let until = self.data.state().responses_until();
+        self.data
+            .garbage_mut()
+            .sweep_responses(until, SWEEP_BUDGET, store)?;
+        Tables::new(self.data).sweep_tables(store)?;
+
         let mut budget = SWEEP_BUDGET;
         while budget > 0
-            && let Some(entry) = self.garbage.cleared.first().map(<[u8]>::to_vec)
+            && let Some(entry) = self.data.garbage().cleared.first().map(<[u8]>::to_vec)
         {
             if self.sweep_cleared(&entry, &mut budget, store)? {
-                self.garbage.cleared.remove(entry, store);
-                self.garbage.cleared.refill(store)?;
+                self.data.garbage_mut().cleared.remove(entry, store);
+                self.data.garbage_mut().cleared.refill(store)?;
             }
             if !self.has_bounded_sweeps() {
                 break;
@@ -87,25 +109,26 @@ impl StateMachine {
 
     /// Whether sweeps count all that they read. If not, a sweep takes one cleared collection, and counts only deletions, of any size.
     fn has_bounded_sweeps(&self) -> bool {
-        Feature::BoundedSweep.is_in(self.state.cluster_version)
+        Feature::BoundedSweep.is_in(self.data.state().cluster_version)
     }
 
     /// Deletes tombstones and expired versions.
     fn sweep_records(&mut self, store: &mut impl Store) -> Result<(), StoreError> {
-        let now = Wall(self.state.coverage.collected_at.micros);
+        let now = Wall(self.data.state().coverage.collected_at.micros);
         let later = Wall(now.0.saturating_add(1));
         let due = names::garbage_until(self.partition, now);
         let (mut spent, mut emptied) = (0, BTreeMap::new());
-        for name in self.garbage.records.entries(due, SWEEP_BUDGET, store)? {
+        let index = &self.data.garbage().records;
+        for name in index.entries(due, SWEEP_BUDGET, store)? {
             if spent >= SWEEP_BUDGET && self.has_bounded_sweeps() {
                 break;
             }
             let stored = names::record_of_garbage(&name).unwrap_or_default().to_vec();
-            self.garbage.records.remove(name, store);
+            self.data.garbage_mut().records.remove(name, store);
             let Some(key) = RecordKey::of_stored(&stored) else {
                 continue;
             };
-            let record = self.load(&key, store)?;
+            let record = self.data.load(&key, store)?;
             spent += sweep_cost(&key.element, record.as_ref().map_or(0, Record::size));
             // Without their clear, members that are not deleted yet would come back.
             let has_members = matches!(key.element, Element::Clear(_)) && {
@@ -115,29 +138,34 @@ impl StateMachine {
             let is_too_new = record
                 .as_ref()
                 .is_some_and(|it| self.is_too_new_to_expire(it));
-            let collected = &self.state.coverage.collected;
-            let is_hiding = matches!((&key.element, &record), (Element::Floor, Some(Record::Latest(it))) if collected.covers(it.dot))
-                && self.remove_below_floor(&key.key, &mut spent, store)?;
+
+            let collected = &self.data.state().coverage.collected;
+            let is_collected_floor = key.element == Element::Floor
+                && matches!(&record, Some(Record::Latest(it)) if collected.covers(it.dot));
+            let mut redis = self.redis();
+            let is_hiding =
+                is_collected_floor && redis.remove_below_floor(&key.key, &mut spent, store)?;
+
             let left = if is_too_new || has_members || is_hiding {
                 record
             } else {
-                record.and_then(|record| record.collect(&self.state.coverage))
+                record.and_then(|record| record.collect(&self.data.state().coverage))
             };
-            self.replace(&key, left.as_ref(), later, store)?;
+            self.data.replace(&key, left.as_ref(), later, store)?;
             let Some(left) = left else {
                 emptied.insert(key.key, stored);
                 continue;
             };
             // Check again later what cannot be deleted yet.
             if let Some(at) = left.garbage_at(later) {
-                let again = names::garbage(self.partition, at.max(later), &stored);
-                self.garbage.records.add(again, store);
+                self.data
+                    .garbage_mut()
+                    .add_record(at.max(later), &stored, store);
             }
         }
         for (key, stored) in emptied {
-            if !self.remove_rest(&key, store)? {
-                let again = names::garbage(self.partition, later, &stored);
-                self.garbage.records.add(again, store);
+            if !self.redis().remove_rest(&key, store)? {
+                self.data.garbage_mut().add_record(later, &stored, store);
             }
         }
         Ok(())
@@ -149,27 +177,11 @@ impl StateMachine {
         let Record::Siblings(siblings) = record else {
             return false;
         };
-        let coverage = &self.state.coverage;
+        let coverage = &self.data.state().coverage;
         let at = Wall(coverage.collected_at.micros);
         let mut expired = siblings.versions.iter().filter(|one| !one.is_live(at));
-        Feature::ExpiryByClock.is_in(self.state.cluster_version)
+        Feature::ExpiryByClock.is_in(self.data.state().cluster_version)
             && expired.any(|version| !coverage.collected.covers(version.dot))
-    }
-
-    /// Deletes expired responses to writes with idempotency keys.
-    pub(super) fn sweep_responses(
-        &mut self,
-        until: Wall,
-        limit: usize,
-        store: &mut impl Store,
-    ) -> Result<(), StoreError> {
-        let due = names::idempotency_expired(self.partition, until);
-        for name in self.garbage.responses.entries(due, limit, store)? {
-            let response = names::idempotency(self.partition, names::id_of(&name));
-            store.set(ColumnFamily::Meta, response, None);
-            self.garbage.responses.remove(name, store);
-        }
-        Ok(())
     }
 
     /// Deletes members or fields of a cleared collection until the budget is spent. Returns whether none are left.
@@ -185,7 +197,7 @@ impl StateMachine {
             return Ok(true);
         };
         let (Element::Clear(collection), Some(Record::Clear(clear))) =
-            (&key.element, self.load(&key, store)?)
+            (&key.element, self.data.load(&key, store)?)
         else {
             return Ok(true);
         };
@@ -195,7 +207,7 @@ impl StateMachine {
             let upto = value.map(|value| decode_value(ColumnFamily::Meta, entry, &value));
             upto.transpose()?
         } else {
-            let swept = self.swept.take();
+            let swept = self.data.garbage_mut().swept.take();
             let swept = swept.filter(|swept| swept.entry == entry && swept.clear == clear);
             swept.map(|swept| swept.upto)
         };
@@ -229,16 +241,17 @@ impl StateMachine {
             };
             scan_records(store, &span, visit)?;
         }
-        let now = Wall(self.state.closed_timestamp.micros);
+        let now = Wall(self.data.state().closed_timestamp.micros);
         let mut counters = Vec::new();
         for (member, left) in covered {
             if matches!(left, Some(Record::Counter(_))) {
                 counters.push(member.element);
             } else {
-                self.replace(&member, left.as_ref(), now, store)?;
+                self.data.replace(&member, left.as_ref(), now, store)?;
             }
         }
-        self.reset_hidden(&key.key, counters, &clear, store)?;
+        self.redis()
+            .reset_hidden(&key.key, counters, &clear, store)?;
 
         let Some(upto) = upto.filter(|_| *budget == 0) else {
             *budget = budget.saturating_sub(CLEAR_COST);
@@ -249,7 +262,7 @@ impl StateMachine {
             // A later clear adds the entry again, without this cursor.
             save(store, ColumnFamily::Meta, entry, &upto);
         } else {
-            self.swept = Some(SweptMembers { entry, clear, upto });
+            self.data.garbage_mut().swept = Some(SweptMembers { entry, clear, upto });
         }
         Ok(false)
     }

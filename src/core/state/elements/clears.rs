@@ -5,19 +5,20 @@ use std::ops::ControlFlow;
 
 use crate::model::element::{FIELD_DEADLINE, cleared_tags, stored_key};
 use crate::model::store::{Span, Store, StoreError, continue_if};
+use crate::state::change::Change;
+use crate::state::scan_records;
 use crate::{
     Clear, Collection, Dot, Element, Feature, KeyspaceKind, Observed, Record, RecordKey, Trim,
     TrimRange, VersionVector,
 };
 
-use super::write::Change;
-use super::{StateMachine, names, scan_records};
+use super::Elements;
 
-impl StateMachine {
+impl Elements<'_> {
     /// The changes before this one that the region has applied.
     fn applied_before(&self, change: &Change<'_>) -> VersionVector {
-        let mut applied = self.state.coverage.applied.clone();
-        if Feature::Redis.is_in(self.state.cluster_version) {
+        let mut applied = self.data.state().coverage.applied.clone();
+        if Feature::Redis.is_in(self.data.state().cluster_version) {
             // Earlier writes of the same log entry.
             applied.add(Dot {
                 number: change.dot.number.saturating_sub(1),
@@ -29,13 +30,18 @@ impl StateMachine {
 
     /// Whether any record has a change that has arrived before earlier ones of its origin.
     fn has_ahead(&self) -> bool {
-        !self.state.coverage.applied.includes(&self.state.ahead)
+        !self
+            .data
+            .state()
+            .coverage
+            .applied
+            .includes(&self.data.state().ahead)
     }
 
-    /// Clears a collection with a single record. [`super::Command::Sweep`] deletes its members or value fields later.
+    /// Clears a collection with a single record. [`crate::state::Command::Sweep`] deletes its members or value fields later.
     ///
-    /// Counters are reset at once, unless a Redis key has many; see [`super::redis::cleared_sums`].
-    pub(super) fn clear(
+    /// Counters are reset at once, unless a Redis key has many; see [`crate::state::redis::cleared_sums`].
+    pub(in crate::state) fn clear(
         &mut self,
         collection: Collection,
         change: &mut Change<'_>,
@@ -44,7 +50,7 @@ impl StateMachine {
         let (applied, has_ahead) = (self.applied_before(change), self.has_ahead());
         let prefix = stored_key(self.partition.records(), change.key);
         let may_hide_sums = self.partition.kind() == KeyspaceKind::Redis
-            && Feature::ClearedSums.is_in(self.state.cluster_version);
+            && Feature::ClearedSums.is_in(self.data.state().cluster_version);
 
         let mut ahead = BTreeSet::new();
         let mut early_counters = Vec::new();
@@ -66,7 +72,7 @@ impl StateMachine {
                         let counter = RecordKey::of_stored(name).map(|key| key.element);
                         if sums.iter().any(|sum| !applied.covers(sum.last_dot())) {
                             early_counters.extend(counter);
-                        } else if may_hide_sums && counters.len() >= self.resets_max {
+                        } else if may_hide_sums && counters.len() >= self.data.resets_max() {
                             hides_sums = true;
                         } else {
                             counters.extend(counter);
@@ -117,7 +123,7 @@ impl StateMachine {
     }
 
     /// Removes a range of elements with a single record.
-    pub(super) fn trim_items(
+    pub(in crate::state) fn trim_items(
         &mut self,
         range: &TrimRange,
         change: &mut Change<'_>,
@@ -148,53 +154,8 @@ impl StateMachine {
         self.put_clear(Collection::Map, all, Some(trim), change, store)
     }
 
-    /// Whether a remote record is a known clear that hides nothing new. A clear that was swept here returns from a region that still
-    /// has it, by itself or within a later one.
-    pub(super) fn is_obsolete_clear(
-        &self,
-        key: &RecordKey,
-        theirs: Option<&Record>,
-        store: &impl Store,
-    ) -> Result<bool, StoreError> {
-        /// A larger key counts as changed.
-        const RECORDS_MAX: usize = 1_000;
-        let Some(Record::Clear(clear)) = theirs else {
-            return Ok(false);
-        };
-
-        let applied = &self.state.coverage.applied;
-        if !clear.writers().all(|dot| applied.covers(dot)) {
-            return Ok(false);
-        }
-
-        // Clears are repeated with the records of their keys, which must not cost a scan each time.
-        let ours = self.load(key, store)?;
-        if matches!(&ours, Some(Record::Clear(ours)) if ours.includes(clear)) {
-            return Ok(true);
-        }
-
-        let hides_more = |element: &Element, record: Record| {
-            let before = match &ours {
-                Some(Record::Clear(ours)) => record.without_cleared(element, ours),
-                Some(_) | None => Some(record),
-            };
-            before.is_some_and(|it| it.clone().without_cleared(element, clear) != Some(it))
-        };
-
-        let span = Span::prefix(&stored_key(self.partition.records(), &key.key));
-        let mut is_obsolete = true;
-        let mut count = 0;
-        scan_records(store, &span, |name, record| {
-            count += 1;
-            is_obsolete = count < RECORDS_MAX
-                && RecordKey::of_stored(name).is_some_and(|it| !hides_more(&it.element, record));
-            continue_if(is_obsolete)
-        })?;
-        Ok(is_obsolete)
-    }
-
     /// Writes a clear that includes the collection's previous one.
-    pub(super) fn put_clear(
+    pub(in crate::state) fn put_clear(
         &mut self,
         collection: Collection,
         all: Observed,
@@ -208,14 +169,13 @@ impl StateMachine {
             all,
             trims: trims.into_iter().collect(),
         };
-        if Feature::LastingTombstones.is_in(self.state.cluster_version) {
+        if Feature::LastingTombstones.is_in(self.data.state().cluster_version) {
             clear.trims.push(Trim::writer(change.dot));
         }
-        if let Some(Record::Clear(before)) = self.load(&key, store)? {
+        if let Some(Record::Clear(before)) = self.data.load(&key, store)? {
             clear.extend(before);
         }
-        let entry = names::cleared(self.partition, &key.stored(self.partition.records()));
-        self.garbage.cleared.add(entry, store);
+        self.data.garbage_mut().add_clear(&key, store);
         self.put(key, &Record::Clear(clear), change, store)
     }
 }

@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::record::counter_value;
 use crate::model::store::Store;
+use crate::state::change::{Change, OpResult};
+use crate::state::inspect::{Filter, read_page};
+use crate::state::{Gaps, KeyTime};
 use crate::{Collection, Denied, Element, Write};
 
-use super::inspect::{Filter, read_page};
-use super::write::{Change, OpResult};
-use super::{Gaps, KeyTime, StateMachine};
+use super::Elements;
 
 /// A change that is denied if the data is not what its author has seen.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,7 +26,7 @@ pub enum Edit {
         /// Whether its present expiry takes the place of [`Write::expires`].
         keeps_expiry: bool,
     },
-    /// Deletes the whole key, if it has this [hash](super::Inspection::hash).
+    /// Deletes the whole key, if it has this [hash](crate::state::Inspection::hash).
     DeleteKey(u128),
 }
 
@@ -38,15 +39,15 @@ impl Edit {
     }
 }
 
-impl StateMachine {
-    pub(super) fn edit(
+impl Elements<'_> {
+    pub(in crate::state) fn edit(
         &mut self,
         write: &Write,
         edit: &Edit,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> OpResult {
-        let time = KeyTime::at(change.expired_until, &self.state);
+        let time = KeyTime::at(change.expired_until, self.data.state());
         let Edit::Element {
             element,
             old,
@@ -64,7 +65,7 @@ impl StateMachine {
             return self.write_value(write, None, None, change, store);
         };
         let mut filter = Filter::open(self.partition, change.key, time, &Gaps::default(), store)?;
-        let record = self.load(&change.element(element.clone()), store)?;
+        let record = self.data.load(&change.element(element.clone()), store)?;
         let found = record.and_then(|record| filter.visible(element, record));
         let found = found.unwrap_or_default();
         let versions = || found.visible_versions(element);

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use crate::model::digest::DIGEST_LEAVES;
 use crate::model::element::stored_key;
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, encode_value, save};
+use crate::state::heads::{LARGE_VALUE_BYTES, RecordWriter, Summary};
+use crate::state::{LiveSize, Write, WriteOp, hash, names};
 use crate::{Element, Feature, Read as _, Record, RecordKey, Token};
 
-use super::heads::{LARGE_VALUE_BYTES, RecordWriter, Summary};
-use super::{LiveSize, StateMachine, Write, WriteOp, hash, names};
+use super::PartitionData;
 
 impl Write {
     /// Whether it stores a large value, whatever the key has.
@@ -16,7 +17,7 @@ impl Write {
         clippy::wildcard_enum_match_arm,
         reason = "any other write reads the old value"
     )]
-    pub(super) fn is_large_overwrite(&self) -> bool {
+    pub(in crate::state) fn is_large_overwrite(&self) -> bool {
         let is_large = |value: &Bytes| value.len() >= LARGE_VALUE_BYTES;
 
         match &self.op {
@@ -30,12 +31,11 @@ impl Write {
     }
 }
 
-impl StateMachine {
-    /// Lets this replica keep summaries from now on. They cost a row for each write, which pays only if the old values are not in memory.
-    pub fn begin_summaries(&mut self, rows: &mut impl Store) {
-        // An earlier release would not delete outdated summaries, and a conversion changes heads.
-        let is_possible =
-            Feature::Summaries.is_in(self.state.cluster_version) && !self.is_converting();
+impl PartitionData {
+    /// Keeps summaries from now on, if the cluster version allows it.
+    pub(in crate::state) fn begin_summaries(&mut self, rows: &mut impl Store) {
+        // An earlier release would not delete outdated summaries.
+        let is_possible = Feature::Summaries.is_in(self.state.cluster_version);
 
         if is_possible && !self.has_summaries {
             self.has_summaries = true;
@@ -49,7 +49,7 @@ impl StateMachine {
     }
 
     /// Empties the value of a key, and returns true, if it has a summary. The caller must then overwrite it.
-    pub(super) fn begin_overwrite(
+    pub(in crate::state) fn begin_overwrite(
         &mut self,
         key: &[u8],
         store: &mut RecordWriter<'_>,
@@ -90,7 +90,7 @@ impl StateMachine {
     }
 
     /// Stores the summary of the value that was just written.
-    pub(super) fn end_overwrite(
+    pub(in crate::state) fn end_overwrite(
         &self,
         key: &[u8],
         store: &mut RecordWriter<'_>,

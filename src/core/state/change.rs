@@ -1,0 +1,88 @@
+//! What the steps of one write share.
+
+use bytes::Bytes;
+
+use crate::model::record::{Version, WriteKind};
+use crate::model::store::StoreError;
+use crate::{Dot, Element, RecordKey, Timestamp, Wall};
+
+use super::{Denied, Etag, Rules};
+
+/// A write that is being applied.
+pub(super) struct Change<'a> {
+    pub(super) key: &'a Bytes,
+    pub(super) timestamp: Timestamp,
+    /// The [mark](super::KeyView) of the members, fields, scores, items and additions. Zero if they need none.
+    pub(super) mark: Timestamp,
+    /// Whether an addition begins another sum if the last one has another mark.
+    pub(super) splits_sums: bool,
+    /// The kind of the next version.
+    pub(super) kind: WriteKind,
+    /// Whether an addition goes to the [base](crate::Sum::is_base) of its counter.
+    pub(super) sets_base: bool,
+    /// Values that expire by this time are gone.
+    pub(super) expired_until: Wall,
+    pub(super) dot: Dot,
+    pub(super) expires: Option<Wall>,
+    pub(super) rules: &'a Rules,
+    pub(super) changed_keys: Vec<RecordKey>,
+    /// The ETag of the key's value, if the write concerns it.
+    pub(super) etag: Option<Etag>,
+}
+
+impl<'a> Change<'a> {
+    pub(super) fn new(key: &'a Bytes, timestamp: Timestamp, dot: Dot, rules: &'a Rules) -> Self {
+        Self {
+            key,
+            timestamp,
+            mark: Timestamp::ZERO,
+            splits_sums: false,
+            kind: WriteKind::Plain,
+            sets_base: false,
+            expired_until: Wall(timestamp.micros),
+            dot,
+            expires: None,
+            rules,
+            changed_keys: Vec::new(),
+            etag: None,
+        }
+    }
+
+    pub(super) fn version(&self, replaced: Timestamp, value: Option<Bytes>) -> Version {
+        Version {
+            timestamp: self.timestamp,
+            dot: self.dot,
+            replaced,
+            expires: self.expires.filter(|_| value.is_some()),
+            value,
+            birth: match self.kind {
+                WriteKind::Edit(_) => self.mark,
+                WriteKind::Plain | WriteKind::Blind => Timestamp::ZERO,
+            },
+            kind: self.kind,
+            supersedes: false,
+            condition: None,
+        }
+    }
+
+    pub(super) fn now(&self) -> Wall {
+        Wall(self.timestamp.micros)
+    }
+
+    pub(super) fn element(&self, element: Element) -> RecordKey {
+        RecordKey::new(self.key.clone(), element)
+    }
+
+    /// [`Version::replaced`] of a version that replaces `before`.
+    pub(super) fn replaced(&self, before: &Version) -> Timestamp {
+        // `replaced` refers to another region's version. If the previous version is this region's own, keep its `replaced`.
+        if before.dot.origin == self.dot.origin {
+            before.replaced
+        } else {
+            before.timestamp
+        }
+    }
+}
+
+/// The result of an operation: it may be denied, or fail because of damaged data.
+pub(super) type OpResult<T = ()> = Result<Result<T, Denied>, StoreError>;

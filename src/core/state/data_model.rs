@@ -1,0 +1,186 @@
+//! What sending and merging ask of the data models. An HTTP keyspace has no rules beyond those of single records.
+
+use crate::model::element::is_stream_entry;
+use crate::model::record;
+use crate::model::record::Record;
+use crate::model::store::{Store, StoreError};
+use crate::model::tables::{Definition, ItemKey};
+use crate::{Coverage, Element, Feature, KeyspaceKind, PartitionId, Read, RecordKey, Wall};
+
+use super::partition::PartitionData;
+use super::record_merge::{Merged, RecordMerge};
+use super::redis;
+use super::redis::RedisKeys;
+use super::redis::dependencies::KeyDependencies;
+use super::redis::merging::BeforeMerge;
+use super::redis::view::Gaps;
+use super::tables::ItemDependencies;
+
+/// The records that must precede others on their way to another region. It remembers which of them a batch has already.
+#[derive(Debug)]
+pub(super) enum Dependencies {
+    None,
+    Redis(KeyDependencies),
+    Tables(ItemDependencies),
+}
+
+impl Dependencies {
+    pub(super) fn new(partition: PartitionId, cluster_version: u16) -> Self {
+        match partition.kind() {
+            KeyspaceKind::Redis if Feature::Floors.is_in(cluster_version) => {
+                Self::Redis(KeyDependencies::new(partition, cluster_version))
+            }
+            KeyspaceKind::Tables => Self::Tables(ItemDependencies::new(partition)),
+            KeyspaceKind::Http | KeyspaceKind::Redis => Self::None,
+        }
+    }
+
+    /// Says that the batch will get these records anyway.
+    pub(super) fn announce(&mut self, keys: &[RecordKey]) {
+        if let Self::Redis(redis) = self {
+            redis.announce(keys);
+        }
+    }
+
+    /// Whether the batch has this record already, if it exists, and does not need it again.
+    pub(super) fn has_sent(&self, key: &RecordKey) -> bool {
+        matches!(self, Self::Redis(redis) if redis.came_with_field(key))
+    }
+
+    /// What the batch needs before this record.
+    pub(super) fn of(
+        &mut self,
+        key: &RecordKey,
+        record: Option<&Record>,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Vec<(RecordKey, Record)>, StoreError> {
+        match self {
+            Self::None => Ok(Vec::new()),
+            Self::Redis(redis) => redis.of(key, store),
+            Self::Tables(tables) => tables.of(key, record, store).map(Vec::from_iter),
+        }
+    }
+}
+
+/// Whether a record may be in a batch only as one of the [`Dependencies`]. `is_last` says that no other record of its key follows.
+pub(super) fn is_dependency(
+    data: &PartitionData,
+    (key, record): &(RecordKey, Option<Record>),
+    is_last: bool,
+) -> bool {
+    match data.id().kind() {
+        KeyspaceKind::Http => false,
+        KeyspaceKind::Redis => {
+            !is_last && KeyDependencies::may_include(&key.element, data.state().cluster_version)
+        }
+        KeyspaceKind::Tables => Definition::with_stream(key, record.as_ref()).is_some(),
+    }
+}
+
+/// The record without which anti-entropy must not repair this one: for an item the definition of its table, which may begin a stream.
+pub(crate) fn prerequisite(key: &RecordKey) -> Option<RecordKey> {
+    ItemKey::of_record(key).map(|(table, ..)| Definition::key(table))
+}
+
+/// Whether the merge of a record does more than store it, so that no outline can stand for it.
+pub(crate) fn has_side_effects(key: &RecordKey, record: &Record) -> bool {
+    key.element.is_about_life() || Definition::with_stream(key, Some(record)).is_some()
+}
+
+/// Notes what clients see before these records are merged.
+pub(super) fn before_merge(
+    data: &mut PartitionData,
+    records: &[(RecordKey, Option<Record>)],
+    store: &impl Read,
+) -> Result<BeforeMerge, StoreError> {
+    match data.id().kind() {
+        KeyspaceKind::Http | KeyspaceKind::Tables => Ok(BeforeMerge::default()),
+        KeyspaceKind::Redis => RedisKeys::new(data).before_merge(records, store),
+    }
+}
+
+/// Merges one record, together with all that it entails. `is_last` says that no other record of its key follows.
+pub(super) fn merge(
+    data: &mut PartitionData,
+    record: &(RecordKey, Option<Record>),
+    is_last: bool,
+    merging: &mut RecordMerge<'_>,
+    store: &mut impl Store,
+) -> Result<Merged, StoreError> {
+    let (key, theirs) = record;
+    if is_dropped(data, key, store)? {
+        // The sender ignores our record, too. So a tombstone that stayed here would keep the regions different.
+        data.replace(key, None, Wall(0), store)?;
+        return Ok(Merged::default());
+    }
+
+    match data.id().kind() {
+        KeyspaceKind::Http | KeyspaceKind::Tables => {
+            merging.merge(data, key, theirs.clone(), store)
+        }
+        KeyspaceKind::Redis => RedisKeys::new(data).merge_element(record, is_last, merging, store),
+    }
+}
+
+/// Returns the keys that the change feed must send again, because they look different without a change of their own.
+pub(super) fn after_merge(
+    data: &mut PartitionData,
+    before: BeforeMerge,
+    merging: &mut RecordMerge<'_>,
+    store: &impl Read,
+) -> Result<Vec<RecordKey>, StoreError> {
+    match data.id().kind() {
+        KeyspaceKind::Http | KeyspaceKind::Tables => Ok(Vec::new()),
+        KeyspaceKind::Redis => {
+            RedisKeys::new(data).after_merge(before, &mut merging.changed, store)
+        }
+    }
+}
+
+/// What two copies of a record merge into. Each comes with the changes that its region has.
+pub(super) fn merge_copies(
+    data: &PartitionData,
+    element: &Element,
+    (ours, us): (Option<Record>, &Coverage),
+    (theirs, them): (Option<Record>, &Coverage),
+) -> Option<Record> {
+    match data.id().kind() {
+        KeyspaceKind::Http | KeyspaceKind::Tables => record::merge(ours, theirs, us, them),
+        KeyspaceKind::Redis => {
+            redis::merging::merge_copies(data.state(), element, (ours, us), (theirs, them))
+        }
+    }
+}
+
+/// Whether this is a client's value, so that it counts as a conflict if one version overwrites a concurrent one.
+pub(super) fn can_conflict(data: &PartitionData, element: &Element) -> bool {
+    match data.id().kind() {
+        KeyspaceKind::Http | KeyspaceKind::Redis => *element == Element::Value,
+        KeyspaceKind::Tables => matches!(element, Element::TableItem(_)),
+    }
+}
+
+/// Whether a record is gone for good without a tombstone of its own, like an item of a dropped table.
+pub(super) fn is_dropped(
+    data: &PartitionData,
+    key: &RecordKey,
+    store: &impl Read,
+) -> Result<bool, StoreError> {
+    data.tables().is_dropped(data.id(), key, store)
+}
+
+/// Whether the leader needs to know which records a merge has changed.
+pub(super) fn reports_changes(data: &PartitionData) -> bool {
+    data.id().kind() == KeyspaceKind::Redis
+}
+
+/// The changes without which some merged records stay hidden. When they differ, any key may look different.
+pub(super) fn awaited_changes(data: &PartitionData) -> Gaps {
+    Gaps::of(data.id(), data.state())
+}
+
+/// Whether a record may be hidden like that: the key of a cache, or the entry of a stream.
+pub(super) fn may_await_changes(data: &PartitionData, key: &RecordKey) -> bool {
+    let may_be_cache = data.id().own_place().is_some();
+    may_be_cache || matches!(&key.element, Element::Item(at) if is_stream_entry(at))
+}
