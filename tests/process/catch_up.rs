@@ -108,6 +108,7 @@ async fn a_copy_is_shown_and_goes_on_after_a_pause() {
 
     cluster.ready("us-3", 2).await;
     let received = received_bytes(&cluster);
+    println!("{received} bytes were received");
     assert!(received < 33e6, "{received}");
     cluster.retry("us-1", "verify").await;
 }

@@ -70,6 +70,11 @@ impl Replicator {
                 peer.agreed_at = now;
             }
 
+            // A torn region does not answer, and must not keep this one from comparing with others.
+            if peer.is_torn() {
+                self.comparison.take_if(|it| it.peer() == *region);
+            }
+
             let is_equal = |status: &Status| status.root == local.root;
             let is_reachable = peer.is_heard(now, &self.settings);
             if comparing == Some(*region)

@@ -551,6 +551,10 @@ impl Replicator {
         let own = state.origin.map(Work::Changes);
         let allowed = requested.filter(|work| may_pass_on || Some(*work) == own);
 
+        // Anti-entropy would pass on a part of a transaction. The other region may not have heard yet that this one is torn.
+        let allowed =
+            allowed.filter(|work| *work != Work::Compare || !self.may_become_whole(now, state));
+
         let all = allowed.chain(has_request.then_some(Work::Summarize));
         all.min_by_key(|work| (Some(*work) <= peer.stream.last_work, *work))
     }

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::node::{Query, QueryAnswer, answer};
-use sterna_core::replicate::{RegionMessage, Settings};
+use sterna_core::replicate::{RegionMessage, Settings, StreamItem};
 use sterna_core::{
-    CLUSTER_VERSION, Collection, Command, Data, Dot, Duration, Operation, Outcome, PartitionId,
-    ReadWhat, RegionId, Reply, StateMachine, Timestamp, VersionVector, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Collection, Command, Data, Dot, Duration, Operation, Origin, Outcome,
+    PartitionId, ReadWhat, RegionId, Reply, StateMachine, Time, Timestamp, VersionVector, Wall,
+    Write, WriteOp,
 };
 
 use crate::network::{KEYSPACE, Network, Output, SimResult, rules, settings, text};
@@ -53,6 +54,8 @@ struct Simulation {
     lost: Option<RegionId>,
     /// A region that has no clients and stages nothing, like one that is being filled. It must not tear the others.
     filling: Option<RegionId>,
+    /// The origins of which that region had a part, and which it could not reach, when it answered anti-entropy.
+    shared_parts: BTreeSet<Origin>,
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
@@ -118,6 +121,7 @@ impl Simulation {
             may_overflow,
             has_overflowed: false,
             lost: None,
+            shared_parts: BTreeSet::new(),
         })
     }
 
@@ -162,9 +166,23 @@ impl Simulation {
         let Some(id) = self.filling else {
             return Ok(());
         };
+        let now = Time(self.network.now);
         let region = self.network.region(id)?;
         region.replicator.set_space_low(true);
-        let is_torn = region.machine.state().torn().next().is_some();
+
+        let torn = Vec::from_iter(region.machine.state().torn());
+        let is_torn = !torn.is_empty();
+        let is_cut_off = torn
+            .iter()
+            .all(|it| !region.replicator.is_reachable(now, it.region));
+
+        let is_answer = |(from, _, message): &(RegionId, RegionId, RegionMessage)| {
+            *from == id
+                && matches!(message, RegionMessage::Stream(it) if matches!(it.item, StreamItem::Compared(_)))
+        };
+        if is_cut_off && self.network.messages.iter().any(is_answer) {
+            self.shared_parts.extend(torn);
+        }
 
         let is_passed_on = |(from, _, message): &(RegionId, RegionId, RegionMessage)| {
             let is_batch = matches!(message, RegionMessage::Stream(it) if it.item.is_batch());
@@ -297,12 +315,10 @@ impl Simulation {
             return Ok(());
         }
 
-        // If the rest of a transaction is lost, regions can become equal only by sharing the part. They must then report it.
-        if let Some(filling) = self.filling {
-            self.has_overflowed |= self.is_torn_by_loss(filling)? && self.is_torn_by_loss(id)?;
-        }
-
+        // If the rest of a transaction may be lost, regions can become equal only by sharing the part. They must then report it.
         let state = self.network.region(id)?.machine.state();
+        self.has_overflowed |= state.torn().any(|it| self.shared_parts.contains(&it));
+
         let applied = state.coverage.applied.clone();
         self.has_overflowed |= self.may_overflow && state.torn().next().is_some();
         if self.has_overflowed {
@@ -342,11 +358,6 @@ impl Simulation {
             }
             None => Ok(()),
         }
-    }
-
-    fn is_torn_by_loss(&mut self, id: RegionId) -> SimResult<bool> {
-        let mut origins = self.network.region(id)?.machine.state().torn();
-        Ok(origins.any(|it| Some(it.region) == self.lost))
     }
 
     /// A key after the whole of each transaction that has a change in a version vector.
@@ -445,6 +456,18 @@ mod tests {
     #[test]
     fn fixed_seeds_keep_causal_order() {
         for seed in 0..200 {
+            assert_eq!(
+                run_causal_seed(seed, Output::Nothing),
+                Ok(()),
+                "seed {seed}"
+            );
+        }
+    }
+
+    /// In the first seed, the origin of the part is cut off. In the second, a region becomes torn during a comparison.
+    #[test]
+    fn anti_entropy_shares_a_part_only_while_the_rest_is_out_of_reach() {
+        for seed in [27_090_799, 27_091_228] {
             assert_eq!(
                 run_causal_seed(seed, Output::Nothing),
                 Ok(()),
