@@ -464,12 +464,29 @@ tests:
               summary: "Replication from us to eu makes no progress in redis/0. Cause: clock."
               runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-is-stalled
 
+  - name: a partition has no leader, while the replica of another is behind but available
+    interval: 1m
+    input_series:
+      - {series: 'sterna_replicas_behind{region="us"}', values: 1x3}
+      - {series: 'sterna_catching_up_partitions{region="us"}', values: 0x3}
+      - {series: 'sterna_partitions{region="us"}', values: 16x3}
+      - {series: 'sterna_available_partitions{region="us"}', values: 15x3}
+      - {series: 'sterna_unavailable_strong_partitions{region="us"}', values: 0x3}
+    alert_rule_test:
+      - alertname: SternaPartitionWithoutLeader
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {region: us, severity: critical}
+            exp_annotations:
+              summary: Partitions of us have no leader.
+              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+
   - name: a replica stays stuck, unlike one that goes on after a break
     interval: 1m
     input_series:
       - {series: 'sterna_replicas_stuck{instance="a"}', values: 0 1 1 1}
       - {series: 'sterna_replicas_stuck{instance="b"}', values: 0 1 0 1}
-      - {series: 'sterna_replicas_behind{instance="a"}', values: 1x3}
+      - {series: 'sterna_catching_up_partitions{instance="a"}', values: 1x3}
       - {series: 'sterna_partitions{instance="a"}', values: 16x3}
       - {series: 'sterna_available_partitions{instance="a"}', values: 15x3}
       - {series: 'sterna_unavailable_strong_partitions{instance="a"}', values: 0x3}

@@ -73,7 +73,7 @@ groups:
         # A node counts only the partitions that it stores, so one is enough. A node that is cut off from its region fires this, too.
         # Strong partitions have their own alert; earlier releases do not count them. Nor do they count the replicas that are only catching up.
         expr: >-
-          max by (sterna_cluster, region) (sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions - sterna_replicas_behind
+          max by (sterna_cluster, region) (sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions - sterna_catching_up_partitions
           or sterna_partitions - sterna_available_partitions - sterna_unavailable_strong_partitions
           or sterna_partitions - sterna_available_partitions) > 0
         for: 1m

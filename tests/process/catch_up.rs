@@ -96,6 +96,10 @@ async fn a_copy_is_shown_and_goes_on_after_a_pause() {
     })
     .await;
     assert_has(&status, &["Node us-3 has copied"]);
+    until("the alert can tell it from a lost leader", async || {
+        cluster.metric("us-3", "sterna_catching_up_partitions") > 0.0
+    })
+    .await;
     until("70 % have arrived", async || {
         received_bytes(&cluster) > 21e6
     })

@@ -106,6 +106,12 @@ impl Node {
                 && (replica.raft().is_none() || members.any(|node| !layout.is_near(*node)));
             view.strong_unavailable +=
                 usize::from(is_strong && !is_complete && is_counted(&replica));
+
+            let is_catching_up =
+                leader.is_some() && replica.catch_up_view(clocks.time, &self.context).is_some();
+            view.catching_up_unavailable +=
+                usize::from(is_catching_up && !is_strong && !is_complete && is_counted(&replica));
+
             let is_without_data = view.without_data.contains(&replica.partition());
             view.without_data_unavailable +=
                 usize::from(is_without_data && !is_complete && is_counted(&replica));

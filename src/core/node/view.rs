@@ -21,6 +21,8 @@ pub struct View {
     pub with_leader: usize,
     /// Strong partitions that lack a leader or a complete replica here, and depend on other regions.
     pub strong_unavailable: usize,
+    /// The other partitions that have a leader, but are unavailable here because their replicas are catching up.
+    pub catching_up_unavailable: usize,
     /// Nodes that should greet this one, and do not: of its region, and of all regions if the cluster has a strong keyspace.
     pub silent: BTreeSet<NodeId>,
     /// Whether this node has heard no majority of its region for a second.

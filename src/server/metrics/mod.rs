@@ -305,6 +305,12 @@ impl Scrape {
 
         let help = "Replicas on this node that are seconds behind their leaders, or copying.";
         gauge("sterna_replicas_behind", help, view.catching_up.len());
+        let help = "Partitions on this node that are unavailable only because they catch up.";
+        gauge(
+            "sterna_catching_up_partitions",
+            help,
+            view.catching_up_unavailable,
+        );
         let stuck = view.catching_up.values().filter(|it| it.is_stuck);
         let help = "Replicas on this node that will not catch up unless something changes.";
         gauge("sterna_replicas_stuck", help, stuck.count());
