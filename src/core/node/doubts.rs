@@ -77,10 +77,6 @@ impl Node {
 
     /// Repeats the traced writes that have not run. The others wait for their answer, if one can still come.
     pub(super) fn follow_verdicts(&mut self, clocks: ClockReading) {
-        if self.services.verdicts.is_empty() {
-            return;
-        }
-
         for (id, verdict) in std::mem::take(&mut self.services.verdicts) {
             let Some(mut forwarded) = self.requests.take(id) else {
                 continue;

@@ -2,7 +2,7 @@
 
 use crate::node::Node;
 use crate::node::applier::Applied;
-use crate::node::event::{ClockReading, Output};
+use crate::node::event::ClockReading;
 use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::Message;
 use crate::node::replica::Replica;
@@ -76,7 +76,7 @@ impl Node {
         let raft = self.replicas.get(&partition).and_then(Replica::raft);
         if raft.is_some_and(|raft| raft.is_removed(replica_id(from, disk))) {
             let removed = Message::Removed(partition);
-            self.services.outputs.push(Output::Send(from, removed));
+            self.services.send(from, removed);
         }
     }
 

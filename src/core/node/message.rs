@@ -129,7 +129,7 @@ pub enum Message {
         /// The last request that it has received.
         last: u64,
     },
-    /// Follows each [`Message::Hello`]. Since cluster version 8.
+    /// Follows each periodic [`Message::Hello`]. Since cluster version 8.
     Report(Box<NodeReport>),
     /// The streams between regions, and their flow control. Since cluster version 9.
     Link(LinkMessage),
@@ -152,15 +152,15 @@ pub enum Message {
         /// Why.
         cause: RestartCause,
     },
-    /// Follows each [`Message::Hello`] unless the sender's disk is quick. Only between nodes that know cluster version 10.
+    /// Follows each periodic [`Message::Hello`] unless the sender's disk is quick. Only between nodes that know cluster version 10.
     DiskDelay(DiskDelay),
     /// A [`Message::Forward`] that can be traced, with the clock of the client's node. Since cluster version 10.
     Traceable(Box<Forward>, Timestamp),
     /// The sender has long heard nothing from the receiver. It repeats this at each tick. Since cluster version 10.
     Unheard,
-    /// Precedes each [`Message::Hello`] within a region, unless all is well. Only between nodes that know cluster version 10.
+    /// Precedes each periodic [`Message::Hello`] within a region, unless all is well. Only between nodes that know cluster version 10.
     Handicaps(HandicapReport),
-    /// Follows each [`Message::Hello`] while the sender wants the leaders of its region. Since cluster version 10.
+    /// Follows each periodic [`Message::Hello`] while the sender wants the leaders of its region. Since cluster version 10.
     Colocate,
 }
 
@@ -213,7 +213,7 @@ pub struct Forward {
     pub request: Request,
 }
 
-/// What a node reports after each [`Message::Hello`].
+/// What a node reports after each periodic [`Message::Hello`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The sender's process.

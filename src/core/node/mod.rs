@@ -466,7 +466,7 @@ impl Node {
 
         if self.services.admission.shedding.is_active() != was_shedding {
             let report = Report::Shedding(!was_shedding);
-            self.services.outputs.push(Output::Report(report));
+            self.services.report(report);
         }
     }
 
@@ -744,7 +744,7 @@ impl Node {
                 chunk,
                 cause,
             };
-            self.services.outputs.push(Output::Send(from, refusal));
+            self.services.send(from, refusal);
         }
     }
 
@@ -772,7 +772,7 @@ impl Node {
                 from: region,
                 message,
             };
-            self.services.outputs.push(Output::Send(leader, message));
+            self.services.send(leader, message);
         }
     }
 }

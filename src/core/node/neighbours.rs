@@ -50,33 +50,28 @@ impl Node {
 
     /// Sends `Hello` and the report. Without the report, the receiver cannot retry the writes that this process misses when it stops.
     fn greet(&mut self, now: Time, node: NodeId) {
-        if self.context.config.layout.greets(node) {
-            // This comes first, because a greeting without it says that all is well.
-            if self.context.config.layout.is_near(node)
-                && let Some(report) = self.handicaps.report()
-            {
-                let message = Message::Handicaps(report);
-                self.services.outputs.push(Output::Send(node, message));
-            }
+        let layout = &self.context.config.layout;
+        if !layout.greets(node) {
+            return;
+        }
+        let is_near = layout.is_near(node);
 
-            let hello = Output::Send(node, self.hello(now, node));
-            let report = self.report(now, node);
-            self.services
-                .outputs
-                .extend([hello].into_iter().chain(report));
+        // This comes first, because a greeting without it says that all is well.
+        if is_near && let Some(report) = self.handicaps.report() {
+            self.services.send(node, Message::Handicaps(report));
+        }
 
-            let delay = self.context.disk_meter.delay;
-            if !delay.is_quick() {
-                let message = Message::DiskDelay(delay);
-                self.services.outputs.push(Output::Send(node, message));
-            }
+        let hello = self.hello(now, node);
+        let report = self.report(now, node);
+        self.services.send(node, hello);
+        self.services.outputs.extend(report);
 
-            if self.services.colocation.is_inviting(now) && self.context.config.layout.is_near(node)
-            {
-                self.services
-                    .outputs
-                    .push(Output::Send(node, Message::Colocate));
-            }
+        let delay = self.context.disk_meter.delay;
+        if !delay.is_quick() {
+            self.services.send(node, Message::DiskDelay(delay));
+        }
+        if is_near && self.services.colocation.is_inviting(now) {
+            self.services.send(node, Message::Colocate);
         }
     }
 
@@ -95,7 +90,7 @@ impl Node {
         let colocation = &mut self.services.colocation;
         if let Some(change) = colocation.on_utilisation(now, percent, entries_min, &config.layout) {
             let report = Report::Colocation(change);
-            self.services.outputs.push(Output::Report(report));
+            self.services.report(report);
         }
     }
 
@@ -108,7 +103,7 @@ impl Node {
         let delay = context.disk_meter.delay;
         if delay.is_slow() != was_slow {
             let report = Report::SlowSyncs(delay.is_slow());
-            self.services.outputs.push(Output::Report(report));
+            self.services.report(report);
         }
 
         // The age counts until the neighbour was last heard, because a pause does not make its disk quick.
@@ -125,7 +120,7 @@ impl Node {
         }
 
         if !was_outpaced {
-            self.services.outputs.push(Output::Report(Report::Outpaced));
+            self.services.report(Report::Outpaced);
             self.send_hello(now, true);
         }
 
@@ -276,7 +271,7 @@ impl Node {
         }
         if self.context.neighbours.insert(from, neighbour).is_none() {
             let answer = self.hello(clocks.time, from);
-            self.services.outputs.push(Output::Send(from, answer));
+            self.services.send(from, answer);
             self.send_all_positions(from);
         }
 
@@ -389,9 +384,7 @@ impl Node {
 
             let layout = &self.context.config.layout;
             if layout.is_near(node) && Feature::Traces.is_in(layout.cluster_version) {
-                self.services
-                    .outputs
-                    .push(Output::Send(node, Message::Unheard));
+                self.services.send(node, Message::Unheard);
             }
         }
     }
@@ -428,14 +421,14 @@ impl Node {
                 from: region,
                 message: Box::new(message.clone()),
             };
-            self.services.outputs.push(Output::Send(node, message));
+            self.services.send(node, message);
         }
     }
 
     pub(super) fn compare_clocks(&mut self, clocks: ClockReading) {
         let mut waiting: BTreeMap<RegionId, i64> = BTreeMap::new();
         for replicator in self.replicas.values().filter_map(Replica::replicator) {
-            for (region, wait) in replicator.refused(clocks.time, clocks.wall) {
+            for (region, wait) in replicator.clock_waits(clocks.time, clocks.wall) {
                 let longest = waiting.entry(region).or_default();
                 *longest = wait.max(*longest);
             }
@@ -443,7 +436,7 @@ impl Node {
         let layout = &self.context.config.layout;
         if let Some(differences) = self.context.clock.check(waiting, layout) {
             let report = Report::WrongClocks(differences);
-            self.services.outputs.push(Output::Report(report));
+            self.services.report(report);
         }
     }
 }

@@ -8,9 +8,8 @@ use crate::node::event::{ClockReading, Output, Report};
 use crate::node::layout::METADATA;
 use crate::node::replica::Replica;
 use crate::node::view::View;
-use crate::replicate::ReplicationContext;
 use crate::state::LiveSize;
-use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
+use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// The threshold of [`View::is_isolated`]. It counts ticks and not time, so that a pause of this process does not look like isolation.
 pub(super) const ISOLATED_TICKS: u64 = 10;
@@ -73,13 +72,6 @@ impl Node {
         view.leaders = known
             .map(|((_, partition), leader)| (*partition, *leader))
             .collect();
-        let now = ReplicationContext {
-            time: clocks.time,
-            wall: clocks.wall,
-            median: clocks.wall,
-            clock: Timestamp::ZERO,
-            is_send_window_full: false,
-        };
         let last_changes = self.last_changes();
         for replica in self.replicas.values() {
             if replica.is_leaving() && !replica.is_leader() {
@@ -138,7 +130,12 @@ impl Node {
                     Some(_) => state.complete_until.get(&region).map(|at| Wall(at.micros)),
                     None => last_changes.get(&region).copied(),
                 };
-                let lag = replicator.lag(now, region, last_change.unwrap_or_default());
+                let lag = replicator.lag(
+                    clocks.time,
+                    clocks.wall,
+                    region,
+                    last_change.unwrap_or_default(),
+                );
                 seen.lag = seen.lag.max(lag);
 
                 let flow = seen
@@ -151,16 +148,16 @@ impl Node {
                     .saturating_add(replicator.backlog_bytes(region, state));
                 flow.scans += usize::from(replicator.scan_source() == Some(region));
 
-                let mut torn = replicator.torn(now.time, state);
+                let mut torn = replicator.torn(clocks.time, state);
                 if Feature::Streaming.is_in(state.cluster_version)
                     && torn.any(|it| it.region == region)
                 {
                     seen.torn.insert(replica.partition());
                 }
 
-                if replicator.is_reachable(now.time, region) {
+                if replicator.is_reachable(clocks.time, region) {
                     seen.is_reachable = true;
-                    if let Some(stall) = replicator.stall(now.time, region, state) {
+                    if let Some(stall) = replicator.stall(clocks.time, region, state) {
                         seen.stalls.insert(replica.partition(), stall);
                     }
                 } else {
@@ -341,7 +338,7 @@ impl Node {
         if is_heard != self.hears_foreign_group {
             self.hears_foreign_group = is_heard;
             let report = Report::ForeignGroup(is_heard);
-            self.services.outputs.push(Output::Report(report));
+            self.services.report(report);
         }
     }
 

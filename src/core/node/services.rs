@@ -95,6 +95,14 @@ impl Services {
         }
     }
 
+    pub(super) fn send(&mut self, to: NodeId, message: Message) {
+        self.outputs.push(Output::Send(to, message));
+    }
+
+    pub(super) fn report(&mut self, report: Report) {
+        self.outputs.push(Output::Report(report));
+    }
+
     pub(super) fn timestamp(&mut self, clocks: ClockReading) -> Timestamp {
         self.hlc.stamp(clocks.wall)
     }
@@ -197,7 +205,7 @@ impl<'a> StepContext<'a> {
     }
 
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
-        self.services.outputs.push(Output::Send(to, message));
+        self.services.send(to, message);
     }
 
     /// Answers a request on the leader, after a log entry with these times, if there was one.
@@ -241,6 +249,6 @@ impl<'a> StepContext<'a> {
     }
 
     pub(super) fn report(&mut self, report: Report) {
-        self.services.outputs.push(Output::Report(report));
+        self.services.report(report);
     }
 }

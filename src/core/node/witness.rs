@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::node::Node;
 use crate::node::context::Context;
-use crate::node::event::{ClockReading, Output};
+use crate::node::event::ClockReading;
 use crate::node::inventory::{Inventory, WitnessRecord, Witnessing};
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::Message;
@@ -193,7 +193,7 @@ impl Node {
             && !self.context.config.layout.is_near(to)
         {
             let message = Message::Inventory(Box::new(inventory.clone()));
-            self.services.outputs.push(Output::Send(to, message));
+            self.services.send(to, message);
         }
     }
 

@@ -132,15 +132,16 @@ impl Replicator {
     /// If this leader has not yet seen any progress, the lag counts from `last_change`, the last change of it that is here.
     pub fn lag(
         &self,
-        moment: ReplicationContext,
+        now: Time,
+        wall: Wall,
         region: RegionId,
         last_change: Wall,
     ) -> Option<Duration> {
         let peer = self.peers.get(&region)?;
         let mut complete_until = peer.as_of.max(peer.milestones.merged_until);
         if complete_until.0 == 0 {
-            let since_start = moment.time.since(self.began_at);
-            let since_change = moment.wall.0.saturating_sub(last_change.0);
+            let since_start = now.since(self.began_at);
+            let since_change = wall.0.saturating_sub(last_change.0);
             let is_known = last_change.0 > 0;
             let lag = if is_known {
                 since_start.max(Duration::from_micros(since_change))
@@ -153,7 +154,7 @@ impl Replicator {
             .status
             .as_ref()
             .is_some_and(|status| status.sent_at <= peer.as_of);
-        if is_current && self.is_reachable(moment.time, region) {
+        if is_current && self.is_reachable(now, region) {
             return Some(peer.delay);
         }
 
@@ -168,14 +169,14 @@ impl Replicator {
             complete_until = complete_until.max(Wall(changed_at));
         }
         Some(Duration::from_micros(
-            moment.wall.0.saturating_sub(complete_until.0),
+            wall.0.saturating_sub(complete_until.0),
         ))
     }
 
     /// Whether the changes of a region arrive much later than the link's delay explains.
     pub(super) fn is_behind(&self, moment: ReplicationContext, region: RegionId) -> bool {
         let delay = self.delay(region).unwrap_or_default();
-        self.lag(moment, region, Wall(0))
+        self.lag(moment.time, moment.wall, region, Wall(0))
             .is_none_or(|lag| lag > delay + BEHIND_AFTER)
     }
 
@@ -188,7 +189,7 @@ impl Replicator {
     }
 
     /// The regions whose changes must wait until their timestamps are no longer far ahead, and for how many milliseconds.
-    pub fn refused(&self, now: Time, wall: Wall) -> impl Iterator<Item = (RegionId, i64)> {
+    pub fn clock_waits(&self, now: Time, wall: Wall) -> impl Iterator<Item = (RegionId, i64)> {
         let peers = self.peers.iter();
         peers.filter_map(move |(region, peer)| {
             let (at, latest) = peer.early.too_early()?;

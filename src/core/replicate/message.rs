@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::codec::ExtendedOption;
 use crate::state::ranges::{Finding, Summary};
-use crate::state::{LogPosition, Part, ReplicationBatch, ScanBatch, ScanCursor, ScannedSlices};
+use crate::state::{
+    ChangeLogPosition, Part, ReplicationBatch, ScanBatch, ScanCursor, ScannedSlices,
+};
 use crate::{
     Coverage, Dot, Origin, Record, RecordKey, RegionId, Timestamp, Token, VersionVector, Wall,
     Watermark,
@@ -152,9 +154,9 @@ pub struct PartsStatus {
     /// See [`Part::source`].
     pub source: Origin,
     /// How far the parts are staged.
-    pub staged: LogPosition,
+    pub staged: ChangeLogPosition,
     /// How far they are accepted.
-    pub accepted: LogPosition,
+    pub accepted: ChangeLogPosition,
 }
 
 /// The state of a scan, as the region that it fills reports it.

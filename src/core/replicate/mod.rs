@@ -447,7 +447,9 @@ impl Replicator {
             settings: &self.settings,
             timestamp_limit: self.timestamp_limit(moment),
         };
-        if self.collector.collect(moment, local, &regions, effects) {
+        let has_collected = self.collector.collect(moment, local, &regions, effects);
+        if has_collected {
+            // A region is given up for only one collection.
             self.given_up.clear();
         }
 

@@ -17,18 +17,17 @@ use crate::{Dot, Record, RecordKey, Token, VersionVector};
 pub(super) struct SentEarly {
     /// The number of that change, and a hash of the outline.
     records: BTreeSet<(u64, u64)>,
-    /// Whether the node has no memory for more. Further records then travel with each of their changes.
-    pub(super) is_full: bool,
 }
 
 impl SentEarly {
     /// Takes the records that were sent before out of a batch, and returns their outlines. With this batch, all changes up to
-    /// `sent_upto` are sent.
+    /// `sent_upto` are sent. While the node's memory for them is full, further records travel with each of their changes.
     pub(super) fn abridge(
         &mut self,
         page: &mut ReplicationBatch,
         sent_upto: u64,
         bytes_min: usize,
+        is_memory_full: bool,
     ) -> Vec<(RecordKey, Record)> {
         // Without a backlog, no record is early.
         let log_end = page.sender.applied.get(page.origin);
@@ -58,8 +57,8 @@ impl SentEarly {
         });
 
         // A batch may have a record twice, as a dependency and by itself. With an outline of its own record, it would always be refused.
-        for entry in early {
-            self.remember(entry);
+        if !is_memory_full {
+            self.records.extend(early);
         }
 
         if sent_upto >= log_end {
@@ -78,7 +77,7 @@ impl SentEarly {
                 && last_change > target.number
                 && let Some(outline) = outline_of(key, record.as_ref(), bytes_min)
             {
-                self.remember((last_change, hash(key, &outline)));
+                self.records.insert((last_change, hash(key, &outline)));
             }
         }
     }
@@ -96,12 +95,6 @@ impl SentEarly {
 
     pub(super) fn len(&self) -> usize {
         self.records.len()
-    }
-
-    fn remember(&mut self, entry: (u64, u64)) {
-        if !self.is_full {
-            self.records.insert(entry);
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::state::{Inbound, LogPosition, Part, ReplicationBatch, State};
+use crate::state::{ChangeLogPosition, Inbound, Part, ReplicationBatch, State};
 use crate::{Dot, Origin, Record, RecordKey};
 
 use super::{Effect, PartsStatus, Replicator};
@@ -21,7 +21,7 @@ impl Replicator {
         let accepted = self.accepted(origin, state);
         let proposed = self.proposed_parts.get(&origin).copied();
         let latest = proposed.or(state.staging.latest_part(origin));
-        let position = end_of(latest, part.source).max(LogPosition::after(accepted));
+        let position = end_of(latest, part.source).max(ChangeLogPosition::after(accepted));
         if page.after > accepted
             || !part.continues(position)
             || self.oversized_entry(origin, state).is_some()
@@ -68,7 +68,7 @@ impl Replicator {
 }
 
 /// Where a part ends, if it is from this source.
-fn end_of(part: Option<Part>, source: Origin) -> LogPosition {
+fn end_of(part: Option<Part>, source: Origin) -> ChangeLogPosition {
     let own = part.filter(|it| it.source == source);
     own.map(|it| it.end).unwrap_or_default()
 }

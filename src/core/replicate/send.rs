@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::state::ranges::{Scope, Summaries};
 use crate::state::{
-    ChangesQuery, LogPosition, PageQuery, Part, ReplicationBatch, ScanBatch, ScanCursor, ScanQuery,
-    State,
+    ChangeLogPosition, ChangesQuery, PageQuery, Part, ReplicationBatch, ScanBatch, ScanCursor,
+    ScanQuery, State,
 };
 use crate::{Dot, Duration, Origin, Pinned, RegionId, Time, VersionVector};
 
@@ -88,7 +88,7 @@ enum Work {
 
 #[derive(Debug, Default)]
 struct LogStream {
-    in_flight: InFlight<LogPosition>,
+    in_flight: InFlight<ChangeLogPosition>,
     sent_early: SentEarly,
     /// This change is too large for a batch. Finding that out is slow, so it is not read again.
     unsendable: Option<u64>,
@@ -216,8 +216,8 @@ impl Peer {
             let accepted = merged.max(subscription.merging.get(*origin));
             log.sent_early.forget_upto(merged);
 
-            let mut merged = LogPosition::after(merged);
-            let mut accepted = LogPosition::after(accepted);
+            let mut merged = ChangeLogPosition::after(merged);
+            let mut accepted = ChangeLogPosition::after(accepted);
             if let Some(parts) = subscription.handled.parts.get(origin) {
                 merged = merged.max(parts.staged);
                 accepted = accepted.max(parts.accepted);
@@ -263,8 +263,8 @@ impl Peer {
     }
 
     /// Where the next batch of a log begins.
-    fn sent_position(&self, origin: Origin) -> LogPosition {
-        let mut accepted = LogPosition::after(self.accepted(origin));
+    fn sent_position(&self, origin: Origin) -> ChangeLogPosition {
+        let mut accepted = ChangeLogPosition::after(self.accepted(origin));
         if let Some(subscription) = &self.subscription
             && let Some(parts) = subscription.handled.parts.get(&origin)
         {
@@ -315,8 +315,8 @@ impl Peer {
         part: Option<Part>,
         outline_bytes_min: usize,
     ) -> Option<StreamItem> {
-        let start = part.map_or(LogPosition::after(page.after), |it| it.start);
-        let end = part.map_or(LogPosition::after(page.upto), |it| it.end);
+        let start = part.map_or(ChangeLogPosition::after(page.after), |it| it.start);
+        let end = part.map_or(ChangeLogPosition::after(page.upto), |it| it.end);
         if !(start..end).contains(&self.sent_position(page.origin)) {
             return None;
         }
@@ -328,10 +328,12 @@ impl Peer {
 
         let is_complete = part.is_none_or(|it| it.is_last());
         let sent_upto = if is_complete { page.upto } else { page.after };
-        log.sent_early.is_full = self.link.is_outline_memory_full;
-        let mut outlines = log
-            .sent_early
-            .abridge(&mut page, sent_upto, outline_bytes_min);
+        let mut outlines = log.sent_early.abridge(
+            &mut page,
+            sent_upto,
+            outline_bytes_min,
+            self.link.is_outline_memory_full,
+        );
 
         // An outline may have been the cause of the refusal, and would be again.
         if !was_refused
@@ -374,8 +376,9 @@ impl Peer {
 
         for target in self.scan()?.target.clone().iter() {
             let log = self.stream.logs.entry(target.origin).or_default();
-            log.sent_early.is_full = self.link.is_outline_memory_full;
-            log.sent_early.on_scan(&batch, target, outline_bytes_min);
+            if !self.link.is_outline_memory_full {
+                log.sent_early.on_scan(&batch, target, outline_bytes_min);
+            }
         }
         Some(StreamItem::Scan(batch))
     }

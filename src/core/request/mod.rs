@@ -116,7 +116,7 @@ pub enum Operation {
     AwaitChanges(u16, VersionVector),
     /// Reads the change feed of a partition, with changes of any size. Since cluster version 9.
     FeedWithCursor(u16, Box<CursorQuery>),
-    /// Ends an attempt in a partition. Returns [`TaskOutcome::SendAgain`] if it has not run, and otherwise [`Outcome::Unknown`]. Since
+    /// Ends an attempt in a partition. Returns [`TaskOutcome::SendAgain`] if it has certainly not run, and otherwise [`Outcome::Unknown`]. Since
     /// cluster version 10.
     Trace(u16, Box<attempt::Attempt>),
 }

@@ -45,14 +45,14 @@ pub struct ChangesQuery {
 
 /// How much of a change log is done.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct LogPosition {
+pub struct ChangeLogPosition {
     /// The entries that end with this change or before it.
     pub change: u64,
     /// So many keys of the entry that ends with the next change.
     pub keys: usize,
 }
 
-impl LogPosition {
+impl ChangeLogPosition {
     /// The position between a change and the next.
     pub(crate) fn after(change: u64) -> Self {
         Self { change, keys: 0 }
@@ -65,14 +65,14 @@ pub struct Part {
     /// Whose copy of the log has the entry. Regions divide their logs differently, so the parts of two do not fit together.
     pub source: Origin,
     /// Where the part begins.
-    pub start: LogPosition,
+    pub start: ChangeLogPosition,
     /// Where it ends.
-    pub end: LogPosition,
+    pub end: ChangeLogPosition,
 }
 
 impl Part {
     /// Whether it goes beyond a position, without a gap.
-    pub(crate) fn continues(&self, position: LogPosition) -> bool {
+    pub(crate) fn continues(&self, position: ChangeLogPosition) -> bool {
         (self.start..self.end).contains(&position)
     }
 
@@ -241,8 +241,8 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
             return Ok(None);
         };
         let before_key = |keys| match keys {
-            0 => LogPosition::after(entry.after),
-            _ => LogPosition {
+            0 => ChangeLogPosition::after(entry.after),
+            _ => ChangeLogPosition {
                 change: upto - 1,
                 keys,
             },
@@ -250,7 +250,7 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
 
         let mut outgoing = Outgoing::new(self.partition, self.state.cluster_version);
         let mut keys = BTreeSet::new();
-        let mut end = LogPosition::after(upto);
+        let mut end = ChangeLogPosition::after(upto);
         for (index, key) in entry.keys.into_iter().enumerate().skip(skipped_keys) {
             // The other half is for the next record, and for clears.
             if outgoing.bytes > bytes_max || outgoing.overhead > OVERHEAD_MAX / 2 {

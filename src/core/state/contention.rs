@@ -79,10 +79,10 @@ pub(super) fn collision_of(
         return Ok(Some(collision_between(data, key, loser, winner)));
     }
 
-    let is_taken_twice = data.id().kind() == KeyspaceKind::Redis
+    let have_both_removed = data.id().kind() == KeyspaceKind::Redis
         && can_be_taken(&key.element)
         && is_removed_twice(ours, theirs, us);
-    if !is_taken_twice {
+    if !have_both_removed {
         return Ok(None);
     }
 

@@ -1,4 +1,7 @@
 //! What sending and merging ask of the data models. An HTTP keyspace has no rules beyond those of single records.
+//!
+//! A batch calls [`before_merge`], then [`merge_record`] for each record, and then [`after_merge`]. Within [`merge_record`], a model does
+//! what the record entails for others, and calls [`RecordMerge::merge_and_store`], which asks [`merge_copies`] for the result.
 
 use crate::model::element::is_stream_entry;
 use crate::model::record;
@@ -100,7 +103,7 @@ pub(super) fn before_merge(
 }
 
 /// Merges one record, together with all that it entails. `is_last` says that no other record of its key follows.
-pub(super) fn merge(
+pub(super) fn merge_record(
     data: &mut PartitionData,
     record: &(RecordKey, Option<Record>),
     is_last: bool,
@@ -116,7 +119,7 @@ pub(super) fn merge(
 
     match data.id().kind() {
         KeyspaceKind::Http | KeyspaceKind::Tables => {
-            merging.merge(data, key, theirs.clone(), store)
+            merging.merge_and_store(data, key, theirs.clone(), store)
         }
         KeyspaceKind::Redis => RedisKeys::new(data).merge_element(record, is_last, merging, store),
     }

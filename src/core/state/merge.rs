@@ -1,7 +1,5 @@
 //! Merges the changes of other regions.
 
-use std::collections::BTreeMap;
-
 use crate::model::digest::DIGEST_LEAVES;
 use crate::model::element::stored_leaf;
 use crate::model::record::{Record, merge};
@@ -52,7 +50,6 @@ impl<'a> Merger<'a> {
         &mut self,
         page: &ReplicationBatch,
         outlined: &[RecordKey],
-
         store: &mut impl Store,
     ) -> Result<Reply, StoreError> {
         let ReplicationBatch {
@@ -67,15 +64,12 @@ impl<'a> Merger<'a> {
         if *after > applied || self.data.is_outdated(sender) {
             return Ok(Reply::Ignored);
         }
-        if *upto <= applied {
-            return Ok(Reply::Merged {
-                lost: BTreeMap::new(),
-                collisions: Vec::new(),
-                changed: Vec::new(),
-            });
-        }
 
         let mut merging = RecordMerge::new(sender, self.rules, Arrival::Log);
+        if *upto <= applied {
+            return Ok(merging.into_reply());
+        }
+
         let before = data_model::before_merge(self.data, records, store)?;
         let keys = self.merge_contents(page, outlined, &mut merging, store)?;
 
@@ -103,7 +97,6 @@ impl<'a> Merger<'a> {
         &mut self,
         part: &ReplicationBatch,
         outlined: &[RecordKey],
-
         store: &mut impl Store,
     ) -> Result<(Reply, Vec<RecordKey>), StoreError> {
         let mut merging = RecordMerge::new(&part.sender, self.rules, Arrival::Log);
@@ -138,7 +131,7 @@ impl<'a> Merger<'a> {
         let mut keys = Vec::with_capacity(page.records.len());
         for (record, is_last) in with_ends(&page.records) {
             let (key, theirs) = record;
-            let merged = data_model::merge(self.data, record, is_last, merging, store)?;
+            let merged = data_model::merge_record(self.data, record, is_last, merging, store)?;
             // Dependencies are repeated with other records. If they were logged again, the feed would send the whole key again.
             let is_repeated =
                 !merged.has_changed && data_model::is_dependency(self.data, record, is_last);
@@ -154,7 +147,7 @@ impl<'a> Merger<'a> {
         // Without these, a torn partition would take an erased member back from a third region.
         merging.arrival = Arrival::Repair;
         for clear in &page.clears {
-            if data_model::merge(self.data, clear, true, merging, store)?.has_changed {
+            if data_model::merge_record(self.data, clear, true, merging, store)?.has_changed {
                 keys.push(clear.0.clone());
             }
         }
@@ -172,7 +165,6 @@ impl<'a> Merger<'a> {
         &mut self,
         records: &[(RecordKey, Option<Record>)],
         sender: &Coverage,
-
         arrival: Arrival,
         store: &mut impl Store,
     ) -> Result<(usize, Vec<RecordKey>), StoreError> {
@@ -185,10 +177,11 @@ impl<'a> Merger<'a> {
         let mut merging = RecordMerge::new(sender, self.rules, arrival);
         let applied = self.data.state().coverage.applied.clone();
         let before = data_model::before_merge(self.data, records, store)?;
+        let is_scan = matches!(arrival, Arrival::Scan | Arrival::StagedScan);
         let has_all = applied.includes(&sender.applied);
         for (record, is_last) in with_ends(records) {
             let (key, theirs) = record;
-            let merged = data_model::merge(self.data, record, is_last, &mut merging, store)?;
+            let merged = data_model::merge_record(self.data, record, is_last, &mut merging, store)?;
             let changed = merged.has_changed;
             // Records may differ if one region lacks some of their changes.
             let (mut is_known, mut may_arrive) = (has_all, false);
@@ -197,7 +190,7 @@ impl<'a> Merger<'a> {
                     let is_applied = applied.covers(dot);
                     let current = sender.incarnations.get(&dot.origin.region);
                     is_known &= is_applied;
-                    let will_adopt = arrival != Arrival::Repair && sender.applied.covers(dot);
+                    let will_adopt = is_scan && sender.applied.covers(dot);
                     may_arrive |=
                         !is_applied && (will_adopt || current == Some(&dot.origin.incarnation));
                 });
@@ -235,7 +228,8 @@ impl<'a> Merger<'a> {
     }
 }
 
-/// Whether merging the record of this outline would change nothing.
+/// Whether merging the record of this outline would change nothing. An outline has no values, so only the rules for
+/// single records apply.
 pub(super) fn has_merged(
     data: &PartitionData,
     key: &RecordKey,
@@ -264,7 +258,7 @@ pub(super) fn adopt(
     }
 
     let awaited = data_model::awaited_changes(data);
-    data.adopt(peer, store)?;
+    data.adopt_coverage(peer, store)?;
 
     if awaited == data_model::awaited_changes(data) {
         return Ok(Reply::Done);

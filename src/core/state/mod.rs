@@ -64,7 +64,7 @@ pub use crate::model::element::group_record;
 pub use crate::model::element::is_stream_entry;
 pub use audit::{AuditCursor, audit, audit_step};
 pub(crate) use batch::BATCH_BYTES_MAX;
-pub use batch::{ChangesQuery, LogPosition, PageQuery, Part};
+pub use batch::{ChangeLogPosition, ChangesQuery, PageQuery, Part};
 pub(crate) use command::size_of_records;
 pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};

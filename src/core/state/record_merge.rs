@@ -67,7 +67,7 @@ impl<'a> RecordMerge<'a> {
     }
 
     /// Merges their copy of a record into ours, and stores the result.
-    pub(super) fn merge(
+    pub(super) fn merge_and_store(
         &mut self,
         data: &mut PartitionData,
         key: &RecordKey,
@@ -149,7 +149,6 @@ impl<'a> RecordMerge<'a> {
         key: &RecordKey,
         ours: &Version,
         theirs: &Version,
-
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let (winner, loser) = (theirs.rank(), ours.rank());

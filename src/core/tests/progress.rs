@@ -61,7 +61,7 @@ fn a_busy_key_keeps_arriving_in_a_region_whose_clock_is_behind() {
         let moment = cluster.present(EU);
         let mut warnings = cluster.regions[&EU]
             .replicator
-            .refused(moment.time, moment.wall);
+            .clock_waits(moment.time, moment.wall);
         let (_, wait_ms) = warnings.next().expect("a warning");
         assert!(wait_ms.abs_diff(behind_ms) < 1_500, "{wait_ms}");
     }

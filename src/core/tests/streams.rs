@@ -410,9 +410,12 @@ fn the_lag_falls_while_the_backlog_of_a_cut_drains() {
 
     cluster.hop_until(|it| it.state(EU).coverage.applied.get(origin(US)) == 50);
     let real = Duration::from_micros(cluster.now - written_at[50]);
-    let shown = cluster.regions[&EU]
-        .replicator
-        .lag(cluster.present(EU), US, Wall(0));
+    let shown = cluster.regions[&EU].replicator.lag(
+        cluster.present(EU).time,
+        cluster.present(EU).wall,
+        US,
+        Wall(0),
+    );
     assert!(
         shown.unwrap().abs_diff(real) < real / 10,
         "{shown:?}, {real:?}"
@@ -515,9 +518,12 @@ fn the_backlog_and_the_lag_stay_true_in_a_scan_of_one_large_key() {
         .replicator
         .backlog_bytes(EU, cluster.state(US));
     assert!((1_200_000..2_000_000).contains(&left), "{left}");
-    let lag = cluster.regions[&EU]
-        .replicator
-        .lag(cluster.present(EU), US, cut_at);
+    let lag = cluster.regions[&EU].replicator.lag(
+        cluster.present(EU).time,
+        cluster.present(EU).wall,
+        US,
+        cut_at,
+    );
     assert!(lag > Some(Duration::from_mins(1)), "{lag:?}");
 }
 

@@ -1,7 +1,7 @@
 //! Notes the timestamps in answers, and tells the replicas and the other nodes of the region when to close them.
 
 use crate::model::time::micros;
-use crate::node::event::{ClockReading, Output};
+use crate::node::event::ClockReading;
 use crate::node::message::Message;
 use crate::node::services::StepContext;
 use crate::node::{Node, TICK};
@@ -72,7 +72,7 @@ impl Node {
             let timestamp = self.services.timestamp(clocks);
             for to in self.context.config.layout.neighbours() {
                 let message = Message::CloseTime(keyspace, timestamp);
-                self.services.outputs.push(Output::Send(to, message));
+                self.services.send(to, message);
             }
             self.on_close_time(clocks, keyspace, timestamp);
         }

@@ -45,7 +45,7 @@ impl Node {
                     }
                     Some(Err(error)) => {
                         let report = Report::Undecodable(partition, from, error);
-                        self.services.outputs.push(Output::Report(report));
+                        self.services.report(report);
                         if let Some(replica) = self.replicas.get_mut(&partition) {
                             replica.on_undecodable(region, clocks.time);
                         }
@@ -59,7 +59,7 @@ impl Node {
             }
             LinkMessage::Ping(sent_at) => {
                 let pong = Message::Link(LinkMessage::Pong(sent_at));
-                self.services.outputs.push(Output::Send(from, pong));
+                self.services.send(from, pong);
             }
             LinkMessage::Pong(sent_at) => {
                 // An earlier process of this node may have sent the ping.

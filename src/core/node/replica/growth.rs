@@ -110,7 +110,7 @@ impl Replica {
             .is_some_and(|it| it.source == self.partition.keyspace);
         if journal.is_used()
             && !is_parent
-            && journal.epoch <= layout.epoch
+            && journal.epoch() <= layout.epoch
             && self.replicator.is_some()
         {
             self.propose(&Command::Journal {

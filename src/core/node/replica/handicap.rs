@@ -3,8 +3,8 @@
 use crate::node::context::Context;
 use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::handicaps::Handicap;
-use crate::replicate::{ReplicationContext, Replicator};
-use crate::{Duration, RegionId, Timestamp, VersionVector, Wall};
+use crate::replicate::Replicator;
+use crate::{Duration, RegionId, VersionVector, Wall};
 
 use super::Replica;
 
@@ -16,7 +16,7 @@ impl Replica {
         &self,
         clocks: ClockReading,
         context: &Context,
-        is_returning: bool,
+        is_region_returning: bool,
     ) -> Option<Handicap> {
         let replicator = self.replicator.as_ref()?;
         let is_behind = |region: &RegionId| self.is_far_behind(*region, replicator, clocks);
@@ -26,7 +26,7 @@ impl Replica {
         } else if context.disk_space >= DiskSpace::Low {
             Some(Handicap::NoSpace)
         } else {
-            (is_returning && replicator.regions().any(is_behind)).then_some(Handicap::Behind)
+            (is_region_returning && replicator.regions().any(is_behind)).then_some(Handicap::Behind)
         }
     }
 
@@ -41,16 +41,14 @@ impl Replica {
             return false;
         };
 
-        let moment = ReplicationContext {
-            time: clocks.time,
-            wall: clocks.wall,
-            median: clocks.wall,
-            clock: Timestamp::ZERO,
-            is_send_window_full: false,
-        };
         let state = &self.applied.state;
         let last_change = state.complete_until.get(&region).map(|at| Wall(at.micros));
-        let lag = replicator.lag(moment, region, last_change.unwrap_or_default());
+        let lag = replicator.lag(
+            clocks.time,
+            clocks.wall,
+            region,
+            last_change.unwrap_or_default(),
+        );
 
         // After a cut, each side is behind the other. Clients must not be sent away from both.
         let here = &state.coverage.applied;

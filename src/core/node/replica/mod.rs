@@ -56,7 +56,7 @@ use log::retention::SizeEstimate;
 use queries::{Queries, QueryPurpose};
 use reads::Reads;
 use regions::change_times::ChangeTimes;
-use regions::readiness::{Admission, Readiness};
+use regions::readiness::{Readiness, ReadinessVerdict};
 use regions::sessions::Knowledge;
 use regions::waits::RegionWaits;
 use regions::watermarks::WatermarkExchange;
@@ -534,12 +534,12 @@ impl Replica {
         match self.readiness.admit(step.clocks.time) {
             _ if is_for_region => {}
             _ if self.has_lost_data(step.context) => return Some(pending),
-            Admission::Serve => {}
-            Admission::Refuse => {
+            ReadinessVerdict::Serve => {}
+            ReadinessVerdict::Refuse => {
                 pending.reply(Outcome::NotYet, &mut step.services.outputs);
                 return None;
             }
-            Admission::Wait => return Some(pending),
+            ReadinessVerdict::Wait => return Some(pending),
         }
         if pending.request.operation.may_write() && self.awaits_version(step.context) {
             return Some(pending);
@@ -864,7 +864,7 @@ impl Replica {
         keyspace.map(|keyspace| keyspace.rules)
     }
 
-    /// Proposes the queued writes. Returns whether there were any.
+    /// Proposes the queued writes for which there is room. Returns whether it has proposed any.
     pub(super) fn propose_writes(&mut self, step: &mut StepContext<'_>) -> bool {
         let rules = self
             .rules(step.context)

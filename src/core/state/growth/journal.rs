@@ -13,7 +13,7 @@ pub(super) const TRUNCATED_MAX: u64 = 8_192;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Journal {
     /// The epoch of the last command, so that a leader with an old layout cannot stop the journal.
-    pub(crate) epoch: u64,
+    epoch: u64,
     pub(super) is_recording: bool,
     /// The last entry that was deleted.
     pub(super) start: u64,
@@ -86,6 +86,10 @@ impl Journal {
         if self.is_recording {
             save(store, ColumnFamily::Meta, names::journal(partition), self);
         }
+    }
+
+    pub(crate) fn epoch(self) -> u64 {
+        self.epoch
     }
 
     /// Whether it records, or has entries.

@@ -81,7 +81,7 @@ impl PartitionData {
     }
 
     /// Takes over the version vector of a region whose records are merged.
-    pub(in crate::state) fn adopt(
+    pub(in crate::state) fn adopt_coverage(
         &mut self,
         peer: &Coverage,
         store: &mut impl Store,
@@ -115,7 +115,8 @@ impl PartitionData {
         self.state.closed_timestamp = self.state.closed_timestamp.max(timestamp);
     }
 
-    /// A client's write has changed something. The next one follows its timestamp.
+    /// A client's write has changed something. The next one follows its timestamp, even if it has raised a floor beyond that.
+    /// Replicas of earlier releases do the same, so this must not become [`Self::close_timestamp`].
     pub(in crate::state) fn end_write(&mut self, timestamp: Timestamp) {
         self.state.closed_timestamp = timestamp;
     }

@@ -87,7 +87,7 @@ pub(super) fn undo_early_sweep(state: &State, expiry: &mut Version) {
 }
 
 impl RedisKeys<'_> {
-    /// Applies a change by the rules of cluster versions 4 to 6.
+    /// Applies a change by the rules of cluster versions 4 to 6. At any version, imports also delete fields of HTTP keyspaces with it.
     pub(in crate::state) fn update_key_v4(
         &mut self,
         wanted: &KeyChange,

@@ -223,7 +223,7 @@ impl RedisKeys<'_> {
             for_each_writer(cluster_version, theirs, |dot| self.data.show_early([dot]));
         }
 
-        merging.merge(self.data, key, theirs, store)
+        merging.merge_and_store(self.data, key, theirs, store)
     }
 
     /// Whether a remote record is a known clear that hides nothing new. A clear that was swept here returns from a region that still

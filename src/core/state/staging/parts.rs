@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::store::{Store, StoreError, load, save};
 use crate::state::partition::PartitionData;
-use crate::state::{LogPosition, Part, ReplicationBatch, Reply, data_model, names};
+use crate::state::{ChangeLogPosition, Part, ReplicationBatch, Reply, data_model, names};
 use crate::{Origin, PartitionId, Read, Record, RecordKey};
 
 use super::Receiver;
@@ -137,7 +137,7 @@ impl Receiver<'_> {
         let origin = page.origin;
         let earlier = self.staging().incomplete.get(&origin);
         let earlier = earlier.filter(|it| it.upto == page.upto && it.latest.source == part.source);
-        let position = earlier.map_or(LogPosition::after(page.after), |it| it.latest.end);
+        let position = earlier.map_or(ChangeLogPosition::after(page.after), |it| it.latest.end);
         if part.end <= position {
             return Ok(Reply::Done);
         }

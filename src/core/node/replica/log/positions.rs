@@ -13,10 +13,10 @@ use crate::{Duration, NodeId, Time};
 const AWAY_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
-pub(crate) struct MemberPositions(BTreeMap<ReplicaId, Heard>);
+pub(crate) struct MemberPositions(BTreeMap<ReplicaId, LastReport>);
 
 #[derive(Debug, Default)]
-struct Heard {
+struct LastReport {
     position: LogPosition,
     at: Time,
     /// The highest index since the member last had no log. A restart lowers its commit index, but its log still has those entries.

@@ -26,7 +26,7 @@ pub(crate) struct Readiness {
 
 /// What a leader does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Admission {
+pub(crate) enum ReadinessVerdict {
     Serve,
     /// Data has been missing for long.
     Refuse,
@@ -53,14 +53,14 @@ impl Readiness {
         self.is_new = true;
     }
 
-    pub(crate) fn admit(&self, now: Time) -> Admission {
+    pub(crate) fn admit(&self, now: Time) -> ReadinessVerdict {
         match self.completeness {
-            Completeness::Complete => Admission::Serve,
+            Completeness::Complete => ReadinessVerdict::Serve,
             Completeness::Missing if now.since(self.missing_since) > MISSING_MAX => {
-                Admission::Refuse
+                ReadinessVerdict::Refuse
             }
             // A new leader may have heard of a change before it arrives.
-            Completeness::Unknown | Completeness::Missing => Admission::Wait,
+            Completeness::Unknown | Completeness::Missing => ReadinessVerdict::Wait,
         }
     }
 
