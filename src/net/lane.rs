@@ -14,7 +14,7 @@ use super::frame::{DropReason, FrameBuffer};
 /// A kind of message. Each lane has its own stream, so a lane does not wait for the others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Lane {
-    /// [`Message::Hello`].
+    /// Small messages about nodes, such as [`Message::Hello`].
     Control,
     /// Raft messages.
     Consensus,
@@ -51,7 +51,7 @@ impl Lane {
         }
     }
 
-    /// The priority of the lane's stream. The lanes from feedback on take turns packet by packet, so none starves another: a backlog may
+    /// The priority of the lane's stream. Lanes of equal priority take turns packet by packet, so none starves another: a backlog may
     /// last for hours, and so may the snapshot that a strong keyspace needs for its quorum.
     pub(super) fn priority(self) -> i32 {
         let like = match self {

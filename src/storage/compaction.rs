@@ -4,7 +4,6 @@
 //! small to make a merge due. So a thread regularly estimates the garbage, and drains a column family if that is worthwhile.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::fs;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
@@ -165,9 +164,13 @@ impl CompactionThread {
         };
         drain.run(occasion.garbage_min(&shape, table_bytes) / 4)?;
 
-        let bytes_before = shape.all_bytes();
-        let bytes = merger.tree.shape().all_bytes();
-        tracing::info!(bytes_before, bytes, "merged tables to free disk space");
+        // On a nearly full disk, every step may have been refused.
+        let after = merger.tree.shape();
+        if shape.bytes_gone_in(&after) > 0 {
+            let bytes_before = shape.all_bytes();
+            let bytes = after.all_bytes();
+            tracing::info!(bytes_before, bytes, "merged tables to free disk space");
+        }
         Ok(())
     }
 
@@ -176,7 +179,7 @@ impl CompactionThread {
         self.shared.pins.release(self.written_bytes());
         let deadline = Instant::now() + DELETIONS_WAIT_MAX;
 
-        while merged_bytes(merger) > table_bytes / 2 {
+        while unlisted_table_bytes(merger) > table_bytes / 2 {
             if Instant::now() > deadline || self.scrub.wait(POLL_PAUSE).is_break() {
                 return false;
             }
@@ -223,14 +226,8 @@ impl CompactionThread {
 }
 
 /// The size of the tables that are merged but not deleted yet, and of those that are being written.
-pub(super) fn merged_bytes(merger: &Merger) -> u64 {
-    let shape = merger.tree.shape();
-    let current: BTreeSet<u64> = shape
-        .levels
-        .iter()
-        .flatten()
-        .map(|table| table.number)
-        .collect();
+pub(super) fn unlisted_table_bytes(merger: &Merger) -> u64 {
+    let current = merger.tree.shape().table_numbers();
 
     let tables = merger.tree.keyspace.path().join("tables");
     let others = table_numbers(&tables).filter(|number| !current.contains(number));
@@ -273,7 +270,7 @@ mod tests {
         };
 
         assert_eq!(shape.bytes_of_old_rows(32), 32 << 20);
-        assert_eq!(shape.merged_bytes(5..=6), 96 << 20);
+        assert_eq!(shape.estimate_merge(5..=6), 96 << 20);
         assert_eq!(shape.cheapest_part(5), Some(128 << 20));
         assert_eq!(Occasion::Idle.garbage_min(&shape, 64 << 20), 32 << 20);
         assert_eq!(Occasion::LowDisk.garbage_min(&shape, 64 << 20), 2 << 20);

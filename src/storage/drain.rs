@@ -131,7 +131,7 @@ impl Drain<'_> {
         if (self.may_write)(shape.bytes(levels.clone())) {
             return Ok(true);
         }
-        if !(self.may_write)(shape.merged_bytes(levels.clone())) {
+        if !(self.may_write)(shape.estimate_merge(levels.clone())) {
             return Ok(false);
         }
 

@@ -34,7 +34,7 @@ use super::{CacheSize, Error, journal, release};
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
 /// the process's limit of open files: see `src/cli/serve/file_limit.rs`.
 const OPEN_TABLES_MAX: usize = 32;
-/// The engine's threads. Their only duty is to replace and delete journals.
+/// The engine's threads. They replace and delete journals. On the way, they may flush a tree, and merge some of its tables.
 const WORKERS: usize = 1;
 /// The engine's own limit for a memtable, which ours keeps it from reaching. Beyond it, each commit asks the worker to rotate the memtable.
 /// These requests could fill the worker's queue, and block it forever.

@@ -5,11 +5,24 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::Error;
 use super::error::file_error;
 
 /// The directory of the store in the data directory.
 pub const STORE: &str = "store";
+
+/// Puts a checksum before the content of a file.
+pub fn with_checksum(content: &[u8]) -> Vec<u8> {
+    [&xxh3_64(content).to_be_bytes(), content].concat()
+}
+
+/// The content after its checksum. `None` if it is damaged.
+pub fn verified(stored: &[u8]) -> Option<&[u8]> {
+    let (sum, content) = stored.split_first_chunk()?;
+    (u64::from_be_bytes(*sum) == xxh3_64(content)).then_some(content)
+}
 
 /// Replaces a file and syncs it. After a crash it has either the old or the new content.
 pub fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {

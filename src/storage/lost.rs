@@ -8,7 +8,6 @@ use std::io;
 use std::path::Path;
 
 use sterna_core::{PartitionId, codec};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::file_error;
 use super::{Error, file};
@@ -22,18 +21,14 @@ pub(super) fn read(data: &Path) -> Result<BTreeSet<PartitionId>, Error> {
     let Some(content) = file::read(data, NAME)? else {
         return Ok(BTreeSet::new());
     };
-    let encoded = content
-        .split_first_chunk::<8>()
-        .filter(|(sum, encoded)| u64::from_be_bytes(**sum) == xxh3_64(encoded))
-        .map(|(_, encoded)| encoded)
-        .ok_or_else(|| Error::File {
-            action: "read",
-            path: data.join(NAME),
-            cause: io::Error::new(
-                io::ErrorKind::InvalidData,
-                "it is damaged. If other nodes have this node's data, remove the file",
-            ),
-        })?;
+    let encoded = file::verified(&content).ok_or_else(|| Error::File {
+        action: "read",
+        path: data.join(NAME),
+        cause: io::Error::new(
+            io::ErrorKind::InvalidData,
+            "it is damaged. If other nodes have this node's data, remove the file",
+        ),
+    })?;
     codec::decode_stored(VERSION, encoded).map_err(|cause| Error::Newer {
         what: format!("the file `{NAME}` was written by a later release of Sterna: {cause}"),
     })
@@ -78,8 +73,7 @@ fn write(data: &Path, lost: &BTreeSet<PartitionId>) -> Result<(), Error> {
     }
 
     let encoded = codec::encode(VERSION, lost);
-    let sum = xxh3_64(&encoded).to_be_bytes();
-    let written = file::replace(data, NAME, &[&sum, encoded.as_slice()].concat());
+    let written = file::replace(data, NAME, &file::with_checksum(&encoded));
     written.map_err(file_error("write", &data.join(NAME)))
 }
 
@@ -120,11 +114,7 @@ mod tests {
         fs::write(data.join(NAME), "garbage!!").unwrap();
         let error = read(data).unwrap_err();
         assert!(matches!(error, Error::File { .. }), "{error}");
-        let newer = [
-            xxh3_64(&[VERSION + 1]).to_be_bytes().as_slice(),
-            &[VERSION + 1],
-        ]
-        .concat();
+        let newer = file::with_checksum(&[VERSION + 1]);
         fs::write(data.join(NAME), newer).unwrap();
         let error = read(data).unwrap_err();
         assert!(matches!(error, Error::Newer { .. }), "{error}");

@@ -70,9 +70,13 @@ impl Shape {
         (1..LAST_LEVEL).rfind(|level| has_tables(*level) && !has_tables(level + 1))
     }
 
+    pub(super) fn table_numbers(&self) -> BTreeSet<u64> {
+        self.levels.iter().flatten().map(|it| it.number).collect()
+    }
+
     /// The size of the tables that a later shape no longer has.
     pub(super) fn bytes_gone_in(&self, later: &Self) -> u64 {
-        let kept: BTreeSet<u64> = later.levels.iter().flatten().map(|it| it.number).collect();
+        let kept = later.table_numbers();
 
         let tables = self.levels.iter().flatten();
         tables
@@ -88,7 +92,7 @@ impl Shape {
     }
 
     /// Estimates what a merge of whole levels writes. Their tombstones are taken to hit all rows in and below them alike.
-    pub(super) fn merged_bytes(&self, levels: RangeInclusive<u8>) -> u64 {
+    pub(super) fn estimate_merge(&self, levels: RangeInclusive<u8>) -> u64 {
         let values = self.sum(*levels.start()..=LAST_LEVEL, |table| {
             table.rows - table.tombstones
         });

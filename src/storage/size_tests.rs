@@ -21,7 +21,7 @@ use sterna_core::{
 use tempfile::TempDir;
 use tokio::sync::mpsc::Receiver;
 
-use super::compaction::merged_bytes;
+use super::compaction::unlisted_table_bytes;
 use super::drain::Drain;
 use super::engine::{Engine, Tables};
 use super::lsm::Merge;
@@ -136,7 +136,7 @@ impl Model {
         drain.run(merger.tree.shape().all_bytes() / 16).unwrap();
 
         self.dispose();
-        let bytes = merger.tree.shape().all_bytes() + merged_bytes(&merger);
+        let bytes = merger.tree.shape().all_bytes() + unlisted_table_bytes(&merger);
         100 * bytes / (self.rows.len() * (NAME_BYTES + VALUE_BYTES)) as u64
     }
 
@@ -333,7 +333,7 @@ fn tombstones_that_hit_nothing_promise_no_room() {
     model.write(50..500, true);
 
     let tree = &model.records().tree;
-    assert_eq!(tree.shape().merged_bytes(0..=LAST_LEVEL), 0);
+    assert_eq!(tree.shape().estimate_merge(0..=LAST_LEVEL), 0);
     let measured = tree.measure_merge(0..=LAST_LEVEL).unwrap();
 
     // 50 rows and 450 tombstones stay.
@@ -351,12 +351,12 @@ fn a_snapshot_keeps_its_own_tables_and_no_later_ones() {
         model.write(0..500, false);
     }
     model.dispose();
-    assert!((1..=snapshot.disk_space() * 5 / 4).contains(&merged_bytes(&model.records())));
+    assert!((1..=snapshot.disk_space() * 5 / 4).contains(&unlisted_table_bytes(&model.records())));
     assert!(records_of(&snapshot) == rows);
 
     drop(snapshot);
     model.dispose();
-    assert_eq!(merged_bytes(&model.records()), 0);
+    assert_eq!(unlisted_table_bytes(&model.records()), 0);
 }
 
 #[test]
@@ -613,7 +613,9 @@ fn a_scrub_frees_old_tables_on_its_way_and_goes_on_after_a_restart() {
 
     let database = Arc::downgrade(&running.store.shared.snapshots.load().database);
     running.run(FIRST, vec![puts(FIRST, 0..500, 5_000)]);
-    wait_until(|| database.strong_count() == 0 && merged_bytes(&running.tables.mergers[0]) == 0);
+    wait_until(|| {
+        database.strong_count() == 0 && unlisted_table_bytes(&running.tables.mergers[0]) == 0
+    });
     assert_eq!(running.store.scrub_stats().passes, 0);
     running.store.close();
     drop(running);

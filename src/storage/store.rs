@@ -271,7 +271,7 @@ impl Store {
         let writer = WriterThread {
             eraser,
             erasing: BTreeMap::new(),
-            cached_bytes: options.cache.scaled_bytes(),
+            summary_threshold_bytes: options.cache.scaled_bytes(),
             unpaid_bytes: 0,
             checkpoint_began: Instant::now(),
             buffer_throttle: Throttle::default(),

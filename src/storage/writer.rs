@@ -57,7 +57,7 @@ pub(super) struct WriterThread {
     /// The size of a full write buffer.
     pub(super) buffer_bytes: u64,
     /// With more bytes of records in tables, large values get summaries.
-    pub(super) cached_bytes: u64,
+    pub(super) summary_threshold_bytes: u64,
     /// What the batches since the last pause will take in memtables.
     pub(super) unpaid_bytes: u64,
     pub(super) checkpoints: flume::Sender<Checkpoint>,
@@ -264,17 +264,9 @@ impl WriterThread {
         let size = |(name, value): (&OrderedName, &Option<Bytes>)| {
             name.1.len() + value.as_ref().map_or(0, Bytes::len)
         };
-        let bytes: usize = parts
-            .iter()
-            .flat_map(Batch::values)
-            .flatten()
-            .map(size)
-            .sum();
-        let rows: usize = parts
-            .iter()
-            .flat_map(Batch::values)
-            .map(BTreeMap::len)
-            .sum();
+        let families = || parts.iter().flat_map(Batch::values);
+        let bytes: usize = families().flatten().map(size).sum();
+        let rows: usize = families().map(BTreeMap::len).sum();
         self.unpaid_bytes += (bytes + rows * lsm::MEMTABLE_ROW_BYTES) as u64;
 
         self.shared.snapshots.commit(parts);
@@ -314,7 +306,7 @@ impl WriterThread {
             .snapshots
             .load()
             .stored_bytes(ColumnFamily::Records, &Span::prefix(&[]));
-        if stored > self.cached_bytes {
+        if stored > self.summary_threshold_bytes {
             self.applier.want_summaries();
         }
 

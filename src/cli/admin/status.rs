@@ -215,7 +215,7 @@ impl Overview {
             "stream_short",
         ];
         // A node that has one of these problems itself has a warning of its own.
-        let waits_elsewhere = |finding: &Finding| {
+        let concerns_others = |finding: &Finding| {
             let is_own = self
                 .node
                 .as_ref()
@@ -229,7 +229,7 @@ impl Overview {
         let shown = self
             .findings
             .iter()
-            .filter(move |it| KINDS.contains(&it.kind.as_str()) || waits_elsewhere(it));
+            .filter(move |it| KINDS.contains(&it.kind.as_str()) || concerns_others(it));
         shown
             .map(|it| format!("{} {}", it.summary, it.advice))
             .chain(self.problem.clone())

@@ -18,7 +18,7 @@ pub(crate) enum Outage {
     NoLeader,
     /// The node is not sure that it has the data of its cluster.
     Held,
-    /// Only with `--strict-health`.
+    /// Only with `--strict-health`, except that `/servingz` always considers [`Handicap::Filling`].
     Handicap(Handicap),
 }
 

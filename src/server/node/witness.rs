@@ -8,7 +8,6 @@ use sterna_core::codec;
 use sterna_core::node::WitnessRecord;
 use sterna_storage::file;
 use tokio_util::sync::CancellationToken;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::disk::next_check;
 use super::handle::Handle;
@@ -80,15 +79,11 @@ fn warning(handle: &Handle) -> Option<String> {
 
 fn read(data: &Path) -> io::Result<WitnessRecord> {
     let content = std::fs::read(data.join(WITNESS_FILE))?;
-    let (_, encoded) = content
-        .split_first_chunk::<8>()
-        .filter(|(sum, encoded)| u64::from_be_bytes(**sum) == xxh3_64(encoded))
-        .ok_or_else(|| io::Error::other("it is damaged"))?;
+    let encoded = file::verified(&content).ok_or_else(|| io::Error::other("it is damaged"))?;
     codec::decode_stored(VERSION, encoded).map_err(io::Error::other)
 }
 
 fn write(data: &Path, record: &WitnessRecord) -> io::Result<()> {
     let encoded = codec::encode(VERSION, record);
-    let sum = xxh3_64(&encoded).to_be_bytes();
-    file::replace(data, WITNESS_FILE, &[&sum, encoded.as_slice()].concat())
+    file::replace(data, WITNESS_FILE, &file::with_checksum(&encoded))
 }

@@ -94,10 +94,7 @@ fn advice(view: &CatchUpView) -> &'static str {
 }
 
 pub(super) fn of_large_partition(cluster: &Cluster<'_>, keyspace: &Keyspace) -> Option<Finding> {
-    let reports = cluster
-        .topology
-        .nodes()
-        .filter_map(|node| cluster.survey.report(node.id));
+    let reports = cluster.reports();
     let (_, bytes) = reports
         .flat_map(|report| &report.large_partitions)
         .filter(|(id, _)| *id == keyspace.id)

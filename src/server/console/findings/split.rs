@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use sterna_placement::NodeDescriptor;
-
 use crate::console::cluster::Cluster;
 
 use super::Finding;
@@ -19,8 +17,7 @@ const ADVICE: &str = "Nodes with the data of another cluster count as down, and 
 
 /// If nodes have met another cluster, puts that first, and corrects the advice for its consequences. These stay, since scripts watch for them.
 pub(super) fn explain(cluster: &Cluster<'_>, found: &mut Vec<Finding>) {
-    let report_of = |node: &NodeDescriptor| cluster.survey.report(node.id);
-    let reports = Vec::from_iter(cluster.topology.nodes().filter_map(report_of));
+    let reports = Vec::from_iter(cluster.reports());
     let Some(warning) = reports.iter().find_map(|it| it.warnings.get(TOPIC)) else {
         return;
     };
