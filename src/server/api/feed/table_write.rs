@@ -5,6 +5,7 @@
 //!
 //! The feed may have a new generation without a drop, as after a restore. So a *mirror* remembers the generation that it copies.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,7 +33,9 @@ pub(super) const CONCURRENT_TABLES: usize = 16;
 #[derive(Default)]
 struct TableRecords {
     drops: Vec<(usize, u64)>,
-    definition: Option<(usize, u64, Json)>,
+    /// The generation of the definition and the items, if there are any.
+    generation: Option<u64>,
+    definition: Option<(usize, Json)>,
     items: Vec<ItemRecord>,
 }
 
@@ -70,9 +73,13 @@ impl<N: NodeHandle> Api<N> {
                 TableChange::Drop => table.drops.push((index, generation)),
                 _ if is_obsolete => drop(outcomes.insert(index, Ok(()))),
                 TableChange::Define(_, description) => {
-                    table.definition = Some((index, generation, description));
+                    table.generation = Some(generation);
+                    table.definition = Some((index, description));
                 }
-                TableChange::Item(key, item) => table.items.push((index, key, item)),
+                TableChange::Item(key, item) => {
+                    table.generation = Some(generation);
+                    table.items.push((index, key, item));
+                }
             }
         }
         let tables = self.tables(request);
@@ -109,14 +116,26 @@ impl<N: NodeHandle> Tables<'_, N> {
             }
             results.push((index, result.clone()));
         }
-        if let Some((index, generation, description)) = records.definition {
-            if result.is_ok() {
-                let copy_of = is_mirror.then_some(generation);
+
+        let copy_of = records.generation.filter(|_| is_mirror);
+        let mut is_wanted = true;
+        if let Some(generation) = copy_of.filter(|_| result.is_ok()) {
+            match self
+                .prepare_mirror(name, generation, records.definition.is_some())
+                .await
+            {
+                Ok(is_current) => is_wanted = is_current,
+                Err(error) => result = Err(error),
+            }
+        }
+
+        if let Some((index, description)) = records.definition {
+            if result.is_ok() && is_wanted {
                 result = self.create(name, copy_of, &description).await;
             }
             results.push((index, result.clone()));
         }
-        if result.is_ok() && !records.items.is_empty() {
+        if result.is_ok() && is_wanted && !records.items.is_empty() {
             match self.write_items(name, &records.items).await {
                 Ok(written) => return [results, written].concat(),
                 Err(error) => result = Err(error),
@@ -173,18 +192,42 @@ impl<N: NodeHandle> Tables<'_, N> {
         let Some(table) = self.live_table(name).await? else {
             return Ok(());
         };
-        let Some(copied) = table.description.copy_of else {
-            let message = "the table of this name was not created with `mirror=true`: delete it, and copy the feed from its start";
-            return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
-        };
 
-        if copied <= generation {
+        if copied_generation(&table)? <= generation {
             self.drop_table(&table).await?;
         }
         Ok(())
     }
 
-    /// Creates a table, unless one exists that can take its place. A mirror of an earlier generation cannot.
+    /// Drops a mirror that a later definition replaces. Returns false if the records are of a generation that is replaced already.
+    async fn prepare_mirror(
+        &self,
+        name: &str,
+        generation: u64,
+        has_definition: bool,
+    ) -> Result<bool, Error> {
+        if generation == 0 {
+            return Err(Error::validation(
+                "with `mirror=true`, each record needs its `generation`",
+            ));
+        }
+        let Some(table) = self.live_table(name).await? else {
+            return Ok(true);
+        };
+
+        match generation.cmp(&copied_generation(&table)?) {
+            Ordering::Less => Ok(false),
+            Ordering::Equal => Ok(true),
+            Ordering::Greater if has_definition => self.drop_table(&table).await.map(|()| true),
+            Ordering::Greater => {
+                // They would be dropped with the present table.
+                let message = "the item is of a later generation than the mirror: send it again after the definition of that generation";
+                Err(Error::new(ErrorKind::ConditionalCheckFailed, message))
+            }
+        }
+    }
+
+    /// Creates a table, unless one exists that can take its place.
     async fn create(
         &self,
         name: &str,
@@ -193,10 +236,6 @@ impl<N: NodeHandle> Tables<'_, N> {
     ) -> Result<(), Error> {
         let mut wanted = parse_description(description)?;
         wanted.copy_of = copy_of;
-
-        if let Some(earlier) = copy_of.and_then(|generation| generation.checked_sub(1)) {
-            self.drop_mirror(name, earlier).await?;
-        }
 
         let table = if let Some(table) = self.live_table(name).await? {
             table
@@ -223,6 +262,15 @@ impl<N: NodeHandle> Tables<'_, N> {
             }
         }
     }
+}
+
+/// The generation of a mirror's source.
+fn copied_generation(table: &Table) -> Result<u64, Error> {
+    let message = "the table of this name was not created with `mirror=true`: delete it, and copy the feed from its start";
+    table
+        .description
+        .copy_of
+        .ok_or_else(|| Error::new(ErrorKind::ConditionalCheckFailed, message))
 }
 
 /// Writes the last record of each item.

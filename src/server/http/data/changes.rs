@@ -258,7 +258,7 @@ impl WriteQuery {
         let invalid = || {
             let steps = FillStep::ALL.map(FillStep::name).join(", ");
             bad_query(format!(
-                "this route takes only `ttl=default` or `ttl=none`, `mirror=true`, and `fill=ID` together with a `step`: {steps}"
+                "this route takes only `ttl=default` or `ttl=none`, and either `mirror=true` or `fill=ID` together with a `step`: {steps}"
             ))
         };
 
@@ -288,7 +288,7 @@ impl WriteQuery {
                 missing_expiry,
                 is_mirror,
             }),
-            (Some(id), Some(step)) => Ok(Self::Fill(id, step)),
+            (Some(id), Some(step)) if !is_mirror => Ok(Self::Fill(id, step)),
             _ => Err(invalid()),
         }
     }

@@ -1010,5 +1010,35 @@ async fn a_mirror_does_not_replace_a_table_that_it_has_not_created() {
     )];
     assert_eq!(setup.post("wide", &restored).await, [204]);
     assert_eq!(setup.post("wide?mirror=true", &restored).await, [412]);
+    let item = [with(put("b", 2), "generation", 1)];
+    assert_eq!(setup.post("wide?mirror=true", &item).await, [412]);
     assert_eq!(setup.items("wide", "orders").await, "a1");
+}
+
+#[tokio::test]
+async fn a_mirror_takes_no_items_of_other_generations() {
+    let setup = Setup::new().await;
+    let send = async |generation: u64, records: Vec<Value>| {
+        let stamped = records
+            .into_iter()
+            .map(|it| with(it, "generation", generation));
+        setup
+            .post("tables?mirror=true", &Vec::from_iter(stamped))
+            .await
+    };
+    assert_eq!(
+        send(2, vec![define("orders"), put("a", 1)]).await,
+        [204, 204]
+    );
+
+    assert_eq!(
+        send(1, vec![define("orders"), put("late", 1)]).await,
+        [204, 204]
+    );
+    assert_eq!(send(3, vec![put("early", 1)]).await, [412]);
+    assert_ne!(
+        setup.post("tables?mirror=true", &[put("unknown", 1)]).await,
+        [204]
+    );
+    assert_eq!(setup.items("tables", "orders").await, "a1");
 }
