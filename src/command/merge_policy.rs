@@ -8,18 +8,7 @@ use sterna_wire::json::KeyspaceEntry;
 
 /// The policy of a keyspace in a status. `None` if this release does not know it.
 pub fn policy_of(keyspace: &KeyspaceEntry) -> Option<MergePolicy> {
-    parse_policy(&keyspace.merge)
-}
-
-/// The policy with this name. `None` if this release does not know it.
-pub fn parse_policy(name: &str) -> Option<MergePolicy> {
-    match name {
-        "lww" => Some(MergePolicy::Lww),
-        "siblings" => Some(MergePolicy::Siblings),
-        "redis" => Some(MergePolicy::Redis),
-        "tables" => Some(MergePolicy::Tables),
-        _ => None,
-    }
+    MergePolicy::parse(&keyspace.merge)
 }
 
 #[cfg(test)]
@@ -34,14 +23,14 @@ mod tests {
             MergePolicy::Redis,
             MergePolicy::Tables,
         ] {
-            assert_eq!(parse_policy(&policy.to_string()), Some(policy));
+            assert_eq!(MergePolicy::parse(&policy.to_string()), Some(policy));
         }
     }
 
     #[test]
     fn other_names_are_unknown() {
         for name in ["documents", "Redis", ""] {
-            assert_eq!(parse_policy(name), None, "{name}");
+            assert_eq!(MergePolicy::parse(name), None, "{name}");
         }
     }
 }

@@ -140,6 +140,17 @@ pub enum MergePolicy {
 }
 
 impl MergePolicy {
+    /// The policy with this name. `None` if this release does not know it.
+    pub fn parse(name: &str) -> Option<Self> {
+        match name {
+            "lww" => Some(Self::Lww),
+            "siblings" => Some(Self::Siblings),
+            "redis" => Some(Self::Redis),
+            "tables" => Some(Self::Tables),
+            _ => None,
+        }
+    }
+
     /// The data model of a keyspace with this policy.
     pub fn kind(self) -> KeyspaceKind {
         match self {

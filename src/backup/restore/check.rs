@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use sterna_client::Client;
-use sterna_command::merge_policy::parse_policy;
 use sterna_command::{CommandError, Result};
 use sterna_core::Consistency;
 use sterna_placement::{KeyspaceOptions, MergePolicy};
@@ -100,7 +99,8 @@ impl RestoreArgs {
         for &(source, backup) in sources {
             let chain = chain(backups, backup, source).map_err(CommandError::Stopped)?;
             let merge = chain.last().map_or("", |(_, entry)| &entry.merge);
-            if self.keys.database.is_some() && parse_policy(merge) != Some(MergePolicy::Redis) {
+            if self.keys.database.is_some() && MergePolicy::parse(merge) != Some(MergePolicy::Redis)
+            {
                 return Err(CommandError::usage(format!(
                     "--database is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis"
                 )));

@@ -352,11 +352,11 @@ fn keyspace_regions<'a>(
 }
 
 fn merge(source: &Source<'_>, at: &Spanned<String>) -> Result<MergePolicy, TopologyError> {
+    if let Some(policy) = MergePolicy::parse(at.get_ref()) {
+        return Ok(policy);
+    }
+
     match at.get_ref().as_str() {
-        "lww" => Ok(MergePolicy::Lww),
-        "siblings" => Ok(MergePolicy::Siblings),
-        "redis" => Ok(MergePolicy::Redis),
-        "tables" => Ok(MergePolicy::Tables),
         "strong" => Err(source.error_at(
             at,
             "`strong` is no merge policy, but an option: write `merge = \"redis\"` or \"lww\", and `strong = true`",
