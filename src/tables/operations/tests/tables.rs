@@ -228,6 +228,19 @@ fn a_region_that_was_added_deletes_only_its_replica() {
     }
 }
 
+/// Programs for the last release remove the replicas first, and then delete the table in any region.
+#[test]
+fn a_region_that_replica_updates_has_removed_deletes_the_table() {
+    let mut keyspace = Keyspace::new(1);
+    keyspace.run(
+        "UpdateTable {$T, 'ReplicaUpdates':[{'Create':{'RegionName':'eu-1'}}]};
+        UpdateTable {$T, 'ReplicaUpdates':[{'Delete':{'RegionName':'eu-1'}}]}",
+    );
+
+    keyspace.client_region = "eu-1";
+    keyspace.run("DeleteTable {$T}; Scan {$T} => ResourceNotFound");
+}
+
 #[test]
 fn the_arn_of_a_table_spells_the_region_as_the_client_does() {
     let mut keyspace = Keyspace::new(1);

@@ -1,5 +1,5 @@
 //! What acknowledged commands have done to a key, and what may be left of it in the end. The numbers are those of the guarantees for
-//! Redis keys in `docs/reliability.md`. Only what clients saw is used here, and which changes their regions had.
+//! Redis keys in `docs/reference/guarantees.md`. Only what clients saw is used here, and which changes their regions had.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

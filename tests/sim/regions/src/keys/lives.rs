@@ -1,4 +1,4 @@
-//! Which creation of a key each write goes back to, and what follows from that: the guarantees K10 to K12 in `docs/reliability.md`.
+//! Which creation of a key each write goes back to, and what follows from that: the guarantees K10 to K12 in `docs/reference/guarantees.md`.
 
 use std::collections::BTreeSet;
 
