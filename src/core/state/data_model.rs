@@ -1,10 +1,9 @@
-//! What sending and merging ask of the data models. An HTTP keyspace has no rules beyond those of single records.
+//! What sending and merging ask of the data models. The rules for expiries and floors go by the element, in any kind of keyspace.
 //!
 //! A batch calls [`before_merge`], then [`merge_record`] for each record, and then [`after_merge`]. Within [`merge_record`], a model does
 //! what the record entails for others, and calls [`RecordMerge::merge_and_store`], which asks [`merge_copies`] for the result.
 
 use crate::model::element::is_stream_entry;
-use crate::model::record;
 use crate::model::record::Record;
 use crate::model::store::{Store, StoreError};
 use crate::model::tables::{Definition, ItemKey};
@@ -71,13 +70,11 @@ pub(super) fn is_dependency(
     (key, record): &(RecordKey, Option<Record>),
     is_last: bool,
 ) -> bool {
-    match data.id().kind() {
-        KeyspaceKind::Http => false,
-        KeyspaceKind::Redis => {
-            !is_last && KeyDependencies::may_include(&key.element, data.state().cluster_version)
-        }
-        KeyspaceKind::Tables => Definition::with_stream(key, record.as_ref()).is_some(),
-    }
+    let is_about_key = KeyDependencies::may_include(&key.element, data.state().cluster_version);
+    let is_definition = data.id().kind() == KeyspaceKind::Tables
+        && Definition::with_stream(key, record.as_ref()).is_some();
+
+    is_about_key && !is_last || is_definition
 }
 
 /// The record without which anti-entropy must not repair this one: for an item the definition of its table, which may begin a stream.
@@ -96,10 +93,7 @@ pub(super) fn before_merge(
     records: &[(RecordKey, Option<Record>)],
     store: &impl Read,
 ) -> Result<BeforeMerge, StoreError> {
-    match data.id().kind() {
-        KeyspaceKind::Http | KeyspaceKind::Tables => Ok(BeforeMerge::default()),
-        KeyspaceKind::Redis => RedisKeys::new(data).before_merge(records, store),
-    }
+    RedisKeys::new(data).before_merge(records, store)
 }
 
 /// Merges one record, together with all that it entails. `is_last` says that no other record of its key follows.
@@ -132,12 +126,7 @@ pub(super) fn after_merge(
     merging: &mut RecordMerge<'_>,
     store: &impl Read,
 ) -> Result<Vec<RecordKey>, StoreError> {
-    match data.id().kind() {
-        KeyspaceKind::Http | KeyspaceKind::Tables => Ok(Vec::new()),
-        KeyspaceKind::Redis => {
-            RedisKeys::new(data).after_merge(before, &mut merging.changed, store)
-        }
-    }
+    RedisKeys::new(data).after_merge(before, &mut merging.changed, store)
 }
 
 /// What two copies of a record merge into. Each comes with the changes that its region has.
@@ -147,12 +136,7 @@ pub(super) fn merge_copies(
     (ours, us): (Option<Record>, &Coverage),
     (theirs, them): (Option<Record>, &Coverage),
 ) -> Option<Record> {
-    match data.id().kind() {
-        KeyspaceKind::Http | KeyspaceKind::Tables => record::merge(ours, theirs, us, them),
-        KeyspaceKind::Redis => {
-            redis::merging::merge_copies(data.state(), element, (ours, us), (theirs, them))
-        }
-    }
+    redis::merging::merge_copies(data.state(), element, (ours, us), (theirs, them))
 }
 
 /// Whether this is a client's value, so that it counts as a conflict if one version overwrites a concurrent one.

@@ -24,8 +24,14 @@ pub(in crate::state) fn merge_copies(
     state: &State,
     element: &Element,
     (ours, us): (Option<Record>, &Coverage),
-    (theirs, them): (Option<Record>, &Coverage),
+    (mut theirs, them): (Option<Record>, &Coverage),
 ) -> Option<Record> {
+    if let (Element::Expiry, Some(Record::Latest(expiry))) = (element, &mut theirs) {
+        // Up to cluster version 6: the sender has deleted the expired key. This region may have elements of it that the sender has
+        // never seen, and deletes it by itself.
+        expiry.expires = None;
+    }
+
     let mut merged = match (element, ours, theirs) {
         (Element::Expiry, Some(Record::Siblings(new)), Some(old))
         | (Element::Expiry, Some(old), Some(Record::Siblings(new)))
@@ -65,7 +71,6 @@ fn has_changed_whole(changed: &[RecordKey], key: &Bytes) -> bool {
 }
 
 /// The keys whose expiries a merge may change, as they were before it.
-#[derive(Default)]
 pub(in crate::state) struct BeforeMerge {
     /// Those with an expiry of cluster version 8 that has passed.
     passed: Vec<(Bytes, Version)>,
@@ -207,16 +212,10 @@ impl RedisKeys<'_> {
     fn merge_record(
         &mut self,
         key: &RecordKey,
-        mut theirs: Option<Record>,
+        theirs: Option<Record>,
         merging: &mut RecordMerge<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
-        if let (Element::Expiry, Some(Record::Latest(expiry))) = (&key.element, &mut theirs) {
-            // Up to cluster version 6: the sender has deleted the expired key. This region may have elements of it that the sender has
-            // never seen, and deletes it by itself.
-            expiry.expires = None;
-        }
-
         // An early removal tears the state, too. Not so in HTTP keyspaces, where a client's context may name a version that has not arrived.
         if let Some(theirs) = &theirs {
             let cluster_version = self.data.state().cluster_version;
