@@ -8,7 +8,8 @@ use crate::node::message::Message;
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::node::settled::SettledReport;
-use crate::{NO_CLUSTER_VERSION, NodeId, PartitionId};
+use crate::state::Erasure;
+use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError};
 
 impl Node {
     pub(super) fn on_layout(&mut self, clocks: ClockReading, layout: Layout) {
@@ -78,6 +79,23 @@ impl Node {
             let removed = Message::Removed(partition);
             self.services.send(from, removed);
         }
+    }
+
+    /// Goes on with the deletions that a stop has interrupted. Their replicas have no log any more, so they were not opened.
+    pub(super) fn resume_deletions(
+        &mut self,
+        clocks: ClockReading,
+        store: &impl Disk,
+    ) -> Result<(), StoreError> {
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+
+        for partition in store.partitions() {
+            if !self.replicas.contains_key(&partition) && Erasure::is_needed(partition, store)? {
+                let replica = Replica::deleting(partition, step);
+                self.replicas.insert(partition, replica);
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the data of replicas that were removed long ago.

@@ -186,6 +186,7 @@ impl Node {
             let replica = Replica::new(saved, applied, step);
             node.replicas.insert(partition, replica);
         }
+        node.resume_deletions(clocks, store)?;
         node.open_archives(clocks, &store.segments());
         node.find_stranded();
         node.update_region_version();

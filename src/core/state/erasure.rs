@@ -1,6 +1,7 @@
 //! Finds all rows of a replica, step by step, so that they can be deleted.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 
 use crate::model::store::{ColumnFamily, Span, StoreError, continue_if};
 use crate::{PartitionId, Read};
@@ -29,6 +30,23 @@ impl Erasure {
         left.push_back((ColumnFamily::Meta, Span::prefix(&names::heads(partition))));
 
         Self { partition, left }
+    }
+
+    /// Whether a replica has rows left. Its metadata is deleted last, so nothing else has to be searched.
+    pub(crate) fn is_needed(partition: PartitionId, store: &impl Read) -> Result<bool, StoreError> {
+        let mut has_row = false;
+
+        for span in names::all_meta(partition) {
+            store.range(ColumnFamily::Meta, &span, &mut |_, _| {
+                has_row = true;
+                ControlFlow::Break(())
+            })?;
+
+            if has_row {
+                break;
+            }
+        }
+        Ok(has_row)
     }
 
     /// Whether all rows were found.

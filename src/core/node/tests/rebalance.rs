@@ -3,6 +3,8 @@
 use sterna_consensus::{HardState, Persist};
 
 use super::*;
+use crate::state::Erasure;
+use crate::{Read as _, Store as _};
 
 impl Cluster {
     /// Gives the partition other replicas, and tells the running nodes.
@@ -45,6 +47,37 @@ fn a_partition_moves_to_other_nodes() {
     // And it starts without the partition.
     cluster.restart(B);
     assert!(!cluster.has_partition(B));
+}
+
+#[test]
+fn a_deletion_goes_on_after_a_restart() {
+    let rows_of = |store: &Memory| Erasure::new(PARTITION, 1).next_rows(store).unwrap();
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    cluster.move_to(&[D, E, F]);
+    cluster.start_all(&[D, E, F]);
+    cluster.advance(10 * SECOND);
+
+    let whole = cluster.machine(B).store.clone();
+    cluster.now += u64::try_from(DELETE_AFTER.as_micros()).unwrap();
+    cluster.advance(5 * SECOND);
+
+    // The node stops when its log is deleted, and some of the rows.
+    let rows = rows_of(&whole);
+    for deleted in 0..rows.len() {
+        let (disk, mut store) = cluster.stop(B);
+        for (space, name) in &rows[deleted..] {
+            store.set(*space, name.clone(), whole.get(*space, name).unwrap());
+        }
+
+        cluster.start_on(B, disk, store);
+        cluster.advance(5 * SECOND);
+
+        assert_eq!(rows_of(&cluster.machine(B).store), [], "after {deleted}");
+        assert!(!cluster.has_partition(B));
+    }
+    assert!(rows.len() > 2);
+    assert_eq!(cluster.value(B, "k"), Some(Bytes::from("v")));
 }
 
 /// The leader is among those that are removed. It learns nothing about entries after its removal.

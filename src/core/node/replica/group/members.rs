@@ -8,7 +8,7 @@ use sterna_consensus::{
     ReplicaId, Saved,
 };
 
-use crate::node::applier::encode;
+use crate::node::applier::{Applied, encode};
 use crate::node::context::Context;
 use crate::node::event::Report;
 use crate::node::layout::{node_of, replica_id};
@@ -16,7 +16,7 @@ use crate::node::message::Message;
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::state::Command;
-use crate::{Duration, Feature, Time};
+use crate::{Duration, Feature, PartitionId, Time};
 
 use super::leaving::Leaving;
 
@@ -336,6 +336,13 @@ impl Replica {
         self.leaving = Leaving::Deleting;
         self.raft = None;
         self.clear(deletion, step);
+    }
+
+    /// What is left of a replica whose log is deleted. Like each replica without a log, it clears its store.
+    pub(in crate::node) fn deleting(partition: PartitionId, step: &mut StepContext<'_>) -> Self {
+        let mut replica = Self::new(None, Applied::empty(partition), step);
+        replica.leaving = Leaving::Deleting;
+        replica
     }
 
     pub(in crate::node) fn is_deleted(&self) -> bool {
