@@ -146,6 +146,13 @@ impl Drain<'_> {
         let table_bytes = self.merger.table_bytes(shape);
         let bytes = shape.cheapest_part(level)?;
 
+        // The engine would take the top level instead, and that merge may be far larger.
+        if Merge::part_yields_to_top(shape, level, table_bytes)
+            && !(self.may_write)(shape.bytes(0..=level))
+        {
+            return None;
+        }
+
         let is_possible =
             bytes <= (PART_TABLES_MAX << pass) * table_bytes && (self.may_write)(bytes);
         is_possible.then_some(Merge::Part { level, table_bytes })

@@ -267,6 +267,29 @@ fn a_drain_takes_down_many_tables_that_lie_within_one_of_the_last_level() {
 }
 
 #[test]
+fn a_drain_does_not_merge_a_top_level_for_which_it_has_no_room() {
+    let mut model = Model::new();
+    let tree = &model.records().tree;
+    let mut keys = 0..;
+    while tree.shape().first_level() >= LAST_LEVEL - 1 {
+        model.write(keys.by_ref().take(50), false);
+    }
+
+    // Three runs are too few for a merge to be due.
+    for _ in 0..3 {
+        let names = Vec::from_iter(keys.by_ref().take(500).map(name_of));
+        model.flush(&names, false);
+    }
+    let top_bytes = tree.shape().bytes(0..=0);
+    assert!(top_bytes > 40 * TABLE_BYTES);
+
+    model.drain(24);
+
+    assert_eq!(tree.shape().bytes(0..=0), top_bytes);
+    model.check();
+}
+
+#[test]
 fn merges_go_on_when_a_level_between_two_others_is_empty() {
     let mut model = Model::new();
     let tree = &model.records().tree;

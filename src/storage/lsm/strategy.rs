@@ -30,6 +30,14 @@ pub(crate) enum Merge {
 }
 
 impl Merge {
+    /// Whether the top level is more overdue than this level by the targets of [`Merge::Part`], which are one table for each.
+    pub(crate) fn part_yields_to_top(shape: &Shape, level: u8, table_bytes: u64) -> bool {
+        let is_compared = level == shape.first_level() && level < LAST_LEVEL - 1;
+        let top_tables = shape.level(0).len() as u64;
+
+        is_compared && top_tables * table_bytes >= shape.bytes(level..=level)
+    }
+
     pub(super) fn strategy(self, shape: &Shape) -> Arc<dyn CompactionStrategy> {
         // The leveled strategy asserts that the next level has tables. So a gap is closed instead of any merge, which writes nothing.
         if let Some(level) = shape.level_above_gap() {
