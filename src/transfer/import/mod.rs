@@ -43,7 +43,6 @@ use tokio::time::Instant;
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::eviction_check::EvictionCheck;
 use crate::feed::{Feed, START, check_feed_version, find_keyspace, nearest, request_timeout};
-use crate::format::Format;
 use crate::migrate::{EndpointArgs, MigrateArgs, Target};
 use crate::sender::{RecordError, Row, Sender};
 use crate::tables::has_tables;
@@ -249,7 +248,14 @@ impl ImportArgs {
         }
         let sender = self.sender(&client, &status)?;
         let table = TargetTable::find(&sender.client, keyspace, table).await?;
-        let source = table.source(data_files.clone(), &self.layout, &bar)?;
+
+        // The progress is a number of records, so an import must go on counting them as it began.
+        let layout = Layout {
+            keeps_headers: !self.progress(&self.job(&bar))?.skips_headers,
+            ..self.layout.clone()
+        };
+        let source = table.source(data_files.clone(), &layout, &bar)?;
+
         let tracker = Tracker {
             data_files,
             ..self.tracker(bar, notes)?
@@ -374,28 +380,34 @@ impl ImportArgs {
         import.run(&self.file, file, out, notes).await
     }
 
-    /// Loads the progress of an import to resume, and creates the files beside the input.
-    fn tracker<'a>(&self, bar: ProgressBar, notes: &'a mut dyn Write) -> Result<Tracker<'a>> {
-        let job = Job {
+    fn job(&self, bar: &ProgressBar) -> Job {
+        Job {
             keyspace: self.target.keyspace.name().to_owned(),
             layout: self.layout.clone(),
             ttl: self.ttl,
             file_bytes: bar.length().unwrap_or_default(),
-        };
-        let path = with_suffix(&self.file, ".sterna-import");
-        let found = checkpoint::resume(&path, &self.file, self.resume, &job)?;
+        }
+    }
 
-        // Another way to count would skip items that were never written, so such an import begins again.
-        let may_have_headers = self.layout.table.is_some()
-            && !matches!(
-                Format::of(self.layout.format, &self.file),
-                Ok(Format::Ndjson)
-            );
-        let found = found.filter(|it: &Progress| it.skips_headers || !may_have_headers);
-        let progress = Progress {
+    fn checkpoint_path(&self) -> PathBuf {
+        with_suffix(&self.file, ".sterna-import")
+    }
+
+    /// The progress of the import to resume, or of a new one.
+    fn progress(&self, job: &Job) -> Result<Progress> {
+        let found = checkpoint::resume(&self.checkpoint_path(), &self.file, self.resume, job)?;
+
+        Ok(found.unwrap_or(Progress {
             skips_headers: true,
-            ..found.unwrap_or_default()
-        };
+            ..Progress::default()
+        }))
+    }
+
+    /// Loads the progress, and creates the files beside the input.
+    fn tracker<'a>(&self, bar: ProgressBar, notes: &'a mut dyn Write) -> Result<Tracker<'a>> {
+        let job = self.job(&bar);
+        let path = self.checkpoint_path();
+        let progress = self.progress(&job)?;
 
         let mut files = None;
         if is_regular_file(&self.file) {

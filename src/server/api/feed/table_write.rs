@@ -120,10 +120,8 @@ impl<N: NodeHandle> Tables<'_, N> {
         let copy_of = records.generation.filter(|_| is_mirror);
         let mut is_wanted = true;
         if let Some(generation) = copy_of.filter(|_| result.is_ok()) {
-            match self
-                .prepare_mirror(name, generation, records.definition.is_some())
-                .await
-            {
+            let definition = records.definition.as_ref().map(|(_, it)| it);
+            match self.prepare_mirror(name, generation, definition).await {
                 Ok(is_current) => is_wanted = is_current,
                 Err(error) => result = Err(error),
             }
@@ -204,7 +202,7 @@ impl<N: NodeHandle> Tables<'_, N> {
         &self,
         name: &str,
         generation: u64,
-        has_definition: bool,
+        definition: Option<&Json>,
     ) -> Result<bool, Error> {
         if generation == 0 {
             return Err(Error::validation(
@@ -218,11 +216,18 @@ impl<N: NodeHandle> Tables<'_, N> {
         match generation.cmp(&copied_generation(&table)?) {
             Ordering::Less => Ok(false),
             Ordering::Equal => Ok(true),
-            Ordering::Greater if has_definition => self.drop_table(&table).await.map(|()| true),
             Ordering::Greater => {
-                // They would be dropped with the present table.
-                let message = "the item is of a later generation than the mirror: send it again after the definition of that generation";
-                Err(Error::new(ErrorKind::ConditionalCheckFailed, message))
+                let Some(definition) = definition else {
+                    // The items would be dropped with the present table.
+                    let message = "the item is of a later generation than the mirror: send it again after the definition of that generation";
+                    return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
+                };
+
+                // A definition that will be refused must not cost the table.
+                parse_description(definition)?;
+
+                self.drop_table(&table).await?;
+                Ok(true)
             }
         }
     }

@@ -998,6 +998,32 @@ async fn an_import_of_items_says_what_its_user_may_not_have_meant() {
     }
 }
 
+/// Release 0.4.0 counted a repeated header as a record. Neither import may write `a` or `b` again, or leave out `c`.
+#[tokio::test]
+async fn an_import_of_items_resumes_after_a_repeated_header() {
+    let text = "id,n\na,7\nid,n\nb,7\nc,7\n";
+    let of_last_release =
+        json!({"records": 3, "written": 3, "replaced": 0, "errors": 0, "errors_bytes": 0});
+    let of_this_release = json!({"records": 2, "written": 2, "replaced": 0, "errors": 0,
+        "errors_bytes": 0, "skips_headers": true});
+
+    for progress in [of_last_release, of_this_release] {
+        let setup = Setup::new().await;
+        let layout = json!({"key": "", "table": "orders"});
+        let job = json!({"keyspace": "wide", "layout": layout, "file_bytes": text.len()});
+        let checkpoint = json!([job, progress]).to_string();
+        setup.file("items.csv", text);
+        setup.file("items.csv.sterna-import", &checkpoint);
+
+        let command = "import @items.csv -k wide --table orders --resume";
+        setup.succeed(command, "0 errors").await;
+
+        let wanted = json!([{"id": {"S": "c"}, "n": {"N": "7"}}]);
+        let found = setup.call("Scan", json!({})).await;
+        assert_eq!(found["Items"], wanted, "{progress}");
+    }
+}
+
 #[tokio::test]
 async fn a_mirror_does_not_replace_a_table_that_it_has_not_created() {
     let setup = Setup::new().await;
@@ -1016,7 +1042,7 @@ async fn a_mirror_does_not_replace_a_table_that_it_has_not_created() {
 }
 
 #[tokio::test]
-async fn a_mirror_takes_no_items_of_other_generations() {
+async fn a_mirror_is_unchanged_by_other_generations_until_a_valid_definition() {
     let setup = Setup::new().await;
     let send = async |generation: u64, records: Vec<Value>| {
         let stamped = records
@@ -1036,6 +1062,8 @@ async fn a_mirror_takes_no_items_of_other_generations() {
         [204, 204]
     );
     assert_eq!(send(3, vec![put("early", 1)]).await, [412]);
+    let invalid = json!({"key": "orders", "definition": {}});
+    assert_eq!(send(3, vec![invalid]).await, [400]);
     assert_ne!(
         setup.post("tables?mirror=true", &[put("unknown", 1)]).await,
         [204]
