@@ -16,6 +16,8 @@ const TIME: [&str; 4] = [
 const NO_TIME: &str = "jitter loss count stddev mdev";
 /// Parts of the names of columns that count something.
 const COUNTS: &str = "sent received transmitted lost packets probes samples bytes size seq hops";
+/// Parts of the names of columns that have a time.
+const TIMES: &str = "rtt roundtrip latency ping delay time ms";
 
 /// What a file has.
 #[derive(Debug)]
@@ -241,12 +243,17 @@ fn columns(header: &[String]) -> Option<[usize; 3]> {
 fn is_third_doubtful(header: &[String]) -> bool {
     let statistics = columns_containing(header, "min max avg average mean median");
     let is_extreme = columns_containing(header, "min max").contains(&2) && statistics.len() > 1;
-    is_extreme || columns_containing(header, COUNTS).contains(&2)
+
+    // A name such as `Time (64 bytes)` only says how the time was measured.
+    let is_only_time = header.len() == 3 && columns_containing(header, TIMES).contains(&2);
+    let is_count = columns_containing(header, COUNTS).contains(&2) && !is_only_time;
+
+    is_extreme || is_count
 }
 
 /// Looks inside names such as `AvgRtt`. That is only a last resort: `time` may also say when a line was measured.
 fn likely_times(header: &[String]) -> Vec<usize> {
-    let mut candidates = columns_containing(header, "rtt roundtrip latency ping delay time ms");
+    let mut candidates = columns_containing(header, TIMES);
     let others = columns_containing(header, &format!("{NO_TIME} {COUNTS} stamp"));
     candidates.retain(|it| !others.contains(it));
 
@@ -298,6 +305,7 @@ mod tests {
             "date,source,target,min_ms,avg_ms\n2026-12-01,us-1,eu-1,68,70.5",
             "from,to,time,avg_loss,jitter_ms,ping_count\nus-1,eu-1,70.5,1,2,3",
             "from,to,sent,received,time\nus-1,eu-1,10,10,70.5",
+            "from,to,Time (64 bytes)\nus-1,eu-1,70.5",
             "From,To,MinRtt,AvgRtt,MaxRtt\nus-1,eu-1,60,70.5,80",
             "from,to,minrtt,avgrtt,maxrtt\nus-1,eu-1,60,70.5,80",
             "from,to,RttMs,AvgMbps\nus-1,eu-1,70.5,9",
