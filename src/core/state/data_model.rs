@@ -1,4 +1,4 @@
-//! What sending and merging ask of the data models. The rules for expiries and floors go by the element, in any kind of keyspace.
+//! What sending and merging ask of the data models. Copies of an expiry or a floor merge by the same rules in any kind of keyspace.
 //!
 //! A batch calls [`before_merge`], then [`merge_record`] for each record, and then [`after_merge`]. Within [`merge_record`], a model does
 //! what the record entails for others, and calls [`RecordMerge::merge_and_store`], which asks [`merge_copies`] for the result.

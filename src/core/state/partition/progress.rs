@@ -31,7 +31,7 @@ impl PartitionData {
         });
     }
 
-    /// Logs the changes of this region up to the `last` one.
+    /// Logs the changes of this region up to the `last` one. No other change of it may be logged after these were numbered.
     pub(in crate::state) fn append_own_change(
         &mut self,
         last: Dot,
@@ -148,7 +148,7 @@ impl PartitionData {
         coverage.collected.join(collected);
         coverage.collected_at = coverage.collected_at.max(at);
         // No new write may be older than a collected tombstone.
-        self.state.closed_timestamp = self.state.closed_timestamp.max(at);
+        self.close_timestamp(at);
     }
 
     /// Whether this region knows an incarnation that the sender does not.

@@ -16,7 +16,7 @@ use super::floors::Floor;
 use super::view::{KeyTime, KeyView};
 use super::{RedisKeys, legacy};
 
-/// The most records of a key that a merge reads to compare two views.
+/// The most records of a key that a merge reads to compare two views. A larger key counts as changed.
 const RECORDS_MAX: usize = 1_000;
 
 /// Like [`merge`], with the further rules for an expiry or a floor.
@@ -198,18 +198,18 @@ impl RedisKeys<'_> {
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
         let Some(clear) = clear_of_sums(self.partition, key, store)? else {
-            return self.merge_record(key, theirs, merging, store);
+            return self.show_and_merge(key, theirs, merging, store);
         };
 
         let is_live = self.prepare_sums(key, theirs.as_ref(), &clear, store)?;
-        let merged = self.merge_record(key, theirs, merging, store)?;
+        let merged = self.show_and_merge(key, theirs, merging, store)?;
 
         // The sweep may have passed this record already.
         self.reset_hidden(&key.key, vec![key.element.clone()], &clear, store)?;
         Ok(Merged { is_live, ..merged })
     }
 
-    fn merge_record(
+    fn show_and_merge(
         &mut self,
         key: &RecordKey,
         theirs: Option<Record>,
@@ -233,8 +233,6 @@ impl RedisKeys<'_> {
         theirs: Option<&Record>,
         store: &impl Store,
     ) -> Result<bool, StoreError> {
-        /// A larger key counts as changed.
-        const RECORDS_MAX: usize = 1_000;
         let Some(Record::Clear(clear)) = theirs else {
             return Ok(false);
         };
