@@ -32,7 +32,7 @@ impl Erasure {
         Self { partition, left }
     }
 
-    /// Whether a replica has rows left. Its metadata is deleted last, so nothing else has to be searched.
+    /// Whether a replica has metadata left. That is deleted after the records, so it shows an unfinished erasure.
     pub(crate) fn is_needed(partition: PartitionId, store: &impl Read) -> Result<bool, StoreError> {
         let mut has_row = false;
 

@@ -30,7 +30,8 @@ pub(crate) enum Merge {
 }
 
 impl Merge {
-    /// Whether the top level is more overdue than this level by the targets of [`Merge::Part`], which are one table for each.
+    /// Whether the engine would merge the top level when it is asked for a [`Merge::Part`] of this level. It chooses the larger of
+    /// the two, in tables.
     pub(crate) fn part_yields_to_top(shape: &Shape, level: u8, table_bytes: u64) -> bool {
         let is_compared = level == shape.first_level() && level < LAST_LEVEL - 1;
         let top_tables = shape.level(0).len() as u64;

@@ -31,7 +31,7 @@ impl PartitionData {
         });
     }
 
-    /// Logs the changes of this region up to the `last` one. No other change of it may be logged after these were numbered.
+    /// Logs the changes of this region up to the `last` one. Call it before the next change gets its number.
     pub(in crate::state) fn append_own_change(
         &mut self,
         last: Dot,

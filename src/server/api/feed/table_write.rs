@@ -223,7 +223,7 @@ impl<N: NodeHandle> Tables<'_, N> {
                     return Err(Error::new(ErrorKind::ConditionalCheckFailed, message));
                 };
 
-                // A definition that will be refused must not cost the table.
+                // Check the definition first, so that an invalid one leaves the table as it is.
                 parse_description(definition)?;
 
                 self.drop_table(&table).await?;
