@@ -31,7 +31,7 @@ pub(super) enum RestoreTime {
     Exact(Wall),
     /// The start of a longer period, such as the minute `09:30`. No backup that ended in this period counts.
     StartOf(Wall),
-    /// `24:00`, or a leap second. It follows all backups of its day, but the clock of a follower never shows it.
+    /// `24:00`, a leap second, or the 31st of a shorter month. It follows all backups before midnight, but no clock ever shows it.
     EndOfDay { midnight: Wall, text: String },
 }
 
@@ -82,9 +82,9 @@ impl RestoreTime {
             None => {
                 // ISO 8601 also has the end of a day, and leap seconds.
                 let ordinary = text.replace("T24", "T23").replace("T23:59:60", "T23:59:59");
-                let Wall(micros) = start_of(&ordinary)?;
+                let Wall(micros) = start_of(&ordinary).or_else(|| on_last_day(&ordinary))?;
 
-                let midnight = Wall(micros.next_multiple_of(DAY_MICROS));
+                let midnight = Wall((micros / DAY_MICROS + 1) * DAY_MICROS);
                 Some(Self::EndOfDay { midnight, text })
             }
         }
@@ -117,6 +117,18 @@ fn start_of(text: &str) -> Option<Wall> {
     let rest = FORM.get(text.len()..).unwrap_or_default();
     let Utc(time) = format!("{text}{rest}Z").parse().ok()?;
     Some(time)
+}
+
+/// Moves a time from a day that its month lacks to the month's last day. Scripts write `$MONTH-31` for the end of any month.
+fn on_last_day(text: &str) -> Option<Wall> {
+    let (month, rest) = text.split_at_checked("0000-00-".len())?;
+    let (day, time) = rest.split_at_checked(2)?;
+    if !["29", "30", "31"].contains(&day) {
+        return None;
+    }
+
+    let mut last_days = (28..=30).rev();
+    last_days.find_map(|last| start_of(&format!("{month}{last}{time}")))
 }
 
 fn is_number(text: &str) -> bool {
@@ -222,6 +234,10 @@ mod tests {
             ("2026-11-23", "2026-11-22T23:59:59.999Z"),
             ("2026-11-23T24:00", "2026-11-23T23:59:59.999Z"),
             ("2016-12-31T23:59:60.500", "2016-12-31T23:59:59.999Z"),
+            ("2026-11-31", "2026-11-30T23:59:59.999Z"),
+            ("2027-04-31 09:30", "2027-04-30T23:59:59.999Z"),
+            ("2027-02-29", "2027-02-28T23:59:59.999Z"),
+            ("2028-02-31T24:00", "2028-02-29T23:59:59.999Z"),
         ] {
             let time = restore_time(text);
             let Utc(last_end) = last_end.parse().unwrap();
@@ -267,8 +283,10 @@ mod tests {
     fn impossible_dates_are_refused() {
         for text in [
             "2027-23-11T09:30",
-            "2027-02-29",
-            "2027-04-31 09:30",
+            "2027-13-31",
+            "2027-04-00",
+            "2027-04-32",
+            "2027-04-31T25",
             "2027-01-01T25",
             "2027-01-01T09:60",
         ] {
