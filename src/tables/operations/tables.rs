@@ -86,8 +86,10 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
     let name = context.table_name(&request)?;
     let regions = Regions::of(context);
 
-    // DynamoDB has no such parameter. A restore uses it.
-    let is_everywhere = optional(&request, "SternaAllRegions", boolean)? == Some(true);
+    // A restore drops whole tables. It says so in a parameter that DynamoDB lacks, but the program of 0.4.0 does not.
+    let all_regions = optional(&request, "SternaAllRegions", boolean)?;
+    let is_everywhere = all_regions.unwrap_or(context.call.is_sterna_client);
+
     let is_wanted = |table: &Table| {
         table.description.check_deletable()?;
         Ok(is_everywhere || !regions.is_added(&table.description))

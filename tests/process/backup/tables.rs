@@ -1,10 +1,10 @@
-//! A table is dropped, created again, and restored.
+//! Restores bring tables back, and drop those that the backup lacks.
 
 use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
-use crate::harness::{ProcessCluster, assert_has, topology, until};
+use crate::harness::{ProcessCluster, TABLES_KEYSPACE, assert_has, call_head, topology, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
@@ -57,4 +57,40 @@ async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
     let is_restored =
         async || call("Scan", json!({"IndexName": "by_city"})).await["Items"] == json!([kept]);
     until("the item has expired", &is_restored).await;
+}
+
+/// The program of 0.4.0 drops the tables that a backup lacks with a plain `DeleteTable`, in whichever region it restores.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_restore_drops_a_whole_table_in_a_region_that_was_added() {
+    let text = topology("replicas", &[("us", 1), ("eu", 1)]) + TABLES_KEYSPACE;
+    let cluster = ProcessCluster::launch(&text).await;
+    let replicas_in_eu = |table| {
+        let reply = cluster.call_tables("eu-1", "DescribeTable", &json!({"TableName": table}));
+        reply.json()["Table"]["Replicas"].take()
+    };
+
+    let earlier_restore = "content-type: application/json";
+    let unsigned_sdk = "content-type: application/x-amz-json-1.0";
+    let curl = "content-type: application/json\nuser-agent: curl/8";
+    for (table, headers, is_kept) in [
+        ("by_restore", earlier_restore, false),
+        ("by_sdk", unsigned_sdk, true),
+        ("by_curl", curl, true),
+    ] {
+        cluster.create_table("us-1", "tables", table).await;
+        let updates = json!([{"Create": {"RegionName": "eu"}}]);
+        let add = json!({"TableName": table, "ReplicaUpdates": updates});
+        cluster.call_tables("us-1", "UpdateTable", &add).success();
+        until("eu has a replica", async || {
+            replicas_in_eu(table).is_array()
+        })
+        .await;
+
+        let head = format!("{}\n{headers}", call_head("tables", "DeleteTable"));
+        let name = json!({"TableName": table});
+        cluster.http("eu-1", &head, &name.to_string()).success();
+
+        let scan = cluster.call_tables("eu-1", "Scan", &name);
+        assert_eq!(scan.status == 200, is_kept, "{table}: {}", scan.json());
+    }
 }

@@ -132,6 +132,7 @@ impl Keyspace {
                 access: &self.access,
                 region: "us",
                 client_region: self.client_region,
+                is_sterna_client: false,
                 caller: self.caller,
             };
             let future = execute(&coordinator, call);
