@@ -285,6 +285,10 @@ impl ExportArgs {
             let reason = "--table writes DynamoDB's JSON, because CSV would lose the types: name the file as items.json";
             return Err(CommandError::usage(reason));
         }
+        if self.escape_formulas && format == Format::Ndjson {
+            let reason = "--escape-formulas needs CSV or TSV: name the file as values.csv, or add --format csv";
+            return Err(CommandError::usage(reason));
+        }
 
         let job = Job {
             keyspace: self.keyspace().to_owned(),

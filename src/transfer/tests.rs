@@ -226,6 +226,13 @@ async fn bytes_come_back_through_ndjson_and_are_left_out_of_tables() {
 }
 
 #[tokio::test]
+async fn only_spreadsheets_have_formulas_to_escape() {
+    let setup = Setup::new().await;
+    let output = setup.run("export @a.ndjson --escape-formulas").await;
+    assert_contains(&output, "--escape-formulas needs CSV or TSV");
+}
+
+#[tokio::test]
 async fn an_export_resumes_at_its_cursor_and_drops_what_came_after() {
     let setup = Setup::new().await;
     for n in 0..10 {
