@@ -277,19 +277,45 @@ impl Simulation {
         if self.strong.as_ref().is_some_and(Strong::has_wrong_clocks) {
             self.run(2 * LONGEST)?;
         }
-        for _ in 0..400 {
+
+        // A follower gets one segment of the archive in each round trip, and under the tiny limits a segment may have only two
+        // entries. So a replay may take longer than anything else, but only as long as it gains.
+        let mut behind_before = None;
+        while !self.calms_within(100 * SECOND)? {
+            let behind = self.entries_behind();
+            let gains = behind_before.map_or(behind > 0, |before| behind < before);
+            if !gains {
+                let restless = self.nodes().into_iter().filter(|it| !self.is_calm(*it));
+                return Err(format!(
+                    "strong partitions have not recovered on {:?}",
+                    Vec::from_iter(restless)
+                ));
+            }
+            behind_before = Some(behind);
+        }
+
+        self.clients.next_at = self.now;
+        self.connections.pause(false);
+        Ok(())
+    }
+
+    /// Runs until all nodes are calm, or for this long.
+    fn calms_within(&mut self, time: u64) -> SimResult<bool> {
+        let end = self.now + time;
+        while self.now < end {
             if self.regions.are_complete() && self.nodes().into_iter().all(|it| self.is_calm(it)) {
-                self.clients.next_at = self.now;
-                self.connections.pause(false);
-                return Ok(());
+                return Ok(true);
             }
             self.run(250 * MILLISECOND)?;
         }
-        let restless = self.nodes().into_iter().filter(|it| !self.is_calm(*it));
-        Err(format!(
-            "strong partitions have not recovered on {:?}",
-            Vec::from_iter(restless)
-        ))
+        Ok(false)
+    }
+
+    /// The log entries that all replicas together have yet to replay.
+    fn entries_behind(&self) -> u64 {
+        let views = self.nodes().into_iter().filter_map(|it| self.view_of(it));
+        let replicas = views.flat_map(|view| view.catching_up.into_values());
+        replicas.map(|it| it.entries_behind).sum()
     }
 
     fn is_calm(&self, id: NodeId) -> bool {

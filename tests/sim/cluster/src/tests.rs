@@ -206,10 +206,15 @@ fn a_region_is_filled_by_a_scan() {
 
 /// In the first, reads meet writers while their table keeps changing. In the second, a scan ends while clients are blocked. In the
 /// third, a shard of a stream has more than one page. In the fourth, cluster version 8 repairs half of a transaction. In the fifth,
-/// a growth begins while the stores of a region are set aside.
+/// a growth begins while the stores of a region are set aside. In the sixth, a distant replica replays many small segments.
 #[test]
 fn seeds_that_have_failed_hold() {
-    run_on_all_cores(&[96_001_107, 96_013_289, 99_603_660, 99_611_387, 99_614_039].map(Seed::draw));
+    run_on_all_cores(
+        &[
+            96_001_107, 96_013_289, 99_603_660, 99_611_387, 99_614_039, 5_003,
+        ]
+        .map(Seed::draw),
+    );
 }
 
 /// Runs seeds until one has all these events. A fixed seed would lose them unnoticed, as soon as a node sends one message more.
