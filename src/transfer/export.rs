@@ -148,6 +148,8 @@ impl ExportArgs {
                 "an RDB file is written as a whole: leave out --records and --resume",
             ));
         }
+        self.check_escaping(false)?;
+
         let start = Instant::now();
         let (client, endpoint) = (self.node.client()?, &self.redis_endpoint);
         let target = Target::find(&client, &self.keyspace, endpoint, self.patience).await?;
@@ -275,6 +277,14 @@ impl ExportArgs {
         }
     }
 
+    fn check_escaping(&self, has_cells: bool) -> Result<()> {
+        if self.escape_formulas && !has_cells {
+            let reason = "--escape-formulas needs CSV or TSV: name the file as values.csv, or add --format csv";
+            return Err(CommandError::usage(reason));
+        }
+        Ok(())
+    }
+
     /// The progress of the export to resume, or of a new one.
     fn progress(&self, format: Format, path: &Path) -> Result<Progress> {
         if self.all && format != Format::Ndjson {
@@ -285,10 +295,7 @@ impl ExportArgs {
             let reason = "--table writes DynamoDB's JSON, because CSV would lose the types: name the file as items.json";
             return Err(CommandError::usage(reason));
         }
-        if self.escape_formulas && format == Format::Ndjson {
-            let reason = "--escape-formulas needs CSV or TSV: name the file as values.csv, or add --format csv";
-            return Err(CommandError::usage(reason));
-        }
+        self.check_escaping(format != Format::Ndjson)?;
 
         let job = Job {
             keyspace: self.keyspace().to_owned(),

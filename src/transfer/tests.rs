@@ -228,8 +228,10 @@ async fn bytes_come_back_through_ndjson_and_are_left_out_of_tables() {
 #[tokio::test]
 async fn only_spreadsheets_have_formulas_to_escape() {
     let setup = Setup::new().await;
-    let output = setup.run("export @a.ndjson --escape-formulas").await;
-    assert_contains(&output, "--escape-formulas needs CSV or TSV");
+    for file in ["a.ndjson", "a.rdb"] {
+        let command = format!("export @{file} --escape-formulas");
+        assert_contains(&setup.run(&command).await, "needs CSV or TSV");
+    }
 }
 
 #[tokio::test]
