@@ -280,10 +280,10 @@ impl Simulation {
 
         // A follower gets one segment of the archive in each round trip, and under the tiny limits a segment may have only two
         // entries. So a replay may take longer than anything else, but only as long as it gains.
-        let mut behind_before = None;
+        let mut left_before = None;
         while !self.calms_within(100 * SECOND)? {
-            let behind = self.entries_behind();
-            let gains = behind_before.map_or(behind > 0, |before| behind < before);
+            let left = self.entries_to_replay();
+            let gains = left_before.map_or(left > 0, |before| left < before);
             if !gains {
                 let restless = self.nodes().into_iter().filter(|it| !self.is_calm(*it));
                 return Err(format!(
@@ -291,7 +291,7 @@ impl Simulation {
                     Vec::from_iter(restless)
                 ));
             }
-            behind_before = Some(behind);
+            left_before = Some(left);
         }
 
         self.clients.next_at = self.now;
@@ -311,11 +311,14 @@ impl Simulation {
         Ok(false)
     }
 
-    /// The log entries that all replicas together have yet to replay.
-    fn entries_behind(&self) -> u64 {
+    /// The log entries that strong replicas lack. Only those count that have lately gained on their leaders.
+    fn entries_to_replay(&self) -> u64 {
         let views = self.nodes().into_iter().filter_map(|it| self.view_of(it));
-        let replicas = views.flat_map(|view| view.catching_up.into_values());
-        replicas.map(|it| it.entries_behind).sum()
+        let replicas = views.flat_map(|view| view.catching_up);
+        let gaining = replicas.filter(|(partition, replica)| {
+            self.layout.is_strong(partition.keyspace) && replica.seconds_left.is_some()
+        });
+        gaining.map(|(_, replica)| replica.entries_behind).sum()
     }
 
     fn is_calm(&self, id: NodeId) -> bool {
