@@ -119,7 +119,7 @@ fn start_of(text: &str) -> Option<Wall> {
     Some(time)
 }
 
-/// Moves a time from a day that its month lacks to the month's last day. Scripts write `$MONTH-31` for the end of any month.
+/// Moves a time from a day that its month lacks to the month's last day. Scripts write `$MONTH-31`, whatever the month.
 fn on_last_day(text: &str) -> Option<Wall> {
     let (month, rest) = text.split_at_checked("0000-00-".len())?;
     let (day, time) = rest.split_at_checked(2)?;

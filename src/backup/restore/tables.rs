@@ -128,7 +128,7 @@ pub(super) async fn drop_unsaved(
 pub(super) async fn call(target: &Target<'_>, operation: &str, table: &str) -> Result<Value> {
     let keyspace = &target.keyspace.name;
 
-    // Otherwise `DeleteTable` might only remove the replica that is declared for the node's region.
+    // Behind a proxy that changes the headers, `DeleteTable` might otherwise only remove the replica that is declared for the node's region.
     let request = json!({"TableName": table, "SternaAllRegions": true});
     match target
         .client
