@@ -9,9 +9,9 @@ use sterna_consensus::{Config, WriteId};
 use sterna_core::codec;
 use sterna_core::evaluation::{EvalRound, Evaluate};
 use sterna_core::node::{
-    self, Applied, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, LOG_ENTRIES_MAX, Layout, Message,
-    Node, NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, RequestId, StoreOp, SyncId,
-    TICK, UNAPPLIED_BYTES_MAX,
+    self, Applied, CatchUpStage, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
+    Layout, Message, Node, NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, RequestId,
+    StoreOp, SyncId, TICK, UNAPPLIED_BYTES_MAX,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
@@ -1194,6 +1194,7 @@ impl Simulation {
                 && self.connections.are_idle()
                 && self.tables.are_idle()
                 && !self.has_transactions()
+                && self.unfinished_copy().is_none()
                 && self.regions.are_complete();
             if is_quiet && self.is_equal() && self.is_within_limit() {
                 self.count_evictions();
@@ -1222,7 +1223,25 @@ impl Simulation {
         if !self.tables.are_idle() {
             return Err("a coordinator waits for ever".to_owned());
         }
+        if let Some((id, partition)) = self.unfinished_copy() {
+            return Err(format!("{} copies {partition} for ever", id.0));
+        }
         Err(format!("the regions still differ: {}", self.describe()))
+    }
+
+    /// A member that has yet to get its snapshot. It has no digest, so [`Self::is_equal`] overlooks it.
+    fn unfinished_copy(&self) -> Option<(NodeId, PartitionId)> {
+        let mut present = self.nodes();
+        present.retain(|id| !self.regions.is_absent(self.region_of(*id)));
+
+        present.into_iter().find_map(|id| {
+            let mut replicas = self.view_of(id)?.catching_up.into_iter();
+            let (partition, _) = replicas.find(|(partition, replica)| {
+                let members = self.layout.replicas(*partition, self.region_of(id));
+                replica.stage != CatchUpStage::Replaying && members.contains(&id)
+            })?;
+            Some((id, partition))
+        })
     }
 
     /// Checks that the stored records of every replica match its digest.

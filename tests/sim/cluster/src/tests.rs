@@ -206,12 +206,13 @@ fn a_region_is_filled_by_a_scan() {
 
 /// In the first, reads meet writers while their table keeps changing. In the second, a scan ends while clients are blocked. In the
 /// third, a shard of a stream has more than one page. In the fourth, cluster version 8 repairs half of a transaction. In the fifth,
-/// a growth begins while the stores of a region are set aside. In the sixth, a distant replica replays many small segments.
+/// a growth begins while the stores of a region are set aside. In the sixth, a distant replica replays many small segments. In the
+/// seventh, replicas are still copying when the others are equal.
 #[test]
 fn seeds_that_have_failed_hold() {
     run_on_all_cores(
         &[
-            96_001_107, 96_013_289, 99_603_660, 99_611_387, 99_614_039, 5_003,
+            96_001_107, 96_013_289, 99_603_660, 99_611_387, 99_614_039, 5_003, 32_003_564,
         ]
         .map(Seed::draw),
     );
