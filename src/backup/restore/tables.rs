@@ -128,7 +128,7 @@ pub(super) async fn drop_unsaved(
 pub(super) async fn call(target: &Target<'_>, operation: &str, table: &str) -> Result<Value> {
     let keyspace = &target.keyspace.name;
 
-    // Behind a proxy that changes the headers, `DeleteTable` might otherwise only remove the replica that is declared for the node's region.
+    // `DeleteTable` must drop the table in all regions, also if a proxy hides from the node which client sends it.
     let request = json!({"TableName": table, "SternaAllRegions": true});
     match target
         .client

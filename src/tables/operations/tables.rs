@@ -86,7 +86,7 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
     let name = context.table_name(&request)?;
     let regions = Regions::of(context);
 
-    // A restore drops whole tables. It says so in a parameter that DynamoDB lacks, but the program of 0.4.0 does not.
+    // A restore drops whole tables, and says so in this parameter. That of 0.4.0 lacks it, so we go by its client.
     let all_regions = optional(&request, "SternaAllRegions", boolean)?;
     let is_everywhere = all_regions.unwrap_or(context.call.is_sterna_client);
 
