@@ -7,7 +7,7 @@
 /// - Add a [`Feature`] and a row to the table in `docs/reference/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has reached that version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const CLUSTER_VERSION: u16 = 10;
+pub const CLUSTER_VERSION: u16 = 11;
 
 /// The cluster version of the first release. It has no [`Feature`].
 pub const FIRST_CLUSTER_VERSION: u16 = 1;
@@ -193,6 +193,10 @@ pub enum Feature {
     CausalOrder,
     /// A record of a stream has the time at which it reached its shard, so times never fall.
     StreamTimes,
+    /// A node tells the leader whether the clients of its forwarded requests still wait.
+    ClientStatuses,
+    /// The logs of flushes and of deleted tables. Earlier releases would delete the former in a flush, and count it as a key.
+    DeletionLogs,
 }
 
 impl Feature {
@@ -276,6 +280,7 @@ impl Feature {
             | Self::Summaries
             | Self::CausalOrder
             | Self::StreamTimes => 10,
+            Self::ClientStatuses | Self::DeletionLogs => 11,
         }
     }
 

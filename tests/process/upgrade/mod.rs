@@ -1,7 +1,7 @@
 //! Data of earlier releases opens, and a cluster is upgraded while clients read and write.
 //!
 //! `tests/fixtures/level-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
-//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7, 8 or 9.
+//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7 to 10.
 
 mod cluster_versions;
 mod redis_load;
