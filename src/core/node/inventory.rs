@@ -1,6 +1,6 @@
 //! What nodes send and store about the partitions that have witnesses. `witness.rs` has the rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,10 @@ pub(super) struct Witnessing {
     pub(super) received_marks: Marks,
     /// The last inventory that was sent to all, and in which tick.
     pub(super) sent: Option<(Inventory, u64)>,
+    /// If this node began empty: the nodes that may have the data of its cluster.
+    pub(super) roster: BTreeSet<NodeId>,
+    /// The tick in which the wait for silent witnesses began.
+    pub(super) waits_since: u64,
 }
 
 #[cfg(test)]

@@ -4,6 +4,9 @@
 //! which incarnation. The witnesses store that as *marks*, and tell them to the other regions. A partition that is younger than its mark
 //! has lost its data. It founds no Raft group and serves no clients, until another region has the data or an operator accepts the loss.
 //! The empty partitions of such a keyspace have marks, too: what they took on new disks would vanish when the old disks return.
+//!
+//! A witness may lose its disk together with the keyspace. It then learns the marks from the other witnesses, and not from a partition
+//! that has lost its data: the later mark would hide the loss.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +21,8 @@ use crate::{
     Eviction, Feature, KeyspaceId, NO_CLUSTER_VERSION, NodeId, PartitionId, RegionId, State,
 };
 
-/// After its start, a node waits this many ticks for silent witnesses. It cannot wait for ever: a new cluster may begin with one region.
+/// After its start, or after it has found its cluster, a node waits this many ticks for silent witnesses. It cannot wait for ever: a new
+/// cluster may begin with one region, and a witness may be away for long.
 const WAIT_TICKS: u64 = 50;
 /// An unchanged inventory is sent again after this many ticks, because messages may be lost.
 const REPEAT_TICKS: u64 = 40;
@@ -69,16 +73,23 @@ impl Context {
             && self.config.layout.has_witnesses(partition.keyspace)
     }
 
-    /// Whether this node has just started, and a witness of a partition has yet to say what it knows.
+    /// Whether this node has just started or joined, and a witness of a partition has yet to say what it knows.
     pub(super) fn awaits_witnesses(&self, partition: PartitionId) -> bool {
         let layout = &self.config.layout;
         let may_have_marks = layout.cluster_version == NO_CLUSTER_VERSION
             || Feature::Witnesses.is_in(layout.cluster_version);
         let is_silent = |node| !self.witnessing.received.contains_key(&node);
 
-        self.ticks < WAIT_TICKS
+        self.ticks < self.witnessing.waits_since + WAIT_TICKS
             && may_have_marks
             && layout.witnesses(partition.keyspace).any(is_silent)
+    }
+
+    /// Whether this node has not found its cluster yet, from which it would have a version, and a node of its roster is absent.
+    fn awaits_roster(&self) -> bool {
+        let layout = &self.config.layout;
+        let is_absent = |node: &NodeId| *node != layout.me && !self.connected.contains(node);
+        layout.cluster_version == NO_CLUSTER_VERSION && self.witnessing.roster.iter().any(is_absent)
     }
 
     /// The mark of a partition in this region, unless its loss is accepted.
@@ -135,8 +146,17 @@ impl Node {
         context.witnessing.follow_layout(&context.config.layout);
     }
 
+    /// This node began empty, and serves no clients until one of these nodes lets it join, or all turn out to be empty. It founds no
+    /// group that has witnesses meanwhile, because the only ones that remember its data may be among the absent nodes.
+    pub fn await_roster(&mut self, roster: impl IntoIterator<Item = NodeId>) {
+        self.context.witnessing.roster = roster.into_iter().collect();
+    }
+
     /// Accepts the losses that need no further decision, and tells the other regions what has changed.
     pub(super) fn tick_witnessing(&mut self, clocks: ClockReading) {
+        if self.context.awaits_roster() {
+            self.context.witnessing.waits_since = self.context.ticks;
+        }
         self.accept_losses();
         self.broadcast_inventory();
 
@@ -215,6 +235,11 @@ impl Node {
                 continue;
             };
 
+            // A witness on a new disk would take the new incarnation for the mark, and the latest mark counts.
+            if self.context.has_lost_data(partition, state) {
+                continue;
+            }
+
             // A partition that is still being filled must not pass for a survivor.
             let is_in_use = used.contains(&partition.keyspace) && !replica.cannot_serve();
             if is_in_use || !state.coverage.applied.is_empty() {
@@ -263,6 +288,14 @@ impl Node {
         for (&partition, &earliest) in &inventory.present {
             if layout.keeps_mark(partition, region) {
                 marks.entry((partition, region)).or_insert(earliest);
+            }
+        }
+
+        // A partition that waits reports nothing, so a witness on a new disk can learn its mark only from another witness.
+        for (&(partition, region), &mark) in &inventory.marks {
+            if layout.keeps_mark(partition, region) {
+                let latest = marks.entry((partition, region)).or_default();
+                *latest = mark.max(*latest);
             }
         }
 

@@ -243,6 +243,7 @@ impl RunningNode {
         };
         if !options.roster.is_empty() && is_filling(data.clone(), node.is_empty()).await? {
             node.expect_data_elsewhere(now.time);
+            node.await_roster(options.roster.iter().map(|name| NodeId::of(name)));
         }
 
         tracing::info!(node = me.name, region = region.name, "store is open");

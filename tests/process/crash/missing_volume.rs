@@ -77,6 +77,49 @@ async fn a_keyspace_that_the_file_lacks_waits_until_an_operator_accepts_the_loss
     cluster.retry("eu-1", "put k new --keyspace local").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_waits_if_its_region_and_a_witness_start_empty_before_the_last_witness() {
+    let text = topology_with("witness", &[("us", 1), ("eu", 1), ("ap", 1)], "", LOCAL);
+    let mut cluster = ProcessCluster::launch_with(&text, "--founded").await;
+    cluster
+        .retry("eu-1", "put k precious --keyspace local")
+        .await;
+    until("us has noted the data", async || {
+        cluster.path("data-us-1/witness").exists()
+    })
+    .await;
+
+    cluster.kill(&["us-1", "eu-1", "ap-1"]);
+    for node in ["eu-1", "ap-1"] {
+        cluster.wipe(node);
+        cluster.start(node);
+    }
+
+    // That is longer than a node otherwise waits for silent witnesses. Exit code 1 would say that the key does not exist.
+    let read = format!("{READ} --timeout 500ms");
+    let began = tokio::time::Instant::now();
+    until("the observation ends", async || {
+        cluster.expect(2, "eu-1", &read);
+        began.elapsed().as_secs() > 7
+    })
+    .await;
+
+    cluster.start("us-1");
+    until("eu knows of the loss, and ap remembers it", async || {
+        let refusal = cluster.expect(2, "eu-1", &read);
+        refusal.contains("`local` had data in eu") && cluster.path("data-ap-1/witness").exists()
+    })
+    .await;
+    cluster.ready_all(&cluster.nodes()).await;
+    assert_has(&cluster.expect(2, "eu-1", &read), &["--start-empty"]);
+
+    // A new keyspace does not need all its witnesses.
+    cluster.kill(&["ap-1"]);
+    let create = "keyspace create fresh --regions eu";
+    cluster.spawn("create", cluster.command("us-1", create));
+    cluster.retry("eu-1", "put k new --keyspace fresh").await;
+}
+
 /// A symbolic link that gets another target stands in for the mount, which needs privileges.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,12 @@
 //! A keyspace whose regions lose all their disks, while a region without the keyspace remembers its data.
 
 use super::*;
-use crate::{CLUSTER_VERSION, Capacity, Eviction};
+use crate::{CLUSTER_VERSION, Capacity, Eviction, NO_CLUSTER_VERSION};
 
 /// The only node of a third region.
 const WITNESS: NodeId = F;
+/// The only node of a fourth region.
+const SECOND_WITNESS: NodeId = E;
 
 impl Cluster {
     /// Starts the nodes that have the partition, and a witness.
@@ -19,6 +21,37 @@ impl Cluster {
         cluster.start_all(&[us, eu, &[WITNESS]].concat());
         cluster.reconnect_all();
         cluster
+    }
+
+    /// Starts `A` with the partition, and two witnesses.
+    fn with_two_witnesses() -> Self {
+        let mut cluster = Self::down(&[A]);
+        let witnesses = [(WITNESS, RegionId(3)), (SECOND_WITNESS, RegionId(4))];
+        cluster.layout.nodes.extend(witnesses);
+        cluster.layout.cluster_version = CLUSTER_VERSION;
+
+        cluster.start_all(&[A, WITNESS, SECOND_WITNESS]);
+        cluster.reconnect_all();
+        cluster
+    }
+
+    /// Restarts `A` and the second witness on new disks, as nodes that know no cluster version, and do not reach the first witness.
+    fn lose_all_but_one_witness(&mut self, roster: &[NodeId]) {
+        let lost = [A, SECOND_WITNESS];
+        self.layout.cluster_version = NO_CLUSTER_VERSION;
+        self.lose_disks(&lost);
+        self.cut(WITNESS, &lost);
+        for id in lost {
+            self.machine(id).node.await_roster(roster.iter().copied());
+        }
+
+        self.connect(A, SECOND_WITNESS);
+        self.advance(20 * SECOND);
+    }
+
+    fn learn_version(&mut self) {
+        self.layout.cluster_version = CLUSTER_VERSION;
+        self.announce();
     }
 
     fn reconnect_all(&mut self) {
@@ -168,6 +201,75 @@ fn an_accepted_loss_stays_accepted_and_the_next_one_is_noticed() {
     cluster.lose_disks(&[A]);
     cluster.reconnect_all();
     assert!(cluster.waits_for_operator(A));
+}
+
+#[test]
+fn a_witness_that_has_lost_its_disk_too_does_not_hide_the_loss() {
+    for (roster, founds_group) in [(&[A, WITNESS, SECOND_WITNESS][..], false), (&[], true)] {
+        let mut cluster = Cluster::with_two_witnesses();
+        cluster.must_put(A, "k", "v");
+        cluster.lose_all_but_one_witness(roster);
+
+        // The first witness is the last to speak.
+        cluster.learn_version();
+        cluster.advance(2 * SECOND);
+        cluster.reconnect_all();
+
+        assert!(cluster.waits_for_operator(A), "{roster:?}");
+        assert_eq!(cluster.leader().is_some(), founds_group);
+
+        // Only the second witness can tell now.
+        cluster.stop(WITNESS);
+        cluster.restart(A);
+        cluster.reconnect_all();
+        assert!(cluster.waits_for_operator(A), "{roster:?}");
+
+        cluster.starts_empty = true;
+        cluster.restart(A);
+        cluster.reconnect_all();
+        cluster.must_put(A, "k", "new");
+    }
+}
+
+#[test]
+fn a_node_that_has_joined_does_not_wait_for_ever_for_a_witness() {
+    let mut cluster = Cluster::with_two_witnesses();
+    cluster.lose_all_but_one_witness(&[A, WITNESS, SECOND_WITNESS]);
+    assert_eq!(cluster.leader(), None);
+
+    cluster.learn_version();
+    cluster.advance(8 * SECOND);
+    cluster.must_put(A, "k", "v");
+}
+
+#[test]
+fn a_node_whose_roster_has_answered_does_not_wait_for_other_nodes() {
+    let mut cluster = Cluster::with_two_witnesses();
+    cluster.lose_all_but_one_witness(&[A, SECOND_WITNESS]);
+    assert_eq!(cluster.leader(), Some(A));
+}
+
+#[test]
+fn witnesses_that_share_their_marks_do_not_bring_an_accepted_loss_back() {
+    let mut cluster = Cluster::with_two_witnesses();
+    cluster.must_put(A, "k", "old");
+    cluster.starts_empty = true;
+    cluster.lose_disks(&[A]);
+    cluster.cut(WITNESS, &[A, SECOND_WITNESS]);
+    cluster.connect(A, SECOND_WITNESS);
+    cluster.advance(8 * SECOND);
+    cluster.must_put(A, "k", "new");
+
+    // The restart forgets the decision, which the first witness has missed.
+    cluster.starts_empty = false;
+    cluster.restart(A);
+    cluster.reconnect_all();
+    assert_eq!(cluster.value(A, "k"), Some("new".into()));
+
+    cluster.stop(SECOND_WITNESS);
+    cluster.restart(A);
+    cluster.reconnect_all();
+    assert_eq!(cluster.value(A, "k"), Some("new".into()));
 }
 
 /// Starts a keyspace whose two partitions are on these nodes, and writes to the first. Returns a key of the second.
