@@ -154,4 +154,6 @@ pub struct NetStats {
     pub lost_packets: u64,
     /// QUIC's estimate of the round-trip time. Zero without a connection.
     pub rtt: Duration,
+    /// How long ago the peer last acknowledged a packet. `None` unless it is connected, and in another region.
+    pub silence: Option<Duration>,
 }

@@ -12,6 +12,7 @@ use sterna_core::node::{Message, TransportReport};
 use sterna_core::{Duration, NodeId};
 
 use super::config::{NetConfig, NetStats, PeerInfo};
+use super::congestion::acknowledged_at;
 use super::frame::DropReason;
 use super::lane::{Lane, LaneQueue};
 use super::tls::common_version;
@@ -218,6 +219,8 @@ impl Peer {
         let state = self.lock();
         let present = state.connection.as_ref().map(Connection::stats);
         let current = present.unwrap_or_default();
+        let remote = state.connection.as_ref().filter(|_| self.is_remote);
+        let answered_at = remote.and_then(acknowledged_at);
         NetStats {
             peer: self.node,
             is_connected: present.is_some(),
@@ -235,6 +238,7 @@ impl Peer {
             sent_datagrams: state.sent_datagrams + current.udp_tx.datagrams,
             lost_packets: state.lost_packets + current.path.lost_packets,
             rtt: present.map_or(Duration::ZERO, |stats| stats.path.rtt),
+            silence: answered_at.map(|at| at.elapsed()),
         }
     }
 

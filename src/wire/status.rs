@@ -46,6 +46,9 @@ pub struct FullStatus {
     pub is_disk_low: Option<bool>,
     /// Whether the node runs with `--export-only`. Earlier releases say so only in words.
     pub is_export_only: Option<bool>,
+    /// For each connected node of another region, how many milliseconds ago it last answered. Earlier releases omit it.
+    #[serde(default)]
+    pub silent_ms: BTreeMap<String, u64>,
 }
 
 impl FullStatus {

@@ -143,7 +143,16 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         founders: founders.iter().map(|it| format!("{it:016x}")).collect(),
         is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
         is_export_only: Some(api.node.warnings().contains_key("export_only")),
+        silent_ms: silences(topology, &stats.peers),
     })
+}
+
+fn silences(topology: &Topology, peers: &[NetStats]) -> BTreeMap<String, u64> {
+    let silences = peers.iter().filter_map(|peer| {
+        let name = topology.node(peer.peer)?.name.clone();
+        Some((name, millis(peer.silence?)))
+    });
+    silences.collect()
 }
 
 /// The peer itself cannot warn: it takes all other nodes for down.

@@ -92,7 +92,7 @@ async fn status_lists_regions_nodes_and_counters() {
         "sent_bytes": {"eu-1": 100}, "received_bytes": {"eu-1": 200},
         "epoch": 0, "keyspace_options": null, "first_ids": {},
         "stages": {}, "unavailable_strong": 0, "cluster_id": null, "split": [],
-        "founders": [], "is_disk_low": false, "is_export_only": false,
+        "founders": [], "is_disk_low": false, "is_export_only": false, "silent_ms": {},
     });
     assert_eq!(status, expected);
     let regions = server.get("/v1/regions").await.json();
