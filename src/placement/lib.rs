@@ -15,6 +15,7 @@ mod kept_defaults;
 mod keyspaces;
 mod layout;
 mod location;
+mod lost;
 pub mod membership;
 mod old_names;
 #[cfg(test)]

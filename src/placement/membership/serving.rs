@@ -1,6 +1,6 @@
 //! Whether a node may serve clients, and change the topology.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use sterna_core::{KeyspaceId, NodeId, RegionId};
@@ -113,11 +113,11 @@ impl Membership {
         !answers.is_empty() && answers.values().all(|lacks| *lacks)
     }
 
-    /// A node of this cluster that has a later epoch. A change that builds on `epoch` would undo what it knows.
-    pub fn node_ahead_of(&self, epoch: u64) -> Option<&Member> {
+    /// A node of this cluster that has a later epoch, and is not given up as `lost`. A change that builds on `epoch` would undo what it knows.
+    pub fn node_ahead_of(&self, epoch: u64, lost: &BTreeSet<NodeId>) -> Option<&Member> {
         let own = self.greeting();
         let is_ahead = |it: &Greeting| it.epoch > epoch && own.relation(it) == Relation::Kin;
-        let mut peers = self.heard();
+        let mut peers = self.heard().filter(|it| !lost.contains(&it.member.id()));
         let found = peers.find(|peer| peer.greeting.as_deref().is_some_and(is_ahead));
         found.map(|peer| &peer.member)
     }

@@ -303,8 +303,10 @@ fn a_home_on_an_old_disk_is_behind_and_stays_apart_if_it_has_made_changes() {
     let mut eu = of_cluster(1, "eu-1", changed(TWO).raise(9, at(1)));
     let mut us = of_cluster(1, "us-1", changed(TWO));
     assert_eq!(meet(&mut us, &mut eu), [Replicate; 2]);
-    assert_eq!(us.node_ahead_of(1), Some(&member("eu-1")));
-    assert_eq!(us.node_ahead_of(2), None);
+    let (nobody, lost) = (BTreeSet::new(), BTreeSet::from([member("eu-1").id()]));
+    assert_eq!(us.node_ahead_of(1, &nobody), Some(&member("eu-1")));
+    assert_eq!(us.node_ahead_of(2, &nobody), None);
+    assert_eq!(us.node_ahead_of(1, &lost), None);
 
     adopt(&mut us, changed(TWO).raise(9, at(2)));
     assert_eq!(meet(&mut us, &mut eu), [Apart; 2]);
@@ -320,7 +322,7 @@ fn a_node_gets_the_revision_from_one_that_was_added_in_its_absence() {
 
     meet(&mut eu, &mut ap);
     eu.on_closed(number("ap-1"));
-    assert_eq!(eu.node_ahead_of(1), Some(&member("ap-1")));
+    assert_eq!(eu.node_ahead_of(1, &BTreeSet::new()), Some(&member("ap-1")));
     assert_eq!(eu.missed_revision().as_ref(), Some(&later));
 
     adopt(&mut eu, later);

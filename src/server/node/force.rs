@@ -1,12 +1,14 @@
-//! Finds the revision on which a forced change builds: the newest that any remaining region has.
+//! Finds the revision on which a forced change builds, which is the newest that any remaining region has, and the nodes that it gives up.
+
+use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use sterna_core::{Duration, Etag, NodeId, RegionId};
 use sterna_placement::{ChangeError, Region, Revision, Topology};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::Handle;
-use super::metadata::TopologyChangeError;
+use super::metadata::{TIMEOUT, TopologyChangeError};
 
 /// By then, the connection to a node that has just died has timed out.
 const DISCONNECT_MAX: Duration = Duration::from_secs(5);
@@ -68,7 +70,7 @@ impl Handle {
         })
     }
 
-    /// Waits until the nodes that `next` lacks are disconnected, or have proven to be alive. A connected node is never given up.
+    /// Waits until the nodes that `next` lacks are disconnected, or have proven to be alive.
     pub(super) async fn await_disconnects(&self, next: &Topology) {
         let until = Instant::now() + DISCONNECT_MAX;
         let is_leaving = |node: NodeId| next.node(node).is_none();
@@ -79,6 +81,54 @@ impl Handle {
             }
             sleep(POLL_EVERY).await;
         }
+    }
+
+    /// The leaving nodes that cannot hand over their data. The others are not given up, whatever the operator says.
+    pub(super) async fn lost_nodes(
+        &self,
+        revision: &Revision,
+        working: &BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, ChangeError> {
+        let mut lost = revision.lost_nodes(|node| working.contains(&node))?;
+
+        // Connected nodes need not make a majority: they may have new disks. Their region would never learn that it must leave.
+        let next = Topology::parse("topology", &revision.text)?;
+        let mut regions = revision.topology()?.regions;
+        regions.retain(|region| {
+            next.region(region.id).is_none() && region.nodes.iter().any(|it| !lost.contains(&it.id))
+        });
+        let answers = join_all(regions.iter().map(|it| self.has_leader_in(it.id))).await;
+
+        for (region, has_leader) in regions.iter().zip(answers) {
+            if !has_leader {
+                lost.extend(region.nodes.iter().map(|node| node.id));
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Whether the topology's partition has a leader in a region, or elects one in time.
+    async fn has_leader_in(&self, region: RegionId) -> bool {
+        let answered = async {
+            while let Err(TopologyChangeError::Unreachable { .. }) =
+                self.read_revision(Some(region)).await
+            {
+                sleep(POLL_EVERY).await;
+            }
+        };
+        timeout(TIMEOUT, answered).await.is_ok()
+    }
+
+    /// The home after a forced change: the region of this node, unless that is leaving.
+    pub(super) fn forced_home(
+        &self,
+        next: &Revision,
+        decider: RegionId,
+    ) -> Result<String, ChangeError> {
+        let remaining = Topology::parse("topology", &next.text)?;
+        let own = RegionId::of(&self.own_region_name());
+        let home = remaining.region(own).or(remaining.region(decider));
+        Ok(home.map_or_else(|| next.home.clone(), |region| region.name.clone()))
     }
 
     /// With no node left to give up, force cannot help a strong partition that has no leader, so the change stays incomplete.

@@ -374,7 +374,13 @@ impl Handle {
             decider,
             etag,
         } = Box::pin(self.base_of(&change, is_forced)).await?;
-        self.check_newest(&current)?;
+        let base_epoch = current.epoch;
+
+        // What a lost node knows does not count, so a forced change is checked once it is clear which nodes are lost.
+        let mut lost = BTreeSet::new();
+        if !is_forced {
+            self.check_newest(base_epoch, &lost)?;
+        }
 
         let entry = ChangeEntry {
             epoch: 0,
@@ -394,11 +400,6 @@ impl Handle {
         let peers = self.shared.network.stats().into_iter();
         let connected = peers.filter(|peer| peer.is_connected).map(|peer| peer.peer);
         let working: BTreeSet<NodeId> = connected.chain([self.node()]).collect();
-        // A connected node is not lost, whatever the operator says.
-        let has_working = |revision: &Revision| {
-            let leaving = revision.leaving().map_err(ChangeError::from);
-            leaving.map(|mut nodes| nodes.any(|node| working.contains(&node.id)))
-        };
         if change.epoch().is_some_and(|epoch| epoch != current.epoch) {
             return Err(conflict(&current));
         }
@@ -437,9 +438,8 @@ impl Handle {
                 if is_forced {
                     next.check_majorities(|node| working.contains(&node))?;
                     self.check_strong_quorums(&next)?;
-                }
-                if is_forced && !has_working(&next)? {
-                    next.without_lost().map_err(ChangeError::from)?
+                    lost = Box::pin(self.lost_nodes(&next, &working)).await?;
+                    next.give_up(&lost)?
                 } else {
                     next
                 }
@@ -449,7 +449,14 @@ impl Handle {
                 let progress = self.change_progress().await;
                 let progress = progress.filter(|known| known.epoch == epoch);
                 let is_complete = progress.as_ref().is_some_and(|it| it.unsettled.is_empty());
-                if !is_complete && (!is_forced || has_working(&current)?) {
+                if is_forced {
+                    lost = Box::pin(self.lost_nodes(&current, &working)).await?;
+                }
+
+                let mut leaving = current.leaving().map_err(ChangeError::from)?;
+                let may_finish =
+                    is_complete || is_forced && leaving.all(|node| lost.contains(&node.id));
+                if !may_finish && lost.is_empty() {
                     return Err(TopologyChangeError::Moving);
                 }
                 if progress.is_none_or(|known| known.unsettled.contains_key(ALL_REGIONS)) {
@@ -457,7 +464,11 @@ impl Handle {
                     self.check_strong_quorums(&current)?;
                     self.check_strong_leaders(&current)?;
                 }
-                current.finish(entry).map_err(ChangeError::from)?
+                if may_finish {
+                    current.finish(entry).map_err(ChangeError::from)?
+                } else {
+                    current.continue_without(&lost, entry)?
+                }
             }
             MetadataChange::Move => {
                 let moved = current.move_node(self.node(), &self.shared.file, entry);
@@ -485,7 +496,8 @@ impl Handle {
             MetadataChange::RevokeToken(name) => current.change_token(&name, None, entry)?,
         };
         if is_forced {
-            next.home = self.own_region_name();
+            self.check_newest(base_epoch, &lost)?;
+            next.home = self.forced_home(&next, decider)?;
             next.epoch += Revision::FORCED_EPOCHS;
         }
         let value = serde_json::to_vec(&next)
@@ -531,9 +543,9 @@ impl Handle {
     }
 
     /// Refuses a base that another node has left behind: the home may have started on old disks.
-    fn check_newest(&self, base: &Revision) -> Result<(), TopologyChangeError> {
+    fn check_newest(&self, epoch: u64, lost: &BTreeSet<NodeId>) -> Result<(), TopologyChangeError> {
         let membership = self.shared.membership.current();
-        match membership.node_ahead_of(base.epoch) {
+        match membership.node_ahead_of(epoch, lost) {
             Some(ahead) => Err(TopologyChangeError::Behind {
                 node: ahead.node.clone(),
             }),
