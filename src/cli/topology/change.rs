@@ -18,6 +18,7 @@ use sterna_placement::{ALL_REGIONS, Topology};
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
+use super::force;
 use super::lost::lost;
 use super::outdated::{with_epoch, with_founded};
 use super::plan::Plan;
@@ -78,11 +79,13 @@ pub(super) struct ApplyArgs {
     file: PathBuf,
     #[command(flatten)]
     node: NodeArgs,
-    /// The removed nodes and regions are lost for good: do not wait for them. Changes that no other region has received
-    /// are lost. `sterna topology lost REGION` shows what may be missing. If the home region is lost, all others must answer
+    /// The removed nodes and regions are lost for good: do not wait for those that are down, or whose region has no majority.
+    /// Changes that no other region has received are lost. `sterna topology lost REGION` shows what may be missing. If the
+    /// home region is lost, all others must answer. To end a removal that hangs, repeat it with this flag
     #[arg(long)]
     force: bool,
-    /// Do not ask if the file undoes earlier changes, or if --force removes a region that answers
+    /// Do not ask if the file undoes earlier changes, or if --force removes a region that is still connected. Without an answer to
+    /// the latter question in 20 s, the command goes on
     #[arg(long, short)]
     yes: bool,
 }
@@ -222,6 +225,15 @@ async fn change(
 
 async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result<Exit> {
     let text = read_topology(&args.file)?;
+
+    // A node that is given up stops at once, and could not show the progress.
+    let client = &if args.force {
+        let next = Topology::parse(&args.file.display().to_string(), &text)?;
+        remaining_node(client, &next).await?
+    } else {
+        client.clone()
+    };
+
     let now = current(client).await?;
     let plan = Plan::new(client, &now, &args.file, &text).await?;
     // Files may also differ in comments.
@@ -230,7 +242,7 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
             plan.print(out)?;
         }
         if args.force && now.unfinished > 0 {
-            // Declare the leaving nodes lost. If they are still up, the cluster refuses, and waits for them.
+            // Declare the leaving nodes lost. If all of them can still hand over their data, the cluster refuses, and waits for them.
             let body = json!({ "epoch": now.epoch, "by": user(), "force": true });
             if let Err(error) = client.post_json::<Value>("/v1/topology", &body).await
                 && !error.is_code("topology_changed")
@@ -254,7 +266,9 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
         ));
     }
     if args.force {
-        plan.confirm_force(args.yes, out)?;
+        let before = Topology::parse("the cluster's topology", &now.text)?;
+        let next = Topology::parse("the new topology", &plan.text)?;
+        force::confirm(client, &before, &next, args.yes, out).await?;
     }
     if !args.yes {
         plan.confirm(out)?;
@@ -307,8 +321,7 @@ impl PendingChange {
 }
 
 /// A client of a node that stays in the cluster: the endpoint if it stays, otherwise the first that answers.
-async fn remaining_node(client: &Client) -> Result<Client> {
-    let next = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+async fn remaining_node(client: &Client, next: &Topology) -> Result<Client> {
     let status = client.status().await?;
     if next.node_named(&status.node).is_none() {
         for node in status
@@ -328,7 +341,7 @@ async fn remaining_node(client: &Client) -> Result<Client> {
 /// Waits until a change is complete. The cluster completes it by itself.
 async fn wait(client: &Client, pending: &PendingChange, out: &mut dyn Write) -> Result<Exit> {
     wait_until(
-        &remaining_node(client).await?,
+        &remaining_node(client, &pending.topology).await?,
         pending,
         async |_| Ok(false),
         out,

@@ -2,6 +2,7 @@
 
 pub(super) mod cap;
 mod change;
+mod force;
 mod grow;
 pub(super) mod keyspace;
 mod lost;

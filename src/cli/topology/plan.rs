@@ -31,9 +31,6 @@ pub(super) struct Plan {
     /// Whether it drops a keyspace that the author of the file cannot have seen.
     #[serde(skip)]
     pub(super) drops_unseen: bool,
-    /// Says of each removed region that still answers what would go with it.
-    #[serde(skip)]
-    living_regions: Vec<String>,
     /// The file as nodes of any release should get it.
     #[serde(skip)]
     pub(super) text: String,
@@ -114,7 +111,6 @@ impl Plan {
         let caller = now.caller.clone().unwrap_or_else(user);
         let undone = undone(&text, &changes, &now.history, &caller);
         Ok(Self {
-            living_regions: living_regions(&before, &next, &working),
             needs_yes: undone.iter().any(|it| it.needs_yes),
             drops_unseen: undone.iter().any(|it| it.drops_unseen),
             undoes: undone.into_iter().map(|it| it.description).collect(),
@@ -145,22 +141,6 @@ impl Plan {
             return Ok(());
         }
         Err(CommandError::Negative(refused.to_owned()))
-    }
-
-    /// Force is meant for lost regions. Warns of those that answer, and asks at a terminal unless the user has said yes.
-    pub(super) fn confirm_force(&self, has_said_yes: bool, out: &mut dyn Write) -> Result<()> {
-        for line in &self.living_regions {
-            writeln!(out, "warning: {line}")?;
-        }
-
-        let must_ask =
-            !self.living_regions.is_empty() && !has_said_yes && io::stdin().is_terminal();
-        if must_ask && !ask(out, "Remove it all the same?")? {
-            return Err(CommandError::Negative(
-                "nothing was changed: `sterna status` shows which region is lost".to_owned(),
-            ));
-        }
-        Ok(())
     }
 
     pub(super) fn print(&self, out: &mut dyn Write) -> Result<()> {
@@ -196,39 +176,6 @@ impl Plan {
         }
         Ok(())
     }
-}
-
-/// Describes the regions that `next` removes although nodes of them are working.
-fn living_regions(before: &Topology, next: &Topology, working: &BTreeSet<NodeId>) -> Vec<String> {
-    let mut lines = Vec::new();
-    for region in before
-        .regions
-        .iter()
-        .filter(|it| next.region(it.id).is_none())
-    {
-        let up = region
-            .nodes
-            .iter()
-            .filter(|it| working.contains(&it.id))
-            .count();
-        if up == 0 {
-            continue;
-        }
-
-        let mut line = format!(
-            "region {} is not lost: {up} of its {} nodes answer. This removes its nodes and their replicas",
-            region.name,
-            region.nodes.len()
-        );
-        for keyspace in &before.keyspaces {
-            if keyspace.regions.contains(&region.id) && next.keyspace(keyspace.id).is_none() {
-                line.push_str(", and all data of keyspace ");
-                line.push_str(&keyspace.name);
-            }
-        }
-        lines.push(line);
-    }
-    lines
 }
 
 /// Describes the new keyspaces with `partitions`, and the shares of nodes in such keyspaces where these change.

@@ -168,7 +168,7 @@ async fn force_says_that_a_region_answers_and_asks_at_a_terminal() {
     let cluster = ProcessCluster::launch(&(text.clone() + local)).await;
     cluster.write("next.toml", without(&text, "eu"));
     let force = "topology apply next.toml --force";
-    let warning = ["region eu is not lost", "all data of keyspace local"];
+    let warning = ["region eu last answered", "all data of keyspace local"];
 
     if cfg!(target_os = "linux") {
         let endpoint = cluster.endpoint("us-1");
@@ -179,4 +179,134 @@ async fn force_says_that_a_region_answers_and_asks_at_a_terminal() {
     }
 
     assert_has(&cluster.succeed("us-1", force), &warning);
+}
+
+/// `script` gives the command a pseudo-terminal. Nobody types there: its input either stays open, or ends at once.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn force_goes_on_if_nobody_answers_at_the_terminal() {
+    let observe = async |input: &str| {
+        let text = topology("unattended", &[("us", 1), ("eu", 1)]);
+        let mut cluster = ProcessCluster::launch(&text).await;
+        cluster.write("next.toml", without(&text, "eu"));
+
+        let endpoint = cluster.endpoint("us-1");
+        let force = format!("sterna topology apply next.toml --force --endpoint {endpoint}");
+        let typed = format!("mkfifo silent; exec script -qec '{force}' /dev/null {input}");
+        cluster.spawn("force", cluster.script("sh", &typed));
+
+        // The region dies only now, so that the question does not depend on the speed of this machine.
+        cluster.wait_for_log("force", "[y/N]").await;
+        cluster.kill(&["eu-1"]);
+        cluster.wait_for_log("force", "no answer: going on").await;
+        assert!(cluster.ended("force").await.success());
+
+        assert_has(&cluster.log("force"), &["eu last answered", " s ago"]);
+        assert!(!cluster.succeed("us-1", "topology get").contains("eu-1"));
+    };
+    tokio::join!(observe("<> silent"), observe("< /dev/null"));
+}
+
+/// Removes what `next.toml` lacks. The command may not hang, and these nodes must stop by themselves.
+async fn remove_by_force(cluster: &mut ProcessCluster, at: &str, survivors: &[&str]) {
+    let force = cluster.command(at, "topology apply next.toml --force --yes");
+    cluster.spawn("force", force);
+    let status = cluster.ended("force").await;
+    assert!(status.success(), "{}", cluster.log("force"));
+
+    for node in survivors {
+        cluster.ended(node).await;
+        assert_has(&cluster.log(node), &["was removed"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_of_the_home_does_not_block_force_even_with_a_later_change() {
+    let text = topology("survivor", &[("us", 3), ("eu", 1)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.token("--name kept --read");
+    until("eu has the token", async || {
+        cluster.succeed("eu-1", "token list").contains("kept")
+    })
+    .await;
+
+    cluster.stop("eu-1").await;
+    cluster.token("--name unsent --read");
+    cluster.kill(&["us-2", "us-3"]);
+    until("us has no leader", async || {
+        cluster.http("us-1", "GET /servingz", "").status == 503
+    })
+    .await;
+    cluster.start("eu-1");
+    cluster.ready("eu-1", 1).await;
+
+    // The command goes to the survivor, whose region must not stay the home.
+    cluster.write("next.toml", without(&text, "us"));
+    remove_by_force(&mut cluster, "us-1", &["us-1"]).await;
+
+    assert_has(&cluster.succeed("eu-1", "token list"), &["kept"]);
+    cluster.succeed("eu-1", "keyspace create later");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_ends_a_removal_that_a_survivor_holds_up() {
+    let text = topology("stuck", &[("us", 1), ("eu", 3)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.kill(&["eu-2", "eu-3"]);
+
+    // The forced change of an earlier release has left the same state.
+    cluster.write("next.toml", without(&text, "eu"));
+    cluster.spawn("apply", cluster.command("us-1", "topology apply next.toml"));
+    cluster.wait_for_log("apply", "waiting for").await;
+
+    remove_by_force(&mut cluster, "us-1", &["eu-1"]).await;
+    assert!(cluster.ended("apply").await.success());
+    cluster.succeed("us-1", "keyspace create later");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_with_a_majority_hands_over_its_writes_while_force_gives_up_the_rest() {
+    let regions = topology("mixed", &[("us", 3), ("eu", 3), ("ap", 1)]);
+    let (nodes, rest) = regions.split_once("[[keyspace]]").unwrap();
+    let keyspaces = |regions: &str| {
+        format!("[[keyspace]]\nname = 'shared'\nmerge = 'lww'\nregions = [{regions}]\n")
+    };
+    let (_, links) = rest.split_once("replication = 1").unwrap();
+    let text = format!("{nodes}{links}");
+    let mut cluster = ProcessCluster::launch(&(text.clone() + &keyspaces("'us', 'eu'"))).await;
+
+    cluster.kill(&["eu-3", "ap-1"]);
+    cluster.retry("eu-1", "put k last --keyspace shared").await;
+    let next = without(&without(&text, "eu"), "ap") + &keyspaces("'us'");
+    cluster.write("next.toml", next);
+    remove_by_force(&mut cluster, "us-1", &["eu-1", "eu-2"]).await;
+
+    // A node that is given up never uses the topology that closes its region.
+    assert_has(&cluster.log("eu-1"), &["the cluster has a new topology"]);
+    assert_has(
+        &cluster.succeed("us-1", "get k --keyspace shared"),
+        &["last"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_removes_a_region_whose_nodes_answer_but_elect_no_leader() {
+    let text = topology("wiped", &[("us", 1), ("eu", 3)]);
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.succeed("us-1", "put city Boston --consistency all_regions");
+
+    cluster.kill(&["eu-2", "eu-3"]);
+    for node in ["eu-2", "eu-3"] {
+        cluster.wipe(node);
+        cluster.start(node);
+    }
+    let client = cluster.client("us-1");
+    until("the empty nodes are connected", async || {
+        let peers = client.status().await.unwrap().peers;
+        peers.iter().all(|peer| peer.up)
+    })
+    .await;
+
+    cluster.write("next.toml", without(&text, "eu"));
+    remove_by_force(&mut cluster, "us-1", &["eu-1"]).await;
 }
