@@ -214,6 +214,13 @@ impl Client {
     ) -> Result<Value, Error> {
         let target = format!("DynamoDB_20120810.{operation}");
         let client = self.clone().with_header("x-amz-target", Some(target))?;
+
+        // Our commands mean a table even in a region whose replica of it is deleted. A proxy may hide from the node who we are.
+        let mut body = body.clone();
+        if let Some(parameters) = body.as_object_mut() {
+            parameters.entry("SternaAllRegions").or_insert(true.into());
+        }
+
         let (path, body) = (keyspace_path("dynamodb", keyspace), body.to_string());
         let response = client.send(Method::POST, &path, body.into()).await?;
         let reply: Value = serde_json::from_slice(&response.body).unwrap_or_default();

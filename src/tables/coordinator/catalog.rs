@@ -214,6 +214,51 @@ impl Coordinator<'_> {
             .transpose()
     }
 
+    /// The descriptions of these tables in the own region, also of those that are being deleted. It asks no other region.
+    pub async fn own_descriptions(
+        &self,
+        names: Vec<&str>,
+        freshness: Freshness,
+    ) -> Result<Vec<Option<Description>>, Error> {
+        let describe = async |name: &str| {
+            let read = TableRead::Definition(name.to_owned());
+            let TableData::Definition(own) = self.ask(OWN_CATALOG, read, freshness).await? else {
+                return Err(wrong_answer());
+            };
+
+            let table = (!own.description.is_empty()).then(|| Table::of(own));
+            Ok(table.transpose()?.map(|it| it.description))
+        };
+        gather(names.into_iter().map(|it| describe(it).boxed()).collect()).await
+    }
+
+    /// Whether an earlier attempt of this call has made this version of a table.
+    pub fn has_defined(&self, table: &Table) -> bool {
+        table.definition.request == self.attempt.request
+    }
+
+    /// If there is a later version of a table, the call [must restart](Coordinator::must_restart) after its next error.
+    pub async fn restart_if_outdated(&self, table: &Table) -> Result<(), Error> {
+        let TableRef { name, version } = table.reference();
+        let mut latest = self.definition(OWN_CATALOG, name).await?;
+
+        // Without an answer of the deciding region, the own one goes by what it knows, as for any other table that it has.
+        if self.decider() != OWN_CATALOG
+            && !self.partitions.is_decider_away()
+            && let Ok(decided) = self.decided(name).await
+            && decided.table.version > latest.table.version
+        {
+            self.adopt(OWN_CATALOG, &decided).await?;
+            latest = decided;
+        }
+
+        if latest.table.version > *version {
+            lock(&self.progress).is_outdated = true;
+            drop(self.remember(latest));
+        }
+        Ok(())
+    }
+
     /// The first names in a span of the tables that the own region knows.
     pub async fn table_names(&self, span: Span, limit: usize) -> Result<Vec<String>, Error> {
         let (tables, _) = self.tables(0, span, limit).await?;

@@ -117,14 +117,15 @@ impl Context<'_> {
         self.call.access.prefix.as_deref().unwrap_or_default()
     }
 
-    /// Changes a table that exists.
+    /// Changes a table that the client finds.
     pub(super) async fn alter(
         &self,
         name: &str,
         edit: &(dyn Fn(&mut Description) -> Result<(), Error> + Sync),
     ) -> Result<Arc<Table>, Error> {
         let change = |present: Option<Description>| {
-            let mut description = present.ok_or_else(|| not_found(name))?;
+            let found = present.filter(|it| !self.hides(it));
+            let mut description = found.ok_or_else(|| not_found(name))?;
             edit(&mut description)?;
             description.check().map(|()| description)
         };

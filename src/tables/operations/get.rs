@@ -156,7 +156,7 @@ impl Source {
     async fn new(context: &Context<'_>, name: &str, request: &Object) -> Result<Self, Error> {
         let projection = ReadExpressions::parse(request, ReadKind::Get)?.projection;
         let freshness = input::freshness(request)?;
-        let table = context.coordinator.table(name).await?;
+        let table = context.table(name).await?;
         Ok(Self {
             table,
             projection,

@@ -20,6 +20,7 @@ mod tables;
 mod tags;
 #[cfg(test)]
 mod tests;
+mod visibility;
 mod write;
 
 use futures_util::FutureExt as _;

@@ -48,7 +48,7 @@ pub(super) async fn read(context: &mut Context<'_>, kind: ReadKind) -> Result<Re
         (ReadKind::Query, Some(false)) => Order::Descending,
         _ => Order::Ascending,
     };
-    let table = context.coordinator.table(name).await?;
+    let table = context.table(name).await?;
     let view = View::new(&table.description, &request)?;
     if view.is_global() && freshness == Freshness::Consistent {
         return Err(Error::validation(

@@ -39,11 +39,7 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
 pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
-    let status = context
-        .coordinator
-        .status(name)
-        .await
-        .map_err(backup_error)?;
+    let status = context.status(name).await.map_err(backup_error)?;
     Ok(respond(&Regions::of(context), &status.table.description))
 }
 

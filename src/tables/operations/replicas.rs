@@ -17,6 +17,9 @@ const CONSISTENCY: &str = "MultiRegionConsistency";
 const OWN_SETTINGS: &str = "Settings";
 /// The setting with the regions whose replicas `DeleteTable` has removed. A repeated call must not drop the table of the others.
 const DELETED: &str = "DeletedReplicas";
+/// The value for a region in that setting whose clients [no longer find the table](super::visibility). Release 0.5.0 wrote `true`, and
+/// went on serving them. Applications may rely on that, so an upgrade alone must not take the table from them.
+const HIDDEN: &str = "hidden";
 
 #[derive(Clone, Copy)]
 enum Change {
@@ -76,27 +79,52 @@ impl Regions {
             return own.get(OWN_SETTINGS).is_some() && replicas.len() > 1;
         }
 
-        // Some region must remain that can drop the table.
-        let deleted = deleted(table);
-        let mut regions = self.placement.regions.iter();
-        deleted.contains_key(&self.own) && regions.any(|it| !deleted.contains_key(it))
+        self.is_deleted(table)
     }
 
-    /// Removes the replica of the client's region.
-    pub(super) fn delete_own(&self, table: &mut Description) -> Result<(), Error> {
+    /// Whether `DeleteTable` has removed the replica of the client's region.
+    pub(super) fn is_deleted(&self, table: &Description) -> bool {
+        // Some region must remain that can drop the table.
+        deleted(table).contains_key(&self.own) && self.keeping(table).next().is_some()
+    }
+
+    /// Whether the clients of this region no longer find the table.
+    pub(super) fn hides(&self, table: &Description) -> bool {
+        let mark = table.settings.get(DELETED).and_then(|it| it.get(&self.own));
+        mark.is_some_and(|it| it == HIDDEN) && self.is_deleted(table)
+    }
+
+    /// Removes the replica of the client's region, and hides the table there.
+    pub(super) fn delete_own(&self, table: &mut Description) {
         let mut replicas = self.declared(table);
-        if replicas.remove(&self.own).is_none() {
-            let message = format!(
-                "Requested resource not found: the replica in {} is deleted already. To delete the table everywhere, call DeleteTable in a region that has kept it",
-                self.own_spelling
-            );
-            return Err(Error::new(ErrorKind::ResourceNotFound, message));
-        }
+        replicas.remove(&self.own);
 
         let mut deleted = deleted(table);
-        deleted.insert(self.own.clone(), true.into());
+        deleted.insert(self.own.clone(), HIDDEN.into());
         store(table, replicas, deleted);
-        Ok(())
+    }
+
+    /// The error of `DeleteTable` if the replica [is deleted](Self::is_deleted).
+    pub(super) fn already_deleted(&self) -> Error {
+        let message = format!(
+            "Requested resource not found: the replica in {} is deleted already. To delete the table everywhere, call DeleteTable in a region that has kept it",
+            self.own_spelling
+        );
+        Error::new(ErrorKind::ResourceNotFound, message)
+    }
+
+    /// The error of `CreateTable` if a table has this name.
+    pub(super) fn name_in_use(&self, name: &str, table: &Description) -> Error {
+        let mut message = format!("Table already exists: {name}");
+        if self.is_deleted(table) {
+            let keeping = Vec::from_iter(self.keeping(table)).join(", ");
+            let own = &self.own_spelling;
+            message = format!(
+                "{message}. Its replica in {own} is deleted, but these regions still have it: {keeping}. In one of them, add {own} again \
+                 with the ReplicaUpdates of UpdateTable, or free the name with DeleteTable and \"SternaAllRegions\": true"
+            );
+        }
+        Error::new(ErrorKind::ResourceInUse, message)
     }
 
     /// Applies the parameters of `UpdateTable`.
@@ -180,6 +208,13 @@ impl Regions {
         settings.extend(value.map(|it| (name.to_owned(), it)));
     }
 
+    /// The regions of the keyspace whose replicas `DeleteTable` has not removed.
+    fn keeping(&self, table: &Description) -> impl Iterator<Item = &str> {
+        let deleted = deleted(table);
+        let regions = self.placement.regions.iter().map(String::as_str);
+        regions.filter(move |it| !deleted.contains_key(*it))
+    }
+
     /// The declared replicas whose regions the keyspace still has.
     fn declared(&self, table: &Description) -> Object {
         let stored = table.settings.get(REPLICAS).and_then(Json::as_object);
@@ -229,6 +264,11 @@ impl Regions {
              `sterna keyspace set {keyspace} --regions {regions},{region}`. Otherwise add its nodes first, with `sterna topology apply`"
         ))
     }
+}
+
+/// Whether `DeleteTable` has removed the replica of any region.
+pub(super) fn has_deleted_replicas(table: &Description) -> bool {
+    table.settings.contains_key(DELETED)
 }
 
 fn deleted(table: &Description) -> Object {

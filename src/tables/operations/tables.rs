@@ -7,8 +7,9 @@ use serde_json::json;
 use sterna_core::Span;
 use sterna_core::tables::{Count, IndexKey};
 
+use crate::coordinator::not_found;
 use crate::parameters::{boolean, object, string};
-use crate::{Description, Error, ErrorKind, Status, Table};
+use crate::{Description, Error, Freshness, Status, Table};
 
 use super::context::Context;
 use super::declaration;
@@ -17,6 +18,7 @@ use super::input::{integer, optional, required};
 use super::limits::{check_attribute_name, check_table_name};
 use super::replicas::Regions;
 use super::response::{Builder, Response};
+use super::visibility::ALL_REGIONS;
 
 /// The most names in a page of `ListTables`.
 const NAMES_MAX: u32 = 100;
@@ -24,13 +26,11 @@ const NAMES_MAX: u32 = 100;
 pub(super) async fn create(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
-    let description = declaration::create(&request, &Regions::of(context))?;
+    let regions = Regions::of(context);
+    let description = declaration::create(&request, &regions)?;
 
     let change = |present: Option<Description>| match present {
-        Some(_) => Err(Error::new(
-            ErrorKind::ResourceInUse,
-            format!("Table already exists: {name}"),
-        )),
+        Some(table) => Err(regions.name_in_use(name, &table)),
         None => Ok(description.clone()),
     };
     let table = context.coordinator.define(name, &change).await?;
@@ -51,10 +51,8 @@ pub(super) async fn create(context: &mut Context<'_>) -> Result<Response, Error>
 
 pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
-    let status = context
-        .coordinator
-        .status(context.table_name(&request)?)
-        .await?;
+    let name = context.table_name(&request)?;
+    let status = context.status(name).await?;
     Ok(respond(context, "Table", &status))
 }
 
@@ -87,10 +85,14 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
     let regions = Regions::of(context);
 
     // A restore drops whole tables, and says so in this parameter. That of 0.4.0 lacks it, so we go by its client.
-    let all_regions = optional(&request, "SternaAllRegions", boolean)?;
+    let all_regions = optional(&request, ALL_REGIONS, boolean)?;
     let is_everywhere = all_regions.unwrap_or(context.call.is_sterna_client);
 
     let is_wanted = |table: &Table| {
+        if !is_everywhere && regions.is_deleted(&table.description) {
+            return Ok(false);
+        }
+
         table.description.check_deletable()?;
         Ok(is_everywhere || !regions.is_added(&table.description))
     };
@@ -100,7 +102,7 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
         return Ok(Response::of(&json!({"TableDescription": description})));
     };
     let table = if table.reference().version.is_live() {
-        context.alter(name, &|it| regions.delete_own(it)).await?
+        delete_replica(context, &regions, &table).await?
     } else {
         Arc::new(table)
     };
@@ -113,15 +115,54 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
     ))
 }
 
+/// Removes the replica of the client's region from a table that the deciding region has just reported.
+async fn delete_replica(
+    context: &Context<'_>,
+    regions: &Regions,
+    table: &Table,
+) -> Result<Arc<Table>, Error> {
+    let name = &table.reference().name;
+    let change = |present: Option<Description>| {
+        let mut description = present.ok_or_else(|| not_found(name))?;
+        regions.delete_own(&mut description);
+        Ok(description)
+    };
+
+    // A repeated call is refused only afterwards. So it still hides a replica that an earlier release has deleted, and it brings the
+    // definition to this region if the first call has failed to. Otherwise the client's waiter would go on finding the table.
+    let changed = context.coordinator.define(name, &change).await?;
+    if regions.is_deleted(&table.description) && !context.coordinator.has_defined(table) {
+        return Err(regions.already_deleted());
+    }
+    Ok(changed)
+}
+
 pub(super) async fn list(context: &Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let limit = integer(&request, "Limit", 1..=NAMES_MAX)?.unwrap_or(NAMES_MAX) as usize;
-    let mut span = Span::prefix(context.prefix());
-    if let Some(start) = optional(&request, "ExclusiveStartTableName", string)? {
-        check_table_name(start)?;
-        span = span.after(start.as_bytes());
+    let start = optional(&request, "ExclusiveStartTableName", string)?;
+    start.map(check_table_name).transpose()?;
+
+    // Hidden tables take no place in the page.
+    let mut after = start.map(str::to_owned);
+    let mut names = Vec::new();
+    while names.len() <= limit {
+        let mut span = Span::prefix(context.prefix());
+        if let Some(after) = &after {
+            span = span.after(after.as_bytes());
+        }
+
+        let found = context.coordinator.table_names(span, limit + 1).await?;
+        let is_end = found.len() <= limit;
+        after = found.last().cloned();
+
+        let shown = context.without_hidden(found, String::as_str, Freshness::Consistent);
+        names.extend(shown.await?);
+        if is_end {
+            break;
+        }
     }
-    let mut names = context.coordinator.table_names(span, limit + 1).await?;
+
     let has_more = names.len() > limit;
     names.truncate(limit);
     Ok(Builder::new()
@@ -155,10 +196,8 @@ pub(super) async fn update_time_to_live(context: &mut Context<'_>) -> Result<Res
 
 pub(super) async fn describe_time_to_live(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
-    let status = context
-        .coordinator
-        .status(context.table_name(&request)?)
-        .await?;
+    let name = context.table_name(&request)?;
+    let status = context.status(name).await?;
     let description = match &status.table.description.time_to_live {
         Some(name) => json!({"TimeToLiveStatus": "ENABLED", "AttributeName": name}),
         None => json!({"TimeToLiveStatus": "DISABLED"}),

@@ -43,10 +43,8 @@ pub(super) async fn remove(context: &mut Context<'_>) -> Result<Response, Error>
 
 pub(super) async fn list(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
-    let status = context
-        .coordinator
-        .status(resource(context, &request)?)
-        .await?;
+    let name = resource(context, &request)?;
+    let status = context.status(name).await?;
     let tags = status.table.description.tags.iter();
     let tags = Json::from_iter(tags.map(|(key, value)| json!({"Key": key, "Value": value})));
     Ok(Response::of(&json!({"Tags": tags})))

@@ -256,7 +256,7 @@ async fn action(
     if condition.is_some() || returns != Returns::Nothing {
         context.check_read("A write with a condition or ReturnValues")?;
     }
-    let table = context.coordinator.table(name).await?;
+    let table = context.table(name).await?;
     let key = if verb == Verb::Put {
         table.check_item(&item)
     } else {

@@ -4,7 +4,9 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
-use crate::harness::{ProcessCluster, TABLES_KEYSPACE, assert_has, call_head, topology, until};
+use crate::harness::{
+    ProcessCluster, TABLES_KEYSPACE, assert_has, call_head, table_declaration, topology, until,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
@@ -90,7 +92,54 @@ async fn an_earlier_restore_drops_a_whole_table_in_a_region_that_was_added() {
         let name = json!({"TableName": table});
         cluster.http("eu-1", &head, &name.to_string()).success();
 
-        let scan = cluster.call_tables("eu-1", "Scan", &name);
+        let scan = cluster.call_tables("us-1", "Scan", &name);
         assert_eq!(scan.status == 200, is_kept, "{table}: {}", scan.json());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_that_no_longer_finds_a_table_still_backs_it_up_imports_and_restores() {
+    let text = topology("hidden", &[("us", 1), ("eu", 1)]) + TABLES_KEYSPACE;
+    let cluster = ProcessCluster::launch(&text).await;
+    let orders = json!({"TableName": "orders"});
+    let add = json!({"TableName": "orders", "ReplicaUpdates": [{"Create": {"RegionName": "eu"}}]});
+    let in_eu = |operation, request: &Value| cluster.call_tables("eu-1", operation, request);
+    let count_in_us = || cluster.call_tables("us-1", "Scan", &orders).json()["Count"].take();
+
+    cluster.create_table("us-1", "tables", "orders").await;
+    cluster.call_tables("us-1", "UpdateTable", &add).success();
+    in_eu("DeleteTable", &orders).success();
+
+    // This is what the waiter of an SDK asks.
+    assert_has(
+        &in_eu("DescribeTable", &orders).body,
+        &["ResourceNotFoundException"],
+    );
+    assert_eq!(
+        in_eu("ListTables", &json!({})).json()["TableNames"],
+        json!([])
+    );
+    let created = in_eu("CreateTable", &table_declaration("orders"));
+    assert_has(
+        &created.body,
+        &["ResourceInUseException", "still have it: us."],
+    );
+
+    let import = |id: &str| {
+        let item = json!({"Item": {"id": {"S": id}}});
+        cluster.write("items.json", item.to_string());
+        cluster.succeed("eu-1", "import items.json -k tables --table orders");
+    };
+    import("saved");
+    cluster.succeed("eu-1", "backup backups");
+    import("later");
+    until("us has both items", async || count_in_us() == 2).await;
+
+    cluster.succeed("eu-1", "restore backups -k tables --replace");
+    until("us has the saved item", async || count_in_us() == 1).await;
+    assert_has(&in_eu("Scan", &orders).body, &["ResourceNotFoundException"]);
+
+    // The region need not have heard of the change yet.
+    cluster.call_tables("us-1", "UpdateTable", &add).success();
+    assert_eq!(in_eu("Scan", &orders).json()["Count"], 1);
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use sterna_core::tables::{Shard, ShardPosition, StreamId};
 
 use crate::parameters::{Json, Object, object, string};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Freshness};
 
 use super::context::Context;
 use super::describe::{key_schema, seconds};
@@ -33,14 +33,11 @@ pub(super) async fn list(context: &mut Context<'_>) -> Result<Response, Error> {
         let name = context.resolve(name)?;
         prefix = [name.as_bytes(), &[0]].concat();
         // This also fetches a table that another region has just created.
-        absence = context.coordinator.table(name).await.err();
+        absence = context.table(name).await.err();
     }
 
     // A stream outlasts its table.
-    let mut streams = context
-        .coordinator
-        .streams(&prefix, after, limit + 1)
-        .await?;
+    let mut streams = shown_streams(context, &prefix, after, limit + 1).await?;
     if let Some(error) = absence.filter(|_| streams.is_empty()) {
         return Err(error);
     }
@@ -67,6 +64,9 @@ pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Erro
     let after = optional(&request, "ExclusiveStartShardId", string)?.unwrap_or_default();
     let parent = optional(&request, "ShardFilter", parent_in_filter)?;
 
+    context
+        .check_not_hidden(&stream.table, Freshness::Consistent)
+        .await?;
     let shards = context.coordinator.shards(&stream).await?;
     let arn = names::arn(&stream, context.stream_region());
     let first = shards
@@ -119,6 +119,9 @@ pub(super) async fn iterator(context: &mut Context<'_>) -> Result<Response, Erro
         next: None,
     };
     check_region(context, &position)?;
+    context
+        .check_not_hidden(&position.stream.table, Freshness::Consistent)
+        .await?;
     let oldest = context.coordinator.records(position.clone(), 0).await?;
     let Some(oldest) = oldest else {
         return Err(sequence_number.map_or_else(no_shard, |_| trimmed()));
@@ -160,6 +163,11 @@ pub(super) async fn records(context: &mut Context<'_>) -> Result<Response, Error
     context.resolve(&position.stream.table)?;
     check_region(context, &position)?;
 
+    // Readers poll all the time, and must not depend on the leader of another partition than their shard's.
+    context
+        .check_not_hidden(&position.stream.table, Freshness::Eventual)
+        .await?;
+
     let page = context.coordinator.records(position, limit).await?;
     let page = page.ok_or_else(trimmed)?;
 
@@ -181,6 +189,27 @@ pub(super) async fn records(context: &mut Context<'_>) -> Result<Response, Error
             page.next().map(|it| names::iterator(&it, region)),
         )
         .finish())
+}
+
+/// At least the first `count` streams that the client finds, if there are so many.
+async fn shown_streams(
+    context: &Context<'_>,
+    prefix: &[u8],
+    mut after: Option<StreamId>,
+    count: usize,
+) -> Result<Vec<StreamId>, Error> {
+    let mut streams = Vec::new();
+    loop {
+        let found = context.coordinator.streams(prefix, after, count).await?;
+        let is_end = found.len() < count;
+        after = found.last().cloned();
+
+        let shown = context.without_hidden(found, |it| &it.table, Freshness::Consistent);
+        streams.extend(shown.await?);
+        if is_end || streams.len() >= count {
+            return Ok(streams);
+        }
+    }
 }
 
 fn stream_id(json: &Json) -> Result<StreamId, Error> {

@@ -74,6 +74,9 @@ pub(super) struct Keyspace {
     pub(super) access: Access,
     pub(super) caller: &'static str,
     pub(super) client_region: &'static str,
+    pub(super) is_sterna_client: bool,
+    /// The regions of the keyspace, unless they are `us` and `eu`.
+    pub(super) regions: Option<&'static [&'static str]>,
     /// The cluster version that the node knows, unless that is the newest.
     pub(super) known_version: Option<u16>,
     /// The size of what partitions have answered to reads.
@@ -132,7 +135,7 @@ impl Keyspace {
                 access: &self.access,
                 region: "us",
                 client_region: self.client_region,
-                is_sterna_client: false,
+                is_sterna_client: self.is_sterna_client,
                 caller: self.caller,
             };
             let future = execute(&coordinator, call);
@@ -269,9 +272,10 @@ impl Partitions for Keyspace {
     }
 
     fn placement(&self) -> Placement {
+        let regions = self.regions.unwrap_or(&["us", "eu"]);
         Placement {
             keyspace: "shop".to_owned(),
-            regions: vec!["us".to_owned(), "eu".to_owned()],
+            regions: regions.iter().map(ToString::to_string).collect(),
             is_strong: false,
         }
     }

@@ -3,6 +3,7 @@
 mod fills;
 mod items;
 mod keyspace;
+mod replicas;
 mod sizes;
 mod streams;
 mod tables;

@@ -10,7 +10,7 @@ const DISABLE: &str = "UpdateTable {$T, 'StreamSpecification':{'StreamEnabled':f
 
 impl Keyspace {
     /// Returns the ARN.
-    fn enable(&mut self, view: &str) -> Json {
+    pub(super) fn enable(&mut self, view: &str) -> Json {
         let call = format!(
             "UpdateTable {{$T, 'StreamSpecification':{{'StreamEnabled':true, 'StreamViewType':'{view}'}}}}"
         );
@@ -23,7 +23,7 @@ impl Keyspace {
     }
 
     /// An iterator in the first shard.
-    fn iterator(&mut self, arn: &Json, kind: &str, number: Option<&Json>) -> Json {
+    pub(super) fn iterator(&mut self, arn: &Json, kind: &str, number: Option<&Json>) -> Json {
         let request = json!({"StreamArn": arn, "ShardId": self.shards(arn)[0]["ShardId"], "ShardIteratorType": kind, "SequenceNumber": number});
         let mut answer = self.answer(&format!("GetShardIterator {request}"));
         answer
