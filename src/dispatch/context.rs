@@ -17,6 +17,8 @@ pub struct DispatchContext {
     pub free_bytes: usize,
     /// The client has closed the connection.
     pub is_disconnected: bool,
+    /// It has done so after it had waited in vain for the reply to this call, which is its only one.
+    pub has_given_up: bool,
     /// The client has sent more commands after this call, or has an open transaction.
     pub has_more_input: bool,
     /// The node is shutting down.

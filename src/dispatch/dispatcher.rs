@@ -263,7 +263,9 @@ impl Dispatcher {
         let is_overloaded = kind == FailureKind::Overloaded;
         let is_flush = matches!(call.kind, CallKind::Flush { .. });
         // A client that disconnects for lack of a leader may resend its commands elsewhere. A flush must not stop halfway, though.
-        let timeout = if context.is_disconnected && !is_flush && !is_overloaded {
+        // Under overload, a client that has not given up may be a bulk load, which has closed only its sending side.
+        let has_left = context.has_given_up || context.is_disconnected && !is_overloaded;
+        let timeout = if has_left && !is_flush {
             Duration::ZERO
         } else if !self.client_may_retry(context) {
             RETRY_TIMEOUT

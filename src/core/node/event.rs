@@ -1,6 +1,6 @@
 //! The inputs and outputs of a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::{LogSegment, Persist, WriteId};
 
@@ -10,6 +10,7 @@ use crate::node::applier::{Applied, StoreOp, SyncId};
 use crate::node::changed_keys::Invalidation;
 use crate::node::clock::ClockDifferences;
 use crate::node::disk_speed::DiskReading;
+use crate::node::hang_ups::ClientStatus;
 use crate::node::layout::Layout;
 use crate::node::link::TransportReport;
 use crate::node::message::Message;
@@ -48,6 +49,8 @@ pub enum Input {
         /// When to give up.
         deadline: Time,
     },
+    /// The unanswered requests whose clients are watched. It comes with each tick, unless there are none.
+    ClientStatuses(BTreeMap<RequestId, ClientStatus>),
     /// The connection to a node is open.
     Connected(NodeId),
     /// The connection to a node is closed.

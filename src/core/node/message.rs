@@ -11,6 +11,7 @@ use crate::node::changed_keys::TrackingMessage;
 use crate::node::disk_speed::DiskDelay;
 use crate::node::fence::{Fence, Fenced, ProcessId};
 use crate::node::handicaps::HandicapReport;
+use crate::node::hang_ups::ClientStatus;
 use crate::node::inventory::Inventory;
 use crate::node::layout::DiskId;
 use crate::node::link::LinkMessage;
@@ -162,6 +163,8 @@ pub enum Message {
     Handicaps(HandicapReport),
     /// Follows each periodic [`Message::Hello`] while the sender wants the leaders of its region. Since cluster version 10.
     Colocate,
+    /// What the sender knows of the clients of its forwarded requests, by their numbers. Since cluster version 11.
+    ClientStatuses(BTreeMap<u64, ClientStatus>),
 }
 
 impl Message {

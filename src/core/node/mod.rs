@@ -19,6 +19,7 @@ mod event;
 mod fence;
 mod group_commit;
 mod handicaps;
+mod hang_ups;
 mod inventory;
 mod layout;
 mod layout_change;
@@ -68,6 +69,7 @@ pub use disk_speed::{DiskDelay, DiskReading};
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Attempt, EndedTerm, Fence, Fenced, ProcessId};
 pub use handicaps::{Handicap, HandicapReport};
+pub use hang_ups::ClientStatus;
 pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
@@ -225,6 +227,7 @@ impl Node {
                     Pending::new(ReplyTo::Client(id), *request, arrived..deadline, region);
                 self.on_client_request(clocks, pending);
             }
+            Input::ClientStatuses(statuses) => self.on_own_client_statuses(&statuses),
             Input::Connected(peer) => self.on_connected(clocks.time, peer),
             Input::Disconnected(peer) => {
                 self.context.connected.remove(&peer);
@@ -654,6 +657,7 @@ impl Node {
             Message::Traceable(forward, sent) => {
                 self.on_forward(clocks, from, *forward, Some(sent));
             }
+            Message::ClientStatuses(statuses) => self.on_client_statuses(from, &statuses),
             Message::Unheard => self.on_unheard(clocks, from),
             Message::Response { id, answer } => self.on_response(clocks, from, id, *answer),
             Message::Goodbye { last } => self.on_goodbye(clocks, from, None, last),

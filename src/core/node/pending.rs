@@ -7,6 +7,7 @@ use crate::model::time::micros;
 use crate::node::context::NodeConfig;
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::{Attempt, Fence};
+use crate::node::hang_ups::ClientStatus;
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Message, ReadClaim};
 use crate::node::stages::{EntryTimes, WriteTimes};
@@ -61,6 +62,8 @@ pub(super) struct Pending {
     pub(super) is_clock_ahead: bool,
     /// Makes the answer [`Answer::Unconfirmed`]. The request may then be sent again, so it must be certain to have no effect.
     pub(super) claim: Option<ReadClaim>,
+    /// What was reported of its client while it waited before a log.
+    pub(super) client: ClientStatus,
 }
 
 impl Pending {
@@ -83,6 +86,7 @@ impl Pending {
             sent: None,
             is_clock_ahead: false,
             claim: None,
+            client: ClientStatus::Unwatched,
         }
     }
 

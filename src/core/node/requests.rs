@@ -118,6 +118,12 @@ impl Requests {
         Output::Send(to, message)
     }
 
+    /// The forwarded requests, each with the node that has it and its number.
+    pub(super) fn forwarded(&self) -> impl Iterator<Item = (NodeId, u64, &Pending)> {
+        let all = self.forwarded.iter();
+        all.map(|(id, it)| (it.to, *id, &it.pending))
+    }
+
     /// Picks one of `choices`, round-robin.
     pub(super) fn alternate(&self, choices: &[NodeId]) -> Option<NodeId> {
         let next = usize::try_from(self.last_id).unwrap_or(0) % choices.len().max(1);

@@ -3,10 +3,13 @@
 //! Nothing is refused until a request has waited in vain for its whole timeout. That shows clients who do not slow down, and a long queue
 //! would make all of them late. So from then on, the queue of that keyspace holds only what can be served well in time. It loses its
 //! oldest requests, whose clients are the most likely to have gone.
+//!
+//! Redis clients do not say their timeouts. For them, [hang-ups](super::hang_ups) show the overload.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::node::TICK;
+use crate::node::hang_ups::Patience;
 use crate::node::pending::Pending;
 use crate::{Duration, KeyspaceId, Time};
 
@@ -36,6 +39,7 @@ struct Queue {
     seconds: f64,
     /// The longest timeout that has passed in the queue. A request with more time is left alone.
     missed_timeout: Duration,
+    patience: Patience,
 }
 
 impl Shedding {
@@ -61,6 +65,7 @@ impl Shedding {
             queue.bytes = 0;
             queue.admitted *= DECAY;
             queue.seconds = (queue.seconds + TICK.as_secs_f64()) * DECAY;
+            queue.patience.on_tick(now);
         }
 
         for (keyspace, bytes) in waiting {
@@ -84,10 +89,12 @@ impl Shedding {
         let Some(queue) = queue.filter(|it| it.admitted > 0.0) else {
             return Vec::new();
         };
+
+        let mut refused = queue.patience.triage(now, requests);
+
         let own_bytes: usize = requests.iter().map(Pending::size).sum();
         let mut excess = own_bytes as f64 * queue.excess_share();
 
-        let mut refused = Vec::new();
         for pending in std::mem::take(requests) {
             let size = pending.size() as f64;
             let timeout = pending.deadline_at_leader().since(pending.arrived);
@@ -106,9 +113,11 @@ impl Shedding {
             }
             excess -= size;
             refused.push(pending);
-            self.refused_at = Some(now);
         }
 
+        if !refused.is_empty() {
+            self.refused_at = Some(now);
+        }
         self.refused += refused.len() as u64;
         refused
     }

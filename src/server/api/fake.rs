@@ -28,8 +28,8 @@ use tokio::sync::Semaphore;
 use super::node_handle::NodeHandle;
 use crate::node::{
     Account, ChangeProgress, ClientWrites, IncomingQuestion, KeyspaceSizes, MetadataChange,
-    NoAnswer, NodeStats, NotReady, PartitionDigest, PeerAnswer, Subscriber, TopologyChangeError,
-    Trackers,
+    NoAnswer, NodeStats, NotReady, PartitionDigest, PeerAnswer, SharedClientStatus, Subscriber,
+    TopologyChangeError, Trackers,
 };
 
 /// Partitions of the cluster.
@@ -46,6 +46,8 @@ pub(crate) struct Fake {
     pub(crate) scripted: Mutex<VecDeque<Outcome>>,
     /// The calls so far, with their timeouts.
     pub(crate) calls: Mutex<Vec<(Request, Duration)>>,
+    /// The client of the last call, if its connection is watched.
+    pub(crate) client: Mutex<Option<SharedClientStatus>>,
     pub(crate) not_ready: Mutex<Vec<NotReady>>,
     revision: Mutex<Arc<Revision>>,
     pub(crate) is_full: AtomicBool,
@@ -246,6 +248,7 @@ impl Fake {
             topology: Arc::new(topology),
             wall: AtomicU64::new(1_000_000),
             scripted: Mutex::default(),
+            client: Mutex::default(),
             calls: Mutex::default(),
             not_ready: Mutex::default(),
             // An upgrade that is not finished.
@@ -273,7 +276,13 @@ impl Fake {
 }
 
 impl NodeHandle for Arc<Fake> {
-    async fn call(&self, request: Request, timeout: Duration) -> Outcome {
+    async fn call_for(
+        &self,
+        client: Option<&SharedClientStatus>,
+        request: Request,
+        timeout: Duration,
+    ) -> Outcome {
+        *self.client.lock().unwrap() = client.cloned();
         self.calls.lock().unwrap().push((request.clone(), timeout));
         if self.is_blocked.load(Ordering::SeqCst) {
             self.entered.add_permits(1);

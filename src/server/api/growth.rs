@@ -59,8 +59,8 @@ impl<N: NodeHandle> Api<N> {
         let mut next = Some(request.to_request(operation));
         while let Some(sent) = next {
             let time_left = request.timeout.saturating_sub(start.elapsed());
-            let outcome =
-                self.or_switching(self.node.call(sent.clone(), time_left).await, keyspace);
+            let call = self.node.call_for(request.client, sent.clone(), time_left);
+            let outcome = self.or_switching(call.await, keyspace);
             if outcome != SWITCHING {
                 return outcome;
             }

@@ -13,13 +13,22 @@ use sterna_storage::ScrubStats;
 
 use crate::node::{
     Account, ChangeProgress, ClientWrites, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange,
-    NoAnswer, NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, Subscriber,
-    TopologyChangeError, Trackers,
+    NoAnswer, NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, SharedClientStatus,
+    Subscriber, TopologyChangeError, Trackers,
 };
 
 /// [`Handle`] documents the methods.
 pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
-    fn call(&self, request: Request, timeout: Duration) -> impl Future<Output = Outcome> + Send;
+    fn call(&self, request: Request, timeout: Duration) -> impl Future<Output = Outcome> + Send {
+        self.call_for(None, request, timeout)
+    }
+
+    fn call_for(
+        &self,
+        client: Option<&SharedClientStatus>,
+        request: Request,
+        timeout: Duration,
+    ) -> impl Future<Output = Outcome> + Send;
 
     fn is_full(&self, account: Account) -> bool;
 
@@ -139,8 +148,13 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
 }
 
 impl NodeHandle for Handle {
-    fn call(&self, request: Request, timeout: Duration) -> impl Future<Output = Outcome> + Send {
-        Self::call(self, request, timeout)
+    fn call_for(
+        &self,
+        client: Option<&SharedClientStatus>,
+        request: Request,
+        timeout: Duration,
+    ) -> impl Future<Output = Outcome> + Send {
+        Self::call_for(self, client, request, timeout)
     }
 
     fn is_full(&self, account: Account) -> bool {

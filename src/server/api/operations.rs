@@ -321,9 +321,8 @@ impl<N: NodeHandle> Api<N> {
         {
             Box::pin(self.call_across_switch(operation, request)).await
         } else {
-            let call = self
-                .node
-                .call(request.to_request(operation), request.timeout);
+            let sent = request.to_request(operation);
+            let call = self.node.call_for(request.client, sent, request.timeout);
             self.or_switching(call.await, keyspace)
         };
         self.metrics

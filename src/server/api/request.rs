@@ -5,6 +5,8 @@ use std::time::Duration;
 use sterna_core::{Consistency, Operation, Request, Session, Wall, WhenBehind};
 use sterna_placement::Keyspace;
 
+use crate::node::SharedClientStatus;
+
 use super::access::{Caller, Privilege};
 
 /// Limit of timeouts and waits.
@@ -60,6 +62,8 @@ pub(crate) struct RequestContext<'a> {
     pub(super) wait: Duration,
     pub(super) when_behind: WhenBehind,
     pub(super) names: &'static OptionNames,
+    /// Whether the client still waits, if its connection is watched for that.
+    pub(crate) client: Option<&'a SharedClientStatus>,
 }
 
 impl<'a> RequestContext<'a> {
@@ -99,6 +103,7 @@ impl<'a> RequestContext<'a> {
             wait,
             when_behind: options.when_behind,
             names: options.names,
+            client: None,
         }
     }
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sterna_core::node::{
-    ClockDifferences, ClockReading, DELETE_AFTER, DiskSpace, Input, Layout, METADATA, Message,
-    Node, Output, Report, RequestId, TICK,
+    ClientStatus, ClockDifferences, ClockReading, DELETE_AFTER, DiskSpace, Input, Layout, METADATA,
+    Message, Node, Output, Report, RequestId, TICK,
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use sterna_net::{Lane, NetEvent};
@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
+use super::client_status::SharedClientStatus;
 use super::disk::archive_budget;
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
 use super::outage::{Outage, OutageDetector, present_outages};
@@ -43,6 +44,7 @@ struct PendingRequest {
     reply: oneshot::Sender<Outcome>,
     started_at: Time,
     is_write: bool,
+    client: Option<SharedClientStatus>,
     /// Held until the request has ended, even if the client has disconnected.
     _permit: Option<InFlightPermit>,
 }
@@ -181,6 +183,7 @@ impl EventLoop {
             for (peer, report) in self.shared.network.take_reports() {
                 self.node.step(now, Input::Transport(peer, report));
             }
+            self.check_clients(now);
             self.node.step(now, Input::Tick);
             self.check_disk();
             self.check_trackers(now);
@@ -202,6 +205,19 @@ impl EventLoop {
 
         let took = self.shared.clock.time().since(now.time);
         self.state.utilisation.on_turn(took);
+    }
+
+    /// Tells the node what connections have seen of the clients that it has not answered.
+    fn check_clients(&mut self, now: ClockReading) {
+        let pending = self.state.pending.iter();
+        let statuses: BTreeMap<_, _> = pending
+            .filter_map(|(id, it)| Some((*id, it.client.as_ref()?.get())))
+            .filter(|(_, status)| *status != ClientStatus::Unwatched)
+            .collect();
+
+        if !statuses.is_empty() {
+            self.node.step(now, Input::ClientStatuses(statuses));
+        }
     }
 
     fn check_utilisation(&mut self, now: ClockReading) {
@@ -296,6 +312,7 @@ impl EventLoop {
             reply: call.reply,
             started_at: call.started_at,
             is_write: call.request.operation.may_write(),
+            client: call.client,
             _permit: call.permit,
         };
         self.state.pending.insert(id, pending);

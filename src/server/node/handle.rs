@@ -17,6 +17,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::account::{Account, Dependency};
+use super::client_status::SharedClientStatus;
 use super::clock::Clock;
 use super::founding::Founding;
 use super::inquiry::Inquiries;
@@ -40,6 +41,7 @@ pub(super) struct Call {
     pub(super) deadline: Time,
     pub(super) reply: oneshot::Sender<Outcome>,
     pub(super) permit: Option<InFlightPermit>,
+    pub(super) client: Option<SharedClientStatus>,
 }
 
 /// State that the handles and the event loop share.
@@ -176,7 +178,17 @@ impl NodeState {
 
 impl Handle {
     /// Executes a request. Returns at the latest [`GRACE`] after the timeout, and the time that a leader may add to it.
-    pub async fn call(&self, request: Request, timeout: Duration) -> Outcome {
+    pub fn call(&self, request: Request, timeout: Duration) -> impl Future<Output = Outcome> {
+        self.call_for(None, request, timeout)
+    }
+
+    /// Like [`Self::call`]. If the client's connection is watched, the leader learns whether the client still waits.
+    pub(crate) async fn call_for(
+        &self,
+        client: Option<&SharedClientStatus>,
+        request: Request,
+        timeout: Duration,
+    ) -> Outcome {
         // Blocking commands need no permit: they are idle while they wait, and each connection has at most one.
         let may_wait = request.operation.may_wait();
         let permit = if may_wait {
@@ -213,6 +225,7 @@ impl Handle {
             deadline,
             reply,
             permit,
+            client: client.cloned(),
         };
         match self.calls.try_send(call) {
             Ok(()) => {}

@@ -2,6 +2,7 @@
 
 mod account;
 mod backlog;
+mod client_status;
 mod client_writes;
 mod clock;
 mod disk;
@@ -31,6 +32,7 @@ mod watch;
 mod witness;
 
 pub(crate) use account::{Account, Dependency};
+pub(crate) use client_status::SharedClientStatus;
 pub use client_writes::ClientWrites;
 pub use clock::Clock;
 pub use founding::{has_no_version, store_revision, stored_revision};

@@ -11,6 +11,7 @@ mod followers;
 mod foreign;
 mod growth;
 mod handicaps;
+mod hang_ups;
 mod idle;
 mod logs;
 mod lost;

@@ -60,6 +60,19 @@ impl<S: AsyncRead> Input<S> {
         Ok(count)
     }
 
+    /// Waits until the buffer has any input, or the client has disconnected. It needs no reservation of memory. Cancel-safe.
+    pub(super) async fn await_more(&mut self) {
+        if self.is_disconnected || !self.buffer.is_empty() {
+            return;
+        }
+
+        self.buffer = BytesMut::with_capacity(BUFFER_BYTES_IDLE);
+        match self.stream.read_buf(&mut self.buffer).await {
+            Ok(count @ 1..) => self.uncounted_bytes += count,
+            Ok(0) | Err(_) => self.is_disconnected = true,
+        }
+    }
+
     /// Charges the buffer and `other_bytes` to the node's memory budget. Fails if the budget stays exhausted.
     pub(super) async fn reserve_memory(
         &mut self,

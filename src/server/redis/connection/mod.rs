@@ -2,10 +2,11 @@
 //!
 //! [`parser`] takes commands from the [`input`] buffer, and [`client_state`] collects them in a [`pipeline`], whose statements go to the
 //! leaders as one batch. [`output`] writes the replies, and [`invalidations`] follow them. [`stats`] and [`audit`] record the commands.
-//! The connection reads ahead only while a command waits, or while the client reads no replies.
+//! The connection reads ahead only while a command waits, or while the client reads no replies. [`hang_up`] notices if it gives up.
 
 mod audit;
 pub(super) mod client_state;
+mod hang_up;
 mod input;
 mod invalidations;
 pub(super) mod memory;
@@ -37,6 +38,7 @@ use super::commands::limits::limited;
 use super::reply::{encoded, error};
 use super::{Port, RedisServer, commands};
 use client_state::{ClientState, ReplyMode};
+use hang_up::HangUpWatch;
 use input::Input;
 use memory::NO_MEMORY;
 use parser::{Parser, ProtocolError};
@@ -63,6 +65,7 @@ pub(super) struct Connection<'a, N: NodeHandle, S> {
     pub(super) next_command: Option<Vec<Bytes>>,
     pub(super) state: ClientState,
     pub(super) dispatcher: Dispatcher,
+    pub(super) hang_up: HangUpWatch,
     /// The memory reservation for the replies that the dispatcher buffers.
     pub(super) reply_reservation: Option<Permit>,
     _registration: Registration<'a>,
@@ -98,6 +101,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
             next_command: None,
             state: ClientState::new(Arc::clone(&registration.record), client, port),
             dispatcher: Dispatcher::default(),
+            hang_up: HangUpWatch::default(),
             reply_reservation: None,
             _registration: registration,
         }
@@ -327,6 +331,13 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
         self.input.move_memory(&api.budget.charging(account))
     }
 
+    /// Whether the client has sent more commands than those that run now, or has an open transaction.
+    pub(super) fn has_more_input(&self) -> bool {
+        !self.input.buffer.is_empty()
+            || self.next_command.is_some()
+            || self.state.is_in_transaction()
+    }
+
     /// Reads while a command waits. Returns when the client disconnects, or when a full buffer would hide a disconnect.
     pub(super) async fn read_ahead(&mut self, api: &Api<N>) {
         self.input
@@ -372,6 +383,14 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                     Ok(()) => vec![Box::pin(self.run_distributed(*kind, &statements, api)).await],
                     Err(()) => vec![error(NO_MEMORY)],
                 }
+            }
+            StatementKind::Plain if !pipeline.suppresses_replies => {
+                let has_more_input = self.has_more_input();
+                self.hang_up.begin(&batch, has_more_input);
+
+                let replies = self.call(batch, is_blocking, api).await;
+                self.hang_up.end();
+                replies
             }
             StatementKind::Plain
             | StatementKind::Watch(_)

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::api::{
     Api, Caller, Error, NodeHandle, OptionNames, Privilege, RequestContext, RequestOptions,
 };
+use crate::node::SharedClientStatus;
 use crate::redis::Port;
 use crate::redis::clients::{Blocking, ClientRecord, Unblock};
 use crate::redis::connection::Connection;
@@ -113,13 +114,25 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
                 }
                 Action::Send(attempts) if blocked.is_some() => {
                     let caller = self.state.caller.clone();
-                    let attempt = send_all(attempts, &caller, api);
+                    let attempt = send_all(attempts, &caller, None, api);
                     let results =
                         Box::pin(self.await_blocking(attempt, &mut is_connected, api)).await;
                     self.state.authenticate(api);
                     results
                 }
-                Action::Send(attempts) => send_all(attempts, &self.state.caller, api).await,
+                Action::Send(attempts) => {
+                    // A command for several partitions must not stop halfway.
+                    if self.dispatcher.buffers_replies() {
+                        self.hang_up.end();
+                    }
+
+                    let client = self.hang_up.status();
+                    tokio::select! {
+                        biased;
+                        never = self.hang_up.run(&mut self.input) => match never {},
+                        results = send_all(attempts, &self.state.caller, client, api) => results,
+                    }
+                }
             };
             for (partition, result) in results {
                 self.dispatcher
@@ -147,9 +160,8 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
             cluster_version: api.node.revision().cluster_version,
             free_bytes: self.state.budget(api).free(),
             is_disconnected: self.input.is_disconnected,
-            has_more_input: !self.input.buffer.is_empty()
-                || self.next_command.is_some()
-                || self.state.is_in_transaction(),
+            has_given_up: self.hang_up.has_given_up(),
+            has_more_input: self.has_more_input(),
             is_stopping: self.shutdown.is_cancelled(),
             is_cluster_down: self.state.slots.port == Port::Cluster
                 && cluster::is_down(self.state.slots, &api.node.view()),
@@ -201,11 +213,15 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
 async fn send_all<N: NodeHandle>(
     mut attempts: Vec<Attempt>,
     caller: &Caller,
+    client: Option<&SharedClientStatus>,
     api: &Api<N>,
 ) -> Vec<(u16, Result<Vec<Reply>, Failure>)> {
     let send = async |attempt: Attempt| {
         let result = match request_context(api, caller, attempt.wait) {
-            Ok(request) => api.replies(attempt.operation, &request).await,
+            Ok(mut request) => {
+                request.client = client;
+                api.replies(attempt.operation, &request).await
+            }
             Err(why) => Err(why),
         };
         (attempt.partition, result.map_err(|why| failure(&why)))

@@ -53,6 +53,7 @@ impl Lane {
             | Message::Goodbye { .. }
             | Message::Forward(_)
             | Message::Traceable(..)
+            | Message::ClientStatuses(_)
             | Message::ProcessEnds { .. }
             | Message::Tracking(_) => Self::Requests,
             Message::Link(_) if message.is_feedback() => Self::Feedback,

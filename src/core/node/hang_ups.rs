@@ -1,0 +1,140 @@
+//! Overload that shows only in clients who hang up. Since cluster version 11.
+//!
+//! A Redis client does not say its timeout. It closes the connection, and sends the command again on a new one. A leader that served its
+//! queue in order would then work only for clients that have gone, and the queue would never get shorter.
+//!
+//! So the client's node watches the connection of each command that takes long, and reports a [`ClientStatus`]. The reports follow the way
+//! of the request to the leader, and are repeated at each tick, so it does no harm if one is lost or the leader changes. When many clients
+//! have hung up, the leader's [`Patience`] drops their commands, and serves new ones before those that would probably be too late.
+//! Nobody who still waits is refused, and a request without a report is never dropped or overtaken.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::Node;
+use crate::node::event::RequestId;
+use crate::node::message::Message;
+use crate::node::pending::{Pending, ReplyTo};
+use crate::{Duration, Feature, NodeId, Time};
+
+/// So many waiting requests of a keyspace without a client show overload. Fewer cost little, and are executed, as Redis would.
+pub(super) const HANG_UPS_MIN: usize = 8;
+/// The overload is over when no client has hung up for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(2);
+/// A client that has waited this many times as long as any that hung up has a longer timeout than those.
+const PATIENT_FACTOR: f64 = 1.5;
+/// No request is overtaken for longer, so that it is still served well before its deadline at the leader.
+const OVERTAKEN_MAX: Duration = Duration::from_secs(20);
+
+/// What a node has seen of the client of a request. A status changes only to a later one in this list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum ClientStatus {
+    /// The request is new, or its client expects it to run whether or not it stays for the reply.
+    #[default]
+    Unwatched,
+    /// The client has waited for a while, and has sent nothing else.
+    Waiting,
+    /// It has then sent further commands. They rely on this one, which is therefore treated as unwatched again.
+    Pipelining,
+    /// It has then closed the connection.
+    HungUp,
+}
+
+impl Node {
+    /// This node has watched the connections of these requests.
+    pub(super) fn on_own_client_statuses(&mut self, statuses: &BTreeMap<RequestId, ClientStatus>) {
+        if !Feature::ClientStatuses.is_in(self.context.config.layout.cluster_version) {
+            return;
+        }
+
+        self.pass_on_statuses(|reply_to| {
+            let ReplyTo::Client(id) = reply_to else {
+                return None;
+            };
+            statuses.get(&id).copied()
+        });
+    }
+
+    /// Another node reports on requests that it has forwarded to this one.
+    pub(super) fn on_client_statuses(
+        &mut self,
+        from: NodeId,
+        statuses: &BTreeMap<u64, ClientStatus>,
+    ) {
+        self.pass_on_statuses(|reply_to| {
+            let ReplyTo::Node(node, id) = reply_to else {
+                return None;
+            };
+            statuses.get(&id).copied().filter(|_| node == from)
+        });
+    }
+
+    /// Marks the requests that wait before a log here, and tells the nodes to which the others were forwarded.
+    fn pass_on_statuses(&mut self, status_of: impl Fn(ReplyTo) -> Option<ClientStatus>) {
+        for pending in self.replicas.values_mut().flat_map(|it| it.queue_mut()) {
+            if let Some(status) = status_of(pending.reply_to) {
+                pending.client = pending.client.max(status);
+            }
+        }
+
+        let mut reports = BTreeMap::<NodeId, BTreeMap<u64, ClientStatus>>::new();
+        for (node, id, pending) in self.requests.forwarded() {
+            if let Some(status) = status_of(pending.reply_to) {
+                reports.entry(node).or_default().insert(id, status);
+            }
+        }
+
+        for (node, statuses) in reports {
+            self.services.send(node, Message::ClientStatuses(statuses));
+        }
+    }
+}
+
+/// How long the clients of a keyspace wait before they hang up.
+#[derive(Debug, Default)]
+pub(super) struct Patience {
+    /// The requests without a client that this tick has found, in all partitions.
+    hang_ups: usize,
+    /// The last time at which such requests were dropped. `None` if the keyspace is not overloaded.
+    dropped_at: Option<Time>,
+    /// The longest that one of them had waited.
+    longest_wait: Duration,
+}
+
+impl Patience {
+    pub(super) fn on_tick(&mut self, now: Time) {
+        self.hang_ups = 0;
+
+        let is_over = |at| now.since(at) > FORGET_AFTER;
+        if self.dropped_at.is_some_and(is_over) {
+            *self = Self::default();
+        }
+    }
+
+    /// Under overload, takes the requests without a client out of a partition's queue, and moves those to its end whose clients will
+    /// probably hang up. They return to the front once their clients have proved to be patient.
+    pub(super) fn triage(&mut self, now: Time, requests: &mut VecDeque<Pending>) -> Vec<Pending> {
+        let has_hung_up = |pending: &Pending| pending.client == ClientStatus::HungUp;
+        self.hang_ups += requests.iter().filter(|it| has_hung_up(it)).count();
+        if self.dropped_at.is_none() && self.hang_ups < HANG_UPS_MIN {
+            return Vec::new();
+        }
+
+        let all = std::mem::take(requests).into_iter();
+        let (dropped, mut kept): (Vec<_>, Vec<_>) = all.partition(has_hung_up);
+        for pending in &dropped {
+            self.longest_wait = self.longest_wait.max(now.since(pending.arrived));
+            self.dropped_at = Some(now);
+        }
+
+        // The sort is stable. So the end of the queue begins with the requests that were moved last, whose clients have the most time left.
+        let patient_after = self.longest_wait.mul_f64(PATIENT_FACTOR).min(OVERTAKEN_MAX);
+        kept.sort_by_key(|it| {
+            it.client == ClientStatus::Waiting && now.since(it.arrived) < patient_after
+        });
+
+        *requests = kept.into();
+        dropped
+    }
+}
