@@ -14,7 +14,7 @@ pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
 /// Limits and intervals, from `[limits]` in the topology file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Limits {
-    /// The longest key, in bytes.
+    /// The longest key that a write may add data to, in bytes. See [`Limits::KEY_BYTES_MAX`] for reads and deletions.
     pub key_bytes_max: usize,
     /// The longest value, in bytes. A node holds each value in memory several times. The default rises to
     /// [`Limits::VALUE_BYTES_MAX`] with [`Feature::LargeValues`](crate::Feature::LargeValues).
@@ -46,7 +46,7 @@ pub struct Limits {
     pub scrub_every: Duration,
     /// With less free disk space, in bytes, a node refuses writes of clients, except those that free space.
     pub disk_low_bytes: u64,
-    /// With less free disk space, in bytes, a node also refuses data from other nodes.
+    /// With less free disk space, in bytes, a node also refuses data from other nodes, except for the cluster's metadata.
     pub disk_full_bytes: u64,
     /// How fast a node copies replicas from others, in bytes per second.
     pub copy_bytes_per_second: u64,
@@ -59,6 +59,11 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// The maximum of [`Limits::key_bytes_max`]. Keys of up to this length can always be read and deleted, because they may have been
+    /// stored before the limit was lowered.
+    pub const KEY_BYTES_MAX: usize = 8 << 10;
+    /// The maximum of [`Limits::requests_max`].
+    pub const REQUESTS_MAX: usize = 1 << 20;
     /// The default of [`Limits::staged_bytes_max`].
     pub const STAGED_BYTES_MAX: u64 = 256 << 20;
     /// The default of [`Limits::reveal_wait`]. It is below the default timeout of each protocol.
@@ -81,7 +86,7 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            key_bytes_max: 8 << 10,
+            key_bytes_max: Self::KEY_BYTES_MAX,
             value_bytes_max: 1 << 20,
             siblings_max: 64,
             parts_max: 1024,

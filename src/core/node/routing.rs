@@ -140,7 +140,8 @@ impl Node {
         if write.op.elements() > limits.parts_max {
             return Err(Refusal::TooManyParts);
         }
-        let is_name = |name: &bytes::Bytes| (1..=limits.key_bytes_max).contains(&name.len());
+        let name_bytes_max = write.op.name_bytes_max(limits.key_bytes_max);
+        let is_name = |name: &bytes::Bytes| (1..=name_bytes_max).contains(&name.len());
         let is_value = |value: &bytes::Bytes| value.len() <= limits.value_bytes_max;
         let (names_fit, values_fit) = match &write.op {
             WriteOp::Put { value, .. } => (true, is_value(value)),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::model::tables::Effect;
-use crate::{Collection, Dot, Element, Timestamp, TrimRange, VersionVector, Wall};
+use crate::{Collection, Dot, Element, Limits, Timestamp, TrimRange, VersionVector, Wall};
 
 use super::{Edit, KeyChange, KeyUpdate, Life};
 
@@ -152,6 +152,16 @@ impl WriteOp {
             | Self::SetCounter(..)
             | Self::PutSiblings { .. }
             | Self::Flush(_) => 1,
+        }
+    }
+
+    /// The longest key, member or field that it may name, under a limit of `key_bytes_max`. What was stored under a higher limit can
+    /// still be removed.
+    pub fn name_bytes_max(&self, key_bytes_max: usize) -> usize {
+        if self.frees_space() {
+            key_bytes_max.max(Limits::KEY_BYTES_MAX)
+        } else {
+            key_bytes_max
         }
     }
 

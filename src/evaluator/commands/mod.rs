@@ -343,7 +343,12 @@ fn admit(db: &mut Db<'_>, found: &Command, command: &[Bytes]) -> Result<()> {
     if found.effect == Effect::None {
         return Ok(());
     }
-    found.keys.of(command).try_for_each(|key| db.check_key(key))
+    let mut keys = found.keys.of(command);
+    if found.effect == Effect::Write {
+        keys.try_for_each(|key| db.check_written_key(key))
+    } else {
+        keys.try_for_each(|key| db.check_key(key))
+    }
 }
 
 /// Evaluates a command, which begins with its name.

@@ -9,10 +9,10 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Statement, Task, TaskOutcome,
 };
 use sterna_core::state::KeyTime;
-use sterna_core::{Time, Wall};
+use sterna_core::{Limits, Time, Wall};
 use sterna_wire::resp::encode_all;
 
-use super::{Keys, all, find};
+use super::{Effect, Keys, all, find};
 use crate::testing::{alone, batch, on_empty_store, round_of};
 use crate::{Evaluator, keys};
 
@@ -325,8 +325,23 @@ fn notifications_need_version_7() {
 
 #[test]
 fn a_command_with_a_long_key_changes_nothing() {
-    for command in variants("k:", &"k".repeat(BYTES_MAX + 1)) {
+    for command in variants("k:", &"k".repeat(Limits::KEY_BYTES_MAX + 1)) {
         check_refused_everywhere(&Access::default(), &command, "ERR the key is too long");
+    }
+}
+
+#[test]
+fn a_lower_limit_of_keys_refuses_only_the_commands_that_add_data() {
+    let long = Bytes::from("k".repeat(BYTES_MAX + 1));
+
+    for command in variants("k:", str::from_utf8(&long).unwrap()) {
+        let effect = find(&command[0]).unwrap().effect;
+        if effect == Effect::Write && keys(&command).any(|key| *key == long) {
+            check_refused_everywhere(&Access::default(), &command, "ERR the key is too long");
+        } else if effect != Effect::None {
+            let (reply, _) = evaluate(round(&Access::default(), vec![alone(command.clone())]));
+            assert!(!reply.contains("too long"), "{command:?}: {reply}");
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::state::{
     Census, End, KeyName, NamesPage, NamesQuery, Presence, Sweepable, key_names,
 };
-use sterna_core::{Feature, Token, VersionVector};
+use sterna_core::{Feature, Limits, Token, VersionVector};
 
 use super::{Db, Waiting};
 use crate::databases::{NOTIFY_SETTING, client_key};
@@ -120,11 +120,11 @@ impl Db<'_> {
     fn next_to_clear(&self, databases: Databases, from: Token) -> Result<NamesPage> {
         let page = self.stored_names(databases, from, CLEARED_MAX)?;
 
-        // A page of long keys would be too large a change.
+        // A page of long keys would be too large a change. They may have been stored under a higher `key_bytes_max`.
         let bytes_max = self.effects_bytes_max / 2;
         let bytes: usize = page.names.iter().map(|name| name.key.len()).sum();
         if bytes > bytes_max {
-            return self.stored_names(databases, from, bytes_max / self.key_bytes_max);
+            return self.stored_names(databases, from, bytes_max / Limits::KEY_BYTES_MAX);
         }
         Ok(page)
     }

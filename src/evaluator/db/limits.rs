@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::{EFFECTS_BYTES_MAX, SCRIPTS_TIME_MAX};
-use sterna_core::{Feature, Slot};
+use sterna_core::{Feature, Limits, Slot};
 
 use super::{Db, Waiting};
 use crate::error::{Error, Result};
@@ -11,13 +11,18 @@ use crate::types::long_names::is_long;
 use crate::types::value::element_bytes;
 
 impl Db<'_> {
-    /// Checks whether the client may use a key.
-    pub(crate) fn check_key(&self, key: &Bytes) -> Result<()> {
+    /// Checks whether the client may use a key in a command that adds data.
+    pub(crate) fn check_written_key(&self, key: &Bytes) -> Result<()> {
         if key.len() > self.key_bytes_max {
-            return Err(Error::refused(format!(
-                "ERR the key is too long: at most {} bytes (key_bytes_max)",
-                self.key_bytes_max
-            )));
+            return Err(self.key_too_long());
+        }
+        self.check_key(key)
+    }
+
+    /// Checks whether the client may read or delete a key. It may have been stored under a higher `key_bytes_max`.
+    pub(crate) fn check_key(&self, key: &Bytes) -> Result<()> {
+        if key.len() > self.key_bytes_max.max(Limits::KEY_BYTES_MAX) {
+            return Err(self.key_too_long());
         }
         if let Some(prefix) = &self.access.prefix
             && !key.starts_with(prefix)
@@ -32,6 +37,13 @@ impl Db<'_> {
             ));
         }
         Ok(())
+    }
+
+    fn key_too_long(&self) -> Error {
+        Error::refused(format!(
+            "ERR the key is too long: at most {} bytes (key_bytes_max)",
+            self.key_bytes_max
+        ))
     }
 
     /// Runs a command that may use other keys than it names. They must have the slot of its first key, so that it works with any

@@ -57,5 +57,5 @@ pub(crate) use request::{
 };
 pub use secrets::hide_tokens;
 pub(crate) use session_token::SessionTokens;
-pub(crate) use sizes::{check_sizes, too_many_elements};
+pub(crate) use sizes::{check_sizes, check_stored_key, too_many_elements};
 pub(crate) use slow_commands::{SlowCommand, SlowCommands};

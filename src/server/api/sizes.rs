@@ -18,12 +18,24 @@ pub(crate) fn check_sizes(limits: &Limits, key: &[u8], value_bytes: usize) -> Re
     }
 }
 
+/// Checks the length of a key that is read or deleted. It may have been stored under a higher `key_bytes_max`.
+pub(crate) fn check_stored_key(limits: &Limits, key: &[u8]) -> Result<(), Error> {
+    if key.is_empty() {
+        Err(Error::key_empty())
+    } else if key.len() > Limits::KEY_BYTES_MAX {
+        Err(key_too_long(limits))
+    } else {
+        Ok(())
+    }
+}
+
 /// Checks the number of members or fields of a write, and the lengths of their names.
 pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error> {
     if op.elements() > limits.parts_max {
         return Err(too_many_elements(limits));
     }
-    let check = |name: &Bytes| check_name(limits, name);
+    let bytes_max = op.name_bytes_max(limits.key_bytes_max);
+    let check = |name: &Bytes| check_name(bytes_max, name);
     match op {
         WriteOp::ChangeSet { add, remove } => add.iter().chain(remove).try_for_each(check),
         WriteOp::ChangeMap { put, add, remove } => {
@@ -48,8 +60,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
     }
 }
 
-pub(super) fn check_name(limits: &Limits, name: &[u8]) -> Result<(), Error> {
-    let bytes_max = limits.key_bytes_max;
+pub(super) fn check_name(bytes_max: usize, name: &[u8]) -> Result<(), Error> {
     match name.len() {
         0 => Err(Error::new(
             ErrorKind::KeyEmpty,

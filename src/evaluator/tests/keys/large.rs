@@ -162,7 +162,7 @@ fn a_key_is_loaded_once() {
     region.merge(&other);
     let refused = format!(
         "redis.call('DEL','s')redis.call('ZREM','z','m1')redis.call('GET','{}')",
-        "k".repeat(101)
+        "k".repeat(sterna_core::Limits::KEY_BYTES_MAX + 1)
     );
     assert!(
         region
@@ -209,7 +209,7 @@ fn only_a_change_makes_a_watch_fail() {
         }
         let refused = format!(
             "redis.call('INCR','a')redis.call('GET','{}')",
-            "k".repeat(101)
+            "k".repeat(sterna_core::Limits::KEY_BYTES_MAX + 1)
         );
         regions.a.run(regions.now, &format!("EVAL {refused} 0"));
     }));

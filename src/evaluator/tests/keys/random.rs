@@ -170,7 +170,7 @@ fn draw(rng: &mut Rng, kinds: &[usize]) -> CommandBatch {
         0 => transaction(Vec::new(), commands),
         is_refused @ (1 | 2) => {
             if is_refused == 2 {
-                commands.push(words(&format!("GET {}", "k".repeat(101))));
+                commands.push(words(&format!("INCR {}", "k".repeat(101))));
             }
             let mut eval = vec!["EVAL".into(), SCRIPT.into(), "0".into()];
             for command in commands {

@@ -13,7 +13,7 @@ use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordError, Conten
 
 use crate::api::client_write::write_label;
 use crate::api::objects::has_evaluator;
-use crate::api::sizes::{check_elements, check_name, check_sizes};
+use crate::api::sizes::{check_elements, check_name, check_sizes, check_stored_key};
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
 /// Keys that are written at the same time.
@@ -131,9 +131,12 @@ impl<N: NodeHandle> Api<N> {
         };
         let limits = &self.topology.limits;
         let content = record.content();
-        check_sizes(limits, &record.key, content.map_or(0, Content::value_bytes))?;
+        match content {
+            Some(content) => check_sizes(limits, &record.key, content.value_bytes())?,
+            None => check_stored_key(limits, &record.key)?,
+        }
         if let Some(Content::FieldCounter(name, _)) = content {
-            check_name(limits, name)?;
+            check_name(limits.key_bytes_max, name)?;
         }
         ops.iter().try_for_each(|op| check_elements(limits, op))?;
         Ok(RecordWrite {

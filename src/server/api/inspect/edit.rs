@@ -8,7 +8,7 @@ use sterna_evaluator::{DATABASES, stored_key};
 use sterna_wire::edit::KeyEdit;
 
 use crate::api::objects::{has_evaluator, warn_of_repeating};
-use crate::api::sizes::{check_name, check_sizes};
+use crate::api::sizes::{check_name, check_sizes, check_stored_key};
 use crate::api::{Api, ClientWrite, Error, ErrorKind, NodeHandle, Privilege, RequestContext};
 use crate::metrics::Op;
 
@@ -52,8 +52,14 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<ClientWrite, Error> {
         let (limits, key, name) = (&self.topology.limits, edit.key.0.clone(), &edit.name.0);
         let new = edit.new.first().map(|new| new.0.clone());
-        check_sizes(limits, &key, new.as_ref().map_or(0, Bytes::len))?;
-        let name = check_name(limits, name).map(|()| name.clone());
+        let name_bytes_max = if let Some(new) = &new {
+            check_sizes(limits, &key, new.len())?;
+            limits.key_bytes_max
+        } else {
+            check_stored_key(limits, &key)?;
+            sterna_core::Limits::KEY_BYTES_MAX
+        };
+        let name = check_name(name_bytes_max, name).map(|()| name.clone());
         let write = |edit| ClientWrite::new(key, WriteOp::Edit(Box::new(edit)));
         let element = match (&*edit.part, edit.ttl_s) {
             _ if edit.database > 0 || edit.new.len() > 1 => return Err(invalid()),

@@ -19,7 +19,7 @@ use sterna_placement::{Keyspace, MergePolicy};
 use crate::metrics::Op;
 
 use super::outcome::unavailable;
-use super::sizes::check_sizes;
+use super::sizes::{check_sizes, check_stored_key};
 use super::{Api, ClientWrite, Error, ErrorKind, NodeHandle, RequestContext};
 
 /// Partitions that are asked at the same time.
@@ -38,7 +38,7 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<(Data, Session), Error> {
         let (partition, key_request) = if let Operation::Read { key, what } = operation {
-            check_sizes(&self.topology.limits, &key, 0)?;
+            check_stored_key(&self.topology.limits, &key)?;
             let partition = self.partition_of(request.keyspace, &key);
             (partition, KeyRequest::Read(key, what))
         } else if let Operation::ListKeys { index, query } = operation {
@@ -177,7 +177,11 @@ impl<N: NodeHandle> Api<N> {
             ));
         }
         let limits = &self.topology.limits;
-        check_sizes(limits, &write.key, 0)?;
+        if write.op.frees_space() {
+            check_stored_key(limits, &write.key)?;
+        } else {
+            check_sizes(limits, &write.key, 0)?;
+        }
         let check = |value: &Bytes| check_sizes(limits, &write.key, value.len());
         if let WriteOp::Put { value, .. } = &write.op {
             return check(value);

@@ -9,7 +9,7 @@ use sterna_core::NodeId;
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::Blob;
 
-use crate::api::{Api, Caller, Error, KeyCopy, NodeHandle, Preview, check_sizes};
+use crate::api::{Api, Caller, Error, KeyCopy, NodeHandle, Preview, check_stored_key};
 use crate::console::Console;
 use crate::console::questions::{KeyQuestion, Question, ask};
 use crate::node::NoAnswer;
@@ -65,7 +65,7 @@ pub(crate) fn check_comparison<N: NodeHandle>(
     caller.check_key(key)?;
     // Redis clients may use the empty key.
     if !key.is_empty() {
-        check_sizes(&api.topology.limits, key, 0)?;
+        check_stored_key(&api.topology.limits, key)?;
     }
     api.check_inspection_version()
 }

@@ -15,7 +15,8 @@ use sterna_wire::json::{PutItem, Results};
 use sterna_wire::{Blob, Utc};
 
 use crate::api::{
-    Budget, ClientWrite, Error, ErrorKind, NodeHandle, RequestContext, check_sizes, region_name,
+    Budget, ClientWrite, Error, ErrorKind, NodeHandle, RequestContext, check_sizes,
+    check_stored_key, region_name,
 };
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, EtagHex, Problem};
@@ -134,8 +135,11 @@ fn to_write(
     let in_item =
         |problem: Problem| Problem::new(problem.code, format!("item {index}: {}", problem.message));
     let key = item.key.0;
-    let value_bytes = item.value.as_ref().map_or(0, |Blob(value)| value.len());
-    check_sizes(limits, &key, value_bytes).map_err(|error| in_item(error.into()))?;
+    let checked = match &item.value {
+        Some(Blob(value)) => check_sizes(limits, &key, value.len()),
+        None => check_stored_key(limits, &key),
+    };
+    checked.map_err(|error| in_item(error.into()))?;
     let parse_ttl = |text: &str| {
         let problem = || bad(&format!("has the invalid ttl `{text}`: {LONG_DURATIONS}"));
         parse_long_duration(text).ok_or_else(problem)
