@@ -10,7 +10,7 @@ use crate::node::disk_speed::{DiskDelay, DiskMeter};
 use crate::node::event::{ClockReading, DiskSpace};
 use crate::node::fence::ProcessId;
 use crate::node::inventory::Witnessing;
-use crate::node::layout::{DiskId, Layout, node_of, replica_id};
+use crate::node::layout::{DiskId, Layout, METADATA, node_of, replica_id};
 use crate::node::message::NodeReport;
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
@@ -287,6 +287,16 @@ impl Context {
     /// The time that the syncs of this region add to a failover.
     pub(super) fn failover_delay(&self) -> Duration {
         self.sync_latency().saturating_mul(SYNCS_PER_FAILOVER)
+    }
+
+    /// The disk space as it counts for a partition. The disk is never full for the cluster's metadata. That is small, and the disk may be
+    /// full only because of a limit in the topology, which could then never be corrected.
+    pub(super) fn disk_space_for(&self, partition: PartitionId) -> DiskSpace {
+        if partition.keyspace == METADATA {
+            self.disk_space.min(DiskSpace::Low)
+        } else {
+            self.disk_space
+        }
     }
 
     pub(super) fn may_lead(&self) -> bool {

@@ -13,6 +13,7 @@ mod closing;
 mod colocation;
 mod contention;
 mod context;
+mod copy_pace;
 mod disk_speed;
 mod doubts;
 mod event;
@@ -574,6 +575,8 @@ impl Node {
             .values()
             .filter(|it| it.copies_nearby(clocks.time, &self.context));
         self.services.near_copies = copying.count();
+        let copy_rate = self.context.config.layout.limits.copy_bytes_per_second;
+        self.services.copy_pace.pay(clocks.time, copy_rate);
         self.update_region_version();
         self.delete_removed(clocks);
         self.tick_links(clocks.time);
@@ -619,7 +622,6 @@ impl Node {
                 };
                 self.on_hello(clocks, from, neighbour, wall);
             }
-            Message::Consensus(_) if self.context.disk_space == DiskSpace::Full => {}
             Message::Consensus(ConsensusMessages { clock, messages }) => {
                 let layout = &self.context.config.layout;
                 if !self.context.clock.admits(clocks.time, from, clock, layout) {
@@ -627,6 +629,9 @@ impl Node {
                 }
                 self.services.see_timestamp(clocks, clock);
                 for (partition, message) in messages {
+                    if self.context.disk_space_for(partition) == DiskSpace::Full {
+                        continue;
+                    }
                     self.update_raft(partition, clocks, |replica, step| {
                         replica.on_raft_message(from, message, step);
                     });

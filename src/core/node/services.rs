@@ -12,8 +12,9 @@ use crate::node::closing::Closing;
 use crate::node::colocation::Colocation;
 use crate::node::contention::RecentClaims;
 use crate::node::context::{Context, NodeConfig};
+use crate::node::copy_pace::CopyPace;
 use crate::node::event::{ClockReading, Output, Report};
-use crate::node::layout::Layout;
+use crate::node::layout::{Layout, METADATA};
 use crate::node::link::Links;
 use crate::node::merges::Merges;
 use crate::node::message::{Answer, Message};
@@ -23,12 +24,10 @@ use crate::node::stages::{EntryTimes, WriteTimes};
 use crate::node::tracking::{Tracking, TrackingContext};
 use crate::node::view::View;
 use crate::request::Outcome;
-use crate::{Duration, Feature, NodeId, PartitionId, Time, Timestamp, Wall};
+use crate::{Feature, NodeId, PartitionId, Time, Timestamp, Wall};
 
 /// The most regional partitions whose members a node changes at once. Strong ones count separately, because they may take much longer.
 const MOVES_MAX: usize = 4;
-/// A chunk of a snapshot is requested this long before the limit for copies allows it, because ticks are not precise.
-const AHEAD_MAX: Duration = Duration::from_millis(100);
 
 /// The state of a node that its replicas may change.
 #[derive(Debug)]
@@ -64,8 +63,7 @@ pub(super) struct Services {
     /// partition wait during its transfer.
     transfers_left: usize,
     pub(super) colocation: Colocation,
-    /// The time until which the bytes copied so far use up the rate limit.
-    copied_until: Time,
+    pub(super) copy_pace: CopyPace,
 }
 
 impl Services {
@@ -91,7 +89,7 @@ impl Services {
             moving: BTreeSet::new(),
             transfers_left: 0,
             colocation: Colocation::default(),
-            copied_until: now,
+            copy_pace: CopyPace::new(now),
         }
     }
 
@@ -119,9 +117,12 @@ impl Services {
     }
 
     /// Whether a partition may change its members now. [`Services::end_move`] must follow.
+    ///
+    /// The metadata never waits for other partitions: a limit may stall their copies, and its correction needs the metadata.
     pub(super) fn begin_move(&mut self, partition: PartitionId, layout: &Layout) -> bool {
         let is_alike = |other: &&PartitionId| layout.group(**other) == layout.group(partition);
-        let may_begin = self.moving.iter().filter(is_alike).count() < MOVES_MAX;
+        let has_room = self.moving.iter().filter(is_alike).count() < MOVES_MAX;
+        let may_begin = has_room || partition.keyspace == METADATA;
         if may_begin {
             self.moving.insert(partition);
         }
@@ -147,16 +148,6 @@ impl Services {
 
     pub(super) fn count_transfer(&mut self) {
         self.transfers_left -= 1;
-    }
-
-    /// Counts bytes towards the limit for copies.
-    pub(super) fn count_copied(&mut self, now: Time, bytes: usize, bytes_per_second: u64) {
-        let took = Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64);
-        self.copied_until = self.copied_until.max(now).after(took);
-    }
-
-    pub(super) fn may_copy(&self, now: Time) -> bool {
-        self.copied_until <= now.after(AHEAD_MAX)
     }
 }
 

@@ -32,6 +32,8 @@ use super::trackers::Trackers;
 
 /// How long a call waits after its deadline for the event loop to answer.
 const GRACE: Duration = Duration::from_secs(1);
+/// Replaces `requests_max` for the cluster's metadata. Otherwise clients could use up a low limit, and keep its correction out.
+const METADATA_REQUESTS_MAX: usize = 1_024;
 
 /// A request for the event loop.
 #[derive(Debug)]
@@ -90,6 +92,8 @@ pub(super) struct NodeState {
     pub(super) in_flight: Quota,
     /// The part of `in_flight` that is for strong keyspaces.
     pub(super) strong_in_flight: Quota,
+    /// Requests for the cluster's metadata, which are not in `in_flight`.
+    pub(super) metadata_in_flight: Quota,
     pub(super) writes: LatencyRecorder,
     pub(super) reads: LatencyRecorder,
 }
@@ -140,6 +144,14 @@ impl InFlightPermit {
         let layout = shared.layout.load();
         let limit = layout.limits.requests_max;
         let account = Account::of(request, &layout);
+
+        if request.keyspace == METADATA {
+            let quota = &shared.metadata_in_flight;
+            return Some(Self {
+                _request: quota.try_take(account, 1, METADATA_REQUESTS_MAX)?,
+                _strong: None,
+            });
+        }
 
         let strong = if layout.is_strong(request.keyspace) {
             Some(

@@ -293,6 +293,7 @@ impl RunningNode {
             warnings: Mutex::default(),
             in_flight: Quota::default(),
             strong_in_flight: Quota::default(),
+            metadata_in_flight: Quota::default(),
             writes: LatencyRecorder::new(),
             reads: LatencyRecorder::new(),
             topology: ArcSwap::new(Arc::clone(&topology)),
@@ -300,7 +301,8 @@ impl RunningNode {
             layout: ArcSwap::from_pointee(layout),
             file: options.file,
         });
-        let (calls, receiver) = mpsc::channel(quota::total_max(topology.limits.requests_max));
+        // Permits limit the calls, by a `requests_max` that may rise while the node runs. An empty place in the queue takes no memory.
+        let (calls, receiver) = mpsc::channel(quota::total_max(Limits::REQUESTS_MAX));
         let (layouts, new_layouts) = mpsc::channel(1);
         #[expect(
             clippy::disallowed_methods,

@@ -1096,8 +1096,10 @@ impl Replica {
         self.past.was_complete_voter = self.is_complete_voter(step.context);
         self.measure_lag(step.clocks.time);
         self.release_archive(step);
-        self.snapshot_sends
-            .drop_idle(step.clocks.time, step.context.disk_space);
+        self.snapshot_sends.drop_idle(
+            step.clocks.time,
+            step.context.disk_space_for(self.partition),
+        );
         self.positions.forget_unconfirmed(step.clocks.time);
 
         self.leave(step);

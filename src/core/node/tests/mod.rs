@@ -13,6 +13,7 @@ mod growth;
 mod handicaps;
 mod hang_ups;
 mod idle;
+mod limits;
 mod logs;
 mod lost;
 mod overload;

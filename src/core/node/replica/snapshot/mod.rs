@@ -8,6 +8,7 @@ use sterna_consensus::LogStart;
 use crate::node::applier::StoreOp;
 use crate::node::context::Context;
 use crate::node::event::{Output, Report};
+use crate::node::layout::METADATA;
 use crate::node::message::Message;
 use crate::node::services::StepContext;
 use crate::node::tuning::GroupTuning;
@@ -102,7 +103,14 @@ impl Replica {
             return self.restart_snapshot(RestartCause::SenderSilent, step);
         }
 
-        if !(fetch.is_ready() || is_late) || !step.services.may_copy(now) {
+        if !(fetch.is_ready() || is_late) {
+            return;
+        }
+
+        // The metadata has the limit for copies. So it waits neither for that limit, nor for the copies that the limit holds up.
+        let is_metadata = self.partition.keyspace == METADATA;
+        let rate = step.layout().limits.copy_bytes_per_second;
+        if !is_metadata && !step.services.copy_pace.may_copy(now, rate) {
             return;
         }
 
@@ -119,7 +127,7 @@ impl Replica {
                 FAR_CHUNKS_MAX,
             )
         };
-        if has_turn || *turns < turns_max {
+        if has_turn || is_metadata || *turns < turns_max {
             *turns += usize::from(!has_turn);
 
             let partition = self.partition;
@@ -164,7 +172,8 @@ impl Replica {
         }
         let rate = step.layout().limits.copy_bytes_per_second;
         step.services
-            .count_copied(step.clocks.time, chunk.bytes(), rate);
+            .copy_pace
+            .count(step.clocks.time, chunk.bytes(), rate);
 
         let install = StoreOp::Install(self.partition, chunk.items);
         step.services.outputs.push(Output::Store(install));
