@@ -5,9 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::{
-    Duration, Eviction, FIRST_CLUSTER_VERSION, Limits, NodeId, PartitionId, RegionId,
-};
+use sterna_core::{Duration, Eviction, FIRST_CLUSTER_VERSION, NodeId, PartitionId, RegionId};
 
 use super::{Cap, CapChange, Keyspace, Placement, Topology, layout};
 
@@ -366,16 +364,7 @@ impl Topology {
             lines.push(format!("set even_placement to {value}"));
         }
 
-        let without_restart = Limits {
-            copy_bytes_per_second: next.limits.copy_bytes_per_second,
-            raft_archive_bytes_max: next.limits.raft_archive_bytes_max,
-            ..self.limits.clone()
-        };
-        if without_restart != next.limits || self.has_value_limit != next.has_value_limit {
-            lines.push("change limits, for nodes that restart".to_owned());
-        } else if self.limits != next.limits {
-            lines.push("change limits".to_owned());
-        }
+        lines.extend(self.describe_limits(next));
         lines
     }
 
@@ -434,6 +423,7 @@ impl Topology {
                 "keyspace {name} begins to work when all nodes of the cluster are up"
             ));
         }
+        lines.extend(self.consequences_of_limits(next));
         let losses = next.describe_losses();
         if losses != self.describe_losses() {
             lines.extend(losses);

@@ -14,6 +14,10 @@ mod growth;
 mod kept_defaults;
 mod keyspaces;
 mod layout;
+mod limit_change;
+#[cfg(test)]
+mod limit_tests;
+mod limits;
 mod location;
 mod lost;
 pub mod membership;
@@ -41,6 +45,7 @@ pub use keyspaces::{
     with_kept_defaults,
 };
 pub use layout::{METADATA_KEY, layout};
+pub use limits::{Acts, LIMITS, Limit};
 pub use location::{Location, usual_location};
 pub use old_names::old_names;
 pub use replicas::Placement;

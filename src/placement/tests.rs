@@ -348,18 +348,6 @@ fn every_limit_of_the_file_reaches_its_place() {
 }
 
 #[test]
-fn the_limits_of_copies_ask_for_no_restart() {
-    let before = Topology::parse("x.toml", GOOD).unwrap();
-    let mut next = before.clone();
-
-    next.limits.copy_bytes_per_second += 1;
-    assert_eq!(before.describe_change(&next), ["change limits"]);
-
-    next.limits.log_bytes_max += 1;
-    assert!(before.describe_change(&next)[0].ends_with("for nodes that restart"));
-}
-
-#[test]
 fn a_node_may_listen_elsewhere_than_others_reach_it() {
     let mut text = GOOD.to_owned();
     for (place, (http, peer)) in [

@@ -71,6 +71,10 @@ fn effects(change: &str) -> Vec<Effect<'_>> {
             .iter()
             .map(|region| exists(format!("{name} in {region}"), *verb == "store"))
             .collect(),
+        ["change", "limits:", ..] => vec![Effect {
+            subject: limits_subject(change).to_owned(),
+            states: None,
+        }],
         _ => {
             // "change keyspace k: replicas in each region 3 -> 1, time to live none -> 5s"
             let (what, options) = change.split_once(": ").unwrap_or((change, ""));
@@ -89,6 +93,23 @@ fn effects(change: &str) -> Vec<Effect<'_>> {
                 }]
             })
         }
+    }
+}
+
+/// How earlier releases describe a change of limits. They name no limit, and only tell those of copies from all others.
+///
+/// The history still has their lines. And scripts rely on which files need `--yes`, so that must not follow from single limits.
+fn limits_subject(change: &str) -> &'static str {
+    let options = change.trim_start_matches("change limits: ");
+    let is_for_copies = |option: &str| {
+        option.starts_with("copy_bytes_per_second ")
+            || option.starts_with("raft_archive_bytes_max ")
+    };
+
+    if options.split(", ").all(is_for_copies) {
+        "change limits"
+    } else {
+        "change limits, for nodes that restart"
     }
 }
 
@@ -213,7 +234,8 @@ mod tests {
                 Some(true),
             ),
             ("remove keyspace k from ap", Some(true), Some(true)),
-            ("change limits, for nodes that restart", None, Some(true)),
+            ("change limits: parts_max 5 -> 9", None, Some(true)),
+            ("change limits: copy_bytes_per_second 5 -> 9", None, None),
         ] {
             assert_eq!(needs_yes("", change), unknown, "{change}");
             assert_eq!(needs_yes(&with_epoch("", 1), change), after_1, "{change}");
