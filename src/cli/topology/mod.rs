@@ -2,6 +2,7 @@
 
 pub(super) mod cap;
 mod change;
+mod disk_limits;
 mod force;
 mod grow;
 pub(super) mod keyspace;

@@ -13,6 +13,7 @@ use sterna_command::{CommandError, Result};
 use sterna_core::{Duration, NodeId};
 use sterna_placement::{Placement, Topology, keep_addresses, keep_keyspaces};
 
+use super::disk_limits::check_disk_limits;
 use super::outdated::undone;
 use super::spread::spreads;
 use crate::cli::admin::token::name_warnings;
@@ -85,6 +86,7 @@ impl Plan {
         let largest = copies.iter().map(|copy| copy.bytes).max().unwrap_or(0);
         let changes = before.describe_change(&next);
         let mut warnings = before.consequences(&next);
+        warnings.extend(check_disk_limits(client, &before, &next).await?);
         warnings.extend(name_warnings(client, &before, &next).await);
         warnings.extend(partition_notes(&before, &next, &placement));
         warnings.extend(kept.into_iter().map(|node| {

@@ -1,4 +1,4 @@
-//! Checks before a growth that each node has disk space for its part of the copy.
+//! Checks that each node has the disk space for a change: for its part of a growth's copy, or for higher limits of free space.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +34,33 @@ impl DiskReport {
             replica_bytes,
         }
     }
+}
+
+/// Refuses a topology whose `disk_full_bytes` would stop a node. Nodes that do not answer are not checked.
+pub(crate) async fn check_space_for_limits<N: NodeHandle>(
+    console: &Console<N>,
+    next: &Topology,
+) -> Result<(), ChangeError> {
+    let present = console.api.node.topology();
+    if !present.raises_disk_limits(next) {
+        return Ok(());
+    }
+
+    // Earlier releases know this question, too.
+    let question = &Question::Report { after_ms: u64::MAX };
+    let answers = present.nodes().map(|node| async move {
+        let answer = ask::<N, Report>(console, node.id, question, ANSWER_TIMEOUT).await;
+        Some((node.id, answer.ok()?.value.state.disk_free_bytes?))
+    });
+    let free: BTreeMap<NodeId, u64> = join_all(answers).await.into_iter().flatten().collect();
+
+    let warnings = present
+        .check_disk_limits(next, |node| free.get(&node.id).copied())
+        .map_err(ChangeError::Impossible)?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
 }
 
 /// Refuses the revision that begins a growth if the copy would take a node below `disk_low_bytes`. Nodes that cannot answer, such as

@@ -35,7 +35,7 @@ use survey::Survey;
 
 pub(crate) use access::access;
 pub(crate) use adoption::await_adoption;
-pub(crate) use disk_space::check_space_for_growth;
+pub(crate) use disk_space::{check_space_for_growth, check_space_for_limits};
 pub(crate) use files::FILES;
 pub use flow::{Flow, KeyspaceFlow, Progress, Trend};
 pub(crate) use history::history;

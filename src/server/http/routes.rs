@@ -397,7 +397,7 @@ impl Route {
             }
             Endpoint::Grow => keyspaces::grow(http, caller, name, body).await,
             Endpoint::AbortGrowth => keyspaces::abort_growth(api, caller, name).await,
-            Endpoint::ChangeTopology => topology::change(api, caller, body).await,
+            Endpoint::ChangeTopology => topology::change(http, caller, body).await,
             Endpoint::Tokens => Ok(tokens::list(api)),
             Endpoint::CreateToken => tokens::create(api, caller, body).await,
             Endpoint::RevokeToken => tokens::revoke(api, caller, parameter("{token}")).await,

@@ -6,11 +6,12 @@ use serde::Deserialize;
 use sterna_core::RegionId;
 use sterna_core::node::METADATA;
 use sterna_placement::membership::Hold;
-use sterna_placement::{ChangeEntry, Revision};
+use sterna_placement::{ChangeEntry, Revision, Topology};
 use sterna_wire::json::{GrowthState, TopologyState};
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
-use crate::console::await_adoption;
+use crate::console::{await_adoption, check_space_for_limits};
+use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
@@ -126,10 +127,11 @@ fn state<'a, N: NodeHandle>(
 }
 
 pub(crate) async fn change<N: NodeHandle>(
-    api: &Api<N>,
+    http: &HttpApi<N>,
     caller: &Caller,
     body: Body,
 ) -> Result<Response, Problem> {
+    let api = &http.api;
     let limit = BodyLimit::new(BODY_BYTES_MAX, "topology change");
     let (change, _): (Change, _) = limit.read_json(body, &api.budget).await?;
     let by = caller.name().map_or(change.by, str::to_owned);
@@ -150,6 +152,15 @@ pub(crate) async fn change<N: NodeHandle>(
         },
         (None, None) => MetadataChange::Finish { epoch },
     };
+
+    // A text that cannot be parsed is refused by the change itself.
+    if let MetadataChange::Topology { text, .. } = &what
+        && let Ok(next) = Topology::parse("topology", text)
+    {
+        let checked = check_space_for_limits(&http.console, &next).await;
+        checked.map_err(TopologyChangeError::from)?;
+    }
+
     let revision = api.node.change_metadata(what, by, change.force).await?;
     await_adoption(&api.node, revision.epoch).await;
     Ok(answer(api, caller, &revision))
