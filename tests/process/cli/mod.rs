@@ -10,6 +10,7 @@ mod guide;
 mod init;
 mod key_comparison;
 mod keyspaces;
+mod limits;
 mod monitoring;
 mod playground;
 mod recovery;

@@ -4,6 +4,7 @@
 //! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7 to 10.
 
 mod cluster_versions;
+mod full_disks;
 mod redis_load;
 mod stuck_replication;
 

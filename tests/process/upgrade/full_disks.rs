@@ -1,0 +1,43 @@
+//! A cluster that an earlier release has stopped by `disk_full_bytes` is corrected before its upgrade is finished.
+
+use serde_json::json;
+use sterna_core::CLUSTER_VERSION;
+
+use super::{launch_old, old_program};
+use crate::harness::{assert_has, topology};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_its_disk_limit_has_stopped_is_corrected_after_the_upgrade() {
+    let Some(program) = old_program() else {
+        return;
+    };
+    let text = topology("stuck", &[("eu", 3), ("us", 1)]);
+    let mut cluster = launch_old(&text, &program).await;
+    cluster.retry("eu-1", "put k v").await;
+
+    // The command of this release refuses the file, even at a node that would accept it.
+    let full = text.replace("[limits]", "[limits]\ndisk_full_bytes = 1000000000000000");
+    cluster.write("full.toml", &full);
+    let refusal = cluster.expect(2, "eu-1", "topology apply full.toml");
+    assert_has(&refusal, &["`eu-2` has", "`us-1` has"]);
+
+    let epoch = cluster.get("eu-1", "topology")["epoch"].clone();
+    let change = json!({ "epoch": epoch, "text": full, "by": "ada" });
+    cluster.post("eu-1", "topology", &change).success();
+    cluster
+        .wait_for_log("eu-1", "fewer than `disk_full_bytes`")
+        .await;
+
+    for node in cluster.nodes() {
+        cluster.stop(&node).await;
+        cluster.start(&node);
+    }
+    cluster.retry("us-1", "topology apply topology.toml").await;
+
+    cluster.ready_all(&cluster.nodes()).await;
+    cluster
+        .retry("us-1", "put other v --consistency all_regions")
+        .await;
+    assert_eq!(cluster.succeed("eu-2", "get k").trim(), "v");
+    assert!(cluster.cluster_version("eu-1").await < CLUSTER_VERSION);
+}
