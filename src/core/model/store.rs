@@ -387,6 +387,11 @@ impl Memory {
         self.logs.entry(partition).or_default().write(write);
     }
 
+    /// Deletes all values, and keeps the Raft logs with their archives, as a node does whose database is damaged.
+    pub fn clear_values(&mut self) {
+        self.values.clear();
+    }
+
     /// Changes the archive of a Raft log.
     pub fn change_archive(&mut self, op: ArchiveOp) {
         match op {

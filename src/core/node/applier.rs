@@ -220,8 +220,8 @@ impl Applier {
                 // The process ended while it installed a snapshot, or before it received its first log entry. The
                 // node clears what is there.
                 applied = Applied::empty(partition);
-            } else if start.map_or(index > 0, |start| index < start) {
-                // The log is missing, or begins after the last applied entry.
+            } else if start.map_or(index > 0, |start| (1..start).contains(&index)) {
+                // The log is missing, or begins after the last applied entry. A replica without any state copies one.
                 return Err(StoreError::Damaged {
                     space: ColumnFamily::Meta,
                     name: format!("the state of {partition}").into_bytes(),

@@ -179,6 +179,10 @@ impl Node {
         // Without an answer, the receiver waits. That is right for a partition whose data was lost here.
         let is_initialized = |partition: &PartitionId| {
             let replica = self.replicas.get(partition);
+            if replica.is_some_and(Replica::lacks_state) {
+                return None;
+            }
+
             let has_it = replica.is_some_and(|replica| !replica.is_uninitialized())
                 || config.layout.may_have_outgrown(*partition);
             let is_known = has_it || !config.lost.contains(partition);
@@ -197,7 +201,7 @@ impl Node {
             uninitialized: partitions(Replica::is_uninitialized),
             initialized: wanted.filter_map(is_initialized).collect(),
             leaderless: partitions(Replica::cannot_serve),
-            may_lead: self.context.may_lead(),
+            may_lead: self.context.may_lead() && !self.replicas.values().any(Replica::lacks_state),
             wall: self.context.clock.node(now, config.layout.me),
         }
     }
@@ -206,7 +210,7 @@ impl Node {
     pub(super) fn send_leader_hints(&mut self, now: Time) {
         let layout = &self.context.config.layout;
         let led = self.replicas.iter().filter_map(|(partition, replica)| {
-            let raft = replica.raft().filter(|raft| raft.is_leader())?;
+            let raft = replica.raft().filter(|_| replica.is_leader())?;
             (partition.kind() == KeyspaceKind::Redis).then(|| (*partition, raft.term()))
         });
         let led: Vec<_> = led.collect();

@@ -228,10 +228,14 @@ impl Node {
     ) {
         view.without_data = self.partitions_without_data();
         view.strong_without_quorum = self.strong_without_quorum();
-        view.out_of_service = own
-            .filter(|it| it.leader().is_none() || view.without_data.contains(&it.partition()))
-            .map(Replica::partition)
-            .collect();
+
+        let is_out_of_service = |replica: &&Replica| {
+            replica.leader().is_none()
+                || view.without_data.contains(&replica.partition())
+                || replica.lacks_state() && replica.is_missing(clocks.time, &self.context)
+        };
+        let out_of_service = own.filter(is_out_of_service).map(Replica::partition);
+        view.out_of_service = out_of_service.collect();
 
         view.relayed.clone_from(&view.out_of_service);
         view.relayed
@@ -345,7 +349,7 @@ impl Node {
     /// Reports partitions whose data nobody has, and those that have lost their quorum for good.
     pub(super) fn report_missing(&mut self, now: Time) {
         let replicas = || self.replicas.values();
-        let missing = replicas().filter(|replica| replica.is_missing(&self.context));
+        let missing = replicas().filter(|replica| replica.is_missing(now, &self.context));
         let missing = missing.count();
         let stuck = replicas().filter(|replica| replica.has_lost_quorum(now, &self.context));
         // The advice to recover is wrong while the other nodes have a working group: the partition would get two leaders.

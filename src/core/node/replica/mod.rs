@@ -19,8 +19,8 @@ mod writes;
 use std::collections::BTreeMap;
 
 use sterna_consensus::{
-    Config, Error, LogIndex, LogWrite, PendingRead, Persist, Position, Raft, ReplicaId, Saved,
-    Term, WriteId,
+    Body, Config, Error, LogIndex, LogWrite, PendingRead, Persist, Position, Raft, ReplicaId,
+    Saved, Term, WriteId,
 };
 
 use crate::evaluation::RoundOutcome;
@@ -209,6 +209,7 @@ impl Replica {
         }
         if let Some(saved) = saved {
             replica.start_raft(saved, step);
+            replica.copy_missing_state(step);
         }
         replica.bootstrap(step);
         replica
@@ -235,12 +236,14 @@ impl Replica {
     fn start_raft(&mut self, saved: Saved, step: &mut StepContext<'_>) {
         let config = &step.context.config;
         let me = replica_id(config.layout.me, config.disk);
+        let has_state = saved.applied >= saved.log_start.position.index;
         match Raft::new(me, self.raft_config(step.context), saved) {
             Ok(mut raft) => {
                 raft.set_first_term(first_term(raft.membership()));
 
                 // Another leader would hand over to the preferred one soon, which delays the changes for other regions.
-                if config.layout.members(self.partition).first() == Some(&config.layout.me) {
+                let preferred = config.layout.members(self.partition).first();
+                if has_state && preferred == Some(&config.layout.me) {
                     raft.campaign_early();
                 }
                 self.raft = Some(raft);
@@ -320,7 +323,11 @@ impl Replica {
 
     /// Whether all nodes of the region are up and none has the partition, but some had it. Their old stores may still have its
     /// data, so only an operator can decide to begin without it.
-    pub(super) fn is_missing(&self, context: &Context) -> bool {
+    pub(super) fn is_missing(&self, now: Time, context: &Context) -> bool {
+        if !self.is_uninitialized {
+            return self.is_state_lost(now, context);
+        }
+
         let layout = &context.config.layout;
         let answer = |node| {
             let neighbour = context.neighbours.get(&node)?;
@@ -328,8 +335,7 @@ impl Replica {
         };
         let answers: Option<Vec<_>> = layout.peers(self.partition.keyspace).map(answer).collect();
         let is_lost_here = context.config.lost.contains(&self.partition);
-        self.is_uninitialized
-            && layout.is_own(self.partition)
+        layout.is_own(self.partition)
             && answers.is_some_and(|answers| {
                 !answers.contains(&Some(true)) && (is_lost_here || answers.contains(&None))
             })
@@ -356,7 +362,9 @@ impl Replica {
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
-        self.raft.as_ref()?.leader().map(node_of)
+        let raft = self.raft.as_ref()?;
+        let leader = raft.leader().map(node_of);
+        leader.filter(|_| !raft.is_leader() || self.is_leader())
     }
 
     /// The term, if it is known to have a leader.
@@ -389,13 +397,14 @@ impl Replica {
         }
     }
 
-    /// The Raft replica, if it leads.
+    /// The Raft replica, if it leads. One that [lacks its state](Self::lacks_state) does not count, because it only hands over.
     fn leading_raft(&self) -> Option<&Raft> {
-        self.raft.as_ref().filter(|raft| raft.is_leader())
+        let raft = self.raft.as_ref();
+        raft.filter(|raft| raft.is_leader() && !self.lacks_state())
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        self.raft.as_ref().is_some_and(Raft::is_leader)
+        self.leading_raft().is_some()
     }
 
     pub(super) fn is_uninitialized(&self) -> bool {
@@ -454,8 +463,12 @@ impl Replica {
         self.applied = Applied::empty(self.partition);
         self.given_to_applier = 0;
         self.past.was_complete_voter = false;
-        self.shrink_archive(0, step);
         self.drop_sent_snapshots();
+
+        // The archive belongs to the log, so it stays if that does.
+        if !self.lacks_state() {
+            self.shrink_archive(0, step);
+        }
 
         match log_deletion {
             Some(deletion) => {
@@ -755,21 +768,30 @@ impl Replica {
         self.close_time(step);
         self.offer_to_links(step);
         self.drop_needless_snapshot(step);
+        self.complete_state(step);
         self.evaluate(step);
 
         // A former leader may still owe replies.
         let has_requests = self.has_unanswered_requests();
+        let lacks_state = self.lacks_state();
+        let is_log_full = self.is_log_full(step.clocks.time, step.context);
         let Some(raft) = &mut self.raft else {
             return Vec::new();
         };
         self.writes.record_stage_times(raft, step.clocks.time);
         self.evaluations.record_stage_times(raft, step.clocks.time);
-        let ready = raft.take_ready();
+        let mut ready = raft.take_ready();
+        if lacks_state {
+            // The follower would delete its own state, which may be the last one, for a snapshot that this replica cannot send.
+            let messages = &mut ready.messages;
+            messages.retain(|(_, message)| !matches!(message.body, Body::SnapshotNeeded { .. }));
+        }
+
         self.archive.read_wanted(raft, &mut step.services.outputs);
         if let Some(write) = ready.persist {
             self.disk.write_log(write);
         }
-        if step.services.unapplied < step.context.config.unapplied_bytes_max {
+        if step.services.unapplied < step.context.config.unapplied_bytes_max && !is_log_full {
             self.disk.flush(&mut step.services.outputs);
         }
         let has_state = self.snapshot_fetch.is_none() && !self.disk.is_clearing();
@@ -1115,6 +1137,7 @@ impl Replica {
         }
         self.update_membership(step);
         self.transfer_to_preferred_leader(step);
+        self.hand_over_without_state(step.clocks.time, step.context);
         self.recover_without_quorum(step);
     }
 

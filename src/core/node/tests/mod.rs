@@ -16,6 +16,7 @@ mod idle;
 mod limits;
 mod logs;
 mod lost;
+mod missing_state;
 mod overload;
 mod pauses;
 mod pubsub;

@@ -27,7 +27,7 @@ const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether a follower has answered this leader, and has almost the whole log on disk.
-    pub(super) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
+    pub(crate) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
         let Some(raft) = &self.raft else { return false };
         let is_far = !context.config.layout.is_near(node_of(id));
         raft.followers().any(|(follower, progress)| {
@@ -195,6 +195,7 @@ impl Replica {
         let me = replica_id(config.layout.me, config.disk);
         let Some(raft) = &self.raft else { return };
         if !config.recovers_without_quorum
+            || self.lacks_state()
             || self.best_survivor(step.clocks.time, step.context) != Some(me)
         {
             return;

@@ -160,7 +160,7 @@ impl Replica {
 
     fn position(&self) -> LogPosition {
         let index = match &self.snapshot_fetch {
-            Some(fetch) => fetch.applied(),
+            Some(fetch) => fetch.applied().max(self.log_start()),
             None => self.raft.as_ref().map_or(0, Raft::commit_index),
         };
         LogPosition {

@@ -55,8 +55,9 @@ impl Replica {
     /// Starts replicating to other regions when this replica becomes the leader, and stops when it no longer is.
     pub(in crate::node) fn follow_leadership(&mut self, clocks: ClockReading, context: &Context) {
         let rules = self.rules(context);
+        let is_leader = self.is_leader();
         let Some(raft) = &mut self.raft else { return };
-        if !raft.is_leader() {
+        if !is_leader {
             self.replicator = None;
             return;
         }

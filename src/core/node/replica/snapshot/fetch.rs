@@ -18,6 +18,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct SnapshotFetch {
     from: NodeId,
+    /// The last chunk, while it [waits for the log](super::missing_state).
+    held_chunk: Option<(Vec<SnapshotItem>, LogStart)>,
     /// The next chunk.
     chunk: u32,
     /// The last log entry in the snapshot; known with the first chunk.
@@ -71,9 +73,11 @@ impl SnapshotChunk {
 }
 
 impl SnapshotFetch {
+    /// `from` is this node itself while no sender is known.
     pub(super) fn new(from: NodeId) -> Self {
         Self {
             from,
+            held_chunk: None,
             chunk: 0,
             applied: 0,
             step: Step::Clearing,
@@ -160,6 +164,24 @@ impl SnapshotFetch {
 
     pub(super) fn is_ready(&self) -> bool {
         self.step == Step::Ready
+    }
+
+    /// Whether the last chunk has arrived.
+    pub(super) fn is_complete(&self) -> bool {
+        self.step == Step::Complete
+    }
+
+    pub(super) fn hold_chunk(&mut self, items: Vec<SnapshotItem>, end: LogStart) {
+        self.held_chunk = Some((items, end));
+    }
+
+    /// Where the log goes on after the chunk that is held.
+    pub(super) fn held_end(&self) -> Option<&LogStart> {
+        self.held_chunk.as_ref().map(|(_, end)| end)
+    }
+
+    pub(super) fn take_held_chunk(&mut self) -> Option<(Vec<SnapshotItem>, LogStart)> {
+        self.held_chunk.take()
     }
 
     /// Notes that the next chunk is requested from this node, and returns its number.

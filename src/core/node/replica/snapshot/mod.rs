@@ -1,11 +1,12 @@
 //! Snapshots: a replica that needs entries which the leader's log no longer has gets the leader's whole state, in chunks.
 
 pub(super) mod fetch;
+mod missing_state;
 pub(super) mod send;
 
 use sterna_consensus::LogStart;
 
-use crate::node::applier::StoreOp;
+use crate::node::applier::{SnapshotItem, StoreOp};
 use crate::node::context::Context;
 use crate::node::event::{Output, Report};
 use crate::node::layout::METADATA;
@@ -74,31 +75,41 @@ impl Replica {
     /// A new leader may still have the whole log, and send it. Then no snapshot is needed.
     pub(super) fn drop_needless_snapshot(&mut self, step: &mut StepContext<'_>) {
         let has_log = self.raft.as_ref().is_some_and(|raft| raft.last().index > 0);
-        if has_log && self.snapshot_fetch.take().is_some() && !self.disk.is_clearing() {
+        let has_whole_log = has_log && !self.lacks_state();
+
+        if has_whole_log && self.snapshot_fetch.take().is_some() && !self.disk.is_clearing() {
             self.clear(None, step);
         }
     }
 
     /// Requests the next chunk when the limit for copies allows it, or a late one again.
     pub(super) fn continue_snapshot(&mut self, step: &mut StepContext<'_>) {
-        let leader = self.leader();
+        let now = step.clocks.time;
+        let source = if self.lacks_state() {
+            self.state_source(now, step.context)
+        } else {
+            self.leader()
+        };
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        let now = step.clocks.time;
         let is_alive = |node| step.context.is_alive(node, now);
 
         // Until the first chunk has arrived, another sender costs nothing.
-        let from = leader
+        let from = source
             .filter(|_| !fetch.has_chunks())
             .unwrap_or(fetch.sender());
+        if from == step.layout().me {
+            return;
+        }
+
         let timeout = GroupTuning::of(step.layout(), self.partition).chunk_timeout;
         let is_late = is_alive(from) && fetch.is_late(now, timeout);
 
         // An earlier release reports no positions. It neither repeats a chunk, nor says that it cannot.
         let sender = step.context.replica_on(from);
         let can_repeat = sender.is_some_and(|it| self.positions.of(it).is_some());
-        let is_replaceable = !is_alive(from) && leader.is_some_and(is_alive);
+        let is_replaceable = !is_alive(from) && source.is_some_and(is_alive);
         if fetch.gives_up(now, is_replaceable) || is_late && fetch.has_chunks() && !can_repeat {
             return self.restart_snapshot(RestartCause::SenderSilent, step);
         }
@@ -156,10 +167,17 @@ impl Replica {
         chunk: SnapshotChunk,
         step: &mut StepContext<'_>,
     ) {
+        let log_start = self.log_start();
+        let lacks_state = self.lacks_state();
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
         if !fetch.awaits(chunk.from, chunk.chunk) {
+            return;
+        }
+
+        // The log does not go on from such a snapshot. Its sender drops it when this replica next reports its position.
+        if chunk.applied < log_start {
             return;
         }
         if fetch.has_chunks() && fetch.applied() != chunk.applied {
@@ -175,9 +193,21 @@ impl Replica {
             .copy_pace
             .count(step.clocks.time, chunk.bytes(), rate);
 
-        let install = StoreOp::Install(self.partition, chunk.items);
+        match chunk.end {
+            Some(end) if lacks_state => fetch.hold_chunk(chunk.items, end),
+            end => self.write_chunk(chunk.items, end, step),
+        }
+    }
+
+    fn write_chunk(
+        &mut self,
+        items: Vec<SnapshotItem>,
+        end: Option<LogStart>,
+        step: &mut StepContext<'_>,
+    ) {
+        let install = StoreOp::Install(self.partition, items);
         step.services.outputs.push(Output::Store(install));
-        if let Some(start) = chunk.end {
+        if let Some(start) = end {
             self.disk
                 .sync_store(AfterSync::BeginLog(start), step.services);
         }

@@ -1,0 +1,154 @@
+//! A replica that has its Raft log, but not the state that the log builds on. Its node has set a damaged database aside.
+//!
+//! The log and the vote are all that Raft needs, and the group may need this replica: if another member is away or has a new disk,
+//! there is no majority without it, and its log may have the only copy of a committed entry. So it goes on voting and appending, and
+//! copies only the state.
+//!
+//! It also wins an election if its log is the longest. Then it serves nothing, and the rest of the node does not count it as a leader.
+//! It sends its log to a voter that has a state, and hands over to that one.
+//!
+//! Nothing on the disk marks such a replica. The row that names the last applied entry comes last in a snapshot, so after a restart
+//! it is again a replica whose log begins after its state.
+
+use sterna_consensus::{LogIndex, ReplicaId};
+
+use crate::node::context::Context;
+use crate::node::layout::node_of;
+use crate::node::replica::Replica;
+use crate::node::services::StepContext;
+use crate::{NodeId, Time};
+
+use super::fetch::SnapshotFetch;
+
+/// A replica cannot compact its log while it applies nothing. So it lets the log grow to this multiple of the usual limit.
+const LOG_GROWTH_MAX: u64 = 2;
+
+impl Replica {
+    /// Whether this replica has compacted entries, and is still copying a state that contains them.
+    pub(in crate::node) fn lacks_state(&self) -> bool {
+        self.snapshot_fetch.is_some() && self.log_start() > 0
+    }
+
+    /// The last entry that was compacted.
+    pub(in crate::node::replica) fn log_start(&self) -> LogIndex {
+        self.raft.as_ref().map_or(0, |raft| raft.log_start().index)
+    }
+
+    /// Begins the copy, if the replica was opened without a state. One that still has its first entry simply applies its log again.
+    pub(in crate::node::replica) fn copy_missing_state(&mut self, step: &mut StepContext<'_>) {
+        if self.applied.state.last_applied.index >= self.log_start() {
+            return;
+        }
+
+        self.snapshot_fetch = Some(SnapshotFetch::new(step.layout().me));
+        self.catch_up.on_copy_begun();
+
+        // The store may have half of an earlier copy.
+        self.clear(None, step);
+    }
+
+    /// A member that can send the missing state, if possible the leader.
+    pub(in crate::node::replica) fn state_source(
+        &self,
+        now: Time,
+        context: &Context,
+    ) -> Option<NodeId> {
+        let raft = self.raft.as_ref()?;
+        let members = raft.membership().replicas();
+
+        let mut candidates = raft.leader().into_iter().chain(members);
+        let source = candidates.find(|id| self.has_usable_state(*id, now, context))?;
+        Some(node_of(source))
+    }
+
+    /// Whether another member is up, and has a state from which this replica's log goes on.
+    fn has_usable_state(&self, member: ReplicaId, now: Time, context: &Context) -> bool {
+        let node = node_of(member);
+        let is_up = context.is_alive(node, now) && context.replica_on(node) == Some(member);
+
+        let neighbour = context.neighbours.get(&node);
+        let is_empty = neighbour.is_some_and(|it| it.uninitialized.contains(&self.partition));
+
+        // Releases before 0.5.0 report no position.
+        let position = self.positions.of(member);
+        let is_recent = position.is_none_or(|it| !it.is_copying && it.index >= self.log_start());
+
+        is_up && !is_empty && is_recent
+    }
+
+    /// Whether all members are up, and none of them can send the missing state.
+    pub(in crate::node::replica) fn is_state_lost(&self, now: Time, context: &Context) -> bool {
+        let layout = &context.config.layout;
+        let mut members = layout.members(self.partition).iter();
+        let is_up = |node: &NodeId| context.replica_on(*node).is_some();
+        let fetch = self.snapshot_fetch.as_ref();
+
+        self.lacks_state()
+            && layout.is_own(self.partition)
+            && members.all(is_up)
+            && self.state_source(now, context).is_none()
+            && !fetch.is_some_and(SnapshotFetch::has_chunks)
+    }
+
+    /// If this replica has won an election without a state, hands over to a voter that has one.
+    pub(in crate::node::replica) fn hand_over_without_state(
+        &mut self,
+        now: Time,
+        context: &Context,
+    ) {
+        let Some(raft) = self.raft.as_ref().filter(|_| self.lacks_state()) else {
+            return;
+        };
+        if !raft.is_leader() || raft.is_transferring() {
+            return;
+        }
+
+        let mut voters = raft.membership().voters.iter().copied();
+        let successor = voters.find(|id| {
+            self.has_usable_state(*id, now, context) && self.has_caught_up(*id, context)
+        });
+
+        if let (Some(raft), Some(_)) = (&mut self.raft, successor) {
+            // If this fails, the next tick tries again.
+            _ = raft.transfer_leadership(successor);
+        }
+    }
+
+    /// Whether new entries must wait for the end of the copy, because the log would otherwise fill the memory. They are not written,
+    /// so the leader stops sending, and treats this replica like any other that is behind.
+    ///
+    /// The copy itself must not depend on such a write. So nothing waits while a leader must be elected, while the source has yet to
+    /// commit enough, or once the last chunk has arrived.
+    pub(in crate::node::replica) fn is_log_full(&self, now: Time, context: &Context) -> bool {
+        let (Some(raft), Some(fetch)) = (&self.raft, &self.snapshot_fetch) else {
+            return false;
+        };
+        let bytes_max = LOG_GROWTH_MAX * context.config.log_bytes_of(self.partition);
+
+        self.lacks_state()
+            && raft.log_bytes() > bytes_max
+            && self.leader().is_some()
+            && !fetch.is_complete()
+            && self.state_source(now, context).is_some()
+    }
+
+    /// Writes the last chunk once the log on disk has the entry at which the snapshot was taken.
+    ///
+    /// In the other order, a crash would leave a state that is ahead of its log, or that belongs to other entries. In this order, it
+    /// leaves a replica without a state, which copies it again.
+    pub(in crate::node::replica) fn complete_state(&mut self, step: &mut StepContext<'_>) {
+        let (Some(raft), Some(fetch)) = (&mut self.raft, &mut self.snapshot_fetch) else {
+            return;
+        };
+        let Some(end) = fetch.held_end() else { return };
+
+        // This does nothing if the log has committed that entry. A leader has it, and commits it with its first own entry.
+        let position = end.position;
+        raft.install_snapshot(end.clone(), position.term);
+
+        let is_on_disk = raft.commit_index().min(raft.durable_index()) >= position.index;
+        if is_on_disk && let Some((items, end)) = fetch.take_held_chunk() {
+            self.write_chunk(items, Some(end), step);
+        }
+    }
+}
