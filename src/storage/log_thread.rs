@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use flume::RecvTimeoutError;
 use sterna_consensus::Persist;
 use sterna_core::PartitionId;
 use sterna_core::node::Input;
@@ -17,11 +18,17 @@ use super::sync_latency::SyncLatency;
 use super::wal::Wal;
 use super::writer::GROUP_COMMIT_MAX;
 
+/// If no further write follows within this time, the log is [sealed](Wal::seal). That costs a sync, for which the next write may have
+/// to wait.
+const SEAL_AFTER: Duration = Duration::from_secs(1);
+
 /// Work for the [`LogThread`].
 #[derive(Debug)]
 pub(super) enum LogRequest {
     /// Append these writes and sync them.
     Append(Vec<(PartitionId, Persist)>),
+    /// Sync a mark after the last write.
+    Seal,
     /// Give back disk space that the logs do not need.
     Trim,
     /// Complete the queued work, and end the thread.
@@ -31,6 +38,8 @@ pub(super) enum LogRequest {
 /// Appends to the write-ahead log.
 pub(super) struct LogThread {
     wal: Wal,
+    /// Whether a sync mark follows the last write.
+    is_sealed: bool,
     emulated_disk: Option<EmulatedDisk>,
     latency: SyncLatency,
     shared: Arc<StoreState>,
@@ -40,6 +49,7 @@ impl LogThread {
     pub(super) fn new(wal: Wal, shared: Arc<StoreState>) -> Self {
         Self {
             wal,
+            is_sealed: false,
             emulated_disk: EmulatedDisk::from_environment(),
             latency: SyncLatency::default(),
             shared,
@@ -49,13 +59,15 @@ impl LogThread {
     pub(super) fn run(mut self, queue: &flume::Receiver<LogRequest>) {
         self.shared.watch_thread();
         let mut is_stopping = false;
-        while !is_stopping && let Ok(first) = queue.recv() {
-            let (mut writes, mut must_trim) = (Vec::new(), false);
+        while !is_stopping {
+            let first = self.next(queue);
+            let (mut writes, mut must_trim, mut must_seal) = (Vec::new(), false, false);
             // Group commit: everything that is queued shares one sync.
             let more = queue.try_iter().take(GROUP_COMMIT_MAX);
             for request in iter::once(first).chain(more) {
                 match request {
                     LogRequest::Append(more) => writes.extend(more),
+                    LogRequest::Seal => must_seal = true,
                     LogRequest::Trim => must_trim = true,
                     LogRequest::Stop => is_stopping = true,
                 }
@@ -65,11 +77,31 @@ impl LogThread {
             if must_trim && result.is_ok() {
                 result = self.wal.trim();
             }
+            if (must_seal || is_stopping) && result.is_ok() {
+                result = self.seal();
+            }
             self.shared.watchdog.log.set(None);
             if let Err(error) = result {
                 return self.shared.fail(&error);
             }
         }
+    }
+
+    fn next(&self, queue: &flume::Receiver<LogRequest>) -> LogRequest {
+        if self.is_sealed {
+            return queue.recv().unwrap_or(LogRequest::Stop);
+        }
+
+        match queue.recv_timeout(SEAL_AFTER) {
+            Ok(request) => request,
+            Err(RecvTimeoutError::Timeout) => LogRequest::Seal,
+            Err(RecvTimeoutError::Disconnected) => LogRequest::Stop,
+        }
+    }
+
+    fn seal(&mut self) -> Result<(), Error> {
+        self.is_sealed = true;
+        self.wal.seal()
     }
 
     fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<(), Error> {
@@ -81,6 +113,7 @@ impl LogThread {
         let started = Instant::now();
         let bytes = self.wal.append(writes)?;
         let time = self.finish_sync(started, bytes);
+        self.is_sealed = false;
 
         let counters = &self.shared.counters;
         counters.syncs.fetch_add(1, Relaxed);
@@ -95,7 +128,7 @@ impl LogThread {
         if self.latency.needs_probe() {
             let started = Instant::now();
             self.shared.watchdog.log.set(Some(started));
-            self.wal.probe()?;
+            self.seal()?;
             self.latency.on_sync(0, self.finish_sync(started, 0));
         }
 

@@ -6,6 +6,10 @@
 //! A file is a sequence of records. The checksum of a record covers the number of its file and its offset, so old bytes in a reused
 //! file never pass for a record. Reading ends at the first incomplete or damaged record. After a restart the log continues in a new
 //! file, because old records may follow the end of the last one.
+//!
+//! A power failure may tear the last write in any way, so a bad record alone proves nothing, even if good ones follow it. But each
+//! write begins with a *sync mark*, and begins only when the last one is synced. So a bad record before a mark was once whole on the
+//! disk, and may have been acknowledged: it is damaged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -24,10 +28,14 @@ use super::error::{engine_error, file_error};
 use super::tail::{Tail, TailFile};
 use super::{Error, file};
 
+/// The directory of the log in a store.
+pub(super) const LOG_DIRECTORY: &str = "consensus";
 /// The version of the record format.
 const VERSION: u8 = 1;
 /// The header of a record: its length (4 bytes) and checksum (8 bytes).
 const HEADER_BYTES: usize = 12;
+/// A sync mark has a header, the version, its variant, and two numbers of up to ten bytes.
+const SYNC_MARK_BYTES_MAX: usize = HEADER_BYTES + 22;
 /// A file of this length gets no further records.
 pub(super) const FILE_BYTES_FULL: u64 = 32 << 20;
 /// Zeros that are written ahead of the records, because a sync is faster when it does not allocate blocks.
@@ -50,8 +58,9 @@ const SPARES: [&str; 8] = [
 
 #[derive(Serialize, Deserialize)]
 enum Record {
-    /// The first record of a file: the number and length of the previous file.
-    PreviousFile(u64, u64),
+    /// The sync mark, with the number and length of the previous file. Releases before 0.6.0 write it only at the beginning of a file,
+    /// but accept it anywhere.
+    SyncMark(u64, u64),
     /// A write of one partition.
     Write {
         partition: PartitionId,
@@ -72,6 +81,8 @@ pub(super) struct Wal {
     file: File,
     number: u64,
     length: u64,
+    /// The end of the file before this one.
+    previous: Tail,
     /// The allocated length of the file.
     allocated: u64,
     /// What is left of [`WRITES_WITHOUT_ZEROS`].
@@ -136,13 +147,14 @@ impl Wal {
             file,
             number,
             length: 0,
+            previous: end,
             last_indexes: LastIndexes::new(),
             old_files,
             tail,
             groups: replay.finish()?,
             buffer: BytesMut::new(),
         };
-        wal.begin_file(end)?;
+        wal.begin_file()?;
         Ok(wal)
     }
 
@@ -164,6 +176,7 @@ impl Wal {
     /// Returns how many bytes they took.
     pub(super) fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<u64, Error> {
         let mut bytes = std::mem::take(&mut self.buffer);
+        self.add_sync_mark(&mut bytes);
         for (partition, persist) in writes {
             self.add(partition, &persist, &mut bytes);
             self.groups.entry(partition).or_default().write(persist);
@@ -179,6 +192,12 @@ impl Wal {
             self.next_file()?;
         }
         Ok(length)
+    }
+
+    fn add_sync_mark(&self, out: &mut BytesMut) {
+        debug_assert!(out.is_empty(), "all before a mark must be synced");
+        let mark = Record::SyncMark(self.previous.source, self.previous.position);
+        self.encode(&mark, out);
     }
 
     fn add(&mut self, partition: PartitionId, persist: &Persist, out: &mut BytesMut) {
@@ -221,12 +240,11 @@ impl Wal {
         Ok(())
     }
 
-    /// Syncs a few zeros after the last record, to measure the latency of the disk.
-    pub(super) fn probe(&self) -> Result<(), Error> {
-        let written = self.file.write_all_at(&[0; HEADER_BYTES], self.length);
-        written
-            .and_then(|()| self.file.sync_data())
-            .map_err(write_error)
+    /// Syncs only a mark. From then on, damage in the last write cannot pass for a torn write.
+    pub(super) fn seal(&mut self) -> Result<(), Error> {
+        let mut bytes = BytesMut::new();
+        self.add_sync_mark(&mut bytes);
+        self.sync(&bytes)
     }
 
     /// The end of the newest file.
@@ -257,11 +275,10 @@ impl Wal {
     }
 
     /// Writes the state of all partitions without their entries, so that older files are needed only for entries.
-    fn begin_file(&mut self, previous: Tail) -> Result<(), Error> {
+    fn begin_file(&mut self) -> Result<(), Error> {
         debug_assert_eq!(self.length, 0, "this is the first record of a file");
         let mut bytes = BytesMut::new();
-        let previous = Record::PreviousFile(previous.source, previous.position);
-        self.encode(&previous, &mut bytes);
+        self.add_sync_mark(&mut bytes);
         for (&partition, saved) in &self.groups {
             let record = Record::Write {
                 partition,
@@ -283,12 +300,12 @@ impl Wal {
         let path = path(&self.directory, self.number);
         let last_indexes = std::mem::take(&mut self.last_indexes);
         self.old_files.push_back((path, last_indexes));
-        let end = self.end();
+        self.previous = self.end();
         self.number += 1;
         self.file = create(&self.directory, self.number).map_err(write_error)?;
         self.allocated = self.file.metadata().map_err(write_error)?.len();
         self.length = 0;
-        self.begin_file(end)
+        self.begin_file()
     }
 
     /// Rewrites the logs that still need the oldest file, if they are small or there are too many files. Returns whether it did.
@@ -323,6 +340,7 @@ impl Wal {
     /// Writes some logs again, so that they need no old file.
     fn rewrite(&mut self, partitions: &[PartitionId]) -> Result<(), Error> {
         let mut bytes = BytesMut::new();
+        self.add_sync_mark(&mut bytes);
         for &partition in partitions {
             let Some(saved) = self.groups.get(&partition) else {
                 continue;
@@ -355,6 +373,7 @@ impl Wal {
         }
         self.next_file()?;
         self.rewrite(&all)?;
+        self.seal()?;
         self.release_files().map_err(write_error)?;
         self.remove_spares().map_err(write_error)
     }
@@ -451,13 +470,13 @@ impl Replay {
             offset = next;
             match record {
                 // The oldest remaining file has no predecessor to compare with.
-                Record::PreviousFile(source, position)
+                Record::SyncMark(source, position)
                     if previous.source > 0 && previous != (Tail { source, position }) =>
                 {
                     let what = "a file of the write-ahead log ends too early";
                     return Err(Error::Corrupt { what });
                 }
-                Record::PreviousFile(..) => {}
+                Record::SyncMark(..) => {}
                 Record::Write {
                     partition,
                     hard_state,
@@ -476,6 +495,12 @@ impl Replay {
                 }
             }
         }
+
+        if has_sync_mark_after(number, bytes, offset) {
+            let what = "a record of the write-ahead log is damaged, although it was synced";
+            return Err(Error::Corrupt { what });
+        }
+
         self.end = Tail {
             source: number,
             position: offset as u64,
@@ -506,6 +531,24 @@ impl Replay {
         });
         saved.collect()
     }
+}
+
+/// Whether a file has a sync mark after this offset. The lengths of the records on the way may be damaged, so this searches for the
+/// bytes with which all marks of the file begin. A value that has the same bytes lacks the checksum.
+fn has_sync_mark_after(file: u64, bytes: &[u8], offset: usize) -> bool {
+    // The last byte is the length of the previous file, which may be gone.
+    let mut prefix = codec::encode(VERSION, &Record::SyncMark(file.saturating_sub(1), 0));
+    prefix.pop();
+
+    let bodies = bytes.get(offset + HEADER_BYTES..).unwrap_or_default();
+    memchr::memmem::find_iter(bodies, &prefix).any(|distance| {
+        let start = offset + distance;
+
+        // Otherwise each false match could cost the checksum of a long record.
+        let end = bytes.len().min(start + SYNC_MARK_BYTES_MAX);
+        let until_end = bytes.get(..end).unwrap_or_default();
+        record_body(file, until_end, start).is_some()
+    })
 }
 
 /// The record at an offset, and the offset of the next one. `None` if the record is incomplete or damaged.
@@ -684,7 +727,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_write_gets_no_zeros_and_a_probe_changes_no_log() {
+    fn a_large_write_gets_no_zeros_and_a_seal_changes_no_log() {
         let directory = tempfile::tempdir().unwrap();
         for index in 0..3 {
             let mut wal = open(directory.path()).unwrap();
@@ -695,7 +738,7 @@ mod tests {
             let large = append_entry(index, 2 * PREALLOCATED_BYTES);
             wal.append(vec![(partition(0), large)]).unwrap();
             assert_eq!(wal.file.metadata().unwrap().len(), wal.length);
-            wal.probe().unwrap();
+            wal.seal().unwrap();
         }
     }
 
@@ -732,17 +775,67 @@ mod tests {
         open(directory)
     }
 
+    /// The file `tail` is not synced, so a power failure may take it back to any earlier write.
+    #[test]
+    fn a_flipped_bit_before_a_later_sync_is_damage_without_the_tail() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut wal = open(directory.path()).unwrap();
+        append(&mut wal, 3);
+        let length = usize::try_from(wal.length).unwrap();
+        wal.seal().unwrap();
+
+        let mut bytes = fs::read(path(directory.path(), 1)).unwrap();
+        bytes.truncate(length + 100);
+        for bit in 0..8 * length {
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let read = Replay::default().read(1, &bytes);
+            assert!(matches!(read, Err(Error::Corrupt { .. })), "bit {bit}");
+            bytes[bit / 8] ^= 1 << (bit % 8);
+        }
+
+        drop(wal);
+        fs::remove_file(directory.path().join("tail")).unwrap();
+        let corrupt = damage(directory.path(), 1, 200).err();
+        assert!(matches!(corrupt, Some(Error::Corrupt { .. })));
+    }
+
+    /// The pages of one write reach the disk in any order.
+    #[test]
+    fn a_hole_in_the_last_write_is_no_damage() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut wal = Wal::open(directory.path(), FILE_BYTES_FULL).unwrap();
+        append(&mut wal, 3);
+        let synced = usize::try_from(wal.length).unwrap();
+
+        // This command is a copy of the file, with all its marks.
+        let file = fs::read(path(directory.path(), 1)).unwrap();
+        let mut copy = append_entry(0, 0);
+        copy.log.as_mut().unwrap().entries[0].payload =
+            Payload::Command(file[..synced].to_vec().into());
+        let writes = vec![(partition(1), append_entry(0, 50)), (partition(2), copy)];
+        wal.append(writes).unwrap();
+
+        let length = usize::try_from(wal.length).unwrap();
+        let whole = fs::read(path(directory.path(), 1)).unwrap();
+        for hole in synced..length - 16 {
+            let mut torn = whole[..length].to_vec();
+            torn[hole..hole + 16].fill(0);
+
+            let mut replay = Replay::default();
+            replay.read(1, &torn).unwrap();
+            assert_eq!(replay.finish().unwrap()[&partition(0)].entries.len(), 3);
+        }
+    }
+
     #[test]
     fn damage_is_never_taken_for_the_end() {
         let directory = tempfile::tempdir().unwrap();
-        append(&mut open(directory.path()).unwrap(), 30);
-        let last = files(directory.path())
-            .unwrap()
-            .into_keys()
-            .next_back()
-            .unwrap();
+        let mut wal = open(directory.path()).unwrap();
+        append(&mut wal, 30);
+        let (last, length) = (wal.number, wal.length);
+        drop(wal);
         assert!(last > 1);
-        let lost = damage(directory.path(), last, 60).err();
+        let lost = damage(directory.path(), last, length - 1).err();
         assert!(matches!(lost, Some(Error::Lost { .. })), "{lost:?}");
         let directory = tempfile::tempdir().unwrap();
         append(&mut open(directory.path()).unwrap(), 30);
