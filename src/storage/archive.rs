@@ -25,8 +25,12 @@ pub(super) struct ArchiveFiles {
 impl ArchiveFiles {
     pub(super) fn new(data: &Path) -> Self {
         Self {
-            directory: data.join(file::STORE).join("archive"),
+            directory: Self::directory_in(&data.join(file::STORE)),
         }
+    }
+
+    pub(super) fn directory_in(store: &Path) -> PathBuf {
+        store.join("archive")
     }
 
     /// All segments, in order.

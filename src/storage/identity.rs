@@ -3,9 +3,10 @@
 use sterna_core::node::DiskId;
 use sterna_core::{ColumnFamily, NodeId};
 
-use super::Error;
 use super::buffer::Change;
+use super::engine::Engine;
 use super::tail::{Tail, strip_checksum};
+use super::{Error, StoreOptions};
 
 /// The key of the [`StoreIdent`].
 pub(super) const IDENTITY: &[u8] = b"i";
@@ -20,6 +21,22 @@ pub(super) struct StoreIdent {
 }
 
 impl StoreIdent {
+    /// Writes the first batch of a new database. It is synced before any other node learns the disk id.
+    pub(super) fn create(
+        engine: &Engine,
+        options: &StoreOptions,
+        disk: DiskId,
+    ) -> Result<Self, Error> {
+        let identity = Self {
+            node: options.node,
+            partitions: options.partitions,
+            disk,
+            number: 1,
+        };
+        engine.commit([identity.change()], identity.tail())?;
+        Ok(identity)
+    }
+
     fn to_bytes(&self) -> Vec<u8> {
         let mut out = self.node.0.to_be_bytes().to_vec();
         out.extend(self.partitions.to_be_bytes());

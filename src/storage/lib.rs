@@ -26,6 +26,7 @@ pub mod file;
 mod gaps;
 mod identity;
 mod journal;
+mod kept_log;
 mod lock;
 mod log_thread;
 mod lost;

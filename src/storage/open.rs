@@ -4,19 +4,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Bytes;
-use sterna_consensus::Saved;
+use sterna_consensus::{LogIndex, Saved};
 use sterna_core::node::DiskId;
+use sterna_core::state::{Records, State};
 use sterna_core::{
-    ColumnFamily, Disk, NodeId, Order, PartitionId, Read, SegmentId, Span, StoreError, Visit,
+    ColumnFamily, Disk, Order, PartitionId, Read, SegmentId, Span, StoreError, Visit,
 };
 
 use super::archive::ArchiveFiles;
 use super::engine::Engine;
 use super::engine_snapshot::EngineSnapshot;
-use super::file::STORE;
 use super::identity::{IDENTITY, StoreIdent};
+use super::kept_log::{self, KeptLog};
 use super::wal::{FILE_BYTES_FULL, Wal};
-use super::{CacheSize, Error};
+use super::{Error, StoreOptions};
 
 /// An open store whose threads do not run yet.
 pub struct StoreFiles {
@@ -36,16 +37,25 @@ impl std::fmt::Debug for StoreFiles {
 }
 
 impl StoreFiles {
-    /// Opens the store in a data directory. Creates it if it does not exist. Repairs nothing.
-    pub(super) fn open(
+    /// Creates a store that goes on with the log of the one at `aside`, and has no state.
+    pub(super) fn create_around(
+        log: &KeptLog,
+        aside: &Path,
         data: &Path,
-        node: NodeId,
-        partitions: u16,
-        cache: CacheSize,
-    ) -> Result<Self, Error> {
-        let engine = Engine::open(data, cache)?;
+        options: &StoreOptions,
+    ) -> Result<(), Error> {
+        let engine = Engine::open(data, options.cache)?;
+
+        // The log comes first. With the old disk id and an empty log, this node would vote again in terms in which it has voted.
+        log.attach(data, aside)?;
+        StoreIdent::create(&engine, options, log.disk).map(drop)
+    }
+
+    /// Opens the store in a data directory. Creates it if it does not exist. Repairs nothing.
+    pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<Self, Error> {
+        let engine = Engine::open(data, options.cache)?;
         let stored = engine.snapshot().get(ColumnFamily::Meta, IDENTITY)?;
-        let log = data.join(STORE).join("consensus");
+        let log = kept_log::log_path(data);
         if stored.is_some() && !Wal::exists(&log)? {
             let what = "the write-ahead log is missing".to_owned();
             return Err(Error::Lost { what });
@@ -58,22 +68,12 @@ impl StoreFiles {
                 let what = "the store is empty, but was not empty before".to_owned();
                 return Err(Error::Lost { what });
             }
-            None => {
-                let identity = StoreIdent {
-                    node,
-                    partitions,
-                    disk: DiskId(fastrand::u32(1..)),
-                    number: 1,
-                };
-                // Synced before any other node learns the disk id.
-                engine.commit([identity.change()], identity.tail())?;
-                identity
-            }
+            None => StoreIdent::create(&engine, options, DiskId(fastrand::u32(1..)))?,
         };
-        if identity.node != node {
+        if identity.node != options.node {
             return Err(Error::OtherNode(identity.node));
         }
-        if identity.partitions != partitions {
+        if identity.partitions != options.partitions {
             let what = "it was written with another number of partitions";
             return Err(Error::Foreign { what });
         }
@@ -82,17 +82,56 @@ impl StoreFiles {
             let what = format!("{} batches are missing", tail.position - identity.number);
             return Err(Error::Lost { what });
         }
-        Ok(Self {
+
+        let files = Self {
             snapshot: engine.snapshot(),
             engine,
             wal,
             segments: ArchiveFiles::new(data).list()?,
             identity,
             lost: BTreeSet::new(),
-        })
+        };
+        if let Some(partition) = files.find_short_log(&options.own_partitions)? {
+            kept_log::disown(data)?;
+            let what = format!("the log of {partition} lacks entries that were applied");
+            return Err(Error::Lost { what });
+        }
+
+        kept_log::write_owner(data, options.node, files.disk())?;
+        Ok(files)
     }
 
-    /// The id of the disk. A new or replaced store has a new one.
+    /// A partition whose state is ahead of its log. Only synced entries are applied, so the log has lost some.
+    fn find_short_log(&self, own: &[PartitionId]) -> Result<Option<PartitionId>, Error> {
+        let groups = self.wal.groups();
+
+        for &partition in BTreeSet::from_iter(own.iter().chain(groups.keys())) {
+            let last = match groups.get(&partition) {
+                // The store may have a snapshot whose log has not begun. The replica deletes that.
+                Some(saved) if saved.has_no_log() => continue,
+                Some(saved) => saved.log_start.position.index + saved.entries.len() as u64,
+                None => 0,
+            };
+            if self.applied_index(partition)? > last {
+                return Ok(Some(partition));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a partition has a log, and has not yet copied the state that the log builds on.
+    pub(super) fn lacks_state(&self, partition: PartitionId) -> Result<bool, Error> {
+        let saved = self.wal.groups().get(&partition);
+        let start = saved.map_or(0, |saved| saved.log_start.position.index);
+        Ok(self.applied_index(partition)? < start)
+    }
+
+    fn applied_index(&self, partition: PartitionId) -> Result<LogIndex, Error> {
+        let state = State::load(partition, &Records::open(partition, self)?)?;
+        Ok(state.last_applied.index)
+    }
+
+    /// The id of the disk. A store with a new log has a new one.
     pub fn disk(&self) -> DiskId {
         self.identity.disk
     }

@@ -1,5 +1,5 @@
 //! Opens the store of a data directory. A damaged store is moved aside if other replicas have all its data. Otherwise the node refuses
-//! to start.
+//! to start. If its write-ahead log is intact, the new store [goes on with that](super::kept_log).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -10,9 +10,10 @@ use sterna_core::state::audit;
 
 use super::damage::{self, DataState};
 use super::file::{self, STORE};
+use super::kept_log::KeptLog;
 use super::open::StoreFiles;
 use super::store::WhenDamaged;
-use super::tail::Tail;
+use super::tail::{self, Tail};
 use super::{Error, StoreOptions, lock, lost, release, supervise};
 
 /// Time limit for opening. It includes reading the journal.
@@ -24,6 +25,7 @@ const VERIFY_MAX: Duration = Duration::from_hours(24);
 /// Opens a store. The process may be killed meanwhile: the next start begins again.
 pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Error> {
     lock::check_database(data)?;
+    tail::restore_from_store(data)?;
     if options.when_damaged != WhenDamaged::StartEmpty && is_store_gone(data)? {
         tracing::error!(
             directory = %lock::real_path(data).display(),
@@ -46,6 +48,12 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
             try_open(data, options).or_else(|error| replace_if_damaged(data, options, error))?
         }
     };
+    if options.when_damaged == WhenDamaged::StartEmpty && awaits_state(&opened, options)? {
+        drop(opened);
+        let reason = "its database was damaged, and the data has not been copied yet";
+        opened = replace(data, options, reason)?;
+    }
+
     opened.lost = match options.when_damaged {
         WhenDamaged::StartEmpty => lost::remove(data).map(|()| BTreeSet::new()),
         WhenDamaged::Refuse | WhenDamaged::Replace => {
@@ -59,6 +67,17 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
     Ok(opened)
 }
 
+/// Whether a replica has kept its log and still lacks its state. If no other one has that, its Raft group can never serve again, and
+/// only nodes with new disk ids can found another.
+fn awaits_state(opened: &StoreFiles, options: &StoreOptions) -> Result<bool, Error> {
+    for &partition in &options.own_partitions {
+        if opened.lacks_state(partition)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether there is no store although there was one.
 fn is_store_gone(data: &Path) -> Result<bool, Error> {
     let exists = file::exists(&data.join(STORE))?;
@@ -66,10 +85,9 @@ fn is_store_gone(data: &Path) -> Result<bool, Error> {
 }
 
 fn try_open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Error> {
-    let (directory, node, partitions) = (data.to_owned(), options.node, options.partitions);
-    let cache = options.cache;
+    let (directory, options) = (data.to_owned(), options.clone());
     supervise::run(data, "open the store", OPEN_MAX, move || {
-        StoreFiles::open(&directory, node, partitions, cache)
+        StoreFiles::open(&directory, &options)
     })
 }
 
@@ -124,12 +142,27 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
         let reason = reason.to_owned();
         return Err(Error::Damaged { reason, advice });
     }
+
+    let kept_log = match options.when_damaged {
+        WhenDamaged::Replace => KeptLog::take(data, options.node)?,
+        WhenDamaged::StartEmpty | WhenDamaged::Refuse => None,
+    };
+    if kept_log.is_some() {
+        tail::save_in_store(data)?;
+    }
+
     let aside = damage::set_aside(data, reason)?;
+    let how = if let Some(log) = &kept_log {
+        StoreFiles::create_around(log, &aside, data, options)?;
+        "keeps its Raft log and its votes,"
+    } else {
+        "starts empty"
+    };
     tracing::error!(
         found = reason,
         aside = %lock::real_path(&aside).display(),
-        "the store is damaged: it was set aside, and this node starts empty and copies the data from its peers. Keep \
-         the old store until `sterna verify` succeeds"
+        "the store is damaged: it was set aside, and this node {how} and copies the data from its peers. Keep the old store until \
+         `sterna verify` succeeds"
     );
     try_open(data, options)
 }

@@ -482,8 +482,11 @@ impl Running {
 
     /// Fills the first partition, and waits until only tables have its rows.
     fn fill(&mut self, keys: Range<u32>, value_bytes: usize) {
-        let logs = [FIRST, SECOND].map(|partition| (partition, append_entry(0, 0)));
-        self.store.write_logs(logs.into());
+        // A log that is shorter than what was applied would be damage.
+        for after in 0..3 {
+            let logs = [FIRST, SECOND].map(|partition| (partition, append_entry(after, 0)));
+            self.store.write_logs(logs.into());
+        }
 
         self.run(FIRST, vec![puts(FIRST, keys, value_bytes)]);
         self.run(SECOND, vec![puts(SECOND, 0..1, 1)]);

@@ -64,7 +64,7 @@ pub fn abort(_reason: &str) {
 pub enum WhenDamaged {
     /// Refuse to open it, because no other node has all of its data.
     Refuse,
-    /// Set it aside and begin with an empty one, which other nodes fill.
+    /// Set it aside and begin with an empty one, which other nodes fill. An intact Raft log is kept.
     Replace,
     /// Replace it even if no other node has the data: an operator has accepted the loss.
     StartEmpty,

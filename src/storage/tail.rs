@@ -79,6 +79,21 @@ impl Tail {
     }
 }
 
+/// Copies the database's file into its store, which is about to be set aside. A new store on the same log has the same disk id, so
+/// its file would pass for that of the old one.
+pub(super) fn save_in_store(data: &Path) -> Result<(), Error> {
+    let store = data.join(file::STORE);
+    let tail = Tail::read(data)?.unwrap_or_default();
+    file::replace(&store, NAME, &tail.to_bytes()).map_err(file_error("write to", &store))
+}
+
+/// If a store was moved back, uses the file that it has brought along.
+pub(super) fn restore_from_store(data: &Path) -> Result<(), Error> {
+    let saved = data.join(file::STORE).join(NAME);
+    let moved = std::fs::rename(&saved, data.join(NAME));
+    file::ignore_missing(moved).map_err(file_error("move", &saved))
+}
+
 /// The bytes before the checksum at the end, if it is correct.
 pub(super) fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (head, sum) = bytes.split_last_chunk::<8>()?;

@@ -98,7 +98,7 @@ pub(super) fn new_engine() -> (TempDir, Engine) {
 }
 
 /// A data directory with an empty, closed store.
-fn new_store() -> TempDir {
+pub(super) fn new_store() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), WhenDamaged::Replace).unwrap());
     directory
@@ -154,7 +154,7 @@ fn a_store_that_has_lost_batches_is_refused() {
     };
     engine.commit([], tail).unwrap();
     drop(engine);
-    let opened = StoreFiles::open(directory.path(), NodeId(1), 16, CacheSize::MIN);
+    let opened = StoreFiles::open(directory.path(), &options(WhenDamaged::Refuse));
     assert!(matches!(opened, Err(Error::Lost { .. })), "{opened:?}");
 }
 
@@ -201,9 +201,9 @@ pub(super) const fn partition(index: u16) -> PartitionId {
     }
 }
 
-const OWN: [PartitionId; 2] = [partition(0), partition(1)];
+pub(super) const OWN: [PartitionId; 2] = [partition(0), partition(1)];
 
-fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
+pub(super) fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
     Store::open(&DataDir::lock(data)?, &options(when_damaged))
 }
 
