@@ -231,13 +231,19 @@ impl Engine {
     }
 }
 
-/// Checks that all column families are there. The engine would create a missing one anew, and delete what it does not know.
+/// Checks that all column families are there, with intact lists of their tables. The engine would create a missing one anew, and delete what it does not know.
 fn check_families(store: &Path) -> Result<(), Error> {
     // Keyspace 0 has the engine's own metadata.
     for index in 0..=FAMILIES.len() {
-        let current = store.join(format!("keyspaces/{index}/current"));
-        if !file::exists(&current)? {
+        let tree = store.join(format!("keyspaces/{index}"));
+        if !file::exists(&tree.join("current"))? {
             let what = "a column family is missing";
+            return Err(Error::Corrupt { what });
+        }
+
+        let is_intact = lsm::has_intact_manifest(&tree).map_err(fjall::Error::Io);
+        if !is_intact.map_err(engine_error("read the list of tables"))? {
+            let what = "the list of a column family's tables fails its checksum";
             return Err(Error::Corrupt { what });
         }
     }

@@ -374,6 +374,34 @@ fn a_missing_column_family_is_found_before_the_engine_opens() {
     }
 }
 
+/// The engine would believe most of these lists.
+#[test]
+fn a_flipped_bit_in_the_list_of_tables_is_found() {
+    let (directory, engine) = new_engine();
+    write(&engine, b"a", Some(b"1"));
+    write(&engine, b"b", Some(b"2"));
+    engine.flush().unwrap();
+    drop(engine);
+
+    let tree = directory.path().join("store/keyspaces/1");
+    let current = fs::read(tree.join("current")).unwrap();
+    let number = u64::from_le_bytes(*current.first_chunk().unwrap());
+    let manifest = tree.join(format!("v{number}"));
+    let intact = fs::read(&manifest).unwrap();
+
+    for at in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[at] ^= 1;
+        fs::write(&manifest, damaged).unwrap();
+
+        let found = Engine::open(directory.path(), CacheSize::MIN).err();
+        assert!(
+            matches!(found, Some(Error::Corrupt { .. })),
+            "{at}: {found:?}"
+        );
+    }
+}
+
 /// The log has entries, so there was data.
 #[test]
 fn a_store_without_journal_and_tail_is_not_new() {

@@ -5,6 +5,7 @@
 //!
 //! This relies on the source of fjall 3.1.13 and lsm-tree 3.1.10. `docs/internals/storage-engine.md` says what to check before an upgrade.
 
+mod manifest;
 mod settings;
 mod strategy;
 mod view;
@@ -20,6 +21,7 @@ use super::disposal::Disposal;
 use super::pacing::Pacer;
 use super::shape::{LAST_LEVEL, Shape, TableShape, share};
 
+pub(super) use manifest::has_intact_manifest;
 pub(super) use settings::{has_partitioned_indexes, partition_indexes};
 pub(super) use strategy::Merge;
 pub(super) use view::View;
