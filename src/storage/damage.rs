@@ -92,12 +92,8 @@ fn system_error(cause: &fjall::Error) -> Option<&io::Error> {
     None
 }
 
-/// What Linux reports for data that the medium or the file system has lost: EIO, ENODATA, EBADMSG, EILSEQ, EUCLEAN, EREMOTEIO.
-const MEDIUM_ERRORS: [i32; 6] = [5, 61, 74, 84, 117, 121];
-
 /// Whether a failed read means that data is wrong or missing. Most errors are transient: no memory, file descriptors or network.
 fn is_loss(cause: &io::Error) -> bool {
-    let is_medium_error = |number| MEDIUM_ERRORS.contains(&number);
     // A file of the store is missing, truncated, or malformed.
     let kinds = [
         ErrorKind::NotFound,
@@ -108,7 +104,7 @@ fn is_loss(cause: &io::Error) -> bool {
         ErrorKind::IsADirectory,
         ErrorKind::NotADirectory,
     ];
-    cause.raw_os_error().is_some_and(is_medium_error) || kinds.contains(&cause.kind())
+    file::is_medium_error(cause) || kinds.contains(&cause.kind())
 }
 
 /// The content of the mark.
@@ -215,7 +211,7 @@ mod tests {
         // EINTR, EAGAIN, ENOMEM, EACCES, ENFILE, EMFILE, ENOSPC, EROFS, ETIMEDOUT, ESTALE, EDQUOT.
         let transient =
             [4, 11, 12, 13, 23, 24, 28, 30, 110, 116, 122].map(|it| (it, DataState::Intact));
-        let medium = MEDIUM_ERRORS.map(|it| (it, DataState::Damaged));
+        let medium = file::MEDIUM_ERRORS.map(|it| (it, DataState::Damaged));
         for (number, state) in transient.into_iter().chain(medium) {
             assert_eq!(engine("read", io(number)), state, "{number}");
             assert_eq!(engine("read", hidden(number)), state, "{number}");

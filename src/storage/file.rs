@@ -13,15 +13,29 @@ use super::error::file_error;
 /// The directory of the store in the data directory.
 pub const STORE: &str = "store";
 
+/// What Linux reports for data that the medium or the file system has lost: EIO, ENODATA, EBADMSG, EILSEQ, EUCLEAN, EREMOTEIO.
+pub(super) const MEDIUM_ERRORS: [i32; 6] = [5, 61, 74, 84, 117, 121];
+
+/// Whether a read has failed because the medium or the file system has lost the data.
+pub fn is_medium_error(error: &io::Error) -> bool {
+    let number = error.raw_os_error();
+    number.is_some_and(|number| MEDIUM_ERRORS.contains(&number))
+}
+
+/// The checksum of a small file.
+pub fn checksum(content: &[u8]) -> u64 {
+    xxh3_64(content)
+}
+
 /// Puts a checksum before the content of a file.
 pub fn with_checksum(content: &[u8]) -> Vec<u8> {
-    [&xxh3_64(content).to_be_bytes(), content].concat()
+    [&checksum(content).to_be_bytes(), content].concat()
 }
 
 /// The content after its checksum. `None` if it is damaged.
 pub fn verified(stored: &[u8]) -> Option<&[u8]> {
     let (sum, content) = stored.split_first_chunk()?;
-    (u64::from_be_bytes(*sum) == xxh3_64(content)).then_some(content)
+    (u64::from_be_bytes(*sum) == checksum(content)).then_some(content)
 }
 
 /// Replaces a file and syncs it. After a crash it has either the old or the new content.
@@ -37,12 +51,16 @@ pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Reads a file. `None` if it does not exist.
+/// Reads a file. `None` if it does not exist. One that the medium has lost is empty, which each caller takes for damage.
 pub(super) fn read(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Error> {
     let path = directory.join(name);
     match fs::read(&path) {
         Ok(content) => Ok(Some(content)),
         Err(cause) if cause.kind() == ErrorKind::NotFound => Ok(None),
+        Err(cause) if is_medium_error(&cause) => {
+            tracing::error!(%cause, file = %crate::real_path(&path).display(), "cannot read the file");
+            Ok(Some(Vec::new()))
+        }
         Err(cause) => Err(file_error("read", &path)(cause)),
     }
 }

@@ -26,12 +26,23 @@ pub(super) fn read(data: &Path) -> Result<BTreeSet<PartitionId>, Error> {
         path: data.join(NAME),
         cause: io::Error::new(
             io::ErrorKind::InvalidData,
-            "it is damaged. If other nodes have this node's data, remove the file",
+            "it is damaged. A restart of the node repairs it",
         ),
     })?;
     codec::decode_stored(VERSION, encoded).map_err(|cause| Error::Newer {
         what: format!("the file `{NAME}` was written by a later release of Sterna: {cause}"),
     })
+}
+
+/// Replaces a damaged file by one that names all partitions of the node, because any of them may have been in it. Those with data
+/// are [removed again](retain), and the other nodes repeat which strong partitions they have.
+pub(super) fn repair(data: &Path, own: &[PartitionId]) -> Result<(), Error> {
+    if file::read(data, NAME)?.is_none_or(|content| file::verified(&content).is_some()) {
+        return Ok(());
+    }
+
+    tracing::error!("the file `{NAME}` is damaged, and is written again");
+    write(data, &own.iter().copied().collect())
 }
 
 /// Adds partitions to the file.
@@ -114,6 +125,10 @@ mod tests {
         fs::write(data.join(NAME), "garbage!!").unwrap();
         let error = read(data).unwrap_err();
         assert!(matches!(error, Error::File { .. }), "{error}");
+
+        repair(data, &[partition(1)]).unwrap();
+        assert_eq!(read(data).unwrap(), BTreeSet::from([partition(1)]));
+
         let newer = file::with_checksum(&[VERSION + 1]);
         fs::write(data.join(NAME), newer).unwrap();
         let error = read(data).unwrap_err();

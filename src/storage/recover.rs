@@ -26,6 +26,7 @@ const VERIFY_MAX: Duration = Duration::from_hours(24);
 pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Error> {
     lock::check_database(data)?;
     tail::restore_from_store(data)?;
+    lost::repair(data, &options.own_partitions)?;
     if options.when_damaged != WhenDamaged::StartEmpty && is_store_gone(data)? {
         tracing::error!(
             directory = %lock::real_path(data).display(),

@@ -27,6 +27,7 @@ use sterna_storage::file;
 use tokio::sync::Notify;
 
 use super::handle::Handle;
+use super::json_file;
 use super::membership::files::note_earlier_release;
 
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
@@ -38,18 +39,16 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const MARKER_FILE: &str = "founding";
 
 /// The file in the data directory with the newest topology that this node knows.
-const TOPOLOGY_FILE: &str = "topology.json";
+pub(super) const TOPOLOGY_FILE: &str = "topology.json";
 
 /// Reads the newest topology that a node knew when it stopped; blocks.
 ///
 /// # Errors
 /// The file exists, but cannot be read, or is of a later release.
 pub fn stored_revision(data: &Path) -> io::Result<Option<Revision>> {
-    match std::fs::read(data.join(TOPOLOGY_FILE)) {
-        Ok(bytes) => Revision::parse(&bytes).map(Some).map_err(io::Error::other),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let stored = json_file::read(data, TOPOLOGY_FILE)?;
+    let revision = stored.map(|json| Revision::parse(&json));
+    revision.transpose().map_err(io::Error::other)
 }
 
 /// Stores a topology for the next start; blocks.
@@ -59,17 +58,14 @@ pub fn stored_revision(data: &Path) -> io::Result<Option<Revision>> {
 pub fn store_revision(data: &Path, revision: &Revision) -> io::Result<()> {
     note_earlier_release(data)?;
 
-    let line = serde_json::to_string(revision)? + "\n";
-    file::replace(data, TOPOLOGY_FILE, line.as_bytes())
+    json_file::write(data, TOPOLOGY_FILE, &serde_json::to_vec(revision)?)
 }
 
 /// Whether an earlier release has stored the topology; blocks. Those do so at each change, and at each start before the first change. They
 /// would reject a further field, so the sign is that they write no newline at the end.
 pub(super) fn is_stored_by_earlier_release(data: &Path) -> io::Result<bool> {
-    match std::fs::read(data.join(TOPOLOGY_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        read => Ok(!read?.ends_with(b"\n")),
-    }
+    let stored = json_file::read(data, TOPOLOGY_FILE)?;
+    Ok(stored.is_some_and(|json| !json.ends_with(b"\n")))
 }
 
 /// Whether the node with this data directory has yet to learn the cluster version; blocks.

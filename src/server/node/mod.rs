@@ -14,6 +14,7 @@ mod growth;
 mod handle;
 mod inbox;
 mod inquiry;
+mod json_file;
 mod latency;
 mod membership;
 mod metadata;

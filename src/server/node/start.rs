@@ -27,10 +27,12 @@ use super::clock::Clock;
 use super::disk;
 use super::event_loop::{EventLoop, LoopState};
 use super::filling;
-use super::founding::{Founding, mark_if_new, report_of};
+use super::founding::{Founding, TOPOLOGY_FILE, mark_if_new, report_of};
 use super::handle::{Handle, NodeState};
 use super::inquiry::Inquiries;
+use super::json_file;
 use super::latency::LatencyRecorder;
+use super::membership::files::MEMBERSHIP_FILE;
 use super::membership::{self, SharedMembership};
 use super::pubsub::{self, PubSub};
 use super::quota::{self, Quota};
@@ -246,6 +248,7 @@ impl RunningNode {
             node.await_roster(options.roster.iter().map(|name| NodeId::of(name)));
         }
 
+        protect_files(data.clone()).await;
         tracing::info!(node = me.name, region = region.name, "store is open");
         tracing::debug!(
             node = me.name,
@@ -407,6 +410,18 @@ async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     });
     let is_new = marked.await.ok_or(StartError::Interrupted)??;
     Ok(!is_new)
+}
+
+/// Gives each JSON file a checksum and an intact copy. Call this after the lineage is open, which notes who has written the topology.
+async fn protect_files(data: PathBuf) {
+    let protect = move || {
+        for name in [TOPOLOGY_FILE, MEMBERSHIP_FILE, STRANDED_FILE] {
+            if let Err(error) = json_file::protect(&data, name) {
+                tracing::warn!(%error, "cannot write the checksum and the copy of `{name}`");
+            }
+        }
+    };
+    Tasks::blocking(protect).await;
 }
 
 async fn is_filling(data: PathBuf, is_empty: bool) -> Result<bool, StartError> {

@@ -10,11 +10,11 @@ use futures_util::stream::{self, StreamExt as _};
 use sterna_core::growth::{Copier, Progress, Step, WAIT_MAX};
 use sterna_core::node::Layout;
 use sterna_core::{KeyspaceId, PartitionId};
-use sterna_storage::file;
 use tokio::time::{Instant, sleep};
 
 use super::growth::{CONCURRENT_COPIERS, COPY_TIMEOUT, PAUSE, SHARE_BYTES, SURVEY_TIMEOUT};
 use super::handle::Handle;
+use super::json_file;
 
 /// The file in the data directory that has [`Layout::stranded`], unless that is empty.
 pub(super) const STRANDED_FILE: &str = "stranded.json";
@@ -24,25 +24,22 @@ pub(super) type Stranded = BTreeMap<PartitionId, KeyspaceId>;
 
 /// Reads what [`store`] has written; blocks.
 pub(super) fn load(data: &Path) -> io::Result<Stranded> {
-    match std::fs::read(data.join(STRANDED_FILE)) {
-        Ok(bytes) => Ok(serde_json::from_slice::<Vec<_>>(&bytes)?
-            .into_iter()
-            .collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Stranded::new()),
-        Err(error) => Err(error),
-    }
+    let Some(json) = json_file::read(data, STRANDED_FILE)? else {
+        return Ok(Stranded::new());
+    };
+
+    let pairs: Vec<_> = serde_json::from_slice(&json)?;
+    Ok(pairs.into_iter().collect())
 }
 
 /// Call this before the topology that strands the partitions is stored; blocks.
 pub(super) fn store(data: &Path, stranded: &Stranded) -> io::Result<()> {
     if stranded.is_empty() {
-        return file::ignore_missing(std::fs::remove_file(data.join(STRANDED_FILE)));
+        return json_file::remove(data, STRANDED_FILE);
     }
-    file::replace(
-        data,
-        STRANDED_FILE,
-        &serde_json::to_vec(&Vec::from_iter(stranded))?,
-    )
+
+    let json = serde_json::to_vec(&Vec::from_iter(stranded))?;
+    json_file::write(data, STRANDED_FILE, &json)
 }
 
 impl Handle {

@@ -1,23 +1,23 @@
 //! The files that say which cluster a node belongs to. All functions block.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use sterna_placement::membership::{Lineage, StoredMembership};
 use sterna_storage::file;
 
 use crate::node::founding::{has_no_version, is_stored_by_earlier_release, store_version};
+use crate::node::json_file;
 
 /// In the data directory. Earlier releases ignore it.
-const MEMBERSHIP_FILE: &str = "cluster.json";
+pub(in crate::node) const MEMBERSHIP_FILE: &str = "cluster.json";
 /// Where a store without writes goes when its node joins a cluster.
 const UNUSED_STORE: &str = "store.unused";
 
 fn read(data: &Path) -> io::Result<Option<StoredMembership>> {
-    let bytes = match fs::read(data.join(MEMBERSHIP_FILE)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read?,
+    let Some(bytes) = json_file::read(data, MEMBERSHIP_FILE)? else {
+        return Ok(None);
     };
 
     serde_json::from_slice(&bytes).map(Some).map_err(|error| {
@@ -28,7 +28,7 @@ fn read(data: &Path) -> io::Result<Option<StoredMembership>> {
 }
 
 pub(super) fn write(data: &Path, stored: &StoredMembership) -> io::Result<()> {
-    file::replace(data, MEMBERSHIP_FILE, &serde_json::to_vec(stored)?)
+    json_file::write(data, MEMBERSHIP_FILE, &serde_json::to_vec(stored)?)
 }
 
 /// Notes if an earlier release has run here, perhaps after a rollback: the store may have writes that the lineage lacks.
