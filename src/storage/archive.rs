@@ -10,6 +10,7 @@ use sterna_consensus::{LogSegment, Position};
 use sterna_core::{ArchiveOp, KeyspaceId, PartitionId, SegmentId, codec};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::disk_calls::{DiskCall, watched};
 use super::disposal::Disposal;
 use super::error::file_error;
 use super::{Error, file};
@@ -83,7 +84,7 @@ impl ArchiveFiles {
     }
 
     fn try_read(&self, id: SegmentId) -> io::Result<LogSegment> {
-        let content = fs::read(self.path(id))?;
+        let content = watched(DiskCall::Read, || fs::read(self.path(id)))?;
         let (encoded, _) = content
             .split_last_chunk()
             .filter(|(encoded, sum)| **sum == checksum(id, encoded))

@@ -13,6 +13,7 @@ use sterna_core::Duration;
 use tokio::time::Instant;
 
 use super::Error;
+use super::disk_calls::{DiskCall, watched};
 use super::drain::{Drain, garbage_bytes};
 use super::engine::Tables;
 use super::file::free_bytes;
@@ -232,7 +233,7 @@ pub(super) fn unlisted_table_bytes(merger: &Merger) -> u64 {
     let tables = merger.tree.keyspace.path().join("tables");
     let others = table_numbers(&tables).filter(|number| !current.contains(number));
     let files = others.flat_map(|number| fs::metadata(tables.join(number.to_string())));
-    files.map(|file| file.len()).sum()
+    watched(DiskCall::Background, || files.map(|file| file.len()).sum())
 }
 
 #[cfg(test)]

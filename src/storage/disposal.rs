@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::disk_calls::{DiskCall, watched};
+
 /// After each item, the thread pauses for as long as that has taken, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -35,7 +37,7 @@ impl Disposal {
     pub(super) fn run(&self) {
         while let Ok(Some(item)) = self.queue.recv() {
             let began = Instant::now();
-            drop(item);
+            watched(DiskCall::Background, || drop(item));
             std::thread::park_timeout(began.elapsed().min(PAUSE_MAX));
         }
     }

@@ -10,6 +10,7 @@
 use std::ops::RangeInclusive;
 
 use super::Error;
+use super::disk_calls::{DiskCall, watched};
 use super::error::engine_error;
 use super::lsm::Merge;
 use super::merger::Merger;
@@ -92,10 +93,8 @@ impl Drain<'_> {
             && upper_bytes <= self.leftover_tables_max(shape, pass) * table_bytes
             && shape.last_level_bytes() > upper_bytes.max(table_bytes);
         if should_cut && (self.may_write)(upper_bytes) {
-            self.merger
-                .tree
-                .lift()
-                .map_err(engine_error("merge tables"))?;
+            let lifted = watched(DiskCall::Background, || self.merger.tree.lift());
+            lifted.map_err(engine_error("merge tables"))?;
 
             // Each piece spans about two tables below.
             let pieces = PIECES_MIN.max(shape.level(LAST_LEVEL).len() as u64 / 2);
@@ -136,7 +135,8 @@ impl Drain<'_> {
         }
 
         // That was only an estimate: a tombstone may hit nothing, and a node whose disk runs full stops.
-        let measured = self.merger.tree.measure_merge(levels);
+        let measure = || self.merger.tree.measure_merge(levels);
+        let measured = watched(DiskCall::Background, measure);
         Ok((self.may_write)(
             measured.map_err(engine_error("merge tables"))?,
         ))

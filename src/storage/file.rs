@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Error;
+use super::disk_calls::{DiskCall, watched};
 use super::error::file_error;
 
 /// The directory of the store in the data directory.
@@ -41,10 +42,13 @@ pub fn verified(stored: &[u8]) -> Option<&[u8]> {
 /// Replaces a file and syncs it. After a crash it has either the old or the new content.
 pub fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let next = directory.join(format!("{name}.next"));
-    fs::write(&next, content)?;
-    File::open(&next)?.sync_all()?;
-    fs::rename(&next, directory.join(name))?;
-    sync_directory(directory)
+
+    watched(DiskCall::Background, || {
+        fs::write(&next, content)?;
+        File::open(&next)?.sync_all()?;
+        fs::rename(&next, directory.join(name))?;
+        sync_directory(directory)
+    })
 }
 
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
@@ -54,7 +58,7 @@ pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
 /// Reads a file. `None` if it does not exist. One that the medium has lost is empty, which each caller takes for damage.
 pub(super) fn read(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Error> {
     let path = directory.join(name);
-    match fs::read(&path) {
+    match watched(DiskCall::Background, || fs::read(&path)) {
         Ok(content) => Ok(Some(content)),
         Err(cause) if cause.kind() == ErrorKind::NotFound => Ok(None),
         Err(cause) if is_medium_error(&cause) => {
@@ -68,7 +72,8 @@ pub(super) fn read(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Erro
 /// Removes a file, if it exists.
 pub(super) fn remove(directory: &Path, name: &str) -> Result<(), Error> {
     let path = directory.join(name);
-    ignore_missing(fs::remove_file(&path)).map_err(file_error("remove", &path))
+    let removed = watched(DiskCall::Background, || fs::remove_file(&path));
+    ignore_missing(removed).map_err(file_error("remove", &path))
 }
 
 /// Counts an operation on a file that does not exist as a success.
@@ -98,6 +103,6 @@ pub(super) fn numbered(directory: &Path, extension: &str) -> io::Result<BTreeMap
 
 /// The bytes that this process can still write. `None` if the system does not say.
 pub fn free_bytes(directory: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(directory).ok()?;
+    let found = watched(DiskCall::Background, || rustix::fs::statvfs(directory)).ok()?;
     Some(found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -14,6 +14,7 @@ mod compaction;
 mod cores;
 mod damage;
 mod debt;
+mod disk_calls;
 mod disposal;
 mod drain;
 mod emulated_disk;
@@ -66,6 +67,7 @@ mod watchdog;
 mod writer;
 
 pub use cores::Cores;
+pub use disk_calls::DiskSilence;
 pub use error::Error;
 pub use file::free_bytes;
 pub use lock::{DataDir, real_path};

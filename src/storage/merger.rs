@@ -7,6 +7,7 @@ use sterna_core::ColumnFamily;
 use tokio::time::Instant;
 
 use super::debt::{Debt, MergeSpeed, Targets};
+use super::disk_calls::{DiskCall, watched};
 use super::error::engine_error;
 use super::lock::lock;
 use super::lsm::{Merge, Tree};
@@ -190,7 +191,7 @@ impl Merger {
 
         let shape = self.tree.shape();
         let began = Instant::now();
-        let has_merged = match self.tree.merge(merge, &shape) {
+        let has_merged = match watched(DiskCall::Background, || self.tree.merge(merge, &shape)) {
             // That is how a merge is interrupted.
             Err(_) if self.pace.is_stopped() => false,
             result => result.map_err(engine_error("merge tables"))?,

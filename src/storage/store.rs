@@ -39,9 +39,9 @@ use super::stagers::Stagers;
 use super::supervise::watch_thread;
 use super::table_reads::TableReads;
 use super::throttle::Throttle;
-use super::watchdog::{COMPACTION_THREAD, Watchdog, merge_calls};
+use super::watchdog::{COMPACTION_THREAD, Watchdog};
 use super::writer::{WriteRequest, WriterThread};
-use super::{CacheSize, Cores, DataDir, Error, recover, release};
+use super::{CacheSize, Cores, DataDir, DiskSilence, Error, real_path, recover, release};
 
 /// Threads that answer queries.
 const READERS: usize = 2;
@@ -395,10 +395,14 @@ impl Store {
         _ = self.requests.send(ReadRequest::Segment(id));
     }
 
-    /// How long the writer or the write-ahead log has been busy without progress. A wait for a checkpoint makes the disk slow, but
-    /// does not mean that it hangs: it counts as at most [`evaluation::WRITER_TIME_MAX`].
-    pub fn busy_for(&self) -> Duration {
-        self.shared.watchdog.busy_for(Instant::now())
+    /// For how long the disk has not answered any of the threads that wait for it. Call this several times a second.
+    pub fn disk_silence(&self) -> DiskSilence {
+        self.shared.watchdog.silence(Instant::now())
+    }
+
+    /// The data directory, for messages.
+    pub fn directory(&self) -> PathBuf {
+        real_path(&self.shared.data_dir)
     }
 
     /// Whether many lookups wait for the disk.
@@ -407,21 +411,15 @@ impl Store {
     }
 
     /// What the node needs to know of the disk's speed.
-    pub fn disk_reading(&self) -> DiskReading {
+    pub fn disk_reading(&self, silence: DiskSilence) -> DiskReading {
         let counters = &self.shared.counters;
+        let busy_for = self.shared.watchdog.busy_for(Instant::now());
         DiskReading {
             syncs: counters.syncs.load(Relaxed),
             sync_time: Duration::from_micros(counters.sync_micros.load(Relaxed)),
             latency: Duration::from_micros(counters.sync_latency_micros.load(Relaxed)),
-            busy_for: self.busy_for(),
+            busy_for: busy_for.max(silence.foreground),
         }
-    }
-
-    /// How long the current checkpoint has been running since a compaction, for which it may wait, last made progress.
-    pub fn checkpoint_busy_for(&self) -> Duration {
-        self.shared
-            .watchdog
-            .checkpoint_busy_for(Instant::now(), merge_calls)
     }
 
     /// Sets the partitions that the scrub reads.

@@ -11,12 +11,17 @@ use std::time::Duration;
 use sterna_core::evaluation::WRITER_TIME_MAX;
 use tokio::time::Instant;
 
+use super::disk_calls::{self, DiskSilence, Work};
 use super::lock::lock;
 use super::supervise::ENGINE_THREAD;
 
 pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
 /// How often progress is sampled during a long checkpoint.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// A shorter read does not count, because it may only have waited behind a merge. On a busy cluster that happens on every node, and
+/// leaders would move back and forth.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// When a thread started its current work. `None` if it is idle.
 #[derive(Debug, Default)]
@@ -54,13 +59,28 @@ struct Sample {
 }
 
 impl Watchdog {
-    /// See [`Store::busy_for`](super::Store::busy_for).
+    /// See [`Store::disk_silence`](super::Store::disk_silence).
+    pub(super) fn silence(&self, now: Instant) -> DiskSilence {
+        let calls = disk_calls::longest_silence(now);
+        let read = Some(calls.foreground).filter(|it| *it >= READ_TIME_MAX);
+        let write = self.writer.until(now).max(self.log.until(now));
+
+        DiskSilence {
+            foreground: write.max(read.unwrap_or_default()),
+            background: calls
+                .background
+                .max(self.checkpoint_busy_for(now, merge_calls)),
+        }
+    }
+
+    /// How long the writer or the write-ahead log has been busy without progress. A wait for a checkpoint makes the disk slow, but
+    /// does not mean that it hangs: it counts as at most [`WRITER_TIME_MAX`].
     pub(super) fn busy_for(&self, now: Instant) -> Duration {
         let stalled = self.writer_stalled.until(now).min(WRITER_TIME_MAX);
         self.writer.until(now).max(self.log.until(now)).max(stalled)
     }
 
-    /// See [`Store::checkpoint_busy_for`](super::Store::checkpoint_busy_for).
+    /// How long the current checkpoint has been running since a compaction, for which it may wait, last made progress.
     pub(super) fn checkpoint_busy_for(
         &self,
         now: Instant,
@@ -97,15 +117,7 @@ pub(super) fn merge_calls() -> u64 {
         if ![ENGINE_THREAD, COMPACTION_THREAD].contains(&name.trim_end()) {
             return None;
         }
-        let counters = fs::read_to_string(thread.join("io")).ok()?;
-        let calls = counters.lines().filter_map(|line| {
-            let (name, count) = line.split_once(": ")?;
-            count
-                .parse::<u64>()
-                .ok()
-                .filter(|_| matches!(name, "syscr" | "syscw"))
-        });
-        Some(calls.sum::<u64>())
+        Some(Work::of(&thread)?.calls)
     });
     calls.sum()
 }

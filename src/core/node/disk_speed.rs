@@ -37,7 +37,7 @@ pub struct DiskReading {
     pub sync_time: Duration,
     /// The time of the latest sync with little data.
     pub latency: Duration,
-    /// For how long the log or the writer has been at its present step.
+    /// For how long the log, the writer or a read has been at its present step.
     pub busy_for: Duration,
 }
 

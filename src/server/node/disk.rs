@@ -1,4 +1,4 @@
-//! Watches the free disk space of the data directory.
+//! Watches the disk of the data directory: its free space, and whether it answers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
+use sterna_core::evaluation::WRITER_TIME_MAX;
 use sterna_core::{Duration, Limits};
+use sterna_storage::DiskSilence;
 
 use super::handle::NodeState;
 use super::tasks::Tasks;
@@ -16,6 +18,44 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The budget of the Raft archives on a disk that is low, but not full. A copy must still end while clients delete.
 const ARCHIVE_BYTES_LOW: u64 = 16 << 20;
+
+/// After such a silence of the disk, the operator is told. A checkpoint alone may take many seconds on a slow disk.
+const SILENCE_REPORTED: DiskSilence = DiskSilence {
+    foreground: Duration::from_secs(3),
+    background: Duration::from_secs(30),
+};
+/// After a longer silence, the disk hangs, and the process aborts.
+const SILENCE_MAX: DiskSilence = DiskSilence {
+    foreground: WRITER_TIME_MAX,
+    background: Duration::from_mins(5),
+};
+
+/// Warns while the disk does not answer, and ends the process if that lasts.
+pub(super) fn check_silence(shared: &NodeState, silence: DiskSilence) {
+    let exceeds = |limit: DiskSilence| {
+        silence.foreground > limit.foreground || silence.background > limit.background
+    };
+
+    if exceeds(SILENCE_MAX) {
+        tracing::error!(
+            directory = %shared.store.directory().display(),
+            "the disk has not answered for {} s, the node stops",
+            silence.foreground.max(silence.background).as_secs()
+        );
+        std::process::abort();
+    }
+
+    let warning = exceeds(SILENCE_REPORTED).then(|| {
+        let topology = shared.topology.load();
+        format!(
+            "the disk of {} with {} does not answer, and the node stops if this lasts: see `A disk does not answer` in \
+             docs/troubleshooting.md",
+            topology.node(shared.node).map_or("?", |node| &node.name),
+            shared.store.directory().display()
+        )
+    });
+    shared.set_warning("silent disk", warning);
+}
 
 /// The most bytes that the Raft archives may have, if they have `archived` now.
 ///

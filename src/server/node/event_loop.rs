@@ -19,7 +19,7 @@ use tokio::time::{Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use super::client_status::SharedClientStatus;
-use super::disk::archive_budget;
+use super::disk::{archive_budget, check_silence};
 use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
 use super::outage::{Outage, OutageDetector, present_outages};
 use super::ready::{DiskShortage, space};
@@ -31,10 +31,6 @@ const EVENTS_PER_TURN_MAX: usize = 512;
 const READS_PER_TURN_MAX: usize = 64;
 /// How often the view for status and metrics is updated.
 const VIEW_EVERY: Duration = Duration::from_millis(200);
-/// If the store makes no progress for longer, the disk hangs, and the process aborts.
-const HUNG: Duration = sterna_core::evaluation::WRITER_TIME_MAX;
-/// Replaces [`HUNG`] for a checkpoint, which may have to wait for a compaction.
-const CHECKPOINT_HUNG: Duration = Duration::from_mins(5);
 /// After a growth, its obsolete copy is kept for a while, and then takes time to erase.
 const GROWTH_COPY_GONE_AFTER: Duration = DELETE_AFTER.saturating_mul(2);
 /// A stop waits at most this long for requests in flight.
@@ -423,17 +419,10 @@ impl EventLoop {
     /// Reports changes of the disk's speed and free space to the node.
     fn check_disk(&mut self) {
         let now = self.now();
-        let reading = self.shared.store.disk_reading();
-        let busy = reading.busy_for;
-        let longest = busy.max(self.shared.store.checkpoint_busy_for());
-        if busy > HUNG || longest > CHECKPOINT_HUNG {
-            tracing::error!(
-                "the disk has not answered for {} s, the node stops",
-                longest.as_secs()
-            );
-            std::process::abort();
-        }
+        let silence = self.shared.store.disk_silence();
+        check_silence(&self.shared, silence);
 
+        let reading = self.shared.store.disk_reading(silence);
         self.node.step(now, Input::DiskReading(reading));
         self.check_space(now);
     }

@@ -7,6 +7,7 @@ use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{InternalValue, Memtable, SeqNo, Table};
 use sterna_core::Span;
 
+use crate::disk_calls::{DiskCall, WatchedReads, watched};
 use crate::disposal::Disposal;
 use crate::shape::TableShape;
 
@@ -34,7 +35,8 @@ impl View {
         // The engine does not show its sealed memtables, so they must become tables. If it seals this one later, its rows are there twice.
         let memtable = tree.active_memtable();
         if tree.sealed_memtable_count() > 0 {
-            tree.flush(&tree.get_flush_lock(), NO_READERS)?;
+            let flush = || tree.flush(&tree.get_flush_lock(), NO_READERS);
+            watched(DiskCall::Background, flush)?;
         }
 
         let version = tree.current_version();
@@ -82,7 +84,7 @@ impl View {
             let index = run.partition_point(|table| **table.metadata.key_range.max() < *name);
             if let Some(table) = run.get(index)
                 && **table.metadata.key_range.min() <= *name
-                && let Some(row) = table.get(name, before, hash)?
+                && let Some(row) = watched(DiskCall::Read, || table.get(name, before, hash))?
             {
                 return Ok(value_of(row));
             }
@@ -96,7 +98,9 @@ impl View {
         span: &Span,
         before: SeqNo,
     ) -> impl DoubleEndedIterator<Item = Result<(Slice, Slice)>> {
-        (self.scan)(span, before).map(|row| {
+        let rows = watched(DiskCall::Read, || (self.scan)(span, before));
+
+        WatchedReads(rows).map(|row| {
             let row = row?;
             Ok((row.key.user_key, row.value))
         })

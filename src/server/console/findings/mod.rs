@@ -358,6 +358,7 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "A certificate must be renewed",
             ),
             "slow disk" => return of_slow_disks(cluster, &nodes),
+            "silent disk" => (Critical, "disk_silent", "A disk does not answer"),
             "overload" => (Warning, "load_shed", "Clients write too much"),
             "clocks" => (Warning, "clock_offset", "Clocks differ"),
             "quorum" | "missing data" | "lost keyspaces" => (
