@@ -25,6 +25,8 @@ enum Fault {
     CrashRegion,
     /// A node restarts with an empty disk.
     Wipe,
+    /// A node restarts without its database, and with its Raft logs. Another node may just have been wiped.
+    LoseState,
     /// All stores of a region are set aside, and come back one by one.
     SetAside,
     /// A node changes to another release. When all have the new one, the cluster version rises.
@@ -75,6 +77,8 @@ pub(crate) struct Faults {
     /// Regions in which a disk was wiped. A second wipe before the first replica has caught up could destroy the
     /// majority.
     wiped: BTreeSet<RegionId>,
+    /// Regions in which a node has lost its state.
+    damaged: BTreeSet<RegionId>,
     /// The only node of each region whose clock may be wrong.
     bad_clocks: BTreeMap<RegionId, NodeId>,
     /// Regions whose clocks have jumped together.
@@ -94,6 +98,7 @@ impl Faults {
             (Fault::Stop, 4),
             (Fault::FillDisk, 3),
             (Fault::Wipe, 3),
+            (Fault::LoseState, 4),
             (Fault::SetAside, 2),
             (Fault::ChangeRelease, 8),
             (Fault::Freeze, 4),
@@ -126,6 +131,7 @@ impl Faults {
             archive_bytes_max: rng.choice([Some(0), Some(10_000), None]).flatten(),
             lost: if rng.bool() { 0 } else { rng.u8(0..8) },
             wiped: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             bad_clocks: BTreeMap::new(),
             bad_regions: BTreeSet::new(),
         }
@@ -252,6 +258,21 @@ impl Simulation {
         Ok(true)
     }
 
+    /// Whether, for each partition of a node, another member has a state from which this node's log goes on.
+    fn has_spare_states(&self, id: NodeId) -> bool {
+        let Some(own) = self.machines.get(&id) else {
+            return false;
+        };
+        let has_spare = |partition| {
+            let others = own.layout.members(partition).iter().filter(|it| **it != id);
+            let mut others = others.filter_map(|node| self.machines.get(node));
+            others.any(|it| it.disk.synced_index(partition) >= own.disk.log_start(partition))
+        };
+
+        let has_own_stores = self.machines.values().all(|it| it.lost.is_empty());
+        has_own_stores && own.layout.own_partitions().into_iter().all(has_spare)
+    }
+
     /// Injects a random fault at a random node.
     pub(crate) fn inject_fault(&mut self) -> SimResult {
         self.faults.next_at = self.now + self.rng.u64(0..self.faults.pause);
@@ -279,7 +300,9 @@ impl Simulation {
             Fault::Move | Fault::RemoveRegion if !self.are_founded() || self.awaits_switch() => {
                 return Ok(());
             }
-            Fault::Wipe | Fault::SetAside if !self.may_lose_disks() => return Ok(()),
+            Fault::Wipe | Fault::LoseState | Fault::SetAside if !self.may_lose_disks() => {
+                return Ok(());
+            }
             Fault::Crash if is_up => {
                 self.crash(id)?;
                 self.start_after(id, LONGEST);
@@ -309,6 +332,16 @@ impl Simulation {
                 self.machine(id)?.disk = Disk::new(&mut self.rng.fork());
                 self.start_after(id, LONGEST);
                 "wiped disks"
+            }
+            Fault::LoseState
+                if is_up && self.has_spare_states(id) && self.faults.damaged.insert(region) =>
+            {
+                // The disk with the last state must stay.
+                self.faults.wiped.insert(region);
+                self.crash(id)?;
+                self.machine(id)?.disk.lose_values();
+                self.start_after(id, LONGEST);
+                "lost states"
             }
             Fault::SetAside
                 if !self.regions.is_absent(region) && self.faults.wiped.insert(region) =>
@@ -444,6 +477,7 @@ impl Simulation {
             Fault::Crash
             | Fault::Stop
             | Fault::Wipe
+            | Fault::LoseState
             | Fault::SetAside
             | Fault::ChangeRelease
             | Fault::Freeze

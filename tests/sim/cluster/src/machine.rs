@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_consensus::{LogSegment, Payload, Persist, Saved};
+use sterna_consensus::{LogIndex, LogSegment, Payload, Persist, Saved};
 use sterna_core::node::{Applier, DiskId, DiskReading, Layout, Node, StoreOp};
+use sterna_core::state::{Records, State};
 use sterna_core::{
     ArchiveOp, ColumnFamily, Duration, Memory, NodeId, Order, PartitionId, Read, RegionId,
     SegmentId, Span, Store, StoreError, Visit,
@@ -90,6 +91,32 @@ impl Disk {
         self.unsynced_logs.truncate(logs);
         self.sync_logs();
         self.written = self.synced.clone();
+    }
+
+    /// After a crash, loses all but the Raft logs.
+    pub(crate) fn lose_values(&mut self) {
+        self.synced.clear_values();
+        self.written.clear_values();
+    }
+
+    /// The last entry that was compacted, or will be once the log is synced.
+    pub(crate) fn log_start(&self, partition: PartitionId) -> LogIndex {
+        let synced = sterna_core::Disk::log(&self.synced, partition).map(|it| it.log_start);
+        let writes = self.unsynced_logs.iter().filter(|(of, _)| *of == partition);
+        let unsynced = writes.filter_map(|(_, write)| write.log_start.clone());
+
+        let starts = synced.into_iter().chain(unsynced);
+        starts.map(|it| it.position.index).max().unwrap_or(0)
+    }
+
+    /// The last entry of the state that would outlast a crash. It is 0 if that state is about to be deleted.
+    pub(crate) fn synced_index(&self, partition: PartitionId) -> LogIndex {
+        let records = Records::open(partition, &self.synced);
+        let state = records.and_then(|records| State::load(partition, &records));
+
+        let log = sterna_core::Disk::log(&self.synced, partition);
+        let has_log = log.is_some_and(|saved| !saved.has_no_log());
+        state.map_or(0, |it| if has_log { it.last_applied.index } else { 0 })
     }
 }
 

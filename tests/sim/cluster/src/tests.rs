@@ -41,6 +41,7 @@ const EVENTS: &[&str] = &[
     "links with a rate",
     "locks",
     "lost regions",
+    "lost states",
     "moved partitions",
     "raised levels",
     "regions added",
