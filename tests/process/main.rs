@@ -11,6 +11,7 @@ mod client;
 mod cluster;
 mod crash;
 mod damage;
+mod disk_faults;
 mod failover;
 mod growth;
 mod harness;
