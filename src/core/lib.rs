@@ -38,7 +38,7 @@ pub use model::store::{
 pub use model::time::{Duration, Time, Timestamp, Wall};
 pub use model::traffic::{Priority, TrafficPolicy};
 pub use model::watermarks::Watermark;
-pub use model::{codec, databases, glob, tables};
+pub use model::{codec, databases, deletion_log, glob, tables};
 pub use request::{
     Consistency, Data, Operation, Outcome, ReadWhat, Refusal, Request, Unavailable, WhenBehind,
     evaluation,

@@ -26,3 +26,8 @@ pub fn client_key(stored: &Bytes) -> (u8, Bytes) {
         Some(_) | None => (0, stored.clone()),
     }
 }
+
+/// Whether a stored key is one of Sterna's own, such as [`NOTIFY_SETTING`]. Clients cannot list or delete these.
+pub fn is_internal(stored: &Bytes) -> bool {
+    client_key(stored).0 >= DATABASES
+}

@@ -8,6 +8,7 @@ pub(crate) mod clear;
 pub(crate) mod cluster_version;
 pub mod codec;
 pub mod databases;
+pub mod deletion_log;
 pub(crate) mod digest;
 pub(crate) mod element;
 pub mod glob;

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::deletion_log::is_flushes_key;
 use crate::model::element::KeyType;
 use crate::model::record::{Record, Version};
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, load, save};
@@ -58,7 +59,8 @@ impl LiveSize {
 
 /// A record's contribution to the live size. The sum is stored, so this formula is part of the format.
 pub(super) fn live_bytes(key: &RecordKey, record: &Record) -> u64 {
-    if KeyType::of(&key.element).is_none() {
+    // A flush must leave a cache empty, although it writes its log. No earlier release has such a key.
+    if KeyType::of(&key.element).is_none() || is_flushes_key(&key.key) {
         return 0;
     }
     let length = |version: &Version| version.value.as_ref().map(bytes::Bytes::len);

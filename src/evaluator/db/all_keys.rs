@@ -8,8 +8,9 @@ use sterna_core::state::{
 };
 use sterna_core::{Feature, Limits, Token, VersionVector};
 
+use super::flushes::FlushedPage;
 use super::{Db, Waiting};
-use crate::databases::{NOTIFY_SETTING, client_key};
+use crate::databases::{client_key, is_internal};
 use crate::error::Result;
 use crate::object::LoadScope;
 use crate::types::value::Value;
@@ -95,6 +96,8 @@ impl Db<'_> {
         if let Some(next) = next {
             self.cache.flushes.pause(database, next);
         }
+        let expired = names.iter().filter(|name| name.key_type.is_none());
+        let expired: BTreeSet<Bytes> = expired.map(|name| name.key.clone()).collect();
         let found = names.into_iter().map(|name| name.key);
         let found = found.chain(unknown).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
@@ -106,13 +109,21 @@ impl Db<'_> {
             self.flushed.push(database);
             self.changes += 1;
         }
+        let mut keys = 0;
         for stored in all {
-            if self.is_in(databases, &stored) && stored != NOTIFY_SETTING {
+            if self.is_in(databases, &stored) && !is_internal(&stored) {
+                keys += u64::from(self.is_present(&stored, !expired.contains(&stored)));
                 self.cache
                     .end(&stored, if ends_unseen { End::Deleted } else { End::None });
                 self.touch(stored);
             }
         }
+
+        self.log_flush(FlushedPage {
+            database,
+            keys,
+            is_last: next.is_none(),
+        })?;
         Ok(next.is_some())
     }
 
@@ -210,7 +221,7 @@ impl Db<'_> {
                 });
             }
         }
-        names.retain(|name| name.key != NOTIFY_SETTING);
+        names.retain(|name| !is_internal(&name.key));
         names.sort_by_key(|name| name.token);
         Ok((names, next))
     }

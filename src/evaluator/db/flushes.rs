@@ -1,14 +1,24 @@
 //! The progress of `FLUSHDB` and `FLUSHALL`. They delete page by page, and the client's node resends them for each page.
+//!
+//! Each page is also noted in the [log of flushes](sterna_core::deletion_log).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sterna_core::Token;
+use sterna_core::deletion_log::{DeletionLog, Entry, Scope, flushes_key};
+use sterna_core::state::KeyType;
+use sterna_core::{Feature, StoreError, Token};
 
+use super::Db;
 use crate::databases::client_key;
+use crate::error::Result;
+use crate::object::LoadScope;
+use crate::types::value::{Kind as _, Text};
 
 /// A flush is dropped if more bytes of keys are written between two pages. Its client has probably left; if not, the flush restarts.
 const WRITTEN_BYTES_MAX: usize = 4 << 20;
+/// A page belongs to an unfinished flush in the log if it follows within this time. That covers a new leader, and a client that tries again.
+const PAUSE_MAX_MS: u64 = 60_000;
 
 /// The unfinished flushes, by database. `None` stands for all databases.
 #[derive(Debug, Default)]
@@ -24,6 +34,15 @@ pub(crate) struct Flush {
     pub(crate) next: Token,
     pub(crate) written: BTreeSet<Bytes>,
     written_bytes: usize,
+}
+
+/// What one round of a flush has done.
+#[derive(Clone, Copy)]
+pub(super) struct FlushedPage {
+    /// `None` stands for all databases.
+    pub(super) database: Option<u8>,
+    pub(super) keys: u64,
+    pub(super) is_last: bool,
 }
 
 impl Flush {
@@ -74,5 +93,65 @@ impl Flushes {
             }
             flush.written_bytes <= WRITTEN_BYTES_MAX
         });
+    }
+}
+
+impl Db<'_> {
+    /// Whether a flush finds a key. `is_stored` says whether the store has it, which may still show what an earlier page has deleted.
+    pub(super) fn is_present(&mut self, stored: &Bytes, is_stored: bool) -> bool {
+        if !self.cache.is_unapplied(stored) {
+            return is_stored;
+        }
+        let object = self.cache.changed_object(stored);
+        object.is_some_and(|it| it.value().is_some())
+    }
+
+    /// Notes a page in this region's log of flushes.
+    pub(super) fn log_flush(&mut self, page: FlushedPage) -> Result<()> {
+        if !Feature::DeletionLogs.is_in(self.cluster_version) {
+            return Ok(());
+        }
+
+        let key = flushes_key(self.region);
+        let object = self.cache.object(&key, LoadScope::TYPE, &self.source)?;
+        let stored = object.value().and_then(Text::of).map(|text| text.get());
+        let log = DeletionLog::decode(&stored.unwrap_or_default());
+        let mut log = log.map_err(|cause| StoreError::Newer {
+            what: "the log of flushes".to_owned(),
+            cause,
+        })?;
+
+        // Readers tell flushes apart by their first millisecond, so two that share it count as one.
+        let scope = page.database.map_or(Scope::AllDatabases, Scope::Database);
+        let last = log.0.iter_mut().rfind(|entry| entry.scope == scope);
+        let continued = last.filter(|entry| {
+            let is_paused = !entry.is_finished && self.now <= entry.ended_ms + PAUSE_MAX_MS;
+            is_paused || entry.began_ms == self.now
+        });
+
+        // Readers join the entries of all partitions. If an empty one left a flush out, they could take its next flush for this one.
+        let has_other_partitions = self.partition.slots().is_some();
+        if let Some(entry) = continued {
+            entry.ended_ms = entry.ended_ms.max(self.now);
+            entry.keys += page.keys;
+            entry.is_finished = page.is_last;
+        } else if page.keys > 0 || has_other_partitions {
+            log.push(Entry {
+                scope,
+                region: self.region,
+                began_ms: self.now,
+                ended_ms: self.now,
+                keys: page.keys,
+                is_finished: page.is_last,
+            });
+        } else {
+            return Ok(());
+        }
+
+        if let Some(text) = Text::of_mut(object.value_or(KeyType::String)) {
+            text.set(log.encode());
+        }
+        self.touch(key);
+        Ok(())
     }
 }

@@ -4,12 +4,13 @@
 //! changes. So it knows all that was decided before, even if its region is new to the role or has lost its disks.
 
 use serde::{Deserialize, Serialize};
+use sterna_core::deletion_log::{DELETED_TABLES, DeletionLog, Entry, Scope};
 use sterna_core::evaluation::EvalRound;
 use sterna_core::state::tables;
 use sterna_core::tables::{
     Definition, Effect, FillRecord, LocalKey, TableOutcome, TableVersion, Ticket,
 };
-use sterna_core::{State, StoreError, Wall};
+use sterna_core::{Feature, State, StoreError, Wall};
 
 use super::overlay::{Overlay, encode};
 use super::{TABLES_MAX, fill};
@@ -118,7 +119,39 @@ pub(super) fn drop_table(
     }
     let mut next = wanted.clone();
     next.table.version.revision = TableVersion::DROPPING;
+
+    if wanted.table.version.is_live() && Feature::DeletionLogs.is_in(round.cluster_version) {
+        log_drop(&wanted.table.name, round, view)?;
+    }
     adopt(next, view)
+}
+
+/// Adds a table to the [log of deleted tables](sterna_core::deletion_log). Its tombstone has no time, and gives way to the next table.
+fn log_drop(name: &str, round: &EvalRound, view: &mut Overlay<'_>) -> Result<(), StoreError> {
+    let mut record = Definition::clone(&*view.definition(DELETED_TABLES)?);
+    let mut log = DeletionLog::decode(&record.description).map_err(|cause| StoreError::Newer {
+        what: "the log of deleted tables".to_owned(),
+        cause,
+    })?;
+
+    let now_ms = round.time.now.0 / 1000;
+    log.push(Entry {
+        scope: Scope::Table(name.to_owned()),
+        region: round.region,
+        began_ms: now_ms,
+        ended_ms: now_ms,
+        keys: 0,
+        is_finished: true,
+    });
+
+    // The greatest version wins a merge. With the revision of a dropped table, no partition derives anything from the record.
+    record.table.version = TableVersion {
+        generation: record.table.version.generation + 1,
+        revision: TableVersion::DROPPED,
+    };
+    record.description = log.encode();
+    view.commit(vec![Effect::Define(record)]);
+    Ok(())
 }
 
 pub(super) fn adopt(next: Definition, view: &mut Overlay<'_>) -> Result<TableOutcome, StoreError> {

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 
+use crate::model::deletion_log::DELETED_TABLES;
 use crate::model::store::StoreError;
 use crate::model::tables::{Definition, FillId, FillRecord, ItemKey};
 use crate::state::tables::{definition, fill_revision, keys_after};
@@ -45,6 +46,10 @@ impl<S: Read> Page<'_, S> {
     /// Adds the switch to the definition of a restored table, because other partitions may still have the table that it replaces.
     fn skips_definition(&mut self, key: &RecordKey) -> Result<bool, StoreError> {
         if self.partition.kind() != KeyspaceKind::Tables {
+            return Ok(false);
+        }
+        // The node turns this log into a list beside the records of the page.
+        if key.key == DELETED_TABLES && key.element == Element::Value {
             return Ok(false);
         }
         if FillRecord::is_reserved(&key.key) || matches!(key.element, Element::Conflict(_)) {

@@ -16,7 +16,7 @@ use sterna_core::state::{ElementValue, KeyType};
 use sterna_core::{Element, Feature};
 
 use super::Db;
-use crate::databases::NOTIFY_SETTING;
+use crate::databases::{NOTIFY_SETTING, is_internal};
 use crate::error::{Error, Result};
 use crate::object::LoadScope;
 use crate::sizes::Share;
@@ -53,14 +53,14 @@ impl Notifier {
     pub(crate) fn add_merged(&mut self, records: &[RecordKey]) {
         let keys = records.iter().map(|record| &record.key);
         self.merged
-            .extend(keys.filter(|key| **key != NOTIFY_SETTING).cloned());
+            .extend(keys.filter(|key| !is_internal(key)).cloned());
     }
 
     /// Records that a command or another region has changed a stored key.
     pub(crate) fn on_changed(&mut self, key: &Bytes) {
         if *key == NOTIFY_SETTING {
             self.classes = None;
-        } else if self.is_active {
+        } else if self.is_active && !is_internal(key) {
             self.changed.push(key.clone());
         }
     }

@@ -7,6 +7,7 @@ mod costs;
 mod counting;
 mod eviction;
 mod field_deadlines;
+mod flush_log;
 mod garbage;
 mod large;
 mod large_changes;

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use fastrand::Rng;
 use sterna_consensus::Position;
+use sterna_core::deletion_log::is_flushes_key;
 use sterna_core::node::{Query, QueryAnswer, answer, encode};
 use sterna_core::replicate::{
     DigestData, DigestRequest, DigestResponse, Effect, LinkLoad, LinkState, LocalState,
@@ -455,6 +456,7 @@ impl Region {
     }
 
     /// Whether each key that has records has one from a change that has arrived only in part. No collection covers such a change.
+    /// The logs of flushes do not count: they are no keys of clients, name none, and have a fixed size.
     pub(crate) fn has_only_lost_changes(&self) -> bool {
         let (applied, records) = (&self.machine.state().coverage.applied, self.records());
         let is_lost = |record: &Record| {
@@ -463,8 +465,9 @@ impl Region {
             removes_lost || !record.is_within(applied)
         };
 
-        let mut keys = records.chunk_by(|one, next| one.0.key == next.0.key);
-        keys.all(|records| records.iter().flat_map(|(_, it)| it).any(is_lost))
+        let keys = records.chunk_by(|one, next| one.0.key == next.0.key);
+        keys.filter(|records| !records.iter().all(|(name, _)| is_flushes_key(&name.key)))
+            .all(|records| records.iter().flat_map(|(_, it)| it).any(is_lost))
     }
 
     /// The writes in the records of a repair that brings no new change. Writes that expire are left out: each region removes them by itself.
