@@ -14,6 +14,7 @@ use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result};
 use sterna_core::{Consistency, Feature};
 use sterna_placement::MergePolicy;
+use sterna_wire::feed::BulkDeletion;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
 
@@ -48,6 +49,9 @@ pub struct Page {
     pub is_current: bool,
     #[serde(default)]
     is_behind: bool,
+    /// The flushes and deleted tables; see [`Feed::with_bulk_deletions`].
+    #[serde(default)]
+    pub bulk_deletions: Vec<BulkDeletion>,
     /// A session token that includes the page. Earlier releases give none.
     #[serde(skip)]
     pub session: Option<String>,
@@ -148,6 +152,14 @@ impl Feed {
     pub fn with_numbers(mut self, status: &Status) -> Self {
         if status.level >= Some(Feature::ConsumerGroups.cluster_version()) {
             self.options += "entries=numbered&";
+        }
+        self
+    }
+
+    /// Asks for flushes and deleted tables, if the cluster logs them.
+    pub fn with_bulk_deletions(mut self, status: &Status) -> Self {
+        if status.level >= Some(Feature::DeletionLogs.cluster_version()) {
+            self.options += "bulk_deletions=true&";
         }
         self
     }

@@ -1,9 +1,10 @@
-//! What the routes of the change feed take beside change records: the position of a reader, and the steps that fill a table.
+//! What the routes of the change feed have beside change records: the position of a reader, bulk deletions, and the steps that fill a table.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
 use sterna_core::{FeedCursor, FeedPosition, KeyspaceId, VersionVector, codec};
 
 /// Format version of a position: the keyspace, the next partition and each partition's position, in postcard and base64url.
@@ -12,6 +13,48 @@ const VERSION: u8 = 1;
 const VERSION_AHEAD: u8 = 2;
 /// Format version of a position that also has cursors within large changes.
 const VERSION_CURSORS: u8 = 3;
+
+/// Limit of the records in a request with `existing=keep`. It is high, because all records of a key must be in one request.
+pub const WHOLE_KEYS_RECORDS_MAX: usize = 100_000;
+
+/// What a flush or a `DeleteTable` has deleted in one partition so far.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BulkDeletion {
+    /// What the command deletes.
+    #[serde(flatten)]
+    pub scope: DeletionScope,
+    /// The region that has executed it.
+    pub region: String,
+    /// The number of the partition.
+    pub partition: u16,
+    /// The time of the first deletion, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// The time of the latest deletion.
+    pub ended_ms: u64,
+    /// How many keys a flush has deleted.
+    pub keys: u64,
+}
+
+/// A command that deletes much at once.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(tag = "command")]
+pub enum DeletionScope {
+    /// The keys of all databases.
+    #[serde(rename = "FLUSHALL")]
+    AllDatabases,
+    /// The keys of one database.
+    #[serde(rename = "FLUSHDB")]
+    Database {
+        /// Its number.
+        database: u8,
+    },
+    /// A table.
+    #[serde(rename = "DeleteTable")]
+    Table {
+        /// Its name.
+        table: String,
+    },
+}
 
 /// A reader's position in a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -335,6 +335,7 @@ impl State {
             next: next.to_string(),
             is_current: next == self.changes.len(),
             is_behind: false,
+            bulk_deletions: Vec::new(),
         };
         respond(200, serde_json::to_vec(&page).unwrap())
     }

@@ -60,6 +60,7 @@ pub(super) enum Endpoint {
     Cluster,
     History,
     Keyspaces,
+    Deletions,
     Regions,
     Region,
     Digests,
@@ -118,7 +119,7 @@ const GROWTH: &str = "/v1/keyspaces/{keyspace}/growth";
 const CAP: &str = "/v1/caps/{from}/{to}";
 const MAP: &str = "/v1/map/{keyspace}/{key}";
 
-pub(super) const ROUTES: [Route; 66] = [
+pub(super) const ROUTES: [Route; 67] = [
     route(Verb::Get, KEY, Endpoint::Key),
     route(Verb::Head, KEY, Endpoint::Key),
     route(Verb::Put, KEY, Endpoint::Key),
@@ -161,6 +162,7 @@ pub(super) const ROUTES: [Route; 66] = [
     route(Verb::Get, "/v1/cluster", Endpoint::Cluster),
     route(Verb::Get, "/v1/cluster/history", Endpoint::History),
     route(Verb::Get, "/v1/cluster/keyspaces", Endpoint::Keyspaces),
+    route(Verb::Get, "/v1/cluster/deletions", Endpoint::Deletions),
     route(Verb::Get, "/v1/regions", Endpoint::Regions),
     route(Verb::Get, "/v1/regions/{region}", Endpoint::Region),
     route(Verb::Post, "/v1/scrub", Endpoint::Scrub),
@@ -255,6 +257,7 @@ impl Endpoint {
             | Self::ChangesAfterBody => Privilege::Read,
             Self::BatchPut | Self::WriteChanges | Self::Edit => Privilege::Write,
             Self::Topology
+            | Self::Deletions
             | Self::ChangeTopology
             | Self::ListKeyspaces
             | Self::CreateKeyspace
@@ -380,6 +383,7 @@ impl Route {
             Endpoint::Cluster => Ok(json(&console::overview(&http.console, caller).await)),
             Endpoint::History => Ok(json(&console::history(&http.console).await)),
             Endpoint::Keyspaces => Ok(json(&console::keyspaces(&http.console, caller).await)),
+            Endpoint::Deletions => Ok(json(&api.recent_deletions().await)),
             Endpoint::Regions => Ok(status::regions(api)),
             Endpoint::Region => status::region(api, parameter("{region}")),
             Endpoint::Digests => Ok(status::digests(api).await),

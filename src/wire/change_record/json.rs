@@ -17,8 +17,9 @@ use crate::{Blob, Utc};
 pub struct ChangeRecordJson {
     /// The key.
     pub key: Blob,
+    /// The database of Redis clients, unless it is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
-    database: Option<u8>,
+    pub database: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<Blob>,
     #[serde(skip_serializing_if = "Option::is_none")]

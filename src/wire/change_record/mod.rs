@@ -245,4 +245,7 @@ pub struct Changes {
     /// Whether there are more changes than fit into the page.
     #[serde(default)]
     pub is_behind: bool,
+    /// The flushes and deleted tables that the page reports, if the reader has asked for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bulk_deletions: Vec<crate::feed::BulkDeletion>,
 }

@@ -1,6 +1,8 @@
 //! The change feed of a keyspace: all data, then its changes, as change records that can also be written back.
 
+mod bulk_deletions;
 mod change_record;
+mod missing_keys;
 mod object_write;
 mod poll;
 mod rewind;
@@ -23,7 +25,7 @@ use sterna_core::{
 };
 use sterna_placement::MergePolicy;
 use sterna_wire::change_record::{ChangeRecord, NewestTables};
-use sterna_wire::feed::KeyspacePosition;
+use sterna_wire::feed::{BulkDeletion, KeyspacePosition};
 use tokio::time::Instant;
 
 use crate::metrics::Op;
@@ -68,6 +70,8 @@ pub(crate) struct ChangesQuery {
     pub(crate) may_rewind: bool,
     /// Whether a current page must complete the transactions of tables; see [`transactions`].
     pub(crate) wants_whole_transactions: bool,
+    /// Whether the page reports flushes and deleted tables; see [`bulk_deletions`].
+    pub(crate) wants_bulk_deletions: bool,
 }
 
 impl ChangesQuery {
@@ -130,6 +134,8 @@ struct PageBuilder {
     tables: NewestTables,
     /// The tables that a partition has switched to a fill, with its generation.
     switched: BTreeSet<(String, u64)>,
+    /// `None` if the reader does not want them.
+    bulk_deletions: Option<Vec<BulkDeletion>>,
 }
 
 impl PageBuilder {
@@ -145,6 +151,7 @@ impl PageBuilder {
 #[derive(Debug)]
 pub(crate) struct ChangesPage {
     pub(crate) records: Vec<ChangeRecord>,
+    pub(crate) bulk_deletions: Vec<BulkDeletion>,
     pub(crate) next: KeyspacePosition,
     pub(crate) progress: Progress,
     /// The request's session, extended by what was read.
@@ -170,6 +177,7 @@ impl<N: NodeHandle> Api<N> {
             let mut permit = self.budget_for(request).reserve(PAGE_BYTES_MAX)?;
             let mut page = PageBuilder {
                 session: request.session.clone(),
+                bulk_deletions: query.wants_bulk_deletions.then(Vec::new),
                 ..PageBuilder::default()
             };
             let mut next = position.clone();
@@ -198,13 +206,16 @@ impl<N: NodeHandle> Api<N> {
                 );
             }
             let is_over = start.elapsed() + POLL_INTERVAL > query.wait;
+            let bulk_deletions = page.bulk_deletions.unwrap_or_default();
             if !page.records.is_empty()
+                || !bulk_deletions.is_empty()
                 || progress != Progress::Current
                 || is_over
                 || !self.node.not_ready().is_empty()
             {
                 return Ok(ChangesPage {
                     records: page.records,
+                    bulk_deletions,
                     next: position,
                     progress,
                     session: page.session,
@@ -313,6 +324,7 @@ impl<N: NodeHandle> Api<N> {
         answer: PartitionPage,
         request: &RequestContext<'_>,
     ) -> Result<(), Error> {
+        self.add_bulk_deletions(page, index, &answer.page.items, request.keyspace)?;
         if request.keyspace.merge == MergePolicy::Tables {
             page.add_table_records(&answer.page.items)?;
         } else {

@@ -14,11 +14,11 @@ use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 use super::write::{IndexedRecord, MissingExpiry, Outcomes};
 
 /// A command batch is sent once it has this many commands.
-const COMMANDS_FULL: usize = 1_000;
+pub(super) const COMMANDS_FULL: usize = 1_000;
 /// A command batch is sent once it has this many bytes.
-const BYTES_FULL: usize = 2 << 20;
+pub(super) const BYTES_FULL: usize = 2 << 20;
 /// Partitions that are written at the same time.
-const CONCURRENCY: usize = 64;
+pub(super) const CONCURRENCY: usize = 64;
 
 impl<N: NodeHandle> Api<N> {
     /// Writes records: in order within a partition, and to different partitions concurrently.
@@ -133,7 +133,7 @@ impl<N: NodeHandle> Api<N> {
 }
 
 /// Leaves out what the nodes of an earlier release do not understand.
-fn fit_to_version(change: &mut Change, cluster_version: u16) {
+pub(super) fn fit_to_version(change: &mut Change, cluster_version: u16) {
     let id = match change {
         Change::Put {
             content: Content::Entry(id, _, number),

@@ -11,7 +11,9 @@ use sterna_core::{FeedExpiry, FeedPosition, KeyspaceId};
 use sterna_placement::Keyspace;
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Changes, Content};
-use sterna_wire::feed::{FillStep, KeyspacePosition, decode_position, encode_position};
+use sterna_wire::feed::{
+    FillStep, KeyspacePosition, WHOLE_KEYS_RECORDS_MAX, decode_position, encode_position,
+};
 use sterna_wire::json::Results;
 
 use crate::api::{
@@ -19,12 +21,13 @@ use crate::api::{
     TIMEOUT_MAX,
 };
 use crate::http::http_api::HttpApi;
-use crate::http::problem::{Problem, Reason};
+use crate::http::problem::{Code, Problem, Reason};
 use crate::http::request::body::BodyLimit;
 use crate::http::request::bounded_list::BoundedList;
 use crate::http::request::options::parse_long_duration;
 use crate::http::request::path::{bad_query, parse_limit, query_bytes};
 use crate::http::response::json;
+use crate::node::Permit;
 
 use super::batch::{ITEMS_MAX, check_count, read_batch};
 
@@ -37,8 +40,8 @@ const LIMIT: usize = 1000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RecordsJson {
-    items: BoundedList<ChangeRecordJson, ITEMS_MAX>,
+struct RecordsJson<const MAX: usize> {
+    items: BoundedList<ChangeRecordJson, MAX>,
 }
 
 #[derive(Deserialize)]
@@ -108,6 +111,7 @@ fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOp
         wait: Duration::ZERO,
         may_rewind: false,
         wants_whole_transactions: false,
+        wants_bulk_deletions: false,
     };
     let mut has_numbers = false;
     for (name, value) in query_bytes(uri)? {
@@ -129,6 +133,10 @@ fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOp
             ("transactions", _) => {
                 return Err(bad_query("transactions must be `partial` or `whole`"));
             }
+            ("bulk_deletions", b"true" | b"false") => query.wants_bulk_deletions = value == b"true",
+            ("bulk_deletions", _) => {
+                return Err(bad_query("bulk_deletions must be `true` or `false`"));
+            }
             ("wait", text) => {
                 let wait = std::str::from_utf8(text).ok().and_then(parse_long_duration);
                 query.wait = wait
@@ -137,10 +145,17 @@ fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOp
             }
             (name, _) => {
                 return Err(bad_query(format!(
-                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, entries, behind, transactions, wait"
+                    "unknown parameter `{name}`: this feed takes after, limit, prefix, expiry, entries, behind, transactions, bulk_deletions, wait"
                 )));
             }
         }
+    }
+
+    // They tell of all keys and tables, which the access token of such a reader may not see.
+    if query.wants_bulk_deletions && !query.prefix.is_empty() {
+        return Err(bad_query(
+            "bulk_deletions is for whole keyspaces: leave out the prefix",
+        ));
     }
     Ok(ReadOptions { query, has_numbers })
 }
@@ -178,6 +193,7 @@ async fn answer<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     let ChangesPage {
         mut records,
+        bulk_deletions,
         next,
         progress,
         session,
@@ -191,6 +207,7 @@ async fn answer<N: NodeHandle>(
         next: encode_position(&next, request.keyspace.id),
         is_current: progress == Progress::Current,
         is_behind: progress == Progress::Behind,
+        bulk_deletions,
     };
     Ok(http.json(&page, &session))
 }
@@ -214,22 +231,24 @@ pub(crate) async fn write<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     let query = WriteQuery::parse(uri)?;
 
-    let (records, _permit) =
-        read_batch::<RecordsJson, N>(http, &request, body, BODY_BYTES_MAX).await?;
-    check_count(records.items.count)?;
-    let records = records.items.items;
+    let (records, _permit) = read_records(http, &request, body, &query).await?;
     let keys: Vec<Blob> = records.iter().map(|record| record.key.clone()).collect();
-    let records = records.into_iter().map(ChangeRecord::try_from).collect();
+    let parse = |records: Vec<_>| records.into_iter().map(ChangeRecord::try_from).collect();
     let outcomes = match query {
         WriteQuery::Visible {
             missing_expiry,
             is_mirror,
         } => {
             http.api
-                .write_changes(records, missing_expiry, is_mirror, &request)
+                .write_changes(parse(records), missing_expiry, is_mirror, &request)
                 .await?
         }
-        WriteQuery::Fill(id, step) => http.api.fill_tables(records, &id, step, &request).await?,
+        WriteQuery::Fill(id, step) => {
+            http.api
+                .fill_tables(parse(records), &id, step, &request)
+                .await?
+        }
+        WriteQuery::MissingKeys => http.api.write_missing_keys(records, &request).await?,
     };
     let results = keys.into_iter().zip(outcomes).map(|(key, outcome)| {
         let error = outcome.err().map(Problem::from);
@@ -243,6 +262,31 @@ pub(crate) async fn write<N: NodeHandle>(
     }))
 }
 
+/// Reads the records in a body, and fails if they are too many.
+async fn read_records<N: NodeHandle>(
+    http: &HttpApi<N>,
+    request: &RequestContext<'_>,
+    body: Body,
+    query: &WriteQuery,
+) -> Result<(Vec<ChangeRecordJson>, Option<Permit>), Problem> {
+    if !matches!(query, WriteQuery::MissingKeys) {
+        let (records, permit): (RecordsJson<ITEMS_MAX>, _) =
+            read_batch(http, request, body, BODY_BYTES_MAX).await?;
+        check_count(records.items.count)?;
+        return Ok((records.items.items, permit));
+    }
+
+    let (records, permit): (RecordsJson<WHOLE_KEYS_RECORDS_MAX>, _) =
+        read_batch(http, request, body, BODY_BYTES_MAX).await?;
+    if records.items.is_truncated() {
+        let message = format!(
+            "with `existing=keep`, a request has at most {WHOLE_KEYS_RECORDS_MAX} records: split it between two keys"
+        );
+        return Err(Problem::new(Code::BadBody, message));
+    }
+    Ok((records.items.items, permit))
+}
+
 /// Where a request writes its records.
 enum WriteQuery {
     Visible {
@@ -251,6 +295,8 @@ enum WriteQuery {
     },
     /// To the hidden tables of the restore with this id.
     Fill(Vec<u8>, FillStep),
+    /// To the Redis keys that do not exist.
+    MissingKeys,
 }
 
 impl WriteQuery {
@@ -258,15 +304,20 @@ impl WriteQuery {
         let invalid = || {
             let steps = FillStep::ALL.map(FillStep::name).join(", ");
             bad_query(format!(
-                "this route takes only `ttl=default` or `ttl=none`, and either `mirror=true` or `fill=ID` together with a `step`: {steps}"
+                "this route takes only `ttl=default` or `ttl=none`, and either `mirror=true` or `fill=ID` together with a `step`: {steps}. Or it takes `existing=keep` alone"
             ))
         };
+
+        let parameters = query_bytes(uri)?;
+        if matches!(&parameters[..], [(name, value)] if name == "existing" && value == b"keep") {
+            return Ok(Self::MissingKeys);
+        }
 
         let mut missing_expiry = MissingExpiry::Default;
         let mut is_mirror = false;
         let mut id = None;
         let mut step = None;
-        for (name, value) in query_bytes(uri)? {
+        for (name, value) in parameters {
             match (name.as_str(), value.as_slice()) {
                 ("ttl", b"default") => missing_expiry = MissingExpiry::Default,
                 ("ttl", b"none") => missing_expiry = MissingExpiry::Never,

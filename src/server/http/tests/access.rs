@@ -47,6 +47,7 @@ fn privilege(route: &Route) -> Privilege {
             }
         }
         "/v1/topology"
+        | "/v1/cluster/deletions"
         | "/v1/keyspaces"
         | "/v1/keyspaces/{keyspace}"
         | "/v1/keyspaces/{keyspace}/growth"
