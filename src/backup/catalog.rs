@@ -20,6 +20,7 @@ use sterna_wire::json::KeyspaceEntry;
 use zstd::Decoder;
 
 use super::clusters::add_missed_ids;
+use super::deletions::Sighting;
 use super::description::{Description, LostKeyspace};
 use super::segment::{FOLDER_SUFFIX, Series};
 use super::store::{Store, unless_archived};
@@ -99,6 +100,9 @@ pub(super) struct Keyspace {
     pub(super) bytes: u64,
     /// The data files, in the order in which they are replayed.
     pub(super) files: Vec<String>,
+    /// The flushes and deleted tables that its feed has reported.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) bulk_deletions: Vec<Sighting>,
     /// In place of files: the segments, and the keyspace's id in them.
     #[serde(skip)]
     pub(super) track: Option<(Arc<Series>, u64)>,

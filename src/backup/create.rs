@@ -29,8 +29,10 @@ use super::catalog::{
     format_for, hex, load, sum, sums_text,
 };
 use super::clusters::{add_missed_ids, keep_history};
+use super::deletions::{self, Arrival};
 use super::description::{Description, tokens};
 use super::loss::{FirstIds, Loss, lost_keyspaces, unaccepted};
+use super::recorder::now;
 use super::store::{NewFile, Store};
 use super::verify::{damage, missing_link};
 use super::{ago, hold};
@@ -388,7 +390,10 @@ impl CreateArgs {
             let feed = Feed::new(client, status, name, position, self.patience)?;
             copies.push(KeyspaceCopy {
                 name: name.clone(),
-                feed: feed.with_expiry_of_keys(status).with_numbers(status),
+                feed: feed
+                    .with_expiry_of_keys(status)
+                    .with_numbers(status)
+                    .with_bulk_deletions(status),
                 entry: Keyspace {
                     after,
                     ..Keyspace::new(keyspace, description)
@@ -527,6 +532,15 @@ impl BackupWriter<'_> {
                 let written = self.write(copy, &text);
                 written.map_err(self.store.error("write", &self.folder))?;
                 copy.entry.lines += u64::try_from(page.items.len()).unwrap_or_default();
+                let arrival = Arrival {
+                    at: now(),
+                    follower: None,
+                };
+                deletions::record(
+                    &mut copy.entry.bulk_deletions,
+                    &page.bulk_deletions,
+                    arrival,
+                );
                 is_current &= page.is_current;
                 self.read_bytes += text.len() as f64;
                 self.bar

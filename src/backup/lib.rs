@@ -3,6 +3,7 @@
 mod catalog;
 mod clusters;
 mod create;
+mod deletions;
 mod description;
 mod follow;
 mod hold;
@@ -76,7 +77,7 @@ pub struct BackupArgs {
 /// What to do with backups.
 #[derive(Subcommand, Clone, Debug)]
 enum BackupAction {
-    /// Show all backups, and the times that followers have saved
+    /// Show all backups, the times that followers have saved, and the flushes and deleted tables that can be undone
     List {
         /// The directory or URL of the backups
         dir: PathBuf,
@@ -179,6 +180,8 @@ fn list(
     });
     write(out, &["backup", "kind", "ended", ">lines", ">size"], rows)?;
     timeline::print_spans(store, backups, out)?;
+    out.flush()?;
+    deletions::note_all(backups, notes)?;
     for one in backups.iter().filter(|one| !one.missing.is_empty()) {
         writeln!(
             notes,

@@ -22,6 +22,7 @@ use sterna_wire::{header, millis};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::catalog::{FORMAT, Keyspace, Manifest, format_for, time_of};
+use super::deletions::{self, Arrival};
 use super::description::{Description, tokens};
 use super::segment::{Header, PRECISION_MICROS, Track, compress};
 
@@ -38,6 +39,8 @@ pub(super) struct Recorder {
     client: Client,
     consistency: Consistency,
     may_read_tokens: bool,
+    /// When the base ended.
+    began: Wall,
     /// The last status, and the node that gave it.
     status: RefCell<(Client, Status)>,
     /// When that status arrived. Keyspaces that were created later are not read yet.
@@ -104,6 +107,7 @@ impl Recorder {
             client,
             consistency,
             may_read_tokens: base.description.tokens.is_some(),
+            began,
             header: RefCell::new(header),
             checked_at: Cell::new(time_of(&base.began)),
             records: RefCell::default(),
@@ -331,6 +335,7 @@ impl Recorder {
         let mut feed = feed
             .with_expiry_of_keys(&status)
             .with_numbers(&status)
+            .with_bulk_deletions(&status)
             .with_rewind();
         feed.catch_up(Consistency::Regional);
 
@@ -372,6 +377,18 @@ impl Recorder {
                     .or_default()
                     .extend(frame);
             }
+
+            let last_point = track.points.last().map_or(Wall(0), |point| point.at);
+            let arrival = Arrival {
+                at: now(),
+                follower: Some((self.began, last_point)),
+            };
+            deletions::record(
+                &mut track.entry.bulk_deletions,
+                &page.bulk_deletions,
+                arrival,
+            );
+
             track.entry.position = feed.position;
             if page.is_current {
                 track.add_point(now(), complete);

@@ -29,6 +29,8 @@ pub(super) struct SelectionArgs {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Selection {
     All,
+    /// All keys of a database, as a `FLUSHDB` has deleted them.
+    Database(u8),
     /// These keys of a database.
     Keys(u8, Vec<Bytes>),
     /// The keys of a database that begin with these bytes.
@@ -36,8 +38,9 @@ pub(super) enum Selection {
 }
 
 impl SelectionArgs {
-    pub(super) fn selection(&self) -> Result<Selection> {
-        let database = self.database.unwrap_or(0);
+    /// The selected keys. They are in `database` unless the user has named another.
+    pub(super) fn selection(&self, database: u8) -> Result<Selection> {
+        let database = self.database.unwrap_or(database);
         let parse = |text: &String| parse_name(text, self.hex);
         Ok(match &self.prefix {
             Some(prefix) => Selection::Prefix(database, parse(prefix)?),
@@ -51,6 +54,22 @@ impl SelectionArgs {
 }
 
 impl Selection {
+    /// Whether the user has named the keys, and so allowed to delete them.
+    pub(super) fn is_named(&self) -> bool {
+        match self {
+            Self::All | Self::Database(_) => false,
+            Self::Keys(..) | Self::Prefix(..) => true,
+        }
+    }
+
+    /// The only database with selected keys.
+    pub(super) fn database(&self) -> Option<u8> {
+        match self {
+            Self::All => None,
+            Self::Database(it) | Self::Keys(it, _) | Self::Prefix(it, _) => Some(*it),
+        }
+    }
+
     pub(super) fn contains(&self, record: &ChangeRecord) -> bool {
         self.has_key(record.database, &record.key)
     }
@@ -58,6 +77,7 @@ impl Selection {
     pub(super) fn has_key(&self, database: u8, key: &[u8]) -> bool {
         match self {
             Self::All => true,
+            Self::Database(selected) => database == *selected,
             Self::Keys(selected, keys) => {
                 database == *selected && keys.iter().any(|it| **it == *key)
             }
@@ -71,7 +91,9 @@ impl Selection {
         match self {
             Self::Prefix(0, prefix) => vec![only(prefix)],
             Self::Keys(0, keys) if keys.len() <= FEEDS_MAX => keys.iter().map(only).collect(),
-            Self::All | Self::Keys(..) | Self::Prefix(..) => vec![String::new()],
+            Self::All | Self::Database(_) | Self::Keys(..) | Self::Prefix(..) => {
+                vec![String::new()]
+            }
         }
     }
 }

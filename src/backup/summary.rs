@@ -6,9 +6,14 @@ use sterna_wire::change_record::{Change, ChangeRecord, NewestTables, TableChange
 
 use super::marks::Marks;
 
+/// About what a record takes in memory, beside its key, name and value.
+const RECORD_BYTES: usize = 128;
+
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) records: u64,
+    /// About how much memory all records would take.
+    pub(super) bytes: usize,
     /// The length of the longest key.
     pub(super) key_bytes: usize,
     /// The length of the longest field name or member.
@@ -22,6 +27,7 @@ pub(super) struct Summary {
 impl Summary {
     pub(super) fn add(&mut self, record: &ChangeRecord, is_of_full_backup: bool) {
         self.records += 1;
+        self.bytes += RECORD_BYTES + record.key.len();
         let is_element = if let Change::Table(_, change) = &record.change {
             self.tables.add(self.records, record);
             matches!(change, TableChange::Item(_, Some(_)))
@@ -30,6 +36,7 @@ impl Summary {
             record.content().is_some()
         };
         if let Some(content) = record.content() {
+            self.bytes += content.name_bytes() + content.value_bytes();
             self.name_bytes = self.name_bytes.max(content.name_bytes());
             self.value_bytes = self.value_bytes.max(content.value_bytes());
         }

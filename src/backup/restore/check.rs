@@ -105,6 +105,12 @@ impl RestoreArgs {
                     "--database is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis"
                 )));
             }
+            if self.missing && MergePolicy::parse(merge) != Some(MergePolicy::Redis) {
+                return Err(CommandError::usage(format!(
+                    "--missing is for keyspaces of Redis clients, and `{source}` is none: choose one with -k, such as -k redis. For a \
+                     deleted table, give its time with --before"
+                )));
+            }
             let name = self.target.as_deref().unwrap_or(source);
             let found = find_keyspace(status, name)?;
 

@@ -168,6 +168,12 @@ impl RestoreArgs {
         };
         if let Some(moment) = moments.last().filter(|moment| !moment.gaps.is_empty()) {
             let gaps = moment.gaps.join(", ");
+            if self.before.is_some() && !self.allow_gap {
+                return Err(CommandError::Negative(format!(
+                    "nothing was changed: no follower has saved the time just before that: {gaps}\nto restore what was saved by then, \
+                     add --allow-gap"
+                )));
+            }
             if self.at.is_some() && !self.allow_gap {
                 return Err(CommandError::Negative(format!(
                     "nothing was changed: no follower has saved that time: {gaps}\nif it was in the last minute, try again soon. \
@@ -217,7 +223,7 @@ impl RestoreArgs {
     }
 
     fn only_keyspace(&self, keys: &Selection) -> Option<&str> {
-        let default = (*keys != Selection::All).then_some(DEFAULT_KEYSPACE);
+        let default = keys.is_named().then_some(DEFAULT_KEYSPACE);
         self.keyspace.as_deref().or(default)
     }
 
@@ -259,6 +265,11 @@ impl RestoreArgs {
                 ". Choose another of its keyspaces with -k: {}",
                 others.join(", ")
             );
+        }
+        if self.missing {
+            return Err(CommandError::Negative(format!(
+                "nothing was changed: {problem}"
+            )));
         }
         if self.keyspace.is_none() {
             return Err(CommandError::Negative(format!(

@@ -2,9 +2,11 @@
 //!
 //! It chooses a backup (`choose.rs`), checks that the cluster can take it (`check.rs`), and only then changes data (`write.rs`).
 
+mod before;
 mod check;
 mod choose;
 mod fill;
+mod missing;
 mod point;
 mod rebuild;
 mod tables;
@@ -19,14 +21,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use sterna_client::Client;
 use sterna_command::options::{NodeArgs, duration};
 use sterna_command::{CommandError, Exit, Result, RunningCommand};
-use sterna_core::Consistency;
+use sterna_core::{Consistency, Wall};
 use sterna_transfer::feed::check_feed_version;
 use sterna_transfer::sender::Sender;
+use sterna_wire::json::Status;
 use tokio::time::Instant;
 
-use crate::catalog::{Keyspace, load};
+use crate::catalog::{Catalog, Keyspace, load};
+use crate::deletions::{self, Deletion};
 use crate::description::Description;
 use crate::selection::{Selection, SelectionArgs};
 use crate::store::{Store, open};
@@ -48,6 +53,8 @@ const PRINTED_MAX: usize = 20;
 /// With --key or --prefix, only these keys are made as they were, and all others stay as they are. In a keyspace for tables, they
 /// select whole tables by name.
 ///
+/// To undo a flush or a `DeleteTable`, give its time with --before. With --missing, what clients have written since then stays.
+///
 /// Tables are filled unseen, and then each replaces the present one at once. Until then, clients use the present tables.
 ///
 /// An empty keyspace does not wait for a region that is cut off: that region is named, and gets the data later.
@@ -64,6 +71,7 @@ Examples:
   sterna restore s3://bucket/shop --print-topology            to set up new nodes
   sterna restore s3://bucket/shop --rebuild                   keyspaces, data and tokens
   sterna restore /backups --keyspace users --key user:1       undo a mistake
+  sterna restore /backups --before TIME --missing             undo a flush or a DeleteTable
   sterna restore /backups --keyspace redis --prefix app:      of a Redis client
   sterna restore /backups -k shop --key cart --as-table old   beside the present table
   sterna restore /backups --keyspace users --as users-old     beside the present data
@@ -74,10 +82,14 @@ pub struct RestoreArgs {
     dir: PathBuf,
     /// Go back to this time, in UTC or with an offset such as +01:00, or to the backup with this name. Timestamps from logs and
     /// seconds since 1970 work, too. Without `backup --follow`, a time chooses the last backup that ended before it [default: the newest]
-    #[arg(long, value_parser = point::parse, value_name = "TIME")]
+    #[arg(long, value_parser = point::parse, group = "when", value_name = "TIME")]
     at: Option<RestorePoint>,
+    /// Go back to just before the flush or `DeleteTable` at this time, from `sterna backup list`, the console or the audit log. Only the
+    /// keyspace, database or table that it has deleted is restored
+    #[arg(long, value_parser = before::parse, group = "when", conflicts_with_all = ["rebuild", "print_topology"], value_name = "TIME")]
+    before: Option<Wall>,
     /// If the follower has a gap at that time, restore what it had saved by then
-    #[arg(long, requires = "at")]
+    #[arg(long, requires = "when")]
     allow_gap: bool,
     /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
     #[arg(long, short = 'k', value_name = "NAME")]
@@ -93,6 +105,10 @@ pub struct RestoreArgs {
     /// First delete everything that the keyspaces have
     #[arg(long)]
     replace: bool,
+    /// Restore only the keys that do not exist now, and delete or change nothing. For keyspaces of Redis clients, and with --before also
+    /// for a table
+    #[arg(long, conflicts_with_all = ["replace", "rebuild", "print_topology"])]
+    missing: bool,
     /// In an empty cluster, first create the keyspaces as they were, and at the end the tokens. A keyspace that was restricted to some
     /// regions gets no others
     #[arg(long, conflicts_with_all = ["keyspace", "some"])]
@@ -114,6 +130,16 @@ pub struct RestoreArgs {
     patience: Duration,
     #[command(flatten)]
     node: NodeArgs,
+}
+
+/// What a restore has learned about the cluster and its backups, before it chooses one.
+struct Found {
+    client: Client,
+    status: Status,
+    catalog: Catalog,
+    deletions: Vec<Deletion>,
+    /// When it had read the catalog.
+    start: Instant,
 }
 
 /// A keyspace to restore.
@@ -139,7 +165,7 @@ impl RestoreArgs {
 
     /// Whether the user has allowed to delete what the backup lacks, by `--replace` or by naming keys.
     fn may_delete(&self, keys: &Selection) -> bool {
-        self.replace || *keys != Selection::All
+        self.replace || keys.is_named() && !self.missing
     }
 
     async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
@@ -148,7 +174,7 @@ impl RestoreArgs {
             return self.print_topology(store, out, notes);
         }
 
-        let (client, keys) = (self.node.client()?, self.keys.selection()?);
+        let (client, keys) = (self.node.client()?, self.keys.selection(0)?);
         if self.as_table.is_some()
             && !matches!(&keys, Selection::Keys(_, names) if names.len() == 1)
         {
@@ -156,12 +182,42 @@ impl RestoreArgs {
                 "--as-table names one table: give --key only once",
             ));
         }
-        let (mut status, mut own) = Description::fetch(&client).await?;
+        let (status, mut own) = Description::fetch(&client).await?;
         // Before the backups are read, which may take long.
         check_feed_version(&status)?;
         let (mut catalog, start) = (load(store, notes)?, Instant::now());
         clusters::add_missed_ids(&mut catalog.backups, Some(&mut own));
         self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;
+
+        let deletions = deletions::undoable(&catalog.backups);
+        let (args, keys) = match self.before {
+            Some(time) => self.undoing(time, &deletions, notes)?,
+            None => (self.clone(), keys),
+        };
+        let found = Found {
+            client,
+            status,
+            catalog,
+            deletions,
+            start,
+        };
+        Box::pin(args.restore(store, found, keys, out, notes)).await
+    }
+
+    async fn restore(
+        &self,
+        store: &dyn Store,
+        Found {
+            client,
+            mut status,
+            mut catalog,
+            deletions,
+            start,
+        }: Found,
+        keys: Selection,
+        out: &mut dyn Write,
+        notes: &mut dyn Write,
+    ) -> Result<Exit> {
         self.check_losses(&catalog)?;
         let tokens = self
             .rebuild
@@ -195,6 +251,11 @@ impl RestoreArgs {
             )?;
         }
 
+        before::note_deletions_under_way(&deletions, &sources, &keys, notes)?;
+        if self.before.is_some() {
+            before::note_last_writes(backup, notes)?;
+        }
+
         let options = self.saved_options(store, &sources)?;
         if self.rebuild {
             let rebuild = Rebuild {
@@ -226,15 +287,21 @@ impl RestoreArgs {
 
         let summaries = self.check_data(store, &jobs, status.limits, &bar)?;
         let is_empty = summaries.iter().all(|summary| summary.records == 0);
-        if is_empty && keys != Selection::All && self.as_table.is_none() {
+        if is_empty && keys.is_named() && self.as_table.is_none() {
             self.report_no_match(backup, notes)?;
         }
         self.check_regions(&jobs).await?;
 
-        self.make_all_empty(&jobs, &summaries).await?;
+        if !self.missing {
+            self.make_all_empty(&jobs, &summaries).await?;
+        }
         for (job, summary) in jobs.iter().zip(&summaries) {
-            let refused = self.write_keyspace(store, job, summary, &bar, out, notes);
-            errors.extend(refused.await?);
+            errors.extend(if self.missing {
+                job.write_missing(store, summary, &bar, out).await?
+            } else {
+                self.write_keyspace(store, job, summary, &bar, out, notes)
+                    .await?
+            });
         }
         bar.finish_and_clear();
 

@@ -27,7 +27,7 @@ use crate::summary::Summary;
 
 /// The records of a keyspace that were sent.
 #[derive(Default)]
-struct Written {
+pub(super) struct Written {
     count: u64,
     expired: u64,
     refused: Vec<RecordError>,
@@ -300,7 +300,7 @@ impl RestoreArgs {
 
 impl Job<'_> {
     /// Passes the surviving records to `send`, a round at a time. Definitions of tables are only counted.
-    async fn send_records(
+    pub(super) async fn send_records(
         &self,
         store: &dyn Store,
         summary: &Summary,
@@ -359,18 +359,23 @@ impl Job<'_> {
     }
 
     fn has_data(&self) -> CommandError {
+        let fill_in = if self.target.merge == Some(MergePolicy::Redis) {
+            ". To keep its keys and add those that it lacks, give --missing"
+        } else {
+            ""
+        };
         CommandError::usage(format!(
             "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
-             with --replace. For some keys only, give --key or --prefix",
+             with --replace. For some keys only, give --key or --prefix{fill_in}",
             self.target.keyspace.name
         ))
     }
 
     fn repeat_option(&self) -> &'static str {
-        if *self.keys == Selection::All {
-            ", with --replace"
-        } else {
+        if self.keys.is_named() {
             ""
+        } else {
+            ", with --replace"
         }
     }
 

@@ -28,7 +28,7 @@ async fn two_seconds_later() -> Utc {
     now()
 }
 
-async fn follow(cluster: &mut ProcessCluster, name: &str) {
+pub(super) async fn follow(cluster: &mut ProcessCluster, name: &str) {
     cluster.spawn(name, cluster.command("us-1", "backup backups --follow"));
     cluster.wait_for_log(name, "following").await;
 }

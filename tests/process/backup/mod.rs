@@ -2,6 +2,7 @@
 
 mod counts;
 mod failures;
+mod flushes;
 mod follow;
 mod large_changes;
 mod large_values;

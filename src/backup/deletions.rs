@@ -1,0 +1,351 @@
+//! The flushes and deleted tables that backups have seen, and the time that is just before each.
+//!
+//! The feed reports them beside its records. They are kept in manifests and in the headers of segments, so `backup list` reads no data.
+//! They have no key and no value. The only name that a client has chosen is that of a deleted table.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Write};
+
+use serde::{Deserialize, Serialize};
+use sterna_core::Wall;
+use sterna_wire::Utc;
+use sterna_wire::feed::{BulkDeletion, DeletionScope};
+
+use super::catalog::{Manifest, time_of};
+use super::segment::PRECISION_MICROS;
+
+/// How many deletions a backup keeps for a keyspace. Each segment of a follower repeats them.
+const SIGHTINGS_MAX: usize = 200;
+/// Partitions begin the same flush at most this far apart, even if one of them needs a new leader.
+const SPREAD_MAX_MICROS: u64 = 60_000_000;
+/// A time that was cut to whole seconds may lie this much before its event.
+const TRUNCATION_MICROS: u64 = 1_000_000;
+
+/// A flush or a deleted table, as one backup has seen it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Sighting {
+    #[serde(flatten)]
+    pub(super) scope: DeletionScope,
+    region: String,
+    /// The times of its first and its latest deletion, by the clocks of the cluster.
+    pub(super) began: Wall,
+    ended: Wall,
+    keys: u64,
+    /// When the feed first reported it. This and the following times are those of the backup's clock.
+    seen: Wall,
+    /// The time to restore in order to undo it.
+    pub(super) before: Wall,
+    /// When a follower last saw it delete more.
+    active_until: Wall,
+    /// By partition, when it began there, and how many keys it has deleted.
+    #[serde(skip)]
+    partitions: BTreeMap<u16, (Wall, u64)>,
+}
+
+/// The circumstances in which a page of the feed has arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) at: Wall,
+    /// For a follower: when it began, and the time of its last restore point before the page.
+    pub(super) follower: Option<(Wall, Wall)>,
+}
+
+/// A flush or a deleted table, with what all backups know of it.
+#[derive(Debug)]
+pub(super) struct Deletion {
+    pub(super) keyspace: String,
+    /// The first sighting, with the end and the keys of the most complete one.
+    pub(super) sighting: Sighting,
+}
+
+/// Adds what a page reports to the sightings of its keyspace.
+pub(super) fn record(sightings: &mut Vec<Sighting>, reported: &[BulkDeletion], arrival: Arrival) {
+    for part in reported {
+        let began = wall(part.began_ms);
+        let is_alike = |it: &&mut Sighting| it.scope == part.scope && it.region == part.region;
+
+        // The partitions of a flush share no id. So a new part joins the nearest flush that lacks its partition.
+        let distance = |it: &Sighting| match it.partitions.get(&part.partition) {
+            Some((known, _)) => (*known == began).then_some(0),
+            None => Some(1 + it.began.0.abs_diff(began.0)).filter(|it| *it <= SPREAD_MAX_MICROS),
+        };
+        let alike = sightings.iter_mut().filter(is_alike);
+        let candidates = alike.filter_map(|it| Some((distance(it)?, it)));
+
+        match candidates.min_by_key(|(distance, _)| *distance) {
+            Some((_, sighting)) => sighting.add(part, arrival),
+            None => sightings.push(Sighting::new(part, arrival)),
+        }
+    }
+
+    if sightings.len() > SIGHTINGS_MAX {
+        sightings.sort_by_key(|it| it.began);
+        sightings.drain(..sightings.len() - SIGHTINGS_MAX);
+    }
+}
+
+/// The deletions that these backups can undo, the oldest first.
+pub(super) fn undoable(backups: &[Manifest]) -> Vec<Deletion> {
+    let entries = backups.iter().flat_map(|backup| &backup.keyspaces);
+    let mut sightings = Vec::new();
+    for (keyspace, entry) in entries {
+        sightings.extend(entry.bulk_deletions.iter().map(|it| (keyspace, it)));
+    }
+    sightings.sort_by_key(|(keyspace, it)| (*keyspace, &it.scope, &it.region, it.began));
+
+    // The feed reports old deletions again, and several followers may run. Sightings of the same command overlap in time.
+    let mut deletions: Vec<Deletion> = Vec::new();
+    for (keyspace, sighting) in sightings {
+        match deletions.last_mut() {
+            Some(last) if last.keyspace == *keyspace && last.sighting.overlaps(sighting) => {
+                last.sighting.merge(sighting);
+            }
+            Some(_) | None => deletions.push(Deletion {
+                keyspace: keyspace.clone(),
+                sighting: sighting.clone(),
+            }),
+        }
+    }
+
+    let oldest = backups.iter().map(|one| time_of(&one.ended)).min();
+    deletions.retain(|Deletion { sighting, .. }| {
+        let has_deleted = sighting.keys > 0 || sighting.table().is_some();
+        has_deleted && oldest.is_some_and(|oldest| oldest <= sighting.before)
+    });
+    deletions.sort_by_key(|it| it.sighting.began);
+    deletions
+}
+
+/// Lists the deletions. They are notes, because scripts parse the output of `backup list`.
+pub(super) fn note_all(backups: &[Manifest], notes: &mut dyn Write) -> io::Result<()> {
+    let deletions = undoable(backups);
+    for deletion in &deletions {
+        writeln!(notes, "note: {deletion}")?;
+    }
+    if !deletions.is_empty() {
+        writeln!(
+            notes,
+            "note: to undo one and keep later writes, type `sterna restore DIR --before TIME --missing`"
+        )?;
+    }
+    Ok(())
+}
+
+impl Sighting {
+    fn new(part: &BulkDeletion, arrival: Arrival) -> Self {
+        let mut sighting = Self {
+            scope: part.scope.clone(),
+            region: part.region.clone(),
+            began: wall(part.began_ms),
+            ended: Wall(0),
+            keys: 0,
+            seen: arrival.at,
+            before: arrival.time_before(part),
+            active_until: Wall(0),
+            partitions: BTreeMap::new(),
+        };
+        sighting.add(part, arrival);
+        sighting
+    }
+
+    fn add(&mut self, part: &BulkDeletion, arrival: Arrival) {
+        let began = wall(part.began_ms);
+        let known = self.partitions.insert(part.partition, (began, part.keys));
+        let known_keys = known.map_or(0, |(_, keys)| keys);
+
+        self.keys = self.keys - known_keys + part.keys;
+        self.began = self.began.min(began);
+        self.ended = self.ended.max(wall(part.ended_ms));
+        self.before = self.before.min(arrival.time_before(part));
+        if known_keys != part.keys && arrival.last_point_without(part).is_some() {
+            self.active_until = arrival.at;
+        }
+    }
+
+    /// Whether a sighting that begins no earlier than this one is of the same command.
+    fn overlaps(&self, later: &Self) -> bool {
+        self.scope == later.scope && self.region == later.region && later.began <= self.ended
+    }
+
+    fn merge(&mut self, other: &Self) {
+        // After a growth, several partitions report the keys of one. So of two complete counts, the earlier one is right.
+        if other.ended > self.ended || other.ended == self.ended && other.seen < self.seen {
+            self.ended = other.ended;
+            self.keys = other.keys;
+        }
+        if other.seen < self.seen {
+            self.seen = other.seen;
+            self.before = other.before;
+        }
+        self.active_until = self.active_until.max(other.active_until);
+    }
+
+    pub(super) fn table(&self) -> Option<&str> {
+        match &self.scope {
+            DeletionScope::Table { table } => Some(table),
+            DeletionScope::AllDatabases | DeletionScope::Database { .. } => None,
+        }
+    }
+
+    /// Whether a log may give this time for the command: that of its start or of its reply, perhaps in whole seconds.
+    pub(super) fn happened_at(&self, time: Wall) -> bool {
+        self.began.0 < time.0 + TRUNCATION_MICROS && time.0 <= self.ended.0 + PRECISION_MICROS
+    }
+
+    /// Whether the state for a time may have some of its deletions, and lack others.
+    pub(super) fn is_under_way_at(&self, time: Wall) -> bool {
+        let end = self.ended.max(self.active_until);
+        self.before < time && time.0 <= end.0 + PRECISION_MICROS
+    }
+}
+
+impl Arrival {
+    /// The latest time whose state has nothing of a part that is new in this page.
+    fn time_before(self, part: &BulkDeletion) -> Wall {
+        // If the clocks differ, the page may have arrived before the time of the deletion.
+        let just_before_page = Wall(self.at.0.saturating_sub(1000));
+        let last_point = self.last_point_without(part).unwrap_or_default();
+        wall(part.began_ms).max(last_point).min(just_before_page)
+    }
+
+    /// The last restore point, if it surely has nothing of a new part. It may be later than a flush that has come from another region.
+    fn last_point_without(self, part: &BulkDeletion) -> Option<Wall> {
+        let (follower_began, last_point) = self.follower?;
+
+        // The deletions of a flush come in the same changes as its entry, but other partitions and regions may drop a table ahead of that.
+        // And the feed repeats old entries, whose deletions are in the follower's base.
+        let is_flush = !matches!(part.scope, DeletionScope::Table { .. });
+        (is_flush && wall(part.began_ms) > follower_began).then_some(last_point)
+    }
+}
+
+impl fmt::Display for Deletion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { keyspace, sighting } = self;
+        let Sighting { region, keys, .. } = sighting;
+
+        write!(f, "at {}, ", Utc(sighting.began))?;
+        match &sighting.scope {
+            DeletionScope::AllDatabases => {
+                write!(
+                    f,
+                    "FLUSHALL in {region} deleted {keys} keys of `{keyspace}`"
+                )
+            }
+            DeletionScope::Database { database } => write!(
+                f,
+                "FLUSHDB in {region} deleted {keys} keys in database {database} of `{keyspace}`"
+            ),
+            DeletionScope::Table { table } => {
+                write!(f, "DeleteTable deleted the table `{table}` of `{keyspace}`")
+            }
+        }
+    }
+}
+
+fn wall(millis: u64) -> Wall {
+    Wall(millis.saturating_mul(1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flush(partition: u16, (began_ms, ended_ms): (u64, u64), keys: u64) -> BulkDeletion {
+        BulkDeletion {
+            scope: DeletionScope::AllDatabases,
+            region: "eu".to_owned(),
+            partition,
+            began_ms,
+            ended_ms,
+            keys,
+        }
+    }
+
+    /// A page for a follower that began at 1,000 ms.
+    fn arrival(last_point_ms: u64, at_ms: u64) -> Arrival {
+        Arrival {
+            at: wall(at_ms),
+            follower: Some((wall(1_000), wall(last_point_ms))),
+        }
+    }
+
+    #[test]
+    fn the_pages_and_partitions_of_a_flush_are_one_deletion_and_the_next_flush_is_another() {
+        let mut sightings = Vec::new();
+        let first = [flush(0, (5_000, 5_010), 10), flush(1, (5_002, 5_002), 0)];
+        record(&mut sightings, &first, arrival(4_800, 5_300));
+        // The third partition has needed a new leader, and the others have been flushed again by then.
+        let second = [
+            flush(0, (5_000, 5_400), 30),
+            flush(0, (30_000, 30_000), 1),
+            flush(1, (5_002, 5_002), 0),
+            flush(1, (30_001, 30_001), 2),
+            flush(2, (12_000, 12_000), 5),
+            flush(2, (30_002, 30_002), 4),
+        ];
+        record(&mut sightings, &second, arrival(5_300, 30_100));
+
+        let found = sightings.iter().map(|it| (it.before, it.ended, it.keys));
+        let wanted = [
+            (wall(5_000), wall(12_000), 35),
+            (wall(30_000), wall(30_002), 7),
+        ];
+        assert_eq!(Vec::from_iter(found), wanted);
+    }
+
+    #[test]
+    fn the_time_before_a_deletion_has_nothing_of_it() {
+        let table = BulkDeletion {
+            scope: DeletionScope::Table { table: "t".into() },
+            ..flush(0, (5_000, 5_000), 0)
+        };
+        for (case, part, arrival, before_ms) in [
+            (
+                "usual",
+                flush(0, (5_000, 5_000), 1),
+                arrival(4_800, 5_300),
+                5_000,
+            ),
+            (
+                "the region lags",
+                flush(0, (5_000, 5_000), 1),
+                arrival(9_000, 9_500),
+                9_000,
+            ),
+            (
+                "the follower's clock is slow",
+                flush(0, (5_000, 5_000), 1),
+                arrival(3_000, 3_500),
+                3_499,
+            ),
+            (
+                "an old entry comes again",
+                flush(0, (500, 500), 1),
+                arrival(9_000, 9_500),
+                500,
+            ),
+            (
+                "a drop may precede its entry",
+                table,
+                arrival(5_100, 5_600),
+                5_000,
+            ),
+        ] {
+            assert_eq!(arrival.time_before(&part), wall(before_ms), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_backup_keeps_the_newest_deletions() {
+        let all = (0..=SIGHTINGS_MAX as u64).map(|at| flush(0, (at, at), 1));
+        let mut sightings = Vec::new();
+        record(&mut sightings, &Vec::from_iter(all), arrival(0, 9_000));
+
+        assert_eq!(
+            (sightings.len(), sightings[0].began),
+            (SIGHTINGS_MAX, wall(1))
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! `restore --before`: turns a flush or a deleted table into the time, the keyspace and the keys of an ordinary restore.
+
+use std::io::Write;
+
+use sterna_command::{CommandError, Result};
+use sterna_core::Wall;
+use sterna_wire::Utc;
+use sterna_wire::feed::DeletionScope;
+
+use super::RestoreArgs;
+use super::point::{self, RestorePoint, RestoreTime};
+use crate::catalog::{Manifest, time_of};
+use crate::deletions::{Deletion, Sighting};
+use crate::selection::Selection;
+
+/// Parses the value of `--before`. The error is advice for the user.
+pub(super) fn parse(text: &str) -> Result<Wall, String> {
+    match point::parse(text)? {
+        RestorePoint::Time(time) => time.in_segments().map_err(|error| error.to_string()),
+        RestorePoint::Backup(_) => {
+            Err("give the time of a flush or a deleted table: see `sterna backup list`".to_owned())
+        }
+    }
+}
+
+impl RestoreArgs {
+    /// The arguments and the keys of the restore that undoes the deletion at a time.
+    pub(super) fn undoing(
+        &self,
+        time: Wall,
+        deletions: &[Deletion],
+        notes: &mut dyn Write,
+    ) -> Result<(Self, Selection)> {
+        let deletion = self.find_deletion(time, deletions)?;
+        let Deletion { keyspace, sighting } = deletion;
+        writeln!(notes, "note: going back to just before this: {deletion}")?;
+
+        let mut args = Self {
+            at: Some(RestorePoint::Time(RestoreTime::Exact(sighting.before))),
+            keyspace: Some(keyspace.clone()),
+            ..self.clone()
+        };
+        if let Some(table) = sighting.table() {
+            // Under a name that is given, a restore replaces no table without --replace. That is all that --missing asks for.
+            args.as_table.get_or_insert_with(|| table.to_owned());
+            args.missing = false;
+        }
+
+        let keys = match (&sighting.scope, self.keys_for(sighting)?) {
+            (DeletionScope::Table { table }, _) => Selection::Keys(0, vec![table.clone().into()]),
+            (DeletionScope::Database { database }, Selection::All) => {
+                Selection::Database(*database)
+            }
+            (DeletionScope::AllDatabases | DeletionScope::Database { .. }, keys) => keys,
+        };
+        Ok((args, keys))
+    }
+
+    /// The only deletion at a time that concerns the keyspace and the keys which the user has named.
+    fn find_deletion<'a>(&self, time: Wall, deletions: &'a [Deletion]) -> Result<&'a Deletion> {
+        let mut found = Vec::new();
+        for deletion in deletions.iter().filter(|it| it.sighting.happened_at(time)) {
+            let is_in_keyspace = self.keyspace.iter().all(|it| *it == deletion.keyspace);
+            if is_in_keyspace && concerns(&deletion.sighting, &self.keys_for(&deletion.sighting)?) {
+                found.push(deletion);
+            }
+        }
+        if found.iter().any(|it| it.sighting.began == time) {
+            found.retain(|it| it.sighting.began == time);
+        }
+
+        match found[..] {
+            [only] => Ok(only),
+            [] => Err(CommandError::Negative(format!(
+                "nothing was changed: the backups can undo no such flush or deleted table at {}\nif it was in the last minute, try \
+                 again soon. If no follower runs, first make a backup. Otherwise choose a time from `sterna backup list {}`, or use --at",
+                Utc(time),
+                self.dir.display()
+            ))),
+            _ => {
+                let lines = Vec::from_iter(found.iter().map(ToString::to_string));
+                Err(CommandError::usage(format!(
+                    "nothing was changed: there were several deletions at that time. Give the exact time of one, or choose it with -k \
+                     or --key:\n{}",
+                    lines.join("\n")
+                )))
+            }
+        }
+    }
+
+    /// The keys that the user has named. By default, they are in the database that was flushed.
+    fn keys_for(&self, sighting: &Sighting) -> Result<Selection> {
+        self.keys.selection(match sighting.scope {
+            DeletionScope::Database { database } => database,
+            DeletionScope::AllDatabases | DeletionScope::Table { .. } => 0,
+        })
+    }
+}
+
+/// Warns of each deletion that was under way when the restored state was saved. Logs have the times of replies, which lie there.
+pub(super) fn note_deletions_under_way(
+    deletions: &[Deletion],
+    sources: &[(&str, &Manifest)],
+    keys: &Selection,
+    notes: &mut dyn Write,
+) -> Result<()> {
+    for deletion @ Deletion { keyspace, sighting } in deletions {
+        let is_restored_within = sources.iter().any(|(name, source)| {
+            name == keyspace && sighting.is_under_way_at(time_of(&source.ended))
+        });
+        if is_restored_within && concerns(sighting, keys) {
+            writeln!(
+                notes,
+                "warning: the restored state is from during or just after a deletion, so it may lack what that has deleted: {deletion}\n\
+                 to undo that, restore with --before {} instead",
+                Utc(sighting.began)
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Says which writes cannot come back: the feed has no history, so a value that was deleted before it was read is gone.
+pub(super) fn note_last_writes(backup: &Manifest, notes: &mut dyn Write) -> Result<()> {
+    if backup.series.is_some() {
+        writeln!(
+            notes,
+            "note: writes that the follower had not read by then are not restored. Without a gap, these are from the last two seconds \
+             at most"
+        )?;
+    } else {
+        writeln!(
+            notes,
+            "note: writes after backup {} are not restored",
+            backup.name
+        )?;
+    }
+    Ok(())
+}
+
+/// Whether a command may have deleted some of the selected keys.
+fn concerns(sighting: &Sighting, keys: &Selection) -> bool {
+    match &sighting.scope {
+        DeletionScope::AllDatabases => true,
+        DeletionScope::Database { database } => keys.database().is_none_or(|it| it == *database),
+        DeletionScope::Table { table } => keys.has_key(0, table.as_bytes()),
+    }
+}

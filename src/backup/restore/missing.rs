@@ -1,0 +1,370 @@
+//! `restore --missing`: writes the saved keys that a Redis keyspace lacks, and leaves all others as they are.
+//!
+//! The cluster creates such a key in one transaction, so all its records must be in one request. A backup has them in any order. So they
+//! are first sorted by key, in piles that each fit into memory.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write};
+use std::{env, mem};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use indicatif::ProgressBar;
+use serde_json::json;
+use sterna_client::internal::keyspace_path;
+use sterna_client::{Error, Outcome};
+use sterna_command::backoff::Backoff;
+use sterna_command::{CommandError, Result, clock};
+use sterna_transfer::sender::Row;
+use sterna_wire::Blob;
+use sterna_wire::change_record::{Change, ChangeRecord};
+use sterna_wire::feed::WHOLE_KEYS_RECORDS_MAX;
+use sterna_wire::json::ErrorDetails;
+
+use super::Job;
+use crate::store::Store;
+use crate::summary::Summary;
+
+/// About how much of a backup is in memory at a time.
+const PILE_BYTES: usize = 128 << 20;
+/// A request takes no further key once it has so many records, or so many bytes.
+const REQUEST_RECORDS_FULL: usize = 500;
+const REQUEST_BYTES_FULL: usize = 1 << 20;
+/// The JSON of one key must fit into a request, of which the HTTP API takes 80 MiB.
+const KEY_BYTES_MAX: usize = 64 << 20;
+/// Requests that are sent at the same time.
+const CONCURRENCY: usize = 8;
+/// How many of the kept keys the report names.
+const NAMED_MAX: usize = 5;
+
+/// Records in JSON, divided by the hashes of their keys.
+enum Piles {
+    InMemory(Vec<String>),
+    /// The files have no names, so they vanish with the process.
+    InFiles(Vec<BufWriter<File>>),
+}
+
+/// A key with all its records.
+struct SavedKey {
+    database: u8,
+    key: Bytes,
+    records: Vec<String>,
+}
+
+/// What has become of a key.
+enum Fate {
+    Restored,
+    /// The key exists.
+    Kept,
+    Refused(String),
+}
+
+#[derive(Default)]
+struct Report {
+    restored: u64,
+    kept: u64,
+    expired: u64,
+    /// The first of the kept keys.
+    named: Vec<String>,
+    refused: Vec<String>,
+}
+
+impl Job<'_> {
+    /// Writes the keys that are missing, and prints how many. Returns a reason for each one that was not restored.
+    pub(super) async fn write_missing(
+        &self,
+        store: &dyn Store,
+        summary: &Summary,
+        bar: &ProgressBar,
+        out: &mut dyn Write,
+    ) -> Result<Vec<String>> {
+        let name = &self.target.keyspace.name;
+        let mut piles = Piles::new(summary.bytes.div_ceil(PILE_BYTES)).map_err(temporary_files)?;
+        let add = async |rows: Vec<Row>| {
+            piles.add(rows).map_err(temporary_files)?;
+            Ok(Vec::new())
+        };
+        self.send_records(store, summary, bar, add).await?;
+
+        let mut report = Report::default();
+        while let Some(pile) = piles.pop().map_err(temporary_files)? {
+            let requests = requests(by_key(pile)?, &mut report);
+            let mut sent = stream::iter(requests)
+                .map(|keys| self.send_keys(keys))
+                .buffer_unordered(CONCURRENCY);
+
+            let stopped = |error| {
+                CommandError::Stopped(format!(
+                    "the restore has stopped, and each key of `{name}` is either restored or as it was. Its last request failed: \
+                     {error}\nto go on, repeat the command"
+                ))
+            };
+            while let Some(fates) = sent.try_next().await.map_err(stopped)? {
+                fates
+                    .into_iter()
+                    .for_each(|(key, fate)| report.add(&key, fate));
+            }
+        }
+
+        report.print(name, out)?;
+        Ok(report.refused)
+    }
+
+    /// Sends keys until the cluster has decided about each. If a lost reply leads to a second attempt, a restored key counts as kept.
+    async fn send_keys(&self, mut keys: Vec<SavedKey>) -> Result<Vec<(SavedKey, Fate)>, Error> {
+        let path = keyspace_path("changes", &self.target.keyspace.name) + "?existing=keep";
+        let mut fates = Vec::new();
+        let mut backoff = Backoff::new(self.sender.patience);
+
+        while !keys.is_empty() {
+            let records = keys.iter().flat_map(|key| &key.records);
+            let records = Vec::from_iter(records.map(String::as_str));
+            let mut results = match self.sender.client.post_items(&path, &records).await {
+                Ok(results) => results.into_iter(),
+                Err(error) => {
+                    backoff.pause(error).await?;
+                    continue;
+                }
+            };
+
+            let mut failure = None;
+            for key in mem::take(&mut keys) {
+                // All records of a key have the same result.
+                let result = results.by_ref().take(key.records.len()).last();
+                let error = result.and_then(|it| Some((it.status, it.error?)));
+                let Some((status, ErrorDetails { code, message })) = error else {
+                    fates.push((key, Fate::Restored));
+                    continue;
+                };
+
+                if code == "condition_failed" {
+                    fates.push((key, Fate::Kept));
+                } else if Outcome::of_code(&code) == Outcome::Refused {
+                    fates.push((key, Fate::Refused(message)));
+                } else {
+                    keys.push(key);
+                    failure = Some(Error::Server {
+                        status,
+                        code,
+                        message,
+                    });
+                }
+            }
+            if let Some(failure) = failure {
+                backoff.pause(failure).await?;
+            }
+        }
+        Ok(fates)
+    }
+}
+
+impl Piles {
+    fn new(count: usize) -> io::Result<Self> {
+        if count <= 1 {
+            return Ok(Self::InMemory(Vec::new()));
+        }
+        let files = (0..count).map(|_| tempfile::tempfile().map(BufWriter::new));
+        Ok(Self::InFiles(files.collect::<io::Result<_>>()?))
+    }
+
+    fn add(&mut self, rows: Vec<Row>) -> io::Result<()> {
+        let files = match self {
+            Self::InMemory(records) => {
+                records.extend(rows.into_iter().map(|row| row.item));
+                return Ok(());
+            }
+            Self::InFiles(files) => files,
+        };
+
+        for Row { key, item, .. } in rows {
+            let mut hasher = DefaultHasher::new();
+            key.0.hash(&mut hasher);
+            let index = usize::try_from(hasher.finish() % files.len() as u64).unwrap_or(0);
+
+            if let Some(file) = files.get_mut(index) {
+                writeln!(file, "{item}")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the records of one pile, in the order in which they were added.
+    fn pop(&mut self) -> io::Result<Option<Vec<String>>> {
+        match self {
+            Self::InMemory(records) => Ok(Some(mem::take(records)).filter(|it| !it.is_empty())),
+            Self::InFiles(files) => {
+                let Some(writer) = files.pop() else {
+                    return Ok(None);
+                };
+                let mut file = writer.into_inner()?;
+                file.rewind()?;
+                BufReader::new(file)
+                    .lines()
+                    .collect::<Result<_, _>>()
+                    .map(Some)
+            }
+        }
+    }
+}
+
+impl Report {
+    fn add(&mut self, key: &SavedKey, fate: Fate) {
+        let name = || match key.database {
+            0 => json!(Blob(key.key.clone())).to_string(),
+            database => format!("{} in database {database}", json!(Blob(key.key.clone()))),
+        };
+        match fate {
+            Fate::Restored => self.restored += 1,
+            Fate::Kept => {
+                self.kept += 1;
+                if self.named.len() < NAMED_MAX {
+                    self.named.push(name());
+                }
+            }
+            Fate::Refused(reason) => self.refused.push(format!(
+                "key {}: {reason}. If it is too large for --missing, restore it with --key instead",
+                name()
+            )),
+        }
+    }
+
+    fn print(&self, keyspace: &str, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{keyspace}: {} keys restored", self.restored)?;
+        if self.kept > 0 {
+            let names = self.named.join(", ");
+            writeln!(
+                out,
+                "  {} keys exist, and stay as they are, such as {names}",
+                self.kept
+            )?;
+        }
+        if self.expired > 0 {
+            writeln!(out, "  {} keys have expired", self.expired)?;
+        }
+        Ok(())
+    }
+}
+
+/// Groups records by key. Each key comes with whether it has expired, which its last record decides.
+fn by_key(pile: Vec<String>) -> io::Result<impl Iterator<Item = (SavedKey, bool)>> {
+    let now = clock::wall();
+    let mut keys: BTreeMap<(u8, Bytes), (Vec<String>, bool)> = BTreeMap::new();
+    for text in pile {
+        let record: ChangeRecord = serde_json::from_str(&text)?;
+        let (records, has_expired) = keys.entry((record.database, record.key)).or_default();
+
+        records.push(text);
+        *has_expired = matches!(record.change, Change::Put { expires: Some(at), .. } if at <= now);
+    }
+
+    Ok(keys
+        .into_iter()
+        .map(|((database, key), (records, has_expired))| {
+            let key = SavedKey {
+                database,
+                key,
+                records,
+            };
+            (key, has_expired)
+        }))
+}
+
+/// Divides keys among requests. Those that cannot be sent go into the report.
+fn requests(
+    keys: impl Iterator<Item = (SavedKey, bool)>,
+    report: &mut Report,
+) -> Vec<Vec<SavedKey>> {
+    let mut requests: Vec<Vec<SavedKey>> = Vec::new();
+    let mut records = 0;
+    let mut bytes = 0;
+
+    for (key, has_expired) in keys {
+        let key_bytes: usize = key.records.iter().map(String::len).sum();
+        if has_expired {
+            report.expired += 1;
+            continue;
+        }
+        if key.records.len() > WHOLE_KEYS_RECORDS_MAX || key_bytes > KEY_BYTES_MAX {
+            let reason = format!(
+                "its {} elements do not fit into one request",
+                key.records.len()
+            );
+            report.add(&key, Fate::Refused(reason));
+            continue;
+        }
+
+        records += key.records.len();
+        bytes += key_bytes;
+        match requests.last_mut() {
+            Some(request) if records <= REQUEST_RECORDS_FULL && bytes <= REQUEST_BYTES_FULL => {
+                request.push(key);
+            }
+            Some(_) | None => {
+                records = key.records.len();
+                bytes = key_bytes;
+                requests.push(vec![key]);
+            }
+        }
+    }
+    requests
+}
+
+fn temporary_files(error: io::Error) -> CommandError {
+    CommandError::file("use temporary files (TMPDIR) in", &env::temp_dir())(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(key: &str, member: usize) -> Row {
+        Row {
+            line: 0,
+            key: Blob(key.to_owned().into()),
+            item: json!({"key": key, "member": member.to_string()}).to_string(),
+        }
+    }
+
+    #[test]
+    fn the_records_of_a_key_end_in_one_request_and_in_order() {
+        for count in [1, 7] {
+            let mut piles = Piles::new(count).unwrap();
+            for member in 0..30 {
+                let rows = (0..100).map(|key| row(&key.to_string(), member));
+                piles.add(rows.collect()).unwrap();
+            }
+
+            let mut keys = Vec::new();
+            while let Some(pile) = piles.pop().unwrap() {
+                let requests = requests(by_key(pile).unwrap(), &mut Report::default());
+                keys.extend(requests.into_iter().flatten());
+            }
+
+            assert_eq!(keys.len(), 100);
+            for SavedKey { key, records, .. } in keys {
+                let wanted = (0..30).map(|member| row(str::from_utf8(&key).unwrap(), member).item);
+                assert_eq!(records, Vec::from_iter(wanted));
+            }
+        }
+    }
+
+    #[test]
+    fn a_key_that_fits_into_no_request_is_reported() {
+        for (members, sent) in [(WHOLE_KEYS_RECORDS_MAX, 1), (WHOLE_KEYS_RECORDS_MAX + 1, 0)] {
+            let key = SavedKey {
+                database: 0,
+                key: "k".into(),
+                records: vec![String::new(); members],
+            };
+            let mut report = Report::default();
+
+            assert_eq!(
+                requests([(key, false)].into_iter(), &mut report).len(),
+                sent
+            );
+            assert_eq!(report.refused.len(), 1 - sent);
+        }
+    }
+}
