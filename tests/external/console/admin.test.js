@@ -180,10 +180,12 @@ describe("a development cluster below the path of a proxy", () => {
     await confirm("Cancel");
   });
 
-  scenario("the activity has the changes, and the slow commands of another region", async () => {
+  scenario("the activity has the changes, and the flushes and slow commands of another region", async () => {
     await redis("CONFIG SET slowlog-log-slower-than 0");
     await redis("SET page <b>slow</b>", "cache");
+    for (const command of ["SET gone 1", "FLUSHDB"]) await cluster.post("/v1/dev/redis/moon", { command, keyspace: "cache", database: 9 });
     await show(page, "Activity");
+    await row("Flushes and deleted tables", /cache.*FLUSHDB of database 9 in moon/).waitFor();
     await row("Changes", /(drop|remove) keyspace jobs/).waitFor();
     assert.equal(await row("Changes", /complete|command/).count(), 0);
     await row("Slow commands", /moon-1.*cache.*SET page <b>slow<\/b>/).waitFor();

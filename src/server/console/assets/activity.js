@@ -1,9 +1,9 @@
-// For administrators: the history of changes, and the slow commands of all nodes.
+// For administrators: the history of changes, flushes and deleted tables, and the slow commands of all nodes.
 
 import { asText } from "./bytes.js";
 import { h } from "./dom.js";
 import { duration } from "./format.js";
-import { watchChanges, watchKeyspaces } from "./live.js";
+import { watchChanges, watchDeletions, watchKeyspaces } from "./live.js";
 import { card, heading, pending, prose, table } from "./widgets.js";
 
 const dates = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
@@ -12,6 +12,7 @@ export function activity() {
   return [
     heading("Activity"),
     card("Changes", h("p.muted", null, "Of keyspaces, tokens and the topology"), h("div.journal", null, changes())),
+    card("Flushes and deleted tables", h("p.muted", null, prose("To undo one, type `sterna restore DIR --before TIME --missing`")), h("div.journal", null, deletions())),
     card("Slow commands", h("p.muted", null, prose("From the `SLOWLOG` of each node that answers")), h("div.journal", null, slowCommands())),
   ];
 }
@@ -22,6 +23,24 @@ function changes() {
   const entries = live.data.history.filter(({ changes }) => changes.join() !== "the change is complete");
   const rows = entries.map(({ at_ms, by, changes }) => [dates.format(at_ms), by.replace(/ \((keyspace|cap) command\)$/, ""), changes.map((line) => h("p", null, prose(line)))]);
   return rows.length > 0 ? table("Changes", ["When", "By", "Change"], rows.reverse()) : h("p.empty", null, "Nothing has changed since the cluster began.");
+}
+
+function deletions() {
+  const live = watchDeletions();
+  if (!live.data) return pending(live);
+  const { elsewhere, unavailable } = live.data;
+  const rows = live.data.deletions.map(({ at_ms, keyspace, command, database, table: name, region }) => [
+    dates.format(at_ms),
+    keyspace,
+    // The region of a deleted table is the one that decides about tables, and need not be the client's.
+    prose(name !== undefined ? `\`${command}\` of \`${name}\`` : `\`${command}\`${database === undefined ? "" : ` of database ${database}`} in ${region}`),
+    h("code", null, new Date(at_ms).toISOString()),
+  ]);
+  return [
+    rows.length > 0 ? table("Flushes and deleted tables", ["When", "Keyspace", "Command", "Time for --before"], rows) : h("p.empty", null, "No flushes or deleted tables."),
+    unavailable.length > 0 && h("p.muted", null, `These keyspaces do not answer: ${unavailable.join(", ")}.`),
+    elsewhere.length > 0 && h("p.muted", null, `For these keyspaces, open the console in one of their regions: ${elsewhere.join(", ")}.`),
+  ];
 }
 
 function slowCommands() {

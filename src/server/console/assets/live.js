@@ -3,7 +3,7 @@
 
 import { RequestError, request } from "./api.js";
 
-/** @import { Access, Change, Cluster, Comparison, History, Keyspace, Playground, Settings, Token } from "./types.js" */
+/** @import { Access, Change, Cluster, Comparison, Deletions, History, Keyspace, Playground, Settings, Token } from "./types.js" */
 
 /**
  * The last answer stays when a request fails.
@@ -26,6 +26,7 @@ export const watchKeyspaceNames = () => /** @type {Live<{keyspaces: Keyspace[]}>
 export const watchSettings = () => /** @type {Live<{keyspaces: Settings[]}>} */ (watch("/v1/keyspaces", 2000));
 export const watchTokens = () => /** @type {Live<{tokens: Record<string, Token>}>} */ (watch("/v1/tokens", 2000));
 export const watchChanges = () => /** @type {Live<{history: Change[]}>} */ (watch("/v1/topology", 5000));
+export const watchDeletions = () => /** @type {Live<Deletions>} */ (watch("/v1/cluster/deletions", 5000));
 export const watchPlayground = () => /** @type {Live<Playground>} */ (watch("/v1/dev/playground", 2000));
 
 /**

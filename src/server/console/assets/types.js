@@ -107,6 +107,8 @@
  * @property {Record<string, {at_ms: number, micros: number, command: Bytes[], client: string, client_name: Bytes}[]>} slow_commands
  *
  * @typedef {{at_ms: number, by: string, changes: string[]}} Change
+ * @typedef {{keyspace: string, command: string, database?: number, table?: string, region: string, at_ms: number}} Deletion
+ * @typedef {{deletions: Deletion[], elsewhere: string[], unavailable: string[]}} Deletions
  * @typedef {{hash: string, permissions: string[], keyspace: string | null, other_keyspaces?: string[], default_keyspace?: string, prefix: string | null}} Rights
  * @typedef {Rights & {expires_ms: Figure, requests_per_second: Figure, bytes_per_second: Figure}} Token
  * @typedef {Pick<Keyspace, "name" | "merge" | "strong" | "consistency" | "replication" | "max_bytes" | "eviction"> & {regions: string[], ttl_s: Figure, priority: string | null, default: boolean, tokens: string[]}} Settings
