@@ -14,9 +14,6 @@ mod growth;
 mod kept_defaults;
 mod keyspaces;
 mod layout;
-mod limit_change;
-#[cfg(test)]
-mod limit_tests;
 mod limits;
 mod location;
 mod lost;

@@ -3,6 +3,10 @@
 //! The checks of a file and the plan of a change follow from [`LIMITS`]. Tests compare it with the manual, and set each limit to its
 //! extremes on a running cluster.
 
+mod change;
+#[cfg(test)]
+mod tests;
+
 use sterna_core::{Duration, Limits};
 use toml::Spanned;
 

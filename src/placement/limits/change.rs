@@ -14,7 +14,7 @@ struct Changed {
 
 impl Topology {
     /// Names the limits that another topology changes, with their values. `None` if it changes none.
-    pub(super) fn describe_limits(&self, next: &Self) -> Option<String> {
+    pub(crate) fn describe_limits(&self, next: &Self) -> Option<String> {
         let describe = |it: Changed| {
             let text = |value| match value {
                 Value::Set(number) => it.limit.text_of(number),
@@ -33,7 +33,7 @@ impl Topology {
     }
 
     /// Says of each limit that another topology changes when it acts, and what harm it can do.
-    pub(super) fn consequences_of_limits(&self, next: &Self) -> Vec<String> {
+    pub(crate) fn consequences_of_limits(&self, next: &Self) -> Vec<String> {
         let describe = |it: Changed| {
             let harm = match it.after.number().cmp(&it.before.number()) {
                 Ordering::Less => it.limit.if_lower,

@@ -3,7 +3,7 @@
 use crate::limits::{LIMITS, Range};
 use crate::{Topology, TopologyError};
 
-const MANUAL: &str = include_str!("../../docs/reference/topology-file.md");
+const MANUAL: &str = include_str!("../../../docs/reference/topology-file.md");
 
 /// A topology of two nodes with these lines in `[limits]`.
 fn parse(limits: &str) -> Result<Topology, TopologyError> {
