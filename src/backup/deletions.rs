@@ -9,6 +9,7 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
+use sterna_placement::ALL_REGIONS;
 use sterna_wire::Utc;
 use sterna_wire::feed::{BulkDeletion, DeletionScope};
 
@@ -225,17 +226,21 @@ impl fmt::Display for Deletion {
         let Self { keyspace, sighting } = self;
         let Sighting { region, keys, .. } = sighting;
 
+        // A strong keyspace does not log the client's region.
+        let place = if region == ALL_REGIONS {
+            String::new()
+        } else {
+            format!(" in {region}")
+        };
+
         write!(f, "at {}, ", Utc(sighting.began))?;
         match &sighting.scope {
             DeletionScope::AllDatabases => {
-                write!(
-                    f,
-                    "FLUSHALL in {region} deleted {keys} keys of `{keyspace}`"
-                )
+                write!(f, "FLUSHALL{place} deleted {keys} keys of `{keyspace}`")
             }
             DeletionScope::Database { database } => write!(
                 f,
-                "FLUSHDB in {region} deleted {keys} keys in database {database} of `{keyspace}`"
+                "FLUSHDB{place} deleted {keys} keys in database {database} of `{keyspace}`"
             ),
             DeletionScope::Table { table } => {
                 write!(f, "DeleteTable deleted the table `{table}` of `{keyspace}`")

@@ -256,3 +256,55 @@ async fn the_feed_reports_flushes_only_on_request_and_creates_keys_whole_or_not_
     assert_eq!(Vec::from_iter(statuses), [204, 412, 400, 204, 400]);
     assert_eq!(client.call("SCARD new|GET taken|EXISTS spoilt"), "2|1|0");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_in_a_transaction_of_a_strong_keyspace_is_shown_and_undone() {
+    let cluster = start("strong", &[("us", 1)]).await;
+    cluster.succeed(
+        "us-1",
+        "keyspace create locks --redis --strong --regions us",
+    );
+    let mut client = cluster.log_in("us-1", "locks");
+    until("it is written", async || {
+        write_redis(&mut client, "MSET a old b old")
+    })
+    .await;
+    cluster.succeed("us-1", "backup backups");
+
+    client.ok("MULTI|FLUSHALL|SET b new|EXEC");
+    cluster.succeed("us-1", "backup backups");
+
+    assert_eq!(
+        listed(&cluster, "FLUSHALL deleted 2 keys of `locks`").len(),
+        1
+    );
+    let (_, time) = activity(&cluster, "us-1").remove(0);
+    cluster.succeed(
+        "us-1",
+        &format!("restore backups --before {time} --missing"),
+    );
+    assert_eq!(client.call("GET a|GET b"), "old|new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_is_listed_once_after_its_keyspace_has_grown() {
+    let cluster = start("grown", &[("us", 1)]).await;
+    let mut client = cluster.redis("us-1");
+    fill(&mut client, 20);
+    cluster.succeed("us-1", "backup backups");
+
+    client.ok("FLUSHALL");
+    cluster.succeed("us-1", "backup backups");
+    cluster.succeed("us-1", "keyspace grow redis --partitions 4 --yes");
+    cluster.succeed("us-1", "backup backups --full");
+
+    let times = listed(&cluster, "FLUSHALL");
+    assert_eq!(times, listed(&cluster, "deleted 20 keys"));
+    assert_eq!((times.len(), activity(&cluster, "us-1").len()), (1, 1));
+
+    let undo = format!("restore backups --before {} --missing", times[0]);
+    assert_has(
+        &cluster.succeed("us-1", &undo),
+        &["redis: 20 keys restored"],
+    );
+}

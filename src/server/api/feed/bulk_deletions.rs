@@ -8,8 +8,8 @@ use serde::Serialize;
 use sterna_core::deletion_log::{DELETED_TABLES, DeletionLog, Scope, flushes_key, is_flushes_key};
 use sterna_core::tables::Definition;
 use sterna_core::{
-    Consistency, Data, Feature, Operation, Outcome, RecordKey, Request, Session, VisibleValue,
-    WhenBehind,
+    Consistency, Data, Feature, Operation, Outcome, RecordKey, RegionId, Request, Session,
+    VisibleValue, WhenBehind,
 };
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::feed::{BulkDeletion, DeletionScope};
@@ -187,6 +187,8 @@ impl<N: NodeHandle> Api<N> {
 /// The stored keys of a keyspace's logs.
 fn log_keys(keyspace: &Keyspace) -> Vec<Bytes> {
     match keyspace.merge {
+        // The replicas of a strong partition act as one region.
+        MergePolicy::Redis if keyspace.is_strong => vec![flushes_key(RegionId::ALL)],
         MergePolicy::Redis => keyspace.regions.iter().copied().map(flushes_key).collect(),
         MergePolicy::Tables => vec![DELETED_TABLES.into()],
         MergePolicy::Lww | MergePolicy::Siblings => Vec::new(),

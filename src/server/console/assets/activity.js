@@ -29,18 +29,23 @@ function deletions() {
   const live = watchDeletions();
   if (!live.data) return pending(live);
   const { elsewhere, unavailable } = live.data;
-  const rows = live.data.deletions.map(({ at_ms, keyspace, command, database, table: name, region }) => [
-    dates.format(at_ms),
-    keyspace,
-    // The region of a deleted table is the one that decides about tables, and need not be the client's.
-    prose(name !== undefined ? `\`${command}\` of \`${name}\`` : `\`${command}\`${database === undefined ? "" : ` of database ${database}`} in ${region}`),
-    h("code", null, new Date(at_ms).toISOString()),
-  ]);
+  const rows = live.data.deletions.map((it) => [dates.format(it.at_ms), it.keyspace, prose(describe(it)), h("code", null, new Date(it.at_ms).toISOString())]);
   return [
     rows.length > 0 ? table("Flushes and deleted tables", ["When", "Keyspace", "Command", "Time for --before"], rows) : h("p.empty", null, "No flushes or deleted tables."),
     unavailable.length > 0 && h("p.muted", null, `These keyspaces do not answer: ${unavailable.join(", ")}.`),
     elsewhere.length > 0 && h("p.muted", null, `For these keyspaces, open the console in one of their regions: ${elsewhere.join(", ")}.`),
   ];
+}
+
+/**
+ * Neither a deleted table nor a strong keyspace has the region of the client.
+ * @param {import("./types.js").Deletion} deletion
+ */
+function describe({ command, database, table: name, region }) {
+  if (name !== undefined) return `\`${command}\` of \`${name}\``;
+  const scope = database === undefined ? "" : ` of database ${database}`;
+  const place = region === "*" ? "" : ` in ${region}`;
+  return `\`${command}\`${scope}${place}`;
 }
 
 function slowCommands() {
