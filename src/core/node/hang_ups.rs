@@ -10,9 +10,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use serde::{Deserialize, Serialize};
-
 use crate::node::Node;
+use crate::node::client_status::ClientStatus;
 use crate::node::event::RequestId;
 use crate::node::message::Message;
 use crate::node::pending::{Pending, ReplyTo};
@@ -26,20 +25,6 @@ const FORGET_AFTER: Duration = Duration::from_secs(2);
 const PATIENT_FACTOR: f64 = 1.5;
 /// No request is overtaken for longer, so that it is still served well before its deadline at the leader.
 const OVERTAKEN_MAX: Duration = Duration::from_secs(20);
-
-/// What a node has seen of the client of a request. A status changes only to a later one in this list.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub enum ClientStatus {
-    /// The request is new, or its client expects it to run whether or not it stays for the reply.
-    #[default]
-    Unwatched,
-    /// The client has waited for a while, and has sent nothing else.
-    Waiting,
-    /// It has then sent further commands. They rely on this one, which is therefore treated as unwatched again.
-    Pipelining,
-    /// It has then closed the connection.
-    HungUp,
-}
 
 impl Node {
     /// This node has watched the connections of these requests.

@@ -8,10 +8,10 @@ use sterna_consensus::{LeaderClaim, LogIndex, LogStart, Position, Term};
 
 use crate::node::applier::SnapshotItem;
 use crate::node::changed_keys::TrackingMessage;
+use crate::node::client_status::ClientStatus;
 use crate::node::disk_speed::DiskDelay;
 use crate::node::fence::{Fence, Fenced, ProcessId};
 use crate::node::handicaps::HandicapReport;
-use crate::node::hang_ups::ClientStatus;
 use crate::node::inventory::Inventory;
 use crate::node::layout::DiskId;
 use crate::node::link::LinkMessage;

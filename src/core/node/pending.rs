@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHints};
 use crate::model::time::micros;
+use crate::node::client_status::ClientStatus;
 use crate::node::context::NodeConfig;
 use crate::node::event::{Output, RequestId};
 use crate::node::fence::{Attempt, Fence};
-use crate::node::hang_ups::ClientStatus;
 use crate::node::layout::{Layout, METADATA};
 use crate::node::message::{Answer, Message, ReadClaim};
 use crate::node::stages::{EntryTimes, WriteTimes};
