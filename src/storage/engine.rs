@@ -53,6 +53,7 @@ pub(super) struct Engine {
     /// The memtables are flushed when they have this size together.
     memtable_bytes: u64,
     tail: TailFile,
+    had_damaged_journal: bool,
 }
 
 /// The engine's tables.
@@ -77,7 +78,7 @@ impl Engine {
         }
         check_version(&path)?;
         check_families(&path)?;
-        journal::check(&path)?;
+        let had_damaged_journal = journal::check(&path)?;
         let tables = open_and_update(&path, cache)?;
 
         let view = |merger: &Merger| {
@@ -100,6 +101,7 @@ impl Engine {
             newest: Mutex::new(newest),
             memtable_bytes: cache.buffer_bytes(),
             tail,
+            had_damaged_journal,
         })
     }
 
@@ -223,6 +225,11 @@ impl Engine {
     /// The last batch that was synced before the database was opened.
     pub(super) fn tail(&self) -> Option<Tail> {
         self.tail.at_open
+    }
+
+    /// Whether the journal ended with a batch that was incomplete or damaged.
+    pub(super) fn had_damaged_journal(&self) -> bool {
+        self.had_damaged_journal
     }
 
     /// The state after the last commit.

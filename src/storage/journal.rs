@@ -23,6 +23,7 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
+const HEADER_BYTES: u64 = 1 + 4 + 8;
 /// The last bytes of a batch.
 const MAGIC: [u8; 4] = [b'F', b'J', b'L', 3];
 /// The engine reserves the highest bit.
@@ -35,11 +36,14 @@ const BUFFER_BYTES: usize = 1 << 18;
 /// Only the newest journal may end with an incomplete batch: the engine has synced the others. What is removed was not synced
 /// either: otherwise the file `tail` names it. It is applied again from the Raft log.
 ///
+/// Returns whether it has removed anything.
+///
 /// # Errors
 /// A journal is damaged, cannot be read, or cannot be written.
-pub(super) fn check(store: &Path) -> Result<(), Error> {
+pub(super) fn check(store: &Path) -> Result<bool, Error> {
     let journals = journals(store).map_err(unreadable)?;
     let mut last = None;
+    let mut has_removed = false;
     for path in &journals {
         let mut reader = open(path).map_err(unreadable)?;
         let mut end = 0;
@@ -53,6 +57,7 @@ pub(super) fn check(store: &Path) -> Result<(), Error> {
             end = reader.stream_position().map_err(unreadable)?;
         }
         if Some(path) == journals.last() {
+            has_removed = has_header_at(&mut reader, end).map_err(unreadable)?;
             rewrite(path, end).map_err(file_error("write and sync the journal", path))?;
         } else if !is_zero_after(&mut reader, end).map_err(unreadable)? {
             return Err(Error::Corrupt {
@@ -60,7 +65,7 @@ pub(super) fn check(store: &Path) -> Result<(), Error> {
             });
         }
     }
-    Ok(())
+    Ok(has_removed)
 }
 
 /// Whether a journal has a complete batch in the format that this module knows.
@@ -96,6 +101,15 @@ fn rewrite(path: &Path, end: u64) -> io::Result<()> {
         at += count as u64;
     }
     file.sync_all()
+}
+
+/// Whether there is anything but zeros where the header of a batch would be.
+fn has_header_at(reader: &mut BufReader<File>, at: u64) -> io::Result<bool> {
+    reader.seek(SeekFrom::Start(at))?;
+
+    let mut header = Vec::new();
+    reader.take(HEADER_BYTES).read_to_end(&mut header)?;
+    Ok(header.iter().any(|byte| *byte != 0))
 }
 
 /// Whether a journal has only zeros from this position on. The engine allocates them in advance.

@@ -4,7 +4,8 @@
 //! The log moves to a directory beside the stores, and both the old and the new store get a symbolic link to it. A copy would not do:
 //! an operator may move the old store back, and a replica on an old copy of its log forgets what it has acknowledged.
 //!
-//! If the process ends halfway, the next start finds no usable log in the store, and begins with a new disk id. That is always safe.
+//! The process may end at any step. If the store then has its link, the next start keeps the log again. Otherwise it begins with a new
+//! disk id, as if the log were damaged. That costs the groups a voter, but is always safe.
 
 use std::fs;
 use std::io;
@@ -139,7 +140,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::WhenDamaged::{Replace, StartEmpty};
+    use crate::WhenDamaged::Replace;
     use crate::open::StoreFiles;
     use crate::tests::{OWN, append_entry, new_store, open};
 
@@ -199,7 +200,7 @@ mod tests {
         let data = directory.path();
         let before = open(data, Replace).unwrap();
         let (disk, log) = (before.disk(), before.log(OWN[0]));
-        assert!(!before.lacks_state(OWN[0]).unwrap());
+        assert_eq!(before.applied_index(OWN[0]).unwrap(), 3);
         drop(before);
 
         fs::create_dir(data.join("store/archive")).unwrap();
@@ -210,7 +211,7 @@ mod tests {
             let after = open(data, Replace).unwrap();
             assert_eq!((after.disk(), after.log(OWN[0])), (disk, log.clone()));
             assert_eq!(after.segments().len(), 1);
-            assert!(after.lacks_state(OWN[0]).unwrap());
+            assert_eq!(after.applied_index(OWN[0]).unwrap(), 0);
         }
     }
 
@@ -236,7 +237,7 @@ mod tests {
         fs::remove_dir_all(data.join("store")).unwrap();
         fs::rename(data.join("store.damaged-1"), data.join("store")).unwrap();
         let files = open(data, Replace).unwrap();
-        assert!(!files.lacks_state(OWN[0]).unwrap());
+        assert_eq!(files.applied_index(OWN[0]).unwrap(), 3);
         assert_eq!(files.log(OWN[0]).unwrap().entries.len(), 3);
     }
 
@@ -266,13 +267,24 @@ mod tests {
     }
 
     #[test]
-    fn start_empty_gives_up_a_log_only_while_its_state_is_missing() {
-        let directory = store_with_log(3);
-        let data = directory.path();
-        let disk = open(data, StartEmpty).unwrap().disk();
-        assert_eq!(damage_database(data).disk(), disk);
+    fn a_log_is_kept_after_damage_in_the_journal_but_not_with_an_old_copy_of_the_store() {
+        for is_old_copy in [false, true] {
+            let directory = store_with_log(3);
+            let data = directory.path();
+            let mut files = open(data, Replace).unwrap();
+            let disk = files.disk();
 
-        let files = open(data, StartEmpty).unwrap();
-        assert!(files.disk() != disk && files.log(OWN[0]).is_none());
+            let journal = data.join("store/0.jnl");
+            let before = fs::read(&journal).unwrap();
+            files.identity.number += 1;
+            let batch = [files.identity.change()];
+            files.engine.commit(batch, files.identity.tail()).unwrap();
+            drop(files);
+
+            let mut damaged = fs::read(&journal).unwrap();
+            damaged[before.len()] ^= 1;
+            fs::write(&journal, if is_old_copy { before } else { damaged }).unwrap();
+            assert_eq!(open(data, Replace).unwrap().disk() != disk, is_old_copy);
+        }
     }
 }

@@ -79,6 +79,11 @@ impl StoreFiles {
         }
         // After an earlier store was moved back, the file `tail` still names the disk of its replacement.
         if identity.tail().source == tail.source && identity.number < tail.position {
+            // A journal that simply ends too early is the sign of an old copy of the store. Then the log is old, too.
+            if !engine.had_damaged_journal() {
+                kept_log::disown(data)?;
+            }
+
             let what = format!("{} batches are missing", tail.position - identity.number);
             return Err(Error::Lost { what });
         }
@@ -119,14 +124,7 @@ impl StoreFiles {
         Ok(None)
     }
 
-    /// Whether a partition has a log, and has not yet copied the state that the log builds on.
-    pub(super) fn lacks_state(&self, partition: PartitionId) -> Result<bool, Error> {
-        let saved = self.wal.groups().get(&partition);
-        let start = saved.map_or(0, |saved| saved.log_start.position.index);
-        Ok(self.applied_index(partition)? < start)
-    }
-
-    fn applied_index(&self, partition: PartitionId) -> Result<LogIndex, Error> {
+    pub(super) fn applied_index(&self, partition: PartitionId) -> Result<LogIndex, Error> {
         let state = State::load(partition, &Records::open(partition, self)?)?;
         Ok(state.last_applied.index)
     }

@@ -49,12 +49,6 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
             try_open(data, options).or_else(|error| replace_if_damaged(data, options, error))?
         }
     };
-    if options.when_damaged == WhenDamaged::StartEmpty && awaits_state(&opened, options)? {
-        drop(opened);
-        let reason = "its database was damaged, and the data has not been copied yet";
-        opened = replace(data, options, reason)?;
-    }
-
     opened.lost = match options.when_damaged {
         WhenDamaged::StartEmpty => lost::remove(data).map(|()| BTreeSet::new()),
         WhenDamaged::Refuse | WhenDamaged::Replace => {
@@ -66,17 +60,6 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
     file::remove(data, "opening")?;
     supervise::watch_engine(data);
     Ok(opened)
-}
-
-/// Whether a replica has kept its log and still lacks its state. If no other one has that, its Raft group can never serve again, and
-/// only nodes with new disk ids can found another.
-fn awaits_state(opened: &StoreFiles, options: &StoreOptions) -> Result<bool, Error> {
-    for &partition in &options.own_partitions {
-        if opened.lacks_state(partition)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Whether there is no store although there was one.
@@ -144,6 +127,15 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
         return Err(Error::Damaged { reason, advice });
     }
 
+    let (directory, copy, found) = (data.to_owned(), options.clone(), reason.to_owned());
+    supervise::run(data, "set the store aside", OPEN_MAX, move || {
+        set_aside(&directory, &copy, &found)
+    })?;
+    try_open(data, options)
+}
+
+/// Moves the damaged store aside. If its log can be kept, also creates the new store around that.
+fn set_aside(data: &Path, options: &StoreOptions, reason: &str) -> Result<(), Error> {
     let kept_log = match options.when_damaged {
         WhenDamaged::Replace => KeptLog::take(data, options.node)?,
         WhenDamaged::StartEmpty | WhenDamaged::Refuse => None,
@@ -159,13 +151,14 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
     } else {
         "starts empty"
     };
+
     tracing::error!(
         found = reason,
         aside = %lock::real_path(&aside).display(),
         "the store is damaged: it was set aside, and this node {how} and copies the data from its peers. Keep the old store until \
          `sterna verify` succeeds"
     );
-    try_open(data, options)
+    Ok(())
 }
 
 fn is_of_other_build(data: &Path) -> bool {

@@ -213,21 +213,20 @@ impl Applier {
             let mut applied = Applied::of(partition, &machine, Vec::new());
             let mut saved = store.log(partition);
             let index = machine.state().last_applied.index;
-            let start = saved.as_ref().map(|saved| saved.log_start.position.index);
-            if let Some(saved) = &mut saved
-                && saved.has_no_log()
-            {
-                // The process ended while it installed a snapshot, or before it received its first log entry. The
-                // node clears what is there.
-                applied = Applied::empty(partition);
-            } else if start.map_or(index > 0, |start| (1..start).contains(&index)) {
-                // The log is missing, or begins after the last applied entry. A replica without any state copies one.
-                return Err(StoreError::Damaged {
-                    space: ColumnFamily::Meta,
-                    name: format!("the state of {partition}").into_bytes(),
-                });
-            } else if let Some(saved) = &mut saved {
-                saved.applied = index;
+            match &mut saved {
+                // The process ended while it installed a snapshot, or before it received its first log entry. Or the log has outlived
+                // the state that it builds on. The replica clears what is there.
+                Some(saved) if saved.has_no_log() || index < saved.log_start.position.index => {
+                    applied = Applied::empty(partition);
+                }
+                Some(saved) => saved.applied = index,
+                None if index > 0 => {
+                    return Err(StoreError::Damaged {
+                        space: ColumnFamily::Meta,
+                        name: format!("the state of {partition}").into_bytes(),
+                    });
+                }
+                None => {}
             }
             found.push(StoredPartition { saved, applied });
             converting.extend(machine.is_converting().then_some(partition));

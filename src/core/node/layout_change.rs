@@ -98,11 +98,12 @@ impl Node {
         Ok(())
     }
 
-    /// Deletes the data of replicas that were removed long ago.
+    /// Deletes the data of replicas that were removed long ago, or that an operator has given up.
     pub(super) fn delete_removed(&mut self, clocks: ClockReading) {
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for replica in self.replicas.values_mut() {
             replica.delete_if_removed(step);
+            replica.delete_if_state_is_lost(step);
         }
         let replicas = &mut self.replicas;
         let deleted = replicas.extract_if(.., |_, replica| replica.is_deleted());

@@ -209,7 +209,7 @@ impl Replica {
         }
         if let Some(saved) = saved {
             replica.start_raft(saved, step);
-            replica.copy_missing_state(step);
+            replica.await_missing_state(step.layout().me);
         }
         replica.bootstrap(step);
         replica

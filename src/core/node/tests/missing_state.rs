@@ -1,6 +1,7 @@
 //! Replicas that have lost their state, and have kept their log and their vote.
 
 use super::*;
+use crate::{Read as _, Store as _};
 
 fn is_snapshot(message: &Message) -> bool {
     matches!(message, Message::Snapshot { .. })
@@ -143,6 +144,88 @@ fn a_partition_without_any_state_waits_and_says_so() {
     assert_eq!(cluster.count(is_missing), 3);
     for id in [A, B, C] {
         assert!(cluster.view_of(id).out_of_service.contains(&PARTITION));
+    }
+}
+
+#[test]
+fn an_operator_can_begin_empty_only_if_no_member_has_a_state() {
+    let mut cluster = Cluster::with_compacted_logs();
+    cluster.starts_empty = true;
+    cluster.restart_damaged(A);
+    cluster.restart_damaged(B);
+
+    let away = cluster.stop(C);
+    cluster.advance(15 * SECOND);
+    cluster.start_on(C, away.0, away.1);
+    cluster.advance(10 * SECOND);
+    assert_eq!(cluster.value(A, "old"), Some("v".into()));
+
+    cluster.starts_empty = false;
+    for id in [A, B, C] {
+        cluster.restart_damaged(id);
+    }
+    cluster.starts_empty = true;
+    for id in [A, B, C] {
+        cluster.advance(10 * SECOND);
+        assert_eq!(cluster.leader(), None);
+        cluster.restart(id);
+    }
+
+    cluster.advance(10 * SECOND);
+    assert_eq!(cluster.value(A, "old"), None);
+    cluster.must_put(B, "new", "v");
+}
+
+#[test]
+fn a_state_that_is_too_old_for_its_log_stays_until_a_better_one_is_offered() {
+    let mut cluster = Cluster::with_compacted_logs();
+    let old = cluster.machines[&C].store.clone();
+    (0..2).for_each(|_| cluster.fill(A));
+
+    let (disk, mut store) = cluster.damage(C);
+    for space in crate::ColumnFamily::ALL {
+        let mut copy = |name: &[u8], value: &Bytes| {
+            store.set(space, name.to_vec(), Some(value.clone()));
+            std::ops::ControlFlow::Continue(())
+        };
+        old.range(space, &crate::Span::prefix(&[]), &mut copy)
+            .unwrap();
+    }
+
+    cluster.start_on(C, disk, store);
+    cluster.cut(C, &[A, B]);
+    cluster.advance(10 * SECOND);
+    let stored = crate::state::State::load(PARTITION, &cluster.machines[&C].store);
+    assert!(stored.unwrap().last_applied.index > 0);
+
+    cluster.connect(C, A);
+    cluster.connect(C, B);
+    cluster.advance(5 * SECOND);
+    assert!(cluster.is_equal());
+}
+
+#[test]
+fn a_leader_without_a_state_prefers_a_successor_that_may_lead() {
+    let mut cluster = Cluster::with_compacted_logs();
+    cluster.is_held = is_snapshot;
+    cluster.restart_damaged(A);
+    cluster.advance(2 * SECOND);
+
+    for (full, other) in [(B, C), (C, B)] {
+        cluster.input(other, Input::Disk(DiskSpace::Enough));
+        cluster.input(full, Input::Disk(DiskSpace::Low));
+        cluster.advance(SECOND);
+
+        // A transfer may choose the replica without a state.
+        let term = cluster.replica(A).raft().unwrap().term();
+        let body = Body::TimeoutNow;
+        let messages = vec![(PARTITION, sterna_consensus::Message { term, body })];
+        let clock = Timestamp::ZERO;
+        let handover = Message::Consensus(ConsensusMessages { clock, messages });
+        cluster.input(A, Input::Message(full, handover));
+
+        cluster.advance(2 * SECOND);
+        assert_eq!(cluster.leader(), Some(other));
     }
 }
 

@@ -10,11 +10,12 @@
 //! Nothing on the disk marks such a replica. The row that names the last applied entry comes last in a snapshot, so after a restart
 //! it is again a replica whose log begins after its state.
 
-use sterna_consensus::{LogIndex, ReplicaId};
+use sterna_consensus::{HardState, LogIndex, Persist, ReplicaId};
 
 use crate::node::context::Context;
 use crate::node::layout::node_of;
 use crate::node::replica::Replica;
+use crate::node::replica::group::leaving::Leaving;
 use crate::node::services::StepContext;
 use crate::{NodeId, Time};
 
@@ -22,6 +23,8 @@ use super::fetch::SnapshotFetch;
 
 /// A replica cannot compact its log while it applies nothing. So it lets the log grow to this multiple of the usual limit.
 const LOG_GROWTH_MAX: u64 = 2;
+/// No state counts as lost in the first ticks after a start. A member that has just ended a copy reports it until it has heard a leader.
+const LOST_AFTER_TICKS: u64 = 50;
 
 impl Replica {
     /// Whether this replica has compacted entries, and is still copying a state that contains them.
@@ -34,16 +37,18 @@ impl Replica {
         self.raft.as_ref().map_or(0, |raft| raft.log_start().index)
     }
 
-    /// Begins the copy, if the replica was opened without a state. One that still has its first entry simply applies its log again.
-    pub(in crate::node::replica) fn copy_missing_state(&mut self, step: &mut StepContext<'_>) {
-        if self.applied.state.last_applied.index >= self.log_start() {
-            return;
+    /// Prepares the copy, if the replica was opened without a state. One that still has its first entry simply applies its log again.
+    pub(in crate::node::replica) fn await_missing_state(&mut self, me: NodeId) {
+        if self.applied.state.last_applied.index < self.log_start() {
+            self.snapshot_fetch = Some(SnapshotFetch::new(me));
+            self.catch_up.on_copy_begun();
         }
+    }
 
-        self.snapshot_fetch = Some(SnapshotFetch::new(step.layout().me));
-        self.catch_up.on_copy_begun();
-
-        // The store may have half of an earlier copy.
+    /// Begins the copy. The store may have half of an earlier one, or a state that is too old for the log because an operator has moved
+    /// an old store back. That is deleted only now that another member is known to have a better one.
+    pub(super) fn copy_missing_state(&mut self, source: NodeId, step: &mut StepContext<'_>) {
+        self.snapshot_fetch = Some(SnapshotFetch::new(source));
         self.clear(None, step);
     }
 
@@ -66,28 +71,56 @@ impl Replica {
         let node = node_of(member);
         let is_up = context.is_alive(node, now) && context.replica_on(node) == Some(member);
 
-        let neighbour = context.neighbours.get(&node);
-        let is_empty = neighbour.is_some_and(|it| it.uninitialized.contains(&self.partition));
-
         // Releases before 0.5.0 report no position.
         let position = self.positions.of(member);
         let is_recent = position.is_none_or(|it| !it.is_copying && it.index >= self.log_start());
 
-        is_up && !is_empty && is_recent
+        is_up && is_recent && !self.is_empty_on(node, context)
     }
 
-    /// Whether all members are up, and none of them can send the missing state.
+    /// Whether all other members are up, and each is empty or lacks its state, too.
     pub(in crate::node::replica) fn is_state_lost(&self, now: Time, context: &Context) -> bool {
         let layout = &context.config.layout;
-        let mut members = layout.members(self.partition).iter();
-        let is_up = |node: &NodeId| context.replica_on(*node).is_some();
-        let fetch = self.snapshot_fetch.as_ref();
+        let has_no_state = |node: &NodeId| {
+            let position = context
+                .replica_on(*node)
+                .and_then(|it| self.positions.of(it));
+            let is_copying = position.is_some_and(|it| it.is_copying);
+            context.is_alive(*node, now) && (is_copying || self.is_empty_on(*node, context))
+        };
+        let members = layout.members(self.partition).iter();
+        let mut others = members.filter(|node| **node != layout.me);
 
         self.lacks_state()
+            && context.ticks >= LOST_AFTER_TICKS
             && layout.is_own(self.partition)
-            && members.all(is_up)
+            && others.all(has_no_state)
             && self.state_source(now, context).is_none()
-            && !fetch.is_some_and(SnapshotFetch::has_chunks)
+    }
+
+    fn is_empty_on(&self, node: NodeId, context: &Context) -> bool {
+        let neighbour = context.neighbours.get(&node);
+        neighbour.is_some_and(|it| it.uninitialized.contains(&self.partition))
+    }
+
+    /// If no member has a state, and the operator has decided to start empty, deletes this replica with its term and its vote. The node
+    /// then makes a new one. When all members have done so, they bootstrap a new group. Other partitions are not touched.
+    pub(in crate::node) fn delete_if_state_is_lost(&mut self, step: &mut StepContext<'_>) {
+        let is_given_up =
+            step.context.config.starts_empty && self.is_state_lost(step.clocks.time, step.context);
+        if !is_given_up || self.disk.is_clearing() {
+            return;
+        }
+        let Some(mut raft) = self.raft.take() else {
+            return;
+        };
+
+        let deletion = Persist {
+            hard_state: Some(HardState::default()),
+            ..raft.forget_log()
+        };
+        self.leaving = Leaving::Deleting;
+        self.clear(Some(deletion), step);
     }
 
     /// If this replica has won an election without a state, hands over to a voter that has one.
@@ -103,10 +136,17 @@ impl Replica {
             return;
         }
 
-        let mut voters = raft.membership().voters.iter().copied();
-        let successor = voters.find(|id| {
+        let voters = raft.membership().voters.iter().copied();
+        let fit = voters.filter(|id| {
             self.has_usable_state(*id, now, context) && self.has_caught_up(*id, context)
         });
+
+        // The last leader may have handed over because its disk is full. But even that one is better than none.
+        let may_lead = |id: &ReplicaId| {
+            let neighbour = context.neighbours.get(&node_of(*id));
+            neighbour.is_some_and(|it| it.may_lead)
+        };
+        let successor = fit.max_by_key(may_lead);
 
         if let (Some(raft), Some(_)) = (&mut self.raft, successor) {
             // If this fails, the next tick tries again.
@@ -144,11 +184,16 @@ impl Replica {
 
         // This does nothing if the log has committed that entry. A leader has it, and commits it with its first own entry.
         let position = end.position;
-        raft.install_snapshot(end.clone(), position.term);
+        let has_skipped_entries = raft.install_snapshot(end.clone(), position.term);
 
         let is_on_disk = raft.commit_index().min(raft.durable_index()) >= position.index;
         if is_on_disk && let Some((items, end)) = fetch.take_held_chunk() {
             self.write_chunk(items, Some(end), step);
+        }
+
+        // The archive no longer ends where the log begins.
+        if has_skipped_entries {
+            self.shrink_archive(0, step);
         }
     }
 }

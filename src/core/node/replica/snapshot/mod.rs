@@ -93,16 +93,18 @@ impl Replica {
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
+        if fetch.sender() == step.layout().me {
+            if let Some(source) = source {
+                self.copy_missing_state(source, step);
+            }
+            return;
+        }
         let is_alive = |node| step.context.is_alive(node, now);
 
         // Until the first chunk has arrived, another sender costs nothing.
         let from = source
             .filter(|_| !fetch.has_chunks())
             .unwrap_or(fetch.sender());
-        if from == step.layout().me {
-            return;
-        }
-
         let timeout = GroupTuning::of(step.layout(), self.partition).chunk_timeout;
         let is_late = is_alive(from) && fetch.is_late(now, timeout);
 
