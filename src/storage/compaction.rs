@@ -231,9 +231,11 @@ pub(super) fn unlisted_table_bytes(merger: &Merger) -> u64 {
     let current = merger.tree.shape().table_numbers();
 
     let tables = merger.tree.keyspace.path().join("tables");
-    let others = table_numbers(&tables).filter(|number| !current.contains(number));
-    let files = others.flat_map(|number| fs::metadata(tables.join(number.to_string())));
-    watched(DiskCall::Background, || files.map(|file| file.len()).sum())
+    watched(DiskCall::Background, || {
+        let others = table_numbers(&tables).filter(|number| !current.contains(number));
+        let files = others.flat_map(|number| fs::metadata(tables.join(number.to_string())));
+        files.map(|file| file.len()).sum()
+    })
 }
 
 #[cfg(test)]

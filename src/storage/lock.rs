@@ -11,6 +11,7 @@ use std::thread;
 use sterna_core::Duration;
 
 use super::Error;
+use super::disk_calls::{DiskCall, watched};
 use super::error::file_error;
 use super::file::STORE;
 
@@ -67,9 +68,10 @@ impl DataDir {
         self
     }
 
-    /// Whether the path with which it was locked now leads elsewhere.
+    /// Whether the path with which it was locked now leads elsewhere; blocks.
     pub fn is_replaced_at(&self, path: &Path) -> bool {
-        match (self.directory.metadata(), fs::metadata(path)) {
+        let read = || (self.directory.metadata(), fs::metadata(path));
+        match watched(DiskCall::Background, read) {
             (Ok(own), Ok(found)) => (own.dev(), own.ino()) != (found.dev(), found.ino()),
             (_, Err(error)) => error.kind() == ErrorKind::NotFound,
             (Err(_), Ok(_)) => false,

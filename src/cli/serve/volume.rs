@@ -4,13 +4,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use sterna_command::{CommandError, Result};
+use sterna_server::node::Tasks;
 use sterna_storage::DataDir;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Waits until `path` no longer leads to the node's directory.
 pub(super) async fn replaced(data: &DataDir, path: &Path) {
-    while !data.is_replaced_at(path) {
+    loop {
+        let (data, path) = (data.clone(), path.to_owned());
+        if Tasks::blocking(move || data.is_replaced_at(&path)).await == Some(true) {
+            return;
+        }
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
