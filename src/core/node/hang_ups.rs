@@ -8,6 +8,7 @@
 //! have hung up, the leader's [`Patience`] drops their commands, and serves new ones before those that would probably be too late.
 //! Nobody who still waits is refused, and a request without a report is never dropped or overtaken.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::node::Node;
@@ -113,10 +114,12 @@ impl Patience {
             self.dropped_at = Some(now);
         }
 
-        // The sort is stable. So the end of the queue begins with the requests that were moved last, whose clients have the most time left.
+        // The sort is stable, so the other requests keep their order. Among those at the end, the newest has the most time left.
         let patient_after = self.longest_wait.mul_f64(PATIENT_FACTOR).min(OVERTAKEN_MAX);
         kept.sort_by_key(|it| {
-            it.client == ClientStatus::Waiting && now.since(it.arrived) < patient_after
+            let is_waiting = it.client == ClientStatus::Waiting;
+            let may_hang_up = is_waiting && now.since(it.arrived) < patient_after;
+            may_hang_up.then_some(Reverse(it.arrived))
         });
 
         *requests = kept.into();

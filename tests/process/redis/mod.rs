@@ -3,6 +3,7 @@
 mod causal;
 mod contention;
 mod field_deadlines;
+mod hang_ups;
 mod key_life;
 mod load_balancer;
 mod many_elements;

@@ -206,14 +206,18 @@ fn clients_that_give_up_are_served_at_the_capacity_and_quickly_after_the_overloa
         assert_eq!(heavy.errors, 0);
         assert!(region.slow.cluster.view_of(A).shed_requests > 0);
 
-        // The last clients use up their tries in this time.
-        region.run(5 + 2 * millis / 1_000, &[(habit, CAPACITY / 2)]);
-        region.take_tally(habit);
+        // Five seconds later, earlier clients are still in their last try. The new ones differ a little, to get a tally of their own.
+        region.run(5, &[(habit, CAPACITY / 2)]);
+        let later = Habit::Impatient(millis * MILLISECOND + 1);
+        for (wait_max, retries_max) in [(SECOND * 3 / 2, 1), (SECOND / 5, 0)] {
+            region.run(3, &[(later, CAPACITY / 2)]);
+            region.run(1, &[]);
 
-        region.run(2, &[(habit, CAPACITY / 2)]);
-        let later = region.take_tally(habit);
-        let is_normal = later.served.len() > 45 && later.longest_wait < SECOND / 5;
-        assert!(is_normal, "{millis} ms: {later:?}");
+            let tally = region.take_tally(later);
+            assert_eq!(tally.served.len(), 75, "{millis} ms");
+            assert!(tally.dropped <= retries_max, "{}", tally.dropped);
+            assert!(tally.longest_wait < wait_max, "{}", tally.longest_wait);
+        }
     }
 }
 
