@@ -16,7 +16,7 @@ sys.path += [str(Path(__file__).resolve().parent.parent / folder) for folder in 
 from nodes import Node
 from protocols import ERRORS
 from systems import FOR_SCRIPTS, Group, etcd_group, leader_of, pause, redis_group, slow_syncs, sterna
-from traffic import Clients, http, key, redis, value
+from traffic import Clients, bulk_load, fire_and_forget, http, key, read_number, redis, value
 
 VALUE_BYTES = 100_000
 LONG_SCRIPT = "local text = string.rep(1, 1e5) for i = 1, 3000 do redis.sha1hex(text) end return 1"
@@ -90,6 +90,42 @@ async def overload(binary: Path) -> bool:
     return is_met
 
 
+async def hangups(binary: Path) -> bool:
+    """Disks of 5 MB/s get 10 MB/s of SETs whose clients hang up after 2.5 s, with three tries, beside other Redis clients."""
+    seconds, side_writes = 60, 30
+
+    def large_set() -> bytes:
+        return redis("SET", key(), value(VALUE_BYTES))
+
+    with sterna(binary, mb_per_s=5) as cluster:
+        patient = await Clients([node.port for node in cluster.members], large_set).saturate(8, seconds)
+    print(f"  8 clients that wait for their answers: {patient}", flush=True)
+
+    with sterna(binary, mb_per_s=5) as cluster:
+        ports = [node.port for node in cluster.members]
+        impatient = Clients(ports, large_set, tries=3, timeout_s=2.5)
+
+        async def load_later() -> int:
+            await asyncio.sleep(seconds / 2)
+            return await bulk_load(ports[0], [large_set() for _ in range(side_writes)])
+
+        heavy, later, pooled, loaded, _ = await asyncio.gather(
+            impatient.offer(100, seconds),
+            impatient.offer(10, 10, after_s=seconds + 5),
+            Clients(ports, lambda: redis("SET", key(), "v")).offer(1, seconds),
+            load_later(),
+            fire_and_forget(ports[1], redis("INCR", "forgotten"), side_writes),
+        )
+        forgotten = await read_number(ports[1], "forgotten")
+
+    share = heavy.served_in_time / patient.served_in_time
+    print(f"  SETs: {share:.0%} of the capacity, {heavy}\n  5 s later: {later}\n  clients that wait for 30 s: {pooled}")
+    print(f"  of {side_writes} commands each, {loaded} of a bulk load have run, and {forgotten} whose clients closed at once", flush=True)
+
+    is_normal = not later.errors and later.wait_s(1) <= 1
+    return share >= 0.8 and is_normal and not pooled.errors and loaded == forgotten == side_writes
+
+
 async def scripts(binary: Path) -> bool:
     """Four clients run long scripts in another keyspace with the same leader."""
     with sterna(binary) as cluster:
@@ -119,7 +155,7 @@ async def region(binary: Path) -> bool:
 
 
 COMPARED = {row.__name__: row for row in (pauses, disks)}
-OWN = {row.__name__: row for row in (overload, scripts, region)}
+OWN = {row.__name__: row for row in (overload, hangups, scripts, region)}
 
 
 async def run_row(name: str, binary: Path, etcd: Path | None) -> bool:

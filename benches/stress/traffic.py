@@ -31,8 +31,9 @@ def http(method: str, path: str, body: bytes = b"") -> bytes:
     return f"{method} {path} HTTP/1.1\r\nhost: {HOST}\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body
 
 
-def redis(*words: str) -> bytes:
-    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode()
+def redis(*words: str | bytes) -> bytes:
+    encoded = [word.encode() if isinstance(word, str) else word for word in words]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in encoded)
 
 
 def etcd(call: str, **fields: str) -> bytes:
@@ -63,6 +64,36 @@ async def exchange(stream: Stream, request: bytes) -> str | None:
     return None if status in ("200", "204", "404") else status
 
 
+async def bulk_load(port: int, commands: list[bytes]) -> int:
+    """Sends Redis commands and closes the sending side, as `nc -N` does. Returns how many have succeeded."""
+    reader, writer = await asyncio.open_connection(HOST, port)
+    writer.writelines(commands)
+    writer.write_eof()
+
+    replies = await reader.read()
+    writer.close()
+    return replies.count(b"+OK\r\n")
+
+
+async def fire_and_forget(port: int, command: bytes, count: int) -> None:
+    """Sends a command once a second, each time on a connection that it closes at once."""
+    for _ in range(count):
+        _, writer = await asyncio.open_connection(HOST, port)
+        writer.write(command)
+        writer.close()
+        await asyncio.sleep(1)
+
+
+async def read_number(port: int, name: str) -> int | None:
+    """None if the reply is an error."""
+    reader, writer = await asyncio.open_connection(HOST, port)
+    writer.write(redis("INCRBY", name, "0"))
+
+    reply = await reader.readline()
+    writer.close()
+    return int(reply[1:]) if reply.startswith(b":") else None
+
+
 @dataclass
 class Tally:
     waits_s: list[float] = field(default_factory=list)
@@ -79,14 +110,15 @@ class Tally:
 
 
 class Clients:
-    """They use the ports in turns, and open as many connections as they need."""
+    """They use the ports in turns, and open as many connections as they need. After a timeout, they close that connection."""
 
-    def __init__(self, ports: list[int], request: Callable[[], bytes], login: bytes = b"", tries: int = 1) -> None:
+    def __init__(self, ports: list[int], request: Callable[[], bytes], login: bytes = b"", tries: int = 1, timeout_s: float = TIMEOUT_S) -> None:
         self.ports = itertools.cycle(ports)
         self.idle: dict[int, list[Stream]] = {port: [] for port in ports}
         self.request = request
         self.login = login
         self.tries = tries
+        self.timeout_s = timeout_s
 
     async def offer(self, rate: float, seconds: float, after_s: float = 0) -> Tally:
         tally = Tally()
@@ -115,7 +147,7 @@ class Clients:
 
         for _ in range(self.tries):
             try:
-                error = await asyncio.wait_for(self._try(request), TIMEOUT_S)
+                error = await asyncio.wait_for(self._try(request), self.timeout_s)
             except (OSError, EOFError) as failure:
                 error = type(failure).__name__
 
@@ -134,6 +166,11 @@ class Clients:
             if self.login and (error := await exchange(stream, self.login)):
                 return error
 
-        error = await exchange(stream, request)
+        try:
+            error = await exchange(stream, request)
+        except asyncio.CancelledError:
+            stream[1].close()
+            raise
+
         self.idle[port].append(stream)
         return error
