@@ -88,34 +88,48 @@ pub(super) fn record(sightings: &mut Vec<Sighting>, reported: &[BulkDeletion], a
 
 /// The deletions that these backups can undo, the oldest first.
 pub(super) fn undoable(backups: &[Manifest]) -> Vec<Deletion> {
-    let entries = backups.iter().flat_map(|backup| &backup.keyspaces);
-    let mut sightings = Vec::new();
-    for (keyspace, entry) in entries {
-        sightings.extend(entry.bulk_deletions.iter().map(|it| (keyspace, it)));
+    let mut deletions = Vec::new();
+    for (keyspace, entry) in backups.iter().flat_map(|backup| &backup.keyspaces) {
+        let seen = entry.bulk_deletions.iter().map(|sighting| Deletion {
+            keyspace: keyspace.clone(),
+            sighting: sighting.clone(),
+        });
+        // A backup has each command once. If two overlap, no time lies between them, so they can only be undone together.
+        deletions.extend(join_overlapping(seen.collect(), Sighting::add_command));
     }
-    sightings.sort_by_key(|(keyspace, it)| (*keyspace, &it.scope, &it.region, it.began));
 
     // The feed reports old deletions again, and several followers may run. Sightings of the same command overlap in time.
-    let mut deletions: Vec<Deletion> = Vec::new();
-    for (keyspace, sighting) in sightings {
-        match deletions.last_mut() {
-            Some(last) if last.keyspace == *keyspace && last.sighting.overlaps(sighting) => {
-                last.sighting.merge(sighting);
-            }
-            Some(_) | None => deletions.push(Deletion {
-                keyspace: keyspace.clone(),
-                sighting: sighting.clone(),
-            }),
-        }
-    }
+    let mut deletions = join_overlapping(deletions, Sighting::merge);
+    deletions.retain(|it| it.sighting.keys > 0 || it.sighting.table().is_some());
+
+    // Once a region has been removed, the feed reports its deletions without its name. The first sighting has the right one.
+    deletions.sort_by(|a, b| (a.identity(), a.sighting.seen).cmp(&(b.identity(), b.sighting.seen)));
+    deletions.dedup_by(|later, first| later.identity() == first.identity());
 
     let oldest = backups.iter().map(|one| time_of(&one.ended)).min();
-    deletions.retain(|Deletion { sighting, .. }| {
-        let has_deleted = sighting.keys > 0 || sighting.table().is_some();
-        has_deleted && oldest.is_some_and(|oldest| oldest <= sighting.before)
-    });
-    deletions.sort_by_key(|it| it.sighting.began);
+    deletions.retain(|it| oldest.is_some_and(|oldest| oldest <= it.sighting.before));
     deletions
+}
+
+/// Makes one deletion of those that have the same keyspace, scope and region, and overlap in time.
+fn join_overlapping(mut all: Vec<Deletion>, join: fn(&mut Sighting, &Sighting)) -> Vec<Deletion> {
+    all.sort_by_cached_key(|Deletion { keyspace, sighting }| {
+        let kind = (sighting.scope.clone(), sighting.region.clone());
+        (keyspace.clone(), kind, sighting.began)
+    });
+
+    let mut joined: Vec<Deletion> = Vec::new();
+    for next in all {
+        match joined.last_mut() {
+            Some(last)
+                if last.keyspace == next.keyspace && last.sighting.overlaps(&next.sighting) =>
+            {
+                join(&mut last.sighting, &next.sighting);
+            }
+            Some(_) | None => joined.push(next),
+        }
+    }
+    joined
 }
 
 /// Lists the deletions. They are notes, because scripts parse the output of `backup list`.
@@ -131,6 +145,13 @@ pub(super) fn note_all(backups: &[Manifest], notes: &mut dyn Write) -> io::Resul
         )?;
     }
     Ok(())
+}
+
+impl Deletion {
+    /// What `restore --before` can tell deletions apart by. It sorts them by their time.
+    fn identity(&self) -> (Wall, &str, &DeletionScope) {
+        (self.sighting.began, &self.keyspace, &self.sighting.scope)
+    }
 }
 
 impl Sighting {
@@ -164,15 +185,28 @@ impl Sighting {
         }
     }
 
-    /// Whether a sighting that begins no earlier than this one is of the same command.
+    /// Whether a sighting that begins no earlier than this one has its scope and region, and begins before it ends.
     fn overlaps(&self, later: &Self) -> bool {
         self.scope == later.scope && self.region == later.region && later.began <= self.ended
     }
 
+    /// Includes another command that the same backup has seen.
+    fn add_command(&mut self, other: &Self) {
+        self.keys += other.keys;
+        self.ended = self.ended.max(other.ended);
+        self.seen = self.seen.min(other.seen);
+        self.before = self.before.min(other.before);
+        self.active_until = self.active_until.max(other.active_until);
+    }
+
+    /// Includes what another backup has seen of the same command.
     fn merge(&mut self, other: &Self) {
-        // After a growth, several partitions report the keys of one. So of two complete counts, the earlier one is right.
-        if other.ended > self.ended || other.ended == self.ended && other.seen < self.seen {
+        if other.ended > self.ended {
+            // A backup of changes lacks the partitions that had finished before it.
             self.ended = other.ended;
+            self.keys = self.keys.max(other.keys);
+        } else if other.ended == self.ended && other.seen < self.seen {
+            // After a growth, several partitions report the keys of one. So of two complete counts, the earlier one is right.
             self.keys = other.keys;
         }
         if other.seen < self.seen {
@@ -255,7 +289,10 @@ fn wall(millis: u64) -> Wall {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::catalog::Keyspace;
 
     fn flush(partition: u16, (began_ms, ended_ms): (u64, u64), keys: u64) -> BulkDeletion {
         BulkDeletion {
@@ -274,6 +311,90 @@ mod tests {
             at: wall(at_ms),
             follower: Some((wall(1_000), wall(last_point_ms))),
         }
+    }
+
+    /// A backup that has read these parts when it ended.
+    fn backup(ended_ms: u64, parts: &[BulkDeletion]) -> Manifest {
+        let arrival = Arrival {
+            at: wall(ended_ms),
+            follower: None,
+        };
+        let mut entry = Keyspace::default();
+        record(&mut entry.bulk_deletions, parts, arrival);
+
+        let time = Utc(arrival.at).to_string();
+        let manifest = json!({
+            "format": 1, "cluster": "test", "release": "0.6.0", "began": time, "ended": time, "keyspaces": {"redis": entry},
+        });
+        serde_json::from_value(manifest).unwrap()
+    }
+
+    /// The region, the time to restore in milliseconds, and the keys of each deletion that these backups and an earlier one can undo.
+    fn listed(backups: &[Manifest]) -> Vec<String> {
+        let backups = [&[backup(1_000, &[])], backups].concat();
+        let all = undoable(&backups).into_iter().map(|it| it.sighting);
+        all.map(|it| format!("{} {} {}", it.region, it.before.0 / 1000, it.keys))
+            .collect()
+    }
+
+    #[test]
+    fn flushes_that_overlap_are_listed_as_one_with_the_keys_of_both() {
+        for keys in [0, 7] {
+            let parts = [
+                flush(0, (5_000, 5_380), 30_000),
+                flush(0, (5_381, 5_381), keys),
+                flush(1, (5_000, 5_400), 30_000),
+                flush(1, (5_401, 5_401), 0),
+            ];
+            let backups = [backup(6_000, &parts), backup(7_000, &parts)];
+
+            let wanted = [format!("eu 5000 {}", 60_000 + keys)];
+            assert_eq!(listed(&backups[..1]), wanted);
+            assert_eq!(listed(&backups), wanted);
+        }
+    }
+
+    #[test]
+    fn of_several_backups_the_most_complete_one_gives_the_keys() {
+        let whole = |partition| flush(partition, (5_000, 5_400), 30);
+        let halfway = backup(5_200, &[flush(0, (5_000, 5_100), 10)]);
+        let finished = backup(6_000, &[whole(0)]);
+        let grown = backup(7_000, &[whole(0), whole(1)]);
+        let only_an_empty_partition = backup(7_000, &[flush(1, (5_300, 5_500), 0)]);
+
+        for (case, backups) in [
+            ("halfway", [halfway, finished.clone()]),
+            ("grown", [grown, finished.clone()]),
+            ("a late partition", [finished, only_an_empty_partition]),
+        ] {
+            assert_eq!(listed(&backups), ["eu 5000 30"], "{case}");
+        }
+    }
+
+    #[test]
+    fn a_flush_of_a_removed_region_is_listed_once_under_its_name() {
+        let by = |region: &str| BulkDeletion {
+            region: region.to_owned(),
+            ..flush(0, (5_000, 5_400), 30)
+        };
+        // The names sort before and after the one that the feed gives to a removed region.
+        for region in ["eu", "us"] {
+            let backups = [
+                backup(6_000, &[by(region)]),
+                backup(7_000, &[by("unknown")]),
+            ];
+            assert_eq!(listed(&backups), [format!("{region} 5000 30")]);
+        }
+    }
+
+    #[test]
+    fn a_flush_is_not_listed_if_it_was_empty_or_no_backup_is_older() {
+        let parts = [
+            flush(0, (500, 500), 1),
+            flush(0, (2_000, 2_000), 0),
+            flush(0, (3_000, 3_000), 2),
+        ];
+        assert_eq!(listed(&[backup(6_000, &parts)]), ["eu 3000 2"]);
     }
 
     #[test]
