@@ -24,6 +24,8 @@ const ENTRY_BYTES: usize = 128;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many logs it reads at the same time.
 const CONCURRENT_READS: usize = 64;
+/// In how many other partitions it looks at the same time for the keys of a flush.
+const CONCURRENT_PARTITIONS: usize = 8;
 
 /// `GET /v1/cluster/deletions`.
 #[derive(Default, Serialize)]
@@ -91,7 +93,7 @@ impl<N: NodeHandle> Api<N> {
         for keyspace in &self.topology.keyspaces {
             let keys = log_keys(keyspace);
             if keyspace.regions.contains(&self.own_region) {
-                reads.extend(keys.into_iter().map(|key| self.read_log(keyspace, key)));
+                reads.extend(keys.into_iter().map(|key| self.deletions_in(keyspace, key)));
             } else if !keys.is_empty() {
                 recent.elsewhere.push(keyspace.name.clone());
             }
@@ -120,16 +122,42 @@ impl<N: NodeHandle> Api<N> {
         recent
     }
 
-    /// Reads a log of the first partition, which decides about tables and takes part in each flush. Gives `None` if that fails.
-    async fn read_log<'a>(
+    /// The entries of a log, without the flushes that have deleted nothing in any partition. Gives `None` if it cannot be read.
+    async fn deletions_in<'a>(
         &self,
         keyspace: &'a Keyspace,
         key: Bytes,
     ) -> (&'a Keyspace, Option<Vec<BulkDeletion>>) {
+        // The first partition decides about tables, and takes part in each flush.
+        let Some(mut entries) = self.read_log(keyspace, 0, key.clone()).await else {
+            return (keyspace, None);
+        };
+
+        let mut others = stream::iter(1..keyspace.partition_count(self.topology.partitions))
+            .map(|partition| self.read_log(keyspace, partition, key.clone()))
+            .buffer_unordered(CONCURRENT_PARTITIONS);
+        while entries.iter().any(is_empty_flush) {
+            match others.next().await {
+                Some(Some(parts)) => add_keys(&mut entries, &parts),
+                // A partition that does not answer may have lost keys, so all flushes are shown.
+                Some(None) => break,
+                None => entries.retain(|entry| !is_empty_flush(entry)),
+            }
+        }
+        (keyspace, Some(entries))
+    }
+
+    /// Reads a log of a partition. Gives `None` if that fails.
+    async fn read_log(
+        &self,
+        keyspace: &Keyspace,
+        partition: u16,
+        key: Bytes,
+    ) -> Option<Vec<BulkDeletion>> {
         let request = Request {
             region: None,
             keyspace: keyspace.id,
-            operation: Operation::Inspect(0, key),
+            operation: Operation::Inspect(partition, key),
             consistency: Some(Consistency::Eventual),
             session: Session::default(),
             fresh_as_of: None,
@@ -138,15 +166,14 @@ impl<N: NodeHandle> Api<N> {
         };
         let outcome = self.node.call(request, READ_TIMEOUT).await;
         let Outcome::Read(Data::Inspection(found), _) = outcome else {
-            return (keyspace, None);
+            return None;
         };
 
         let first = found.elements.first();
-        let entries = match first.and_then(|it| it.version.as_ref()?.value.as_ref()) {
-            Some(stored) => self.entries_of(stored, keyspace, 0).ok(),
+        match first.and_then(|it| it.version.as_ref()?.value.as_ref()) {
+            Some(stored) => self.entries_of(stored, keyspace, partition).ok(),
             None => Some(Vec::new()),
-        };
-        (keyspace, entries)
+        }
     }
 
     /// Decodes the value of the record that holds a log.
@@ -181,6 +208,20 @@ impl<N: NodeHandle> Api<N> {
             keys: entry.keys,
         });
         Ok(entries.collect())
+    }
+}
+
+fn is_empty_flush(entry: &BulkDeletion) -> bool {
+    entry.keys == 0 && !matches!(entry.scope, DeletionScope::Table { .. })
+}
+
+/// Counts the keys that another partition has deleted. The partitions of a flush share no id, so each part goes to the nearest entry.
+fn add_keys(entries: &mut [BulkDeletion], parts: &[BulkDeletion]) {
+    for part in parts {
+        let alike = entries.iter_mut().filter(|it| it.scope == part.scope);
+        if let Some(nearest) = alike.min_by_key(|it| it.began_ms.abs_diff(part.began_ms)) {
+            nearest.keys += part.keys;
+        }
     }
 }
 
