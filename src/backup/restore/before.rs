@@ -38,6 +38,7 @@ impl RestoreArgs {
         let mut args = Self {
             at: Some(RestorePoint::Time(RestoreTime::Exact(sighting.before))),
             keyspace: Some(keyspace.clone()),
+            is_keyspace_implied: self.keyspace.is_none(),
             ..self.clone()
         };
         if let Some(table) = sighting.table() {
@@ -73,7 +74,8 @@ impl RestoreArgs {
             [only] => Ok(only),
             [] => Err(CommandError::Negative(format!(
                 "nothing was changed: the backups can undo no such flush or deleted table at {}\nif it was in the last minute, try \
-                 again soon. If no follower runs, first make a backup. Otherwise choose a time from `sterna backup list {}`, or use --at",
+                 again soon. If no follower runs, first make a backup. Otherwise choose a time from `sterna backup list {}`, or use --at. \
+                 A flush that has deleted nothing is not listed",
                 Utc(time),
                 self.dir.display()
             ))),
@@ -116,6 +118,26 @@ pub(super) fn note_deletions_under_way(
                 Utc(sighting.began)
             )?;
         }
+    }
+    Ok(())
+}
+
+/// Names the latest deletion of the selected keys. The newest state is from after it, so --missing alone brings none of them back.
+pub(super) fn note_latest_deletion(
+    deletions: &[Deletion],
+    sources: &[(&str, &Manifest)],
+    keys: &Selection,
+    notes: &mut dyn Write,
+) -> Result<()> {
+    let latest = deletions.iter().rfind(|Deletion { keyspace, sighting }| {
+        sources.iter().any(|(name, _)| name == keyspace) && concerns(sighting, keys)
+    });
+    if let Some(deletion) = latest {
+        writeln!(
+            notes,
+            "note: the newest state is from after this: {deletion}\nto undo that, add --before {}",
+            Utc(deletion.sighting.began)
+        )?;
     }
     Ok(())
 }

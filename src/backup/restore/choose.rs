@@ -204,10 +204,10 @@ impl RestoreArgs {
                 Utc(now)
             )));
         }
-        if time.is_none() && self.may_delete(keys) {
+        if time.is_none() && (self.missing || self.may_delete(keys)) {
             writeln!(
                 notes,
-                "note: a follower saves mistakes, too. To undo one, give a time before it with --at"
+                "note: a follower saves mistakes, too. To undo one, give a time before it with --at, or the time of a flush with --before"
             )?;
         }
         let keyspace = self.only_keyspace(keys);
@@ -271,7 +271,7 @@ impl RestoreArgs {
                 "nothing was changed: {problem}"
             )));
         }
-        if self.keyspace.is_none() {
+        if self.keyspace.is_none() || self.is_keyspace_implied {
             return Err(CommandError::Negative(format!(
                 "nothing was changed: {problem}\nto delete these keys from `{chosen}`, repeat the command with -k {chosen}"
             )));

@@ -94,6 +94,9 @@ pub struct RestoreArgs {
     /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
     #[arg(long, short = 'k', value_name = "NAME")]
     keyspace: Option<String>,
+    /// Whether --before has set `keyspace`. Only one that the user has named allows a restore that does nothing but delete.
+    #[arg(skip)]
+    is_keyspace_implied: bool,
     /// Write it to this keyspace
     #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
     target: Option<String>,
@@ -254,6 +257,8 @@ impl RestoreArgs {
         before::note_deletions_under_way(&deletions, &sources, &keys, notes)?;
         if self.before.is_some() {
             before::note_last_writes(backup, notes)?;
+        } else if self.missing && self.at.is_none() {
+            before::note_latest_deletion(&deletions, &sources, &keys, notes)?;
         }
 
         let options = self.saved_options(store, &sources)?;

@@ -10,7 +10,9 @@ use sterna_wire::Utc;
 
 use super::follow::follow;
 use super::write_redis;
-use crate::harness::{ProcessCluster, RedisClient, assert_has, topology, until, with_ports};
+use crate::harness::{
+    ProcessCluster, RedisClient, assert_has, printed_by, topology, until, with_ports,
+};
 
 /// Enough for two pages of a flush in each partition.
 const KEYS: usize = 12_000;
@@ -134,6 +136,77 @@ async fn a_flush_in_another_region_is_undone_and_later_writes_stay() {
         &cluster.succeed("us-1", &undo),
         &["redis: 0 keys restored", "12005 keys exist"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_only_the_follower_has_saved_comes_back() {
+    let mut cluster = start("followed", &[("us", 1)]).await;
+    let mut client = cluster.redis("us-1");
+
+    // On a busy machine, the follower may truly have a gap at the flush. Then all is done again.
+    for follower in ["first", "second", "third"] {
+        follow(&mut cluster, follower).await;
+        client.ok(&format!("SET a {follower}"));
+        until("a segment has the key", async || {
+            let output = cluster.run("us-1", "restore backups -k redis --key a --missing");
+            output.status.success()
+        })
+        .await;
+
+        client.ok("FLUSHALL");
+        cluster.stop(follower).await;
+        let time = listed(&cluster, "deleted 1 keys").pop().unwrap();
+
+        let report = cluster.succeed("us-1", "restore backups -k redis --missing");
+        let advice = format!("add --before {time}");
+        assert_has(&report, &["0 keys restored", "saves mistakes", &advice]);
+
+        let undo = format!("restore backups --before {time} --missing");
+        let output = cluster.run("us-1", &undo);
+        let report = printed_by(&output);
+        if !report.contains("--allow-gap") {
+            assert!(output.status.success(), "{report}");
+            assert_eq!(client.call("GET a"), follower);
+            return;
+        }
+    }
+    panic!("each follower has had a gap at the flush");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn before_deletes_a_key_that_the_backup_lacks_only_if_the_keyspace_is_named() {
+    let cluster = start("guard", &[("us", 1)]).await;
+    let mut client = cluster.redis("us-1");
+    client.ok("SELECT 3|SET visits old");
+    cluster.succeed("us-1", "backup backups");
+    client.ok("FLUSHALL|SET visits new|SELECT 0|SET visits live");
+    cluster.succeed("us-1", "backup backups");
+
+    let time = listed(&cluster, "FLUSHALL").remove(0);
+    let undo = format!("restore backups --before {time}");
+    for keys in ["--key visits", "--prefix vis"] {
+        let report = cluster.expect(1, "us-1", &format!("{undo} {keys}"));
+        assert_has(&report, &["nothing was changed", "with -k redis"]);
+    }
+
+    cluster.succeed("us-1", &format!("{undo} --key visits --database 3"));
+    let both = "SELECT 3|GET visits|SELECT 0|EXISTS visits";
+    assert_eq!(client.call(both), "OK|old|OK|1");
+
+    cluster.succeed("us-1", &format!("{undo} --key visits -k redis"));
+    assert_eq!(client.call(both), "OK|old|OK|0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_shows_a_flush_only_if_some_partition_has_lost_keys() {
+    let cluster = start("empty", &[("us", 1)]).await;
+
+    // The key `a` is in the second partition.
+    let mut client = cluster.redis("us-1");
+    client.ok("FLUSHDB|SET a 1|FLUSHALL|FLUSHDB");
+
+    let commands = activity(&cluster, "us-1").into_iter().map(|it| it.0);
+    assert_eq!(Vec::from_iter(commands), ["FLUSHALL"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
