@@ -218,8 +218,11 @@ mod tests {
     const BACKGROUND: u64 = DiskCall::Background as u64;
     const NEXT_READ: u64 = READ + 2 * (CALL_BITS + 1);
 
-    /// The silences in seconds, for samples of a second, a state, and the calls and processor milliseconds of the thread.
-    fn silences(samples: &[(u64, u64, Option<(u64, u64)>)]) -> Vec<u64> {
+    /// A second, the state of the thread, and its calls and processor milliseconds.
+    type Sample = (u64, u64, Option<(u64, u64)>);
+
+    /// The silence in seconds at each sample.
+    fn silences(samples: &[Sample]) -> Vec<u64> {
         let mut call = SampledCall::default();
         let start = Instant::now();
 

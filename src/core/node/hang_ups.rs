@@ -16,6 +16,7 @@ use crate::node::client_status::ClientStatus;
 use crate::node::event::RequestId;
 use crate::node::message::Message;
 use crate::node::pending::{Pending, ReplyTo};
+use crate::node::replica::Replica;
 use crate::{Duration, Feature, NodeId, Time};
 
 /// So many waiting requests of a keyspace without a client show overload. Fewer cost little, and are executed, as Redis would.
@@ -58,7 +59,7 @@ impl Node {
 
     /// Marks the requests that wait before a log here, and tells the nodes to which the others were forwarded.
     fn pass_on_statuses(&mut self, status_of: impl Fn(ReplyTo) -> Option<ClientStatus>) {
-        for pending in self.replicas.values_mut().flat_map(|it| it.queue_mut()) {
+        for pending in self.replicas.values_mut().flat_map(Replica::queue_mut) {
             if let Some(status) = status_of(pending.reply_to) {
                 pending.client = pending.client.max(status);
             }

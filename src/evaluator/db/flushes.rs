@@ -114,7 +114,7 @@ impl Db<'_> {
 
         let key = flushes_key(self.region);
         let object = self.cache.object(&key, LoadScope::TYPE, &self.source)?;
-        let stored = object.value().and_then(Text::of).map(|text| text.get());
+        let stored = object.value().and_then(Text::of).map(Text::get);
         let log = DeletionLog::decode(&stored.unwrap_or_default());
         let mut log = log.map_err(|cause| StoreError::Newer {
             what: "the log of flushes".to_owned(),

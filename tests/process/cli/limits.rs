@@ -227,7 +227,8 @@ async fn clients_that_use_up_requests_max_do_not_keep_its_correction_out() {
         .client("us-1")
         .with_timeout(Some(Duration::from_mins(1)));
     let holder = client.clone();
-    let holding = tokio::spawn(async move {
+    let mut holding = tokio::task::JoinSet::new();
+    holding.spawn(async move {
         for number in 0_u32.. {
             _ = holder.get(KEYSPACE, &number.to_be_bytes()).await;
         }
@@ -245,7 +246,7 @@ async fn clients_that_use_up_requests_max_do_not_keep_its_correction_out() {
 
     let (status, body) = post_topology(&cluster, &text);
     assert_eq!(status, 200, "{body}");
-    holding.abort();
+    holding.abort_all();
 
     // The new limit holds without a restart of this node.
     cluster.rejoin(&["us-3"]).await;

@@ -58,6 +58,7 @@ const REWIND_AFTER: Duration = Duration::from_secs(1);
 
 /// Asks for a page.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent parameters")]
 pub(crate) struct ChangesQuery {
     pub(crate) position: KeyspacePosition,
     /// The approximate limit of records in the page.

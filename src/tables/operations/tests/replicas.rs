@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 use serde_json::json;
 
-use crate::{Attempt, Coordinator, Description, TableCache};
+use crate::{Attempt, Coordinator, Description};
 
 use super::keyspace::Keyspace;
 
@@ -92,7 +92,7 @@ fn a_node_with_an_outdated_cache_follows_the_deletion_and_the_return_of_the_repl
     let mut keyspace = Keyspace::new(3);
     keyspace.run(ADD_EU);
     let through_another_node = |keyspace: &mut Keyspace, region, script| {
-        let own = std::mem::replace(&mut keyspace.cache, TableCache::default());
+        let own = std::mem::take(&mut keyspace.cache);
         keyspace.run_in(region, script);
         keyspace.cache = own;
     };
