@@ -9,9 +9,10 @@ use std::mem;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::evaluation::{CommandBatch, EFFECTS_BYTES_MAX, Reply, Statement};
+use sterna_core::state::KeyType;
 use sterna_evaluator::commands_of;
 use sterna_placement::MergePolicy;
-use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Deletion};
+use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Content, Deletion};
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
@@ -91,6 +92,8 @@ impl<N: NodeHandle> Api<N> {
         records: Vec<ChangeRecord>,
         request: &RequestContext<'_>,
     ) -> Result<(Vec<Vec<Bytes>>, usize), Error> {
+        check_one_type(&records)?;
+
         let now = self.node.now();
         let cluster_version = self.node.revision().cluster_version;
 
@@ -240,6 +243,32 @@ fn by_key(records: Vec<ChangeRecordJson>) -> BTreeMap<(u8, Bytes), KeyRecords> {
         }
     }
     keys
+}
+
+/// Refuses the records of a key if they are of several types. A transaction keeps its other writes when one fails with `WRONGTYPE`.
+fn check_one_type(records: &[ChangeRecord]) -> Result<(), Error> {
+    let contents = records.iter().filter_map(ChangeRecord::content);
+    let mut types = contents.map(type_of);
+    let first = types.next();
+
+    if types.any(|other| Some(other) != first) {
+        let message = "with `existing=keep`, all records of a key must be of one type";
+        return Err(Error::new(ErrorKind::Unsupported, message));
+    }
+    Ok(())
+}
+
+fn type_of(content: &Content) -> KeyType {
+    match content {
+        Content::Value(_) | Content::Siblings(_) | Content::Counter(_) => KeyType::String,
+        Content::Field(..) | Content::ExpiringField(..) | Content::FieldCounter(..) => {
+            KeyType::Hash
+        }
+        Content::Member(_) => KeyType::Set,
+        Content::Score(..) => KeyType::SortedSet,
+        Content::Item(..) => KeyType::List,
+        Content::Entry(..) | Content::Group(..) => KeyType::Stream,
+    }
 }
 
 /// The version that `WATCH` has returned, unless the key exists.

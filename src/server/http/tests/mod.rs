@@ -13,6 +13,7 @@ mod feed_readers;
 mod keys;
 mod limits;
 mod listing;
+mod missing_keys;
 mod objects;
 mod random_input;
 mod semantics;

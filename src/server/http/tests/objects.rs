@@ -48,7 +48,7 @@ async fn start(cluster_version: u16) -> Server {
 }
 
 /// Runs a command as a Redis client, and returns the reply with spaces for line breaks.
-async fn redis(server: &Server, command: &str) -> String {
+pub(super) async fn redis(server: &Server, command: &str) -> String {
     let words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
     let statement = Statement {
         database: 0,
