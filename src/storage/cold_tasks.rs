@@ -10,7 +10,7 @@ use sterna_core::evaluation::{
 use sterna_core::node::Input;
 use sterna_core::state::{LARGE_VALUE_BYTES, Prefetch};
 use sterna_core::tables::TableTask;
-use sterna_core::{Element, PartitionId, RecordKey, WriteOp};
+use sterna_core::{Element, Limits, PartitionId, RecordKey, WriteOp};
 use sterna_evaluator::{Evaluator, keys, stored_key};
 
 use super::prefetch::RECORDS_MAX;
@@ -47,7 +47,7 @@ impl ColdTasks {
             let records: Vec<Prefetch> = named_records(partition, &task, notifies)
                 .into_iter()
                 // The evaluator has not checked the keys yet, and the engine panics over a very long one.
-                .filter(|record| record.key.key.len() <= round.key_bytes_max)
+                .filter(|record| record.key.key.len() <= Limits::KEY_BYTES_MAX)
                 .filter(|record| !evaluator.has_cached(partition, &record.key.key))
                 .filter(|record| shared.needs_disk(record))
                 .collect();

@@ -671,6 +671,11 @@ fn cold_keys_are_read_side_by_side_and_a_cached_one_does_not_wait() {
         round.tasks = keys
             .flat_map(|key| increment_round(key.to_string()).tasks)
             .collect();
+
+        // Keys that were stored under a higher limit are read ahead, too.
+        if number > 0 {
+            round.key_bytes_max = 1;
+        }
         number += 1;
         store.evaluate(number, FIRST, round);
 
