@@ -24,6 +24,11 @@ impl Hlc {
         }
     }
 
+    /// Follows a change of the limit. If the clock is too far ahead for a lower one, it goes back with its next timestamp.
+    pub(crate) fn set_max_offset(&mut self, max_offset: Duration) {
+        self.max_offset = max_offset;
+    }
+
     /// Returns a new timestamp, later than all that this clock has returned or followed.
     pub(crate) fn stamp(&mut self, wall: Wall) -> Timestamp {
         if self.reading().micros > self.limit(wall) {

@@ -7,13 +7,12 @@ use crate::node::layout::{DiskId, Layout, replica_id};
 use crate::node::message::Message;
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
-use crate::node::settled::SettledReport;
 use crate::state::Erasure;
 use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError};
 
 impl Node {
     pub(super) fn on_layout(&mut self, clocks: ClockReading, layout: Layout) {
-        self.services.settled = SettledReport::new(layout.epoch);
+        self.services.follow_layout(&layout);
         let context = &mut self.context;
         let before = std::mem::replace(&mut context.config.layout, layout);
         let is_same = before

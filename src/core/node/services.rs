@@ -93,6 +93,11 @@ impl Services {
         }
     }
 
+    pub(super) fn follow_layout(&mut self, layout: &Layout) {
+        self.settled = SettledReport::new(layout.epoch);
+        self.hlc.set_max_offset(layout.limits.max_offset);
+    }
+
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         self.outputs.push(Output::Send(to, message));
     }

@@ -126,3 +126,19 @@ fn a_key_that_was_stored_under_a_higher_limit_is_read_and_deleted() {
     cluster.advance(300 * MILLISECOND);
     assert_eq!(cluster.value(A, "long"), None);
 }
+
+#[test]
+fn the_clock_of_a_running_node_follows_max_offset() {
+    let mut cluster = Cluster::new(&[A]);
+
+    for (max_offset_ms, follows) in [(5_000, true), (100, false)] {
+        cluster.layout.limits.max_offset = Duration::from_millis(max_offset_ms);
+        cluster.announce();
+
+        let clocks = present(cluster.now, 0);
+        let ahead = Timestamp::at(Wall(cluster.now + 2 * SECOND));
+        let services = &mut cluster.machine(A).node.services;
+        services.see_timestamp(clocks, ahead);
+        assert_eq!(services.timestamp(clocks) > ahead, follows);
+    }
+}
