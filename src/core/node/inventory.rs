@@ -23,6 +23,7 @@ pub struct Inventory {
 /// What a node must remember across restarts about partitions that have witnesses.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WitnessRecord {
+    /// The marks that this node keeps as a witness, and those that it has received for its own region. Earlier releases drop the latter.
     pub(super) marks: Marks,
     /// The marks of this region whose loss is accepted. A witness that was away may still have them.
     pub(super) accepted: BTreeMap<PartitionId, u32>,
@@ -34,7 +35,7 @@ pub(super) struct Witnessing {
     pub(super) record: WitnessRecord,
     /// The last inventory of each node. It outlasts the connection, so that a partition goes on waiting if its witnesses stop.
     pub(super) received: BTreeMap<NodeId, Inventory>,
-    /// The marks in `received`, with the latest incarnation of each.
+    /// The marks in `received`, and those that `record` has for this region, with the latest incarnation of each.
     pub(super) received_marks: Marks,
     /// The last inventory that was sent to all, and in which tick.
     pub(super) sent: Option<(Inventory, u64)>,

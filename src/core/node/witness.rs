@@ -63,6 +63,11 @@ impl Layout {
         !self.replicas(partition, region).is_empty()
             && self.witnesses(partition.keyspace).any(|it| it == self.me)
     }
+
+    /// Whether this node remembers the mark that witnesses keep for a partition in a region.
+    fn remembers_mark(&self, partition: PartitionId, region: RegionId) -> bool {
+        region == self.region && !self.replicas(partition, region).is_empty()
+    }
 }
 
 impl Context {
@@ -118,23 +123,42 @@ impl Context {
 }
 
 impl Witnessing {
-    fn merge_received_marks(&mut self) {
+    /// Merges the marks of all witnesses, and keeps those of this region in the record. After a restart, these speak for the witnesses
+    /// that are silent: a witness on a new disk may be the only one that answers.
+    fn merge_received_marks(&mut self, layout: &Layout) {
+        let is_own = |(_, region): &(PartitionId, RegionId)| *region == layout.region;
+        let has_silent_witness = |keyspace| {
+            let mut witnesses = layout.witnesses(keyspace);
+            witnesses.any(|node| !self.received.contains_key(&node))
+        };
+        let stored = &mut self.record.marks;
+        stored.retain(|group, _| !is_own(group) || has_silent_witness(group.0.keyspace));
+
         self.received_marks.clear();
-        for (group, mark) in self.received.values().flat_map(|it| &it.marks) {
+        let remembered = stored.iter().filter(|(group, _)| is_own(group));
+        let received = self.received.values().flat_map(|it| &it.marks);
+        for (group, mark) in received.chain(remembered) {
             let latest = self.received_marks.entry(*group).or_default();
             *latest = (*mark).max(*latest);
         }
+
+        let marks = self.received_marks.iter();
+        stored.extend(
+            marks.filter(|((partition, region), _)| layout.remembers_mark(*partition, *region)),
+        );
     }
 
     /// Forgets the nodes, regions and keyspaces that are gone.
     pub(super) fn follow_layout(&mut self, layout: &Layout) {
         let WitnessRecord { marks, accepted } = &mut self.record;
-        marks.retain(|(partition, region), _| layout.keeps_mark(*partition, *region));
+        marks.retain(|&(partition, region), _| {
+            layout.keeps_mark(partition, region) || layout.remembers_mark(partition, region)
+        });
         accepted.retain(|partition, _| layout.regions(*partition).is_some());
 
         self.received
             .retain(|node, _| layout.nodes.contains_key(node));
-        self.merge_received_marks();
+        self.merge_received_marks(layout);
     }
 }
 
@@ -225,6 +249,11 @@ impl Node {
             ..Inventory::default()
         };
 
+        // A region is no witness of itself.
+        inventory
+            .marks
+            .retain(|(_, region), _| *region != layout.region);
+
         let used = self.keyspaces_with_data();
         for (&partition, replica) in &self.replicas {
             if !replica.is_leader() || !layout.has_witnesses(partition.keyspace) {
@@ -301,7 +330,7 @@ impl Node {
 
         if witnessing.received.get(&from) != Some(&inventory) {
             witnessing.received.insert(from, inventory);
-            witnessing.merge_received_marks();
+            witnessing.merge_received_marks(layout);
         }
     }
 

@@ -232,6 +232,33 @@ fn a_witness_that_has_lost_its_disk_too_does_not_hide_the_loss() {
 }
 
 #[test]
+fn a_restart_does_not_forget_a_loss_while_its_witness_is_away() {
+    let mut cluster = Cluster::with_two_witnesses();
+    cluster.must_put(A, "k", "v");
+    cluster.lose_disks(&[A, SECOND_WITNESS]);
+    cluster.cut(SECOND_WITNESS, &[WITNESS]);
+    cluster.connect(A, WITNESS);
+    cluster.advance(8 * SECOND);
+    assert!(cluster.waits_for_operator(A));
+
+    // Only the witness on the new disk answers now, and it has no mark.
+    cluster.stop(WITNESS);
+    let record = cluster.present_view(A).witness_record;
+    cluster.restart(A);
+    cluster.machine(A).node.restore_witness_record(record);
+    cluster.reconnect_all();
+    assert!(cluster.waits_for_operator(A));
+    assert_eq!(cluster.leader(), None);
+
+    let record = cluster.present_view(A).witness_record;
+    cluster.starts_empty = true;
+    cluster.restart(A);
+    cluster.machine(A).node.restore_witness_record(record);
+    cluster.reconnect_all();
+    cluster.must_put(A, "k", "new");
+}
+
+#[test]
 fn a_node_that_has_joined_does_not_wait_for_ever_for_a_witness() {
     let mut cluster = Cluster::with_two_witnesses();
     cluster.lose_all_but_one_witness(&[A, WITNESS, SECOND_WITNESS]);
