@@ -11,6 +11,7 @@ mod cluster_version;
 mod document;
 mod even;
 mod growth;
+mod handover;
 mod kept_defaults;
 mod keyspaces;
 mod layout;
@@ -36,6 +37,7 @@ pub use access::{AccessToken, Permission};
 pub use addresses::keep_addresses;
 pub use document::is_founded;
 pub use growth::StoredGrowth;
+pub use handover::Handover;
 pub use kept_defaults::KeptDefaults;
 pub use keyspaces::{
     KeyspaceChange, KeyspaceOptions, first_ids, keep_keyspaces, keyspace_options,
@@ -44,6 +46,7 @@ pub use keyspaces::{
 pub use layout::{METADATA_KEY, layout};
 pub use limits::{Acts, LIMITS, Limit};
 pub use location::{Location, usual_location};
+pub use lost::LostNodes;
 pub use old_names::old_names;
 pub use replicas::Placement;
 pub use revision::{ChangeEntry, ChangeError, DroppedKeyspace, Revision, StoredError};

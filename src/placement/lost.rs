@@ -1,61 +1,64 @@
-//! Decides which leaving nodes a forced change gives up, and takes them out of the unfinished change.
+//! Takes the leaving nodes that a forced change gives up out of the unfinished change.
 //!
-//! A leaving node stays until its data is elsewhere. One that is lost would hold up the change for ever, and so would one that answers
-//! but cannot hand anything over, because its region has no majority. All other leaving nodes may have writes that nobody else has, or be
-//! needed for a majority, so they leave in the usual way.
+//! A leaving node stays until its data is elsewhere. One that is down would hold up the change for ever, and so would one whose region
+//! [is stuck](super::Handover). All other leaving nodes may have writes that nobody else has, or be needed for a majority, so they leave
+//! in the usual way.
 
 use std::collections::BTreeSet;
 
 use sterna_core::NodeId;
 use toml::{Table, Value};
 
-use super::{ChangeEntry, ChangeError, Revision, Topology, layout};
+use super::{ChangeEntry, ChangeError, Revision, Topology};
 
 /// A valid file needs a keyspace. This one has no effect, because the keyspaces of a cluster come only from its latest text.
 const PLACEHOLDER_KEYSPACE: &str = "placeholder-of-a-forced-change";
 
+/// Begin the lines of the history that name the nodes which were given up.
+const GIVE_UP_DOWN: &str = "give up ";
+const GIVE_UP_RUNNING: &str = "give up running ";
+
+/// The leaving nodes that a change gives up.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LostNodes {
+    /// Those that do not answer.
+    pub down: BTreeSet<NodeId>,
+    /// Those that answer, but whose region is stuck.
+    pub running: BTreeSet<NodeId>,
+}
+
+impl LostNodes {
+    /// The nodes of both kinds.
+    pub fn all(&self) -> BTreeSet<NodeId> {
+        &self.down | &self.running
+    }
+}
+
+impl ChangeEntry {
+    /// The names of the running nodes that this change has given up, as a list for people.
+    pub fn given_up_running(&self) -> Option<&str> {
+        let mut lines = self.changes.iter();
+        lines.find_map(|line| line.strip_prefix(GIVE_UP_RUNNING))
+    }
+}
+
 impl Revision {
-    /// The leaving nodes that cannot hand over their data: those that do not work, and all nodes of a leaving region in which a partition
-    /// has no majority.
+    /// Removes these leaving nodes at once, and names them in the last entry of the history. The change is still complete only when the
+    /// other leaving nodes have handed over their data, and all replicas are where they belong.
     ///
     /// # Errors
     /// A text is damaged, or of another release.
-    pub fn lost_nodes(
-        &self,
-        is_working: impl Fn(NodeId) -> bool,
-    ) -> Result<BTreeSet<NodeId>, ChangeError> {
-        let leaving = self.leaving()?.map(|node| node.id);
-        let mut lost: BTreeSet<NodeId> = leaving.filter(|node| !is_working(*node)).collect();
-        let Some(&any_node) = lost.first() else {
-            return Ok(lost);
-        };
-
-        let next = Topology::parse("topology", &self.text)?;
-        let topology = self.topology()?;
-        let layout = layout(&topology, self.epoch, self.cluster_version, any_node);
-        let partitions = layout
-            .keyspaces
-            .values()
-            .flat_map(|it| it.replicas.values());
-
-        for (region, members) in partitions.flatten() {
-            let working = members.iter().filter(|node| is_working(**node)).count();
-            if working * 2 <= members.len()
-                && next.region(*region).is_none()
-                && let Some(region) = topology.region(*region)
+    pub fn give_up(mut self, lost: &LostNodes) -> Result<Self, ChangeError> {
+        for (verb, nodes) in [(GIVE_UP_DOWN, &lost.down), (GIVE_UP_RUNNING, &lost.running)] {
+            let names = self.names_of(nodes)?.join(", ");
+            if !names.is_empty()
+                && let Some(entry) = self.history.last_mut()
             {
-                lost.extend(region.nodes.iter().map(|node| node.id));
+                entry.changes.push(format!("{verb}{names}"));
             }
         }
-        Ok(lost)
-    }
 
-    /// Removes these leaving nodes at once. The change is still complete only when the other leaving nodes have handed over their data, and
-    /// all replicas are where they belong.
-    ///
-    /// # Errors
-    /// A text is damaged, or of another release.
-    pub fn give_up(mut self, lost: &BTreeSet<NodeId>) -> Result<Self, ChangeError> {
+        let lost = &lost.all();
         if self.leaving()?.all(|node| lost.contains(&node.id)) {
             return Ok(self.without_lost()?);
         }
@@ -80,14 +83,16 @@ impl Revision {
     /// A text is damaged, or of another release.
     pub fn continue_without(
         &self,
-        lost: &BTreeSet<NodeId>,
+        lost: &LostNodes,
         entry: ChangeEntry,
     ) -> Result<Self, ChangeError> {
-        let changes = vec![format!("give up {}", self.names_of(lost)?.join(", "))];
-
-        let mut revision = self.clone().give_up(lost)?;
+        let mut revision = self.clone();
         revision.epoch += 1;
-        Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
+
+        let changes = Vec::new();
+        revision
+            .with_entry(ChangeEntry { changes, ..entry })
+            .give_up(lost)
     }
 
     fn names_of(&self, leaving: &BTreeSet<NodeId>) -> Result<Vec<String>, ChangeError> {
@@ -213,15 +218,18 @@ mod tests {
         names.iter().map(|name| NodeId::of(name)).collect()
     }
 
-    /// Gives up what is lost, and reads the result as another node would.
+    /// Gives up nodes that are down, and reads the result as another node would.
     fn forced(revision: Revision, dead: &[&str]) -> Revision {
-        let lost = revision.lost_nodes(|node| !ids(dead).contains(&node));
-        let revision = revision.give_up(&lost.unwrap()).unwrap();
+        let lost = LostNodes {
+            down: ids(dead),
+            ..LostNodes::default()
+        };
+        let revision = revision.give_up(&lost).unwrap();
         Revision::parse(&serde_json::to_vec(&revision).unwrap()).unwrap()
     }
 
     #[test]
-    fn each_mix_of_dead_nodes_leaves_only_those_that_can_hand_over() {
+    fn each_mix_of_dead_nodes_leaves_the_others_to_hand_over() {
         let leaving = ["us-4", "eu-1", "eu-2", "eu-3", "ap-1", "ap-2", "ap-3"];
         let mut staying = ALL.to_vec();
         staying.retain(|node| !leaving.contains(node));
@@ -231,16 +239,13 @@ mod tests {
             let numbered = leaving.into_iter().enumerate();
             let dead = numbered.filter(|(bit, _)| mix >> bit & 1 == 1);
             let dead = Vec::from_iter(dead.map(|(_, node)| node));
-            let is_lost = |node: &&str| {
-                let neighbours = dead.iter().filter(|it| it.get(..2) == node.get(..2));
-                dead.contains(node) || neighbours.count() >= 2
-            };
-            let (lost, rest): (Vec<&str>, Vec<&str>) = leaving.into_iter().partition(is_lost);
+            let mut rest = leaving.to_vec();
+            rest.retain(|node| !dead.contains(node));
 
             let revision = forced(begun.clone(), &dead);
 
             let removed = Vec::from_iter(revision.removed.iter().map(String::as_str));
-            assert_eq!(ids(&removed), ids(&lost), "{dead:?}");
+            assert_eq!(ids(&removed), ids(&dead), "{dead:?}");
             let still_leaving = revision.leaving().unwrap().map(|node| node.id);
             assert_eq!(BTreeSet::from_iter(still_leaving), ids(&rest), "{dead:?}");
 
@@ -263,19 +268,6 @@ mod tests {
     }
 
     #[test]
-    fn a_region_that_stays_keeps_its_working_nodes_even_without_a_majority() {
-        let begun = changed(&[file(&ALL[..7], DEFAULT), file(&ALL[1..7], DEFAULT)]);
-        assert_eq!(forced(begun.clone(), &["us-2", "us-3", "us-4"]), begun);
-    }
-
-    #[test]
-    fn one_dead_node_costs_its_region_a_keyspace_with_one_replica() {
-        let single = DEFAULT.replace('3', "1");
-        let begun = changed(&[file(&ALL[..7], &single), file(&ALL[..4], &single)]);
-        assert_eq!(forced(begun, &["sa-2"]).removed.len(), 3);
-    }
-
-    #[test]
     fn keyspaces_that_need_the_lost_nodes_leave_the_earlier_texts() {
         let strong = "[[keyspace]]\nname = 'locks'\nmerge = 'lww'\nstrong = true\n\
                       regions = ['us', 'sa', 'eu']\n";
@@ -286,13 +278,20 @@ mod tests {
             file(&ALL[1..10], strong),
         ]);
 
-        let lost = ids(&["ap-1", "ap-2", "ap-3"]);
+        let lost = LostNodes {
+            down: ids(&["ap-1", "ap-2"]),
+            running: ids(&["ap-3"]),
+        };
         let revision = begun.continue_without(&lost, ChangeEntry::default());
         let revision = revision.unwrap();
 
         assert_eq!(revision.epoch, begun.epoch + 1);
         let entry = revision.history.last().unwrap();
-        assert_eq!(entry.changes, ["give up ap-1, ap-2, ap-3"]);
+        assert_eq!(
+            entry.changes,
+            ["give up ap-1, ap-2", "give up running ap-3"]
+        );
+        assert_eq!(entry.given_up_running(), Some("ap-3"));
         let leaving = revision.leaving().unwrap().map(|node| node.name);
         assert_eq!(Vec::from_iter(leaving), ["us-1"]);
         assert_eq!(revision.topology_for_export().unwrap().keyspaces.len(), 1);

@@ -79,9 +79,10 @@ pub(super) struct ApplyArgs {
     file: PathBuf,
     #[command(flatten)]
     node: NodeArgs,
-    /// The removed nodes and regions are lost for good: do not wait for those that are down, or whose region has no majority.
-    /// Changes that no other region has received are lost. `sterna topology lost REGION` shows what may be missing. If the
-    /// home region is lost, all others must answer. To end a removal that hangs, repeat it with this flag
+    /// The removed nodes and regions are lost for good: do not wait for those that are down. A region that has lost a majority hands
+    /// over what it still can, and is then given up, too. Changes that no other region has received are lost. `sterna topology lost
+    /// REGION` shows what may be missing. If the home region is lost, all others must answer. To end a removal that hangs, repeat it
+    /// with this flag
     #[arg(long)]
     force: bool,
     /// Do not ask if the file undoes earlier changes, or if --force removes a region that is still connected. Without an answer to
@@ -251,12 +252,8 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
             }
         }
         let before = now.last_complete.as_ref().unwrap_or(&now.text);
-        return wait(
-            client,
-            &PendingChange::new(now.epoch, before, &now.text)?,
-            out,
-        )
-        .await;
+        let pending = PendingChange::new(now.epoch, before, &now.text)?;
+        return wait_for_apply(client, args, now.epoch, &pending, out).await;
     }
     plan.print(out)?;
     if args.force && plan.drops_unseen {
@@ -275,7 +272,29 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
     }
     let changed = change(client, &now, &plan.text, args.force).await?;
     let pending = PendingChange::new(changed.epoch, &now.text, &changed.text)?;
-    wait(client, &pending, out).await
+    wait_for_apply(client, args, now.epoch, &pending, out).await
+}
+
+/// Like [`wait`], but says what `--force` does with running nodes. `epoch` is that of the cluster before the command.
+async fn wait_for_apply(
+    client: &Client,
+    args: &ApplyArgs,
+    epoch: u64,
+    pending: &PendingChange,
+    out: &mut dyn Write,
+) -> Result<Exit> {
+    if !args.force {
+        return wait(client, pending, out).await;
+    }
+
+    writeln!(
+        out,
+        "If removed nodes still run, they hand over their data first. If that never ends, stop them, and repeat this command"
+    )?;
+
+    let exit = wait(client, pending, out).await?;
+    force::report_given_up(&current(client).await?, epoch, out)?;
+    Ok(exit)
 }
 
 /// The change that a command waits for.

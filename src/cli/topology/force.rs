@@ -1,11 +1,13 @@
 //! `sterna topology apply --force` is meant for lost regions. This warns of those that may still be there, and asks at a terminal.
+//! Afterwards, it names the running nodes that were given up.
 
 use std::io::{self, IsTerminal as _, Write};
 
 use sterna_client::Client;
+use sterna_command::current_topology::CurrentTopology;
 use sterna_command::{CommandError, Result};
 use sterna_core::Duration;
-use sterna_placement::{Region, Topology};
+use sterna_placement::{ChangeEntry, Region, Topology};
 use sterna_wire::status::FullStatus;
 use tokio::time::{sleep, timeout};
 
@@ -39,6 +41,23 @@ pub(super) async fn confirm(
         return Err(CommandError::Negative(
             "nothing was changed: `sterna status` shows which region is lost".to_owned(),
         ));
+    }
+    Ok(())
+}
+
+/// Names the running nodes that were given up after the change `epoch`, because their disks may have the only copy of some writes.
+pub(super) fn report_given_up(
+    now: &CurrentTopology,
+    epoch: u64,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let later = now.history.iter().filter(|entry| entry.epoch > epoch);
+    for names in later.filter_map(ChangeEntry::given_up_running) {
+        writeln!(
+            out,
+            "warning: gave up {names}, which still ran, because partitions of the region had no leader. Their last writes may be \
+             nowhere else: keep the data directories, start these nodes with `sterna serve --export-only`, and use `sterna export`"
+        )?;
     }
     Ok(())
 }
@@ -85,7 +104,7 @@ async fn ask_to_go_on(out: &mut dyn Write) -> Result<bool> {
     let seconds = ANSWER_TIMEOUT.as_secs();
     write!(
         out,
-        "Remove it all the same? Without an answer in {seconds} s, the command goes on. [y/N] "
+        "The command removes it in {seconds} s, or when you type y and Enter. Type n and Enter, or Ctrl-C, to stop: "
     )?;
     out.flush()?;
 

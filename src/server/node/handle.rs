@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::account::{Account, Dependency};
 use super::client_status::SharedClientStatus;
 use super::clock::Clock;
+use super::force::ForcedRemoval;
 use super::founding::Founding;
 use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
@@ -61,6 +62,7 @@ pub(super) struct NodeState {
     pub(super) founding: Founding,
     pub(super) membership: Arc<SharedMembership>,
     pub(super) is_removed: watch::Sender<bool>,
+    pub(super) forced_removal: watch::Sender<ForcedRemoval>,
     /// The cluster has a later topology that this node cannot use.
     pub(super) is_outdated: AtomicBool,
     /// See [`StartOptions::port_offset`](super::StartOptions::port_offset).

@@ -13,8 +13,8 @@ use sterna_core::{
     Operation, Outcome, ReadWhat, RegionId, Request, Session, WhenBehind, Write, WriteOp,
 };
 use sterna_placement::{
-    ALL_REGIONS, AccessToken, CapChange, ChangeEntry, ChangeError, KeyspaceChange, METADATA_KEY,
-    Revision, Topology, TopologyError,
+    ALL_REGIONS, AccessToken, CapChange, ChangeEntry, ChangeError, KeyspaceChange, LostNodes,
+    METADATA_KEY, Revision, Topology, TopologyError,
 };
 
 use tokio::time::Instant;
@@ -45,6 +45,8 @@ pub enum MetadataChange {
     Finish {
         /// The epoch of that change.
         epoch: u64,
+        /// The running nodes to give up, because their regions are stuck. With force, the change finds them itself.
+        stuck: BTreeSet<NodeId>,
     },
     /// Raises the cluster version. From then on, nodes that do not support it are refused.
     Raise {
@@ -77,9 +79,9 @@ impl MetadataChange {
     /// The epoch on which the change is based. `None` if it applies to any revision.
     fn epoch(&self) -> Option<u64> {
         match self {
-            Self::Topology { epoch, .. } | Self::Finish { epoch } | Self::Raise { epoch, .. } => {
-                Some(*epoch)
-            }
+            Self::Topology { epoch, .. }
+            | Self::Finish { epoch, .. }
+            | Self::Raise { epoch, .. } => Some(*epoch),
             Self::Keyspace(..)
             | Self::Cap(_)
             | Self::Grow(..)
@@ -195,6 +197,15 @@ pub(super) fn request(region: Option<RegionId>, operation: Operation) -> Request
     }
 }
 
+/// A [`request`] that reads the stored topology.
+pub(super) fn read_request(region: Option<RegionId>) -> Request {
+    let read = Operation::Read {
+        key: Bytes::from_static(METADATA_KEY),
+        what: ReadWhat::Value,
+    };
+    request(region, read)
+}
+
 /// The newest topology according to its home region. `read` asks a region for what it stores.
 async fn newest_revision<Reply>(
     known: &Revision,
@@ -228,11 +239,7 @@ impl Handle {
         &self,
         region: Option<RegionId>,
     ) -> Result<Option<(Revision, Option<Etag>)>, TopologyChangeError> {
-        let read = Operation::Read {
-            key: Bytes::from_static(METADATA_KEY),
-            what: ReadWhat::Value,
-        };
-        let Outcome::Read(Data::Value(value), _) = self.call(request(region, read), TIMEOUT).await
+        let Outcome::Read(Data::Value(value), _) = self.call(read_request(region), TIMEOUT).await
         else {
             let home = self.revision().home.clone();
             return Err(TopologyChangeError::Unreachable { home });
@@ -326,7 +333,7 @@ impl Handle {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        loop {
+        let changed = loop {
             let changed = self.try_change(change.clone(), by.clone(), is_forced).await;
             // The home region may be electing a leader, or another change came first. The attempt had no effect, so a retry is safe.
             let may_retry = matches!(
@@ -340,10 +347,16 @@ impl Handle {
                 ) | (Err(TopologyChangeError::Conflict { .. }), None)
             );
             if !may_retry || Instant::now() >= until {
-                return changed;
+                break changed;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
+        };
+
+        // A repeated command may find nothing to give up yet.
+        if is_forced && matches!(changed, Ok(_) | Err(TopologyChangeError::Moving)) {
+            self.follow_removal(&self.revision(), by)?;
         }
+        changed
     }
 
     /// Like [`Handle::change_metadata`], but does not try again.
@@ -377,9 +390,9 @@ impl Handle {
         let base_epoch = current.epoch;
 
         // What a lost node knows does not count, so a forced change is checked once it is clear which nodes are lost.
-        let mut lost = BTreeSet::new();
+        let mut lost = LostNodes::default();
         if !is_forced {
-            self.check_newest(base_epoch, &lost)?;
+            self.check_newest(base_epoch, &lost.all())?;
         }
 
         let entry = ChangeEntry {
@@ -438,25 +451,28 @@ impl Handle {
                 if is_forced {
                     next.check_majorities(|node| working.contains(&node))?;
                     self.check_strong_quorums(&next)?;
-                    lost = Box::pin(self.lost_nodes(&next, &working)).await?;
+                    lost = Box::pin(self.lost_nodes(&next)).await?;
                     next.give_up(&lost)?
                 } else {
                     next
                 }
             }
             MetadataChange::Finish { .. } if current.unfinished.is_empty() => return Ok(current),
-            MetadataChange::Finish { epoch } => {
+            MetadataChange::Finish { epoch, stuck } => {
                 let progress = self.change_progress().await;
                 let progress = progress.filter(|known| known.epoch == epoch);
                 let is_complete = progress.as_ref().is_some_and(|it| it.unsettled.is_empty());
                 if is_forced {
-                    lost = Box::pin(self.lost_nodes(&current, &working)).await?;
+                    lost = Box::pin(self.lost_nodes(&current)).await?;
+                } else {
+                    lost.running = stuck;
                 }
 
+                // The history must name running nodes that are given up. The cluster then completes the change by itself.
                 let mut leaving = current.leaving().map_err(ChangeError::from)?;
                 let may_finish =
-                    is_complete || is_forced && leaving.all(|node| lost.contains(&node.id));
-                if !may_finish && lost.is_empty() {
+                    is_complete || is_forced && leaving.all(|node| lost.down.contains(&node.id));
+                if !may_finish && lost.all().is_empty() {
                     return Err(TopologyChangeError::Moving);
                 }
                 if progress.is_none_or(|known| known.unsettled.contains_key(ALL_REGIONS)) {
@@ -496,7 +512,7 @@ impl Handle {
             MetadataChange::RevokeToken(name) => current.change_token(&name, None, entry)?,
         };
         if is_forced {
-            self.check_newest(base_epoch, &lost)?;
+            self.check_newest(base_epoch, &lost.all())?;
             next.home = self.forced_home(&next, decider)?;
             next.epoch += Revision::FORCED_EPOCHS;
         }

@@ -275,6 +275,7 @@ impl RunningNode {
             founding: Founding::new(has_version.then(|| report_of(&options.revision))),
             membership,
             is_removed: sync::watch::Sender::new(false),
+            forced_removal: sync::watch::Sender::default(),
             is_outdated: AtomicBool::new(false),
             revision: sync::watch::Sender::new(Arc::new(options.revision)),
             port_offset: options.port_offset,
@@ -356,6 +357,7 @@ impl RunningNode {
         } else {
             let watched = watch::watch(handle.clone(), data, layouts, tasks.stopping());
             tasks.spawn(watched);
+            tasks.spawn(super::force::run(handle.clone(), tasks.stopping()));
             tasks.spawn(super::growth::run(handle.clone(), tasks.stopping()));
         }
         Ok(Self {

@@ -351,7 +351,8 @@ impl Watch {
         let progress = handle.change_progress().await;
         if progress.is_some_and(|known| known.unsettled.is_empty()) {
             let epoch = revision.epoch;
-            let finish = MetadataChange::Finish { epoch };
+            let stuck = BTreeSet::new();
+            let finish = MetadataChange::Finish { epoch, stuck };
             let finished = handle.store_change(finish, "the cluster".to_owned(), false);
             if let Err(error) = finished.await {
                 tracing::debug!(%error, epoch, "cannot complete the change yet");

@@ -1,8 +1,20 @@
 //! Changes of the topology after the home region, or its disks, are lost.
 
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use sterna_core::node::METADATA;
+use sterna_core::{CLUSTER_VERSION, Duration, KeyspaceId, NodeId, RegionId};
+use sterna_placement::layout;
+
+use crate::harness::lossy_links::LossyLinks;
 use crate::harness::{
-    ProcessCluster, assert_has, expect_exit, printed_by, topology, until, without,
+    ProcessCluster, assert_has, expect_exit, printed_by, seeded_rng, topology, until, with_ports,
+    without,
 };
+
+/// Makes the writes of [`write_backlog`] take about 20 seconds to leave `eu`.
+const SLOW_LINK: &str = "[[cap]]\nfrom = \"eu\"\nto = \"us\"\nmbit = 0.4\n";
 
 /// The home `us` and `eu` are down. They have revoked a token and created a keyspace, which `ap` has missed.
 async fn with_a_stale_region() -> ProcessCluster {
@@ -175,7 +187,10 @@ async fn force_says_that_a_region_answers_and_asks_at_a_terminal() {
         let typed =
             format!("echo n | script -qec 'sterna {force} --endpoint {endpoint}' /dev/null");
         let asked = expect_exit(1, &mut cluster.script("sh", &typed));
-        assert_has(&asked, &[warning[0], "[y/N]", "nothing was changed"]);
+        assert_has(
+            &asked,
+            &[warning[0], "Type n and Enter", "nothing was changed"],
+        );
     }
 
     assert_has(&cluster.succeed("us-1", force), &warning);
@@ -196,7 +211,7 @@ async fn force_goes_on_if_nobody_answers_at_the_terminal() {
         cluster.spawn("force", cluster.script("sh", &typed));
 
         // The region dies only now, so that the question does not depend on the speed of this machine.
-        cluster.wait_for_log("force", "[y/N]").await;
+        cluster.wait_for_log("force", "Ctrl-C, to stop").await;
         cluster.kill(&["eu-1"]);
         cluster.wait_for_log("force", "no answer: going on").await;
         assert!(cluster.ended("force").await.success());
@@ -261,32 +276,156 @@ async fn force_ends_a_removal_that_a_survivor_holds_up() {
 
     remove_by_force(&mut cluster, "us-1", &["eu-1"]).await;
     assert!(cluster.ended("apply").await.success());
+    assert_has(&cluster.log("force"), &["gave up eu-1,", "--export-only"]);
     cluster.succeed("us-1", "keyspace create later");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_region_with_a_majority_hands_over_its_writes_while_force_gives_up_the_rest() {
-    let regions = topology("mixed", &[("us", 3), ("eu", 3), ("ap", 1)]);
-    let (nodes, rest) = regions.split_once("[[keyspace]]").unwrap();
-    let keyspaces = |regions: &str| {
-        format!("[[keyspace]]\nname = 'shared'\nmerge = 'lww'\nregions = [{regions}]\n")
+/// Writes a megabyte to those partitions of a keyspace that still work in the region of a node. Returns the keys.
+async fn write_backlog(cluster: &ProcessCluster, node: &str, keyspace: &str) -> Vec<String> {
+    let client = cluster.client(node);
+    let client = client.with_timeout(Some(Duration::from_secs(2)));
+    let mut keys = Vec::new();
+    until("some partitions accept writes", async || {
+        let writes = (0..40).map(async |number| {
+            let key = format!("k{number}");
+            let written = client.put(keyspace, key.as_bytes(), "".into()).await;
+            written.ok().map(|_| key)
+        });
+        keys = join_all(writes).await.into_iter().flatten().collect();
+        !keys.is_empty()
+    })
+    .await;
+
+    let mut rng = seeded_rng();
+    for key in &keys {
+        let mut value = vec![0; 1_000_000 / keys.len()];
+        rng.fill(&mut value);
+        let client = cluster.client(node);
+        client
+            .put(keyspace, key.as_bytes(), value.into())
+            .await
+            .unwrap();
+    }
+    keys
+}
+
+async fn assert_has_backlog(cluster: &ProcessCluster, node: &str, keyspace: &str, keys: &[String]) {
+    for key in keys {
+        let found = cluster.client(node).get(keyspace, key.as_bytes()).await;
+        let bytes = found.unwrap().map(|it| it.value.len());
+        assert_eq!(bytes, Some(1_000_000 / keys.len()), "{key}");
+    }
+}
+
+/// Two nodes of `eu` that are a majority of a partition of `shared`, but of no partition of the metadata.
+fn majority_of_a_partition(cluster: &ProcessCluster) -> Vec<String> {
+    let layout = layout(&cluster.topology, 0, CLUSTER_VERSION, NodeId::of("eu-1"));
+    let groups = |keyspace| {
+        let partitions = layout.keyspaces[&keyspace].replicas.values();
+        partitions.filter_map(|regions| regions.get(&RegionId::of("eu")))
     };
-    let (_, links) = rest.split_once("replication = 1").unwrap();
-    let text = format!("{nodes}{links}");
-    let mut cluster = ProcessCluster::launch(&(text.clone() + &keyspaces("'us', 'eu'"))).await;
+    let spares_metadata = |pair: &[NodeId; 2]| {
+        groups(METADATA).all(|members| {
+            let rest = members.iter().filter(|it| !pair.contains(it));
+            rest.count() * 2 > members.len()
+        })
+    };
 
-    cluster.kill(&["eu-3", "ap-1"]);
-    cluster.retry("eu-1", "put k last --keyspace shared").await;
-    let next = without(&without(&text, "eu"), "ap") + &keyspaces("'us'");
+    let groups = groups(KeyspaceId::of("shared"));
+    let mut pairs = groups.flat_map(|it| [[it[0], it[1]], [it[0], it[2]], [it[1], it[2]]]);
+    let pair = pairs.find(spares_metadata).unwrap();
+    Vec::from(pair.map(|id| cluster.topology.node(id).unwrap().name.clone()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_hands_over_what_it_can_before_force_gives_it_up() {
+    let text = topology("mixed", &[("us", 3), ("eu", 5), ("ap", 1)]);
+    let shared = |regions: &str| {
+        format!(
+            "[[keyspace]]\nname = 'shared'\nmerge = 'lww'\nreplication = 3\nregions = [{regions}]\n"
+        )
+    };
+    let first = text.clone() + &shared("'us', 'eu'") + SLOW_LINK;
+    let mut cluster = ProcessCluster::launch(&first).await;
+
+    let dead = majority_of_a_partition(&cluster);
+    let mut running = cluster.nodes();
+    running.retain(|node| node.starts_with("eu") && !dead.contains(node));
+    let running = Vec::from_iter(running.iter().map(String::as_str));
+    cluster.kill(&dead);
+    cluster.kill(&["ap-1"]);
+    let keys = write_backlog(&cluster, running[0], "shared").await;
+
+    let next = without(&without(&text, "eu"), "ap") + &shared("'us'");
     cluster.write("next.toml", next);
-    remove_by_force(&mut cluster, "us-1", &["eu-1", "eu-2"]).await;
+    remove_by_force(&mut cluster, "us-1", &running).await;
 
-    // A node that is given up never uses the topology that closes its region.
-    assert_has(&cluster.log("eu-1"), &["the cluster has a new topology"]);
+    assert_has_backlog(&cluster, "us-1", "shared", &keys).await;
+    let given_up = format!("gave up {},", running.join(", "));
+    assert_has(&cluster.log("force"), &[&given_up, "--export-only"]);
+
+    // The region has stopped accepting writes before it was given up.
     assert_has(
-        &cluster.succeed("us-1", "get k --keyspace shared"),
-        &["last"],
+        &cluster.log(running[0]),
+        &["the cluster has a new topology"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_of_a_region_sends_its_backlog_before_force_gives_it_up() {
+    let text = topology("last", &[("us", 1), ("eu", 3)]);
+    let mut cluster = ProcessCluster::launch(&(text.clone() + SLOW_LINK)).await;
+    cluster.kill(&["eu-2", "eu-3"]);
+    let keys = write_backlog(&cluster, "eu-1", "default").await;
+
+    cluster.write("next.toml", without(&text, "eu"));
+    remove_by_force(&mut cluster, "us-1", &["eu-1"]).await;
+
+    assert_has_backlog(&cluster, "us-1", "default", &keys).await;
+    let history = cluster.succeed("us-1", "topology history");
+    assert_has(&history, &["give up eu-2, eu-3", "give up running eu-1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_gives_up_no_node_that_answers_through_another() {
+    let text = topology("partial", &[("us", 1), ("eu", 3)]);
+    let text = with_ports(&text, &["peer_listen"]);
+    let mut cluster = ProcessCluster::new(&text);
+    let (mut links, mut ports) = (LossyLinks::default(), BTreeMap::new());
+    let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
+    for node in cluster.topology.nodes() {
+        links
+            .relay(port(&node.peer), port(node.peer_listen()))
+            .await;
+        ports.insert(node.name.clone(), port(node.peer_listen()));
+    }
+    cluster.rejoin(&cluster.nodes()).await;
+
+    links.cut(["eu-2", "eu-3"].map(|node| (ports["us-1"], ports[node])));
+    let client = cluster.client("us-1");
+    until("us reaches only eu-1", async || {
+        let peers = client.status().await.unwrap().peers;
+        peers.iter().filter(|peer| peer.up).count() == 1
+    })
+    .await;
+
+    cluster.write("next.toml", without(&text, "eu"));
+    let force = cluster.command("us-1", "topology apply next.toml --force --yes");
+    cluster.spawn("force", force);
+    until("the change is made", async || {
+        cluster
+            .succeed("us-1", "topology history")
+            .contains("remove")
+    })
+    .await;
+    links.cut([]);
+
+    assert!(cluster.ended("force").await.success());
+    let history = cluster.succeed("us-1", "topology history");
+    assert!(!history.contains("give up"), "{history}");
+    for node in ["eu-1", "eu-2", "eu-3"] {
+        assert_has(&cluster.log(node), &["the cluster has a new topology"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

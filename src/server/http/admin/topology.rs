@@ -1,5 +1,7 @@
 //! Shows and changes the topology of the running cluster.
 
+use std::collections::BTreeSet;
+
 use axum::body::Body;
 use axum::response::Response;
 use serde::Deserialize;
@@ -150,7 +152,10 @@ pub(crate) async fn change<N: NodeHandle>(
             epoch,
             cluster_version,
         },
-        (None, None) => MetadataChange::Finish { epoch },
+        (None, None) => MetadataChange::Finish {
+            epoch,
+            stuck: BTreeSet::new(),
+        },
     };
 
     // A text that cannot be parsed is refused by the change itself.

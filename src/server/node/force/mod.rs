@@ -1,18 +1,53 @@
 //! Finds the revision on which a forced change builds, which is the newest that any remaining region has, and the nodes that it gives up.
 
+mod handover;
+
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use sterna_core::{Duration, Etag, NodeId, RegionId};
-use sterna_placement::{ChangeError, Region, Revision, Topology};
-use tokio::time::{Instant, sleep, timeout};
+use sterna_placement::{ChangeError, LostNodes, Region, Revision, Topology};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::handle::Handle;
-use super::metadata::{TIMEOUT, TopologyChangeError};
+use super::metadata::{MetadataChange, TopologyChangeError};
 
 /// By then, the connection to a node that has just died has timed out.
 const DISCONNECT_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(100);
+/// The pause between two searches for a stuck region.
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// The last forced change that this node was asked for.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ForcedRemoval {
+    /// The nodes that it has left to hand over their data.
+    leaving: BTreeSet<NodeId>,
+    /// Its author.
+    by: String,
+}
+
+/// Gives up the regions that a forced change has left running, as soon as they are stuck. Runs until `stop`.
+///
+/// It never gives up a node for being silent: the operator has vouched only for those that were down at the time of the command.
+pub(super) async fn run(handle: Handle, stop: CancellationToken) {
+    let mut removals = handle.shared.forced_removal.subscribe();
+    let follow = async {
+        loop {
+            let removal = removals.borrow_and_update().clone();
+            match Box::pin(handle.give_up_stuck(removal)).await {
+                Ok(false) => _ = removals.changed().await,
+                Ok(true) => sleep(SEARCH_PAUSE).await,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot give up a region that is stuck: trying again");
+                    sleep(SEARCH_PAUSE).await;
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(follow).await;
+}
 
 /// What a change builds on.
 pub(super) struct Base {
@@ -83,40 +118,54 @@ impl Handle {
         }
     }
 
-    /// The leaving nodes that cannot hand over their data. The others are not given up, whatever the operator says.
-    pub(super) async fn lost_nodes(
-        &self,
-        revision: &Revision,
-        working: &BTreeSet<NodeId>,
-    ) -> Result<BTreeSet<NodeId>, ChangeError> {
-        let mut lost = revision.lost_nodes(|node| working.contains(&node))?;
+    /// The leaving nodes that cannot hand over any more data. The others are not given up, whatever the operator says.
+    pub(super) async fn lost_nodes(&self, revision: &Revision) -> Result<LostNodes, ChangeError> {
+        let leaving = Vec::from_iter(revision.leaving()?.map(|node| node.id));
+        let answers = join_all(leaving.iter().map(|node| self.is_running(*node))).await;
 
-        // Connected nodes need not make a majority: they may have new disks. Their region would never learn that it must leave.
-        let next = Topology::parse("topology", &revision.text)?;
-        let mut regions = revision.topology()?.regions;
-        regions.retain(|region| {
-            next.region(region.id).is_none() && region.nodes.iter().any(|it| !lost.contains(&it.id))
-        });
-        let answers = join_all(regions.iter().map(|it| self.has_leader_in(it.id))).await;
-
-        for (region, has_leader) in regions.iter().zip(answers) {
-            if !has_leader {
-                lost.extend(region.nodes.iter().map(|node| node.id));
+        let (mut running, mut down) = (BTreeSet::new(), BTreeSet::new());
+        for (node, is_running) in leaving.into_iter().zip(answers) {
+            if is_running {
+                running.insert(node);
+            } else {
+                down.insert(node);
             }
         }
-        Ok(lost)
+
+        let running = self.stuck_nodes(revision, &running).await?;
+        Ok(LostNodes { down, running })
     }
 
-    /// Whether the topology's partition has a leader in a region, or elects one in time.
-    async fn has_leader_in(&self, region: RegionId) -> bool {
-        let answered = async {
-            while let Err(TopologyChangeError::Unreachable { .. }) =
-                self.read_revision(Some(region)).await
-            {
-                sleep(POLL_EVERY).await;
-            }
-        };
-        timeout(TIMEOUT, answered).await.is_ok()
+    /// Lets [`run`] see to the nodes that are still leaving after a forced change.
+    pub(super) fn follow_removal(
+        &self,
+        revision: &Revision,
+        by: String,
+    ) -> Result<(), ChangeError> {
+        let leaving = revision.leaving()?.map(|node| node.id).collect();
+        let removal = ForcedRemoval { leaving, by };
+        self.shared.forced_removal.send_replace(removal);
+        Ok(())
+    }
+
+    /// Gives up the nodes of a removal whose regions are stuck. Returns whether any of its nodes was still leaving.
+    async fn give_up_stuck(&self, removal: ForcedRemoval) -> Result<bool, TopologyChangeError> {
+        let revision = self.revision();
+        let leaving = revision.leaving().map_err(ChangeError::from)?;
+        let leaving = BTreeSet::from_iter(leaving.map(|node| node.id));
+
+        // If other nodes leave, they do so by a later change, which nobody has forced.
+        if leaving.is_empty() || !leaving.is_subset(&removal.leaving) {
+            return Ok(false);
+        }
+
+        let stuck = self.stuck_nodes(&revision, &leaving).await?;
+        if !stuck.is_empty() {
+            let epoch = revision.epoch;
+            let finish = MetadataChange::Finish { epoch, stuck };
+            self.try_change(finish, removal.by, false).await?;
+        }
+        Ok(true)
     }
 
     /// The home after a forced change: the region of this node, unless that is leaving.
