@@ -291,7 +291,7 @@ impl std::fmt::Display for Acts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::AtOnce => f.write_str("at once"),
-            Self::Partly(work) => write!(f, "at once, but on {work} only when a node restarts"),
+            Self::Partly(work) => write!(f, "at once, or for {work} when a node restarts"),
             Self::AtRestart => f.write_str("when a node restarts"),
         }
     }
