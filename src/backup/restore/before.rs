@@ -147,7 +147,7 @@ pub(super) fn note_last_writes(backup: &Manifest, notes: &mut dyn Write) -> Resu
     if backup.series.is_some() {
         writeln!(
             notes,
-            "note: writes that the follower had not read by then are not restored. Without a gap, these are from the last two seconds \
+            "note: writes that the follower had not read by then are not restored. A follower that keeps up misses two seconds \
              at most"
         )?;
     } else {

@@ -36,8 +36,8 @@ const REQUEST_BYTES_FULL: usize = 1 << 20;
 const KEY_BYTES_MAX: usize = 64 << 20;
 /// Requests that are sent at the same time.
 const CONCURRENCY: usize = 8;
-/// How many of the kept keys the report names.
-const NAMED_MAX: usize = 5;
+/// How many of the kept keys the report names. The operator has to look at each, so it names all that a person would read.
+const NAMED_MAX: usize = 1000;
 
 /// Records in JSON, divided by the hashes of their keys.
 enum Piles {
@@ -231,17 +231,25 @@ impl Report {
     }
 
     fn print(&self, keyspace: &str, out: &mut dyn Write) -> io::Result<()> {
+        // The names come first, so that the counts stay on the screen.
+        for name in &self.named {
+            writeln!(out, "{keyspace}: kept {name}")?;
+        }
+        let unnamed = self.kept - self.named.len() as u64;
+        if unnamed > 0 {
+            writeln!(out, "{keyspace}: kept {unnamed} more")?;
+        }
+
         writeln!(out, "{keyspace}: {} keys restored", self.restored)?;
         if self.kept > 0 {
-            let names = self.named.join(", ");
-            writeln!(
-                out,
-                "  {} keys exist, and stay as they are, such as {names}",
-                self.kept
-            )?;
+            writeln!(out, "  {} kept, because they exist", self.kept)?;
         }
         if self.expired > 0 {
-            writeln!(out, "  {} keys have expired", self.expired)?;
+            writeln!(
+                out,
+                "  {} left out, because they have expired",
+                self.expired
+            )?;
         }
         Ok(())
     }

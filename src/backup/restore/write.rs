@@ -360,13 +360,13 @@ impl Job<'_> {
 
     fn has_data(&self) -> CommandError {
         let fill_in = if self.target.merge == Some(MergePolicy::Redis) {
-            ". To keep its keys and add those that it lacks, give --missing"
+            "add only the keys that it lacks, with --missing, "
         } else {
             ""
         };
         CommandError::usage(format!(
-            "keyspace `{}` has data: restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
-             with --replace. For some keys only, give --key or --prefix{fill_in}",
+            "keyspace `{}` has data: {fill_in}restore to another one, with --keyspace NAME --as NAME, or delete all that it has, \
+             with --replace. For some keys only, give --key or --prefix",
             self.target.keyspace.name
         ))
     }

@@ -134,7 +134,11 @@ async fn a_flush_in_another_region_is_undone_and_later_writes_stay() {
 
     assert_has(
         &cluster.succeed("us-1", &undo),
-        &["redis: 0 keys restored", "12005 keys exist"],
+        &[
+            "redis: kept 11005 more",
+            "redis: 0 keys restored",
+            "12005 kept",
+        ],
     );
 }
 
