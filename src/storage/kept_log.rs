@@ -140,7 +140,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::WhenDamaged::Replace;
+    use crate::WhenDamaged::{Replace, StartEmpty};
     use crate::open::StoreFiles;
     use crate::tests::{OWN, append_entry, new_store, open};
 
@@ -212,6 +212,24 @@ mod tests {
             assert_eq!((after.disk(), after.log(OWN[0])), (disk, log.clone()));
             assert_eq!(after.segments().len(), 1);
             assert_eq!(after.applied_index(OWN[0]).unwrap(), 0);
+        }
+    }
+
+    /// Just after an upgrade, only an operator can have the store of the earlier build set aside.
+    #[test]
+    fn starting_empty_keeps_a_log_that_other_replicas_may_need() {
+        for has_other_replicas in [false, true] {
+            let directory = store_with_log(3);
+            let data = directory.path();
+            let disk = open(data, Replace).unwrap().disk();
+
+            fs::write(data.join("store/release"), "0.5.0-1").unwrap();
+            fs::write(data.join("store/version"), "nonsense").unwrap();
+            open(data, Replace).unwrap_err();
+
+            let files = open(data, StartEmpty { has_other_replicas }).unwrap();
+            assert_eq!(files.disk() == disk, has_other_replicas);
+            assert_eq!(files.log(OWN[0]).is_some(), has_other_replicas);
         }
     }
 

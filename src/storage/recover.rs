@@ -27,7 +27,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
     lock::check_database(data)?;
     tail::restore_from_store(data)?;
     lost::repair(data, &options.own_partitions)?;
-    if options.when_damaged != WhenDamaged::StartEmpty && is_store_gone(data)? {
+    if !options.when_damaged.is_loss_accepted() && is_store_gone(data)? {
         tracing::error!(
             directory = %lock::real_path(data).display(),
             "the store is gone: this node starts empty and copies the data from its peers"
@@ -50,7 +50,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
         }
     };
     opened.lost = match options.when_damaged {
-        WhenDamaged::StartEmpty => lost::remove(data).map(|()| BTreeSet::new()),
+        WhenDamaged::StartEmpty { .. } => lost::remove(data).map(|()| BTreeSet::new()),
         WhenDamaged::Refuse | WhenDamaged::Replace => {
             lost::retain(data, |partition| !opened.has_data(*partition))
         }
@@ -102,11 +102,11 @@ fn replace_if_damaged(
 /// Moves the damaged store aside and opens an empty one, or refuses.
 fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFiles, Error> {
     let refusal = match options.when_damaged {
-        WhenDamaged::StartEmpty => None,
+        WhenDamaged::StartEmpty { .. } => None,
         WhenDamaged::Replace | WhenDamaged::Refuse if is_of_other_build(data) => Some(format!(
             "it belongs to another build of Sterna ({}) than this one ({}), which may be mistaken, so it is not replaced \
-             automatically. Start that build again. If it is damaged there, too, start once with --start-empty to set the store \
-             aside: this node then copies what other nodes have",
+             automatically. Start that build again. If it is damaged there, too, or the upgrade is finished, start once with \
+             --start-empty to set the store aside: this node then copies what other nodes have",
             release::of(data).as_deref().unwrap_or("0.1.0 or earlier"),
             release::current(),
         )),
@@ -136,9 +136,10 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
 
 /// Moves the damaged store aside. If its log can be kept, also creates the new store around that.
 fn set_aside(data: &Path, options: &StoreOptions, reason: &str) -> Result<(), Error> {
-    let kept_log = match options.when_damaged {
-        WhenDamaged::Replace => KeptLog::take(data, options.node)?,
-        WhenDamaged::StartEmpty | WhenDamaged::Refuse => None,
+    let kept_log = if options.when_damaged.keeps_log() {
+        KeptLog::take(data, options.node)?
+    } else {
+        None
     };
     if kept_log.is_some() {
         tail::save_in_store(data)?;

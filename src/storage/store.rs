@@ -67,7 +67,26 @@ pub enum WhenDamaged {
     /// Set it aside and begin with an empty one, which other nodes fill. An intact Raft log is kept.
     Replace,
     /// Replace it even if no other node has the data: an operator has accepted the loss.
-    StartEmpty,
+    StartEmpty {
+        /// Whether other nodes have replicas of all its partitions. Their groups may need the Raft log, so an intact one is kept.
+        has_other_replicas: bool,
+    },
+}
+
+impl WhenDamaged {
+    /// Whether an operator has accepted the loss of data.
+    pub fn is_loss_accepted(self) -> bool {
+        matches!(self, Self::StartEmpty { .. })
+    }
+
+    /// Whether the node goes on with its Raft log, if that is intact.
+    pub(super) fn keeps_log(self) -> bool {
+        match self {
+            Self::Refuse => false,
+            Self::Replace => true,
+            Self::StartEmpty { has_other_replicas } => has_other_replicas,
+        }
+    }
 }
 
 /// How to open and run a store.

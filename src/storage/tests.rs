@@ -202,6 +202,9 @@ pub(super) const fn partition(index: u16) -> PartitionId {
 }
 
 pub(super) const OWN: [PartitionId; 2] = [partition(0), partition(1)];
+const START_EMPTY: WhenDamaged = WhenDamaged::StartEmpty {
+    has_other_replicas: false,
+};
 
 pub(super) fn open(data: &Path, when_damaged: WhenDamaged) -> Result<StoreFiles, Error> {
     Store::open(&DataDir::lock(data)?, &options(when_damaged))
@@ -305,7 +308,7 @@ fn a_node_remembers_what_it_has_lost_with_its_store() {
                 harmed.display()
             );
         }
-        assert_eq!(lost(WhenDamaged::StartEmpty), BTreeSet::new());
+        assert_eq!(lost(START_EMPTY), BTreeSet::new());
         assert_eq!(lost(WhenDamaged::Replace), BTreeSet::new());
     }
 }
@@ -525,7 +528,7 @@ fn only_the_build_of_a_store_replaces_it() {
 
     fs::remove_file(&build).unwrap();
     fs::write(&version, "nonsense").unwrap();
-    drop(open(data, WhenDamaged::StartEmpty).unwrap());
+    drop(open(data, START_EMPTY).unwrap());
     assert!(data.join("store.damaged-1").exists());
     assert_eq!(fs::read(&build).unwrap(), own);
 }

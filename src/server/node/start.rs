@@ -179,7 +179,9 @@ impl RunningNode {
             cache: options.cache.with_test_scale(),
             cores: Cores::detect(),
             when_damaged: if options.mode == StartMode::MayStartEmpty {
-                WhenDamaged::StartEmpty
+                WhenDamaged::StartEmpty {
+                    has_other_replicas: has_other_replicas(&layout),
+                }
             } else if has_other_replicas(&layout) {
                 WhenDamaged::Replace
             } else {
@@ -213,7 +215,7 @@ impl RunningNode {
                     unapplied_bytes_max: UNAPPLIED_BYTES_MAX,
                     layout: node_layout.clone(),
                     lost: files.lost.clone(),
-                    starts_empty: store_options.when_damaged == WhenDamaged::StartEmpty,
+                    starts_empty: store_options.when_damaged.is_loss_accepted(),
                     recovers_without_quorum,
                     window_bytes_min: WINDOW_BYTES_MIN,
                     colocation_entries_min: COLOCATION_ENTRIES_MIN,
