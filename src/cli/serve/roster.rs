@@ -22,7 +22,7 @@ pub(super) fn read(path: &Path) -> Result<BTreeSet<String>> {
     let text = text.trim_start_matches('\u{feff}');
     if !text.is_empty() && !text.starts_with(HEADING.trim_end()) {
         return Err(CommandError::usage(format!(
-            "{} is not a roster: give --roster the name of a new file, which the node writes",
+            "{} is not a roster: give --roster the name of a new file, which the node writes. If it is a damaged roster, delete it",
             path.display()
         )));
     }
