@@ -392,6 +392,12 @@ impl Memory {
         self.values.clear();
     }
 
+    /// Takes the values of an earlier copy, and keeps the Raft logs, as a node does whose old store is moved back.
+    #[cfg(test)]
+    pub(crate) fn restore_values(&mut self, earlier: Self) {
+        self.values = earlier.values;
+    }
+
     /// Changes the archive of a Raft log.
     pub fn change_archive(&mut self, op: ArchiveOp) {
         match op {

@@ -159,8 +159,11 @@ pub enum Report {
     Recovered(PartitionId),
     /// A cache has given up a region that was away: another one, or this one, whose copy is emptied now.
     GivenUp(PartitionId, RegionId),
-    /// This many partitions had data in this region, and now no node of the region has it.
-    Missing(usize),
+    /// These partitions had data in this region, and now no node of the region has it. Reported once a minute, and once when there
+    /// are none left.
+    Missing(Vec<PartitionId>),
+    /// No node had the state of this partition, and the operator has decided to begin without it.
+    Emptied(PartitionId),
     /// This many partitions of this node have lost their quorum for good. Reported once a minute, and once when there are none left.
     WithoutQuorum(usize),
 }

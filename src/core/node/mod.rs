@@ -131,6 +131,8 @@ pub struct Node {
     handicaps: Handicaps,
     /// Partitions that had lost their quorum for good at the last check.
     without_quorum: usize,
+    /// Whether the last check has found partitions whose data nobody has.
+    has_missing: bool,
     /// The last value of [`Report::ForeignGroup`].
     hears_foreign_group: bool,
     ticked_at: Time,
@@ -174,6 +176,7 @@ impl Node {
             leader_hints: LeaderHints::default(),
             handicaps: Handicaps::new(clocks.time),
             without_quorum: 0,
+            has_missing: false,
             hears_foreign_group: false,
             ticked_at: clocks.time,
             stepped_at: clocks.time,
@@ -551,7 +554,7 @@ impl Node {
         if is_clock_due {
             self.compare_clocks(clocks);
         }
-        if is_report_due {
+        if is_report_due || (is_hello_due && self.has_found_missing(clocks.time)) {
             self.report_missing(clocks.time);
         }
         if is_hello_due {

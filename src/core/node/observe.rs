@@ -346,11 +346,18 @@ impl Node {
         }
     }
 
+    /// Whether the partitions that were reported as missing no longer are. That is reported at once, since the report asks the
+    /// operator for steps that would now do harm.
+    pub(super) fn has_found_missing(&self, now: Time) -> bool {
+        let mut replicas = self.replicas.values();
+        self.has_missing && !replicas.any(|replica| replica.is_missing(now, &self.context))
+    }
+
     /// Reports partitions whose data nobody has, and those that have lost their quorum for good.
     pub(super) fn report_missing(&mut self, now: Time) {
         let replicas = || self.replicas.values();
         let missing = replicas().filter(|replica| replica.is_missing(now, &self.context));
-        let missing = missing.count();
+        let missing = Vec::from_iter(missing.map(Replica::partition));
         let stuck = replicas().filter(|replica| replica.has_lost_quorum(now, &self.context));
         // The advice to recover is wrong while the other nodes have a working group: the partition would get two leaders.
         let stuck = if self.hears_foreign_group {
@@ -359,7 +366,8 @@ impl Node {
             stuck.count()
         };
         let outputs = &mut self.services.outputs;
-        if missing > 0 {
+        let had_missing = std::mem::replace(&mut self.has_missing, !missing.is_empty());
+        if had_missing || self.has_missing {
             outputs.push(Output::Report(Report::Missing(missing)));
         }
         if stuck > 0 || self.without_quorum > 0 {

@@ -13,7 +13,7 @@ use sterna_core::node::{
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use sterna_net::{Lane, NetEvent};
-use sterna_placement::Topology;
+use sterna_placement::{Keyspace, Topology};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
@@ -661,17 +661,15 @@ fn log_report(shared: &NodeState, report: &Report) {
             peer = name(*peer),
             "the peer has a new disk and gets a new replica"
         ),
-        Report::Missing(count) => {
-            let warning = (*count > 0).then(|| {
-                format!(
-                    "{count} partitions had data in the region of {node}, and no node there has it now. They wait, because it may still \
-                     be in the old stores: see `All nodes of a region have set their stores aside` in docs/troubleshooting.md. To begin \
-                     without it, restart all nodes of the region with --start-empty: other regions send what they have. For a strong \
-                     keyspace, see `A strong keyspace has lost all its disks` in docs/recovery.md"
-                )
-            });
+        Report::Missing(partitions) => {
+            let warning = missing_data_warning(topology, node, partitions);
             shared.set_warning("missing data", warning);
         }
+        Report::Emptied(partition) => tracing::warn!(
+            node,
+            partition = name_partition(partition),
+            "no node of this region has the data of the partition, and it begins empty because of --start-empty"
+        ),
         Report::GivenUp(partition, region) => tracing::warn!(
             node,
             partition = name_partition(partition),
@@ -686,11 +684,66 @@ fn log_report(shared: &NodeState, report: &Report) {
     }
 }
 
+/// Says which partitions have lost their data in this region, and what starting empty would cost. `None` if there are none.
+fn missing_data_warning(
+    topology: &Topology,
+    node: &str,
+    partitions: &[PartitionId],
+) -> Option<String> {
+    let keyspaces = partitions
+        .iter()
+        .filter_map(|it| topology.keyspace(it.keyspace));
+    let describe = |keyspace: &Keyspace| {
+        if keyspace.regions.len() > 1 {
+            keyspace.name.clone()
+        } else {
+            format!("{} (which no other region has)", keyspace.name)
+        }
+    };
+    let names = Vec::from_iter(BTreeSet::from_iter(keyspaces.map(describe)));
+
+    (!partitions.is_empty()).then(|| {
+        format!(
+            "{} partitions had data in the region of {node}, and no node there has it now. They belong to {}. They wait, because the \
+             data may still be in the old stores: see `All nodes of a region have set their stores aside` in docs/troubleshooting.md. \
+             To give it up for good, restart all nodes of the region with --start-empty: other regions send what they have. For a \
+             strong keyspace, see `A strong keyspace has lost all its disks` in docs/recovery.md",
+            partitions.len(),
+            names.join(", ")
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use sterna_core::RegionId;
 
     use super::*;
+
+    #[test]
+    fn the_warning_about_missing_data_names_the_keyspace_that_has_no_other_copy() {
+        let text = include_str!("../../../regions/local.toml");
+        let mut topology = Topology::parse("local.toml", text).unwrap();
+        let keyspace = topology.keyspace_named("default").unwrap().id;
+        let partitions = [0, 1].map(|index| PartitionId { keyspace, index });
+        let warning = |topology: &Topology| missing_data_warning(topology, "a", &partitions);
+
+        assert_eq!(missing_data_warning(&topology, "a", &[]), None);
+        assert!(
+            warning(&topology)
+                .unwrap()
+                .contains("They belong to default. ")
+        );
+
+        for keyspace in &mut topology.keyspaces {
+            keyspace.regions.truncate(1);
+        }
+        assert!(
+            warning(&topology)
+                .unwrap()
+                .contains("default (which no other region has)")
+        );
+    }
 
     #[test]
     fn the_warning_about_clocks_names_regions_and_what_to_do() {

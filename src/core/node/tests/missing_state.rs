@@ -8,7 +8,7 @@ fn is_snapshot(message: &Message) -> bool {
 }
 
 fn is_missing(report: &Report) -> bool {
-    matches!(report, Report::Missing(_))
+    matches!(report, Report::Missing(partitions) if !partitions.is_empty())
 }
 
 impl Cluster {
@@ -148,6 +148,25 @@ fn a_partition_without_any_state_waits_and_says_so() {
 }
 
 #[test]
+fn the_report_of_a_missing_state_ends_when_an_old_store_is_moved_back() {
+    let mut cluster = Cluster::with_compacted_logs();
+    let (disk, old_store) = cluster.stop(C);
+    cluster.start_on(C, disk, old_store.clone());
+    for id in [A, B, C] {
+        cluster.restart_damaged(id);
+    }
+    cluster.advance(15 * SECOND);
+    assert_eq!(cluster.count(is_missing), 3);
+
+    let (disk, mut store) = cluster.stop(C);
+    store.restore_values(old_store);
+    cluster.start_on(C, disk, store);
+    cluster.advance(10 * SECOND);
+    assert_eq!(cluster.value(A, "old"), Some("v".into()));
+    assert_eq!(cluster.count(|it| *it == Report::Missing(Vec::new())), 2);
+}
+
+#[test]
 fn an_operator_can_begin_empty_only_if_no_member_has_a_state() {
     let mut cluster = Cluster::with_compacted_logs();
     cluster.starts_empty = true;
@@ -173,6 +192,7 @@ fn an_operator_can_begin_empty_only_if_no_member_has_a_state() {
 
     cluster.advance(10 * SECOND);
     assert_eq!(cluster.value(A, "old"), None);
+    assert_eq!(cluster.count(|it| *it == Report::Emptied(PARTITION)), 3);
     cluster.must_put(B, "new", "v");
 }
 

@@ -645,6 +645,7 @@ impl Simulation {
             Report::Recovered(_) => "recovered",
             Report::GivenUp(..) => "regions given up",
             Report::Missing(_) => "reports of missing partitions",
+            Report::Emptied(_) => "partitions that begin empty",
         });
         Ok(())
     }

@@ -13,6 +13,7 @@
 use sterna_consensus::{HardState, LogIndex, Persist, ReplicaId};
 
 use crate::node::context::Context;
+use crate::node::event::Report;
 use crate::node::layout::node_of;
 use crate::node::replica::Replica;
 use crate::node::replica::group::leaving::Leaving;
@@ -120,6 +121,7 @@ impl Replica {
             ..raft.forget_log()
         };
         self.leaving = Leaving::Deleting;
+        step.report(Report::Emptied(self.partition));
         self.clear(Some(deletion), step);
     }
 
