@@ -44,8 +44,15 @@ impl EngineSnapshot {
         for row in records.range(&Span::prefix(&[]), self.before) {
             match row {
                 Ok((name, _)) if go_on().is_continue() => self.names.add(&name),
-                // Whoever needs the row, or the scrub, will report the damage.
-                Ok(_) | Err(_) => return,
+                Ok(_) => return,
+                // The node does not stop for a row that nobody needs yet. If an operator has moved this store back, other nodes may
+                // be waiting to copy its intact partitions.
+                Err(error) => {
+                    return tracing::warn!(
+                        %error,
+                        "a table of the store cannot be read. The node goes on until it needs that part, or until `sterna scrub` finds it"
+                    );
+                }
             }
         }
         self.names.mark_complete();
