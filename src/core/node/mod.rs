@@ -86,7 +86,7 @@ pub use pubsub::{
 pub use query::{Query, QueryAnswer, answer};
 pub use settled::SettledReport;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
-pub use view::{CatchUpStage, CatchUpView, FlowView, RegionView, RestartCause, View};
+pub use view::{CatchUpStage, CatchUpView, FlowView, MissingState, RegionView, RestartCause, View};
 
 use context::{Context, Neighbour};
 use fence::OwnFences;

@@ -118,8 +118,20 @@ pub struct CatchUpView {
     pub restarts: u32,
     /// Why it last did.
     pub restart_cause: Option<RestartCause>,
+    /// Set if it has kept its Raft log and lacks only the state. Then it counts towards the majority.
+    pub missing_state: Option<MissingState>,
     /// Whether it will not finish unless something changes.
     pub is_stuck: bool,
+}
+
+/// Whether a replica that has lost its state can copy one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MissingState {
+    /// Another member has a state.
+    HasSource,
+    /// No member that is up has one.
+    LacksSource,
 }
 
 /// The stages of catching up, in their order. After a short absence, there is only the last.

@@ -3,7 +3,7 @@
 use sterna_consensus::LogIndex;
 
 use crate::node::context::Context;
-use crate::node::view::{CatchUpStage, CatchUpView, RestartCause};
+use crate::node::view::{CatchUpStage, CatchUpView, MissingState, RestartCause};
 use crate::{Duration, Time};
 
 use super::Replica;
@@ -164,6 +164,13 @@ impl Replica {
             }
             (None, _) => return None,
         };
+
+        if self.lacks_state() {
+            view.missing_state = Some(match self.state_source(now, context) {
+                Some(_) => MissingState::HasSource,
+                None => MissingState::LacksSource,
+            });
+        }
 
         let restarts = self.catch_up.copy.unwrap_or_default();
         view.restarts = restarts.count;

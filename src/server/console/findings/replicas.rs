@@ -2,7 +2,7 @@
 
 use indicatif::{DecimalBytes, HumanCount, HumanDuration};
 use sterna_core::Duration;
-use sterna_core::node::{CatchUpStage, CatchUpView, RestartCause};
+use sterna_core::node::{CatchUpStage, CatchUpView, MissingState, RestartCause};
 use sterna_placement::{Keyspace, NodeDescriptor};
 
 use crate::console::report::CATCH_UPS_REPORTED;
@@ -44,6 +44,16 @@ pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Op
     let silent = Vec::from_iter(neighbours.filter(|it| cluster.survey.report(it.id).is_none()));
     let advice = if silent.is_empty() {
         advice(worst).to_owned()
+    } else if lacks_source(worst) {
+        format!(
+            "The data may be on {}. Start the nodes that are down.",
+            names(&silent)
+        )
+    } else if worst.missing_state.is_some() {
+        format!(
+            "It counts towards the majority, but without {} writes may have to wait for the end of the copy. Start the nodes that are down.",
+            names(&silent)
+        )
     } else {
         format!(
             "It does not count towards a majority yet, so the partition may refuse clients without {}. Start the nodes that are down.",
@@ -55,7 +65,15 @@ pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Op
     Some(finding.at_nodes(cluster, &[node]))
 }
 
+fn lacks_source(view: &CatchUpView) -> bool {
+    view.missing_state == Some(MissingState::LacksSource)
+}
+
 fn progress(view: &CatchUpView, partition: &str) -> String {
+    if lacks_source(view) {
+        return format!("has lost the data of {partition}, and waits for a node that has it");
+    }
+
     let copied = DecimalBytes(view.copied_bytes);
     let state = match (view.stage, view.total_bytes) {
         (CatchUpStage::Erasing, _) => {
@@ -82,7 +100,9 @@ fn progress(view: &CatchUpView, partition: &str) -> String {
 }
 
 fn advice(view: &CatchUpView) -> &'static str {
-    if !view.is_stuck {
+    if lacks_source(view) {
+        "If that lasts, see `All nodes of a region have set their stores aside` in docs/troubleshooting.md."
+    } else if !view.is_stuck {
         "Keep the other nodes running until it has caught up."
     } else if view.restart_cause == Some(RestartCause::LogTooShort) {
         "That will happen again unless they have more room now. Check `raft_archive_bytes_max` and their free disk space, or write less."

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::node::{CatchUpStage, CatchUpView, Contention, Harm, RestartCause};
+use sterna_core::node::{CatchUpStage, CatchUpView, Contention, Harm, MissingState, RestartCause};
 use sterna_core::replicate::{Stall, StallCause};
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::{AccessToken, Permission, Placement, Revision};
@@ -533,6 +533,51 @@ fn a_copy_that_began_again_says_why_and_what_helps() {
             "{found:?}"
         );
     });
+}
+
+#[test]
+fn a_replica_that_has_kept_its_log_counts_and_says_if_it_has_no_source() {
+    let partition = PartitionId {
+        keyspace: KeyspaceId::of("default"),
+        index: 1,
+    };
+    let cases = [
+        (
+            MissingState::HasSource,
+            &["eu-west-2"][..],
+            "It counts towards the majority",
+        ),
+        (
+            MissingState::LacksSource,
+            &["eu-west-2"],
+            "The data may be on eu-west-2.",
+        ),
+        (
+            MissingState::LacksSource,
+            &[],
+            "waits for a node that has it. If that lasts",
+        ),
+    ];
+
+    for (state, down, wanted) in cases {
+        let copy = CatchUpView {
+            missing_state: Some(state),
+            ..CatchUpView::default()
+        };
+        let change = |answers: &mut Answers| {
+            for report in reports(answers, "eu-west-1") {
+                report.catching_up = vec![(partition, copy)];
+            }
+            kill(answers, down);
+        };
+
+        with_cluster(CLUSTER_VERSION, change, |cluster| {
+            let found = findings(cluster, &[]);
+            let found = found.iter().find(|it| it.kind == "replica_behind").unwrap();
+            let text = format!("{} {}", found.summary, found.advice);
+            assert!(text.contains(wanted), "{text}");
+        });
+    }
 }
 
 #[test]
