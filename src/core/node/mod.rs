@@ -8,6 +8,7 @@ mod applier;
 mod archives;
 mod changed_keys;
 mod chunks;
+mod client_reports;
 mod client_status;
 mod clock;
 mod closing;
