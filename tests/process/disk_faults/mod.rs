@@ -144,6 +144,30 @@ async fn a_bad_table_is_survived_while_another_node_has_a_new_disk() {
     region.cluster.succeed(healthy, "verify --wait 60s");
 }
 
+/// Just after an upgrade, the store still belongs to the earlier build, so only `--start-empty` sets it aside.
+#[tokio::test(flavor = "multi_thread")]
+async fn starting_a_damaged_node_empty_does_not_cost_the_majority() {
+    let [damaged, healthy, new] = NODES;
+    let mut region = Region::launch().await;
+    region.write(damaged, 20).await;
+    region.compact_a_log(damaged, &mut seeded_rng()).await;
+
+    region.cluster.kill(&[damaged, new]);
+    region.cluster.wipe(new);
+    let store = region.data(damaged).join("store");
+    fs::write(store.join("release"), "0.5.0-1").unwrap();
+    fs::write(store.join("version"), "nonsense").unwrap();
+
+    region.start(new);
+    region.cluster.options = "--start-empty";
+    region.start(damaged);
+
+    region.check(healthy).await;
+    region.await_all().await;
+    assert_has(&region.cluster.log(damaged), &["keeps its Raft log"]);
+    region.cluster.succeed(healthy, "verify --wait 60s");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_after_a_power_failure_does_not_pass_for_a_torn_write() {
     let [a, b, c] = NODES;
