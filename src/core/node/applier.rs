@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved};
+use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved, Term};
 
 use crate::model::codec;
 use crate::model::codec::CodingError;
 use crate::model::store::{ColumnFamily, Disk, Memory, Read, Store, StoreError};
-use crate::node::fence::EndedTerm;
 use crate::replicate::LocalState;
 use crate::state::growth::Journal;
 use crate::state::tables::ShortStream;
@@ -16,7 +15,7 @@ use crate::state::{
     Command, Erasure, HEAD_BYTES_MAX, Prefetch, Reply, SWEEP_BUDGET, State, StateMachine,
     SweepProgress,
 };
-use crate::{ArchiveOp, PartitionId, Wall};
+use crate::{ArchiveOp, PartitionId, Timestamp, Wall};
 
 /// The version of the encoding of commands.
 const COMMAND_VERSION: u8 = 1;
@@ -99,6 +98,14 @@ pub struct SyncId {
 
 /// A stored value in a snapshot: space, name, value.
 pub type SnapshotItem = (u8, bytes::Bytes, bytes::Bytes);
+
+/// A term of which no further entry can be committed.
+#[derive(Clone, Copy, Debug)]
+pub struct EndedTerm {
+    pub(super) term: Term,
+    /// None of its entries has a later clock.
+    pub(super) clock: Timestamp,
+}
 
 /// The state of a partition after the writer has applied something.
 #[derive(Clone, Debug)]

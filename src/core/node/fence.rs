@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sterna_consensus::Term;
 
+use crate::node::applier::EndedTerm;
 pub use crate::request::attempt::{Attempt, Fence, ProcessId};
 use crate::{NodeId, PartitionId, Timestamp};
 
@@ -70,14 +71,6 @@ impl OwnFences {
         fence.term = fenced.term;
         fence.replaces = fenced.process.filter(|known| *known != fence.process);
     }
-}
-
-/// A term of which no further entry can be committed.
-#[derive(Clone, Copy, Debug)]
-pub struct EndedTerm {
-    pub(super) term: Term,
-    /// None of its entries has a later clock.
-    pub(super) clock: Timestamp,
 }
 
 /// What the leader of a partition has seen of each node in its term.

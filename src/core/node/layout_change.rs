@@ -1,5 +1,7 @@
 //! Changes of the layout while the node runs. New replicas join their Raft groups, those that should be elsewhere leave.
 
+use std::collections::BTreeSet;
+
 use crate::node::Node;
 use crate::node::applier::Applied;
 use crate::node::event::ClockReading;
@@ -69,6 +71,16 @@ impl Node {
                 new
             });
         }
+    }
+
+    /// Updates [`Context::stranded_for`](crate::node::context::Context::stranded_for).
+    pub(super) fn find_stranded(&mut self) {
+        let layout = &self.context.config.layout;
+        let parents = layout.stranded.keys();
+        let used =
+            parents.filter(|it| self.replicas.get(it).is_some_and(Replica::may_have_changes));
+        let children = used.filter_map(|parent| layout.children_of_stranded(*parent));
+        self.context.stranded_for = BTreeSet::from_iter(children.flatten());
     }
 
     /// Answers a replica that should leave, if this node leads its group.

@@ -11,6 +11,7 @@ mod chunks;
 mod client_reports;
 mod client_status;
 mod clock;
+mod close_time;
 mod closing;
 mod colocation;
 mod contention;
@@ -28,6 +29,7 @@ mod layout;
 mod layout_change;
 mod leader_hints;
 mod link;
+mod links;
 mod merges;
 mod message;
 mod neighbours;
@@ -49,7 +51,9 @@ mod tests;
 mod tracking;
 mod tuning;
 mod view;
+mod visits;
 mod witness;
+mod witnessing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +62,9 @@ use sterna_consensus::HardState;
 use crate::replicate::{RegionMessage, Replicator};
 use crate::{Disk, Duration, NodeId, PartitionId, RegionId, StoreError, Time};
 
-pub use applier::{Applied, Applier, SnapshotItem, StoreOp, StoredPartition, SyncId, encode};
+pub use applier::{
+    Applied, Applier, EndedTerm, SnapshotItem, StoreOp, StoredPartition, SyncId, encode,
+};
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
 pub use client_status::ClientStatus;
@@ -71,7 +77,7 @@ pub use context::{
 };
 pub use disk_speed::{DiskDelay, DiskReading};
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
-pub use fence::{Attempt, EndedTerm, Fence, Fenced, ProcessId};
+pub use fence::{Attempt, Fence, Fenced, ProcessId};
 pub use handicaps::{Handicap, HandicapReport};
 pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};

@@ -4,13 +4,10 @@
 //! A child waits for that before it takes an incarnation. Without one, it neither serves nor replicates, so no client misses these
 //! writes, and the other regions keep the tombstones that hide some of them.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::node::context::Context;
-use crate::node::layout::Layout;
-use crate::node::replica::Replica;
-use crate::node::{Growth, Node};
+use crate::node::layout::{Growth, Layout};
 use crate::{KeyspaceId, PartitionId};
 
 impl Layout {
@@ -40,7 +37,7 @@ impl Layout {
         Some(number * each..(number + 1) * each)
     }
 
-    fn children_of_stranded(&self, parent: PartitionId) -> Option<Vec<PartitionId>> {
+    pub(super) fn children_of_stranded(&self, parent: PartitionId) -> Option<Vec<PartitionId>> {
         let keyspace = self.missed_growth(parent)?.copy;
         let first = self.keyspaces.get(&keyspace)?.replicas.keys().next()?;
         let indexes = self.children(parent, keyspace)?.map(|it| first + it);
@@ -49,18 +46,6 @@ impl Layout {
                 .map(|index| PartitionId { keyspace, index })
                 .collect(),
         )
-    }
-}
-
-impl Node {
-    /// Updates [`Context::stranded_for`].
-    pub(super) fn find_stranded(&mut self) {
-        let layout = &self.context.config.layout;
-        let parents = layout.stranded.keys();
-        let used =
-            parents.filter(|it| self.replicas.get(it).is_some_and(Replica::may_have_changes));
-        let children = used.filter_map(|parent| layout.children_of_stranded(*parent));
-        self.context.stranded_for = BTreeSet::from_iter(children.flatten());
     }
 }
 

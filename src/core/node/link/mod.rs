@@ -4,7 +4,7 @@
 //! its own losses. A backlog stays in the store until the link has room, so it takes no memory.
 
 mod cap;
-mod driver;
+mod exchange;
 mod message;
 mod segment;
 mod sender;

@@ -1,65 +1,18 @@
-//! Notes the timestamps in answers, and tells the replicas and the other nodes of the region when to close them.
+//! Tells the replicas and the other nodes of the region when to [close time](crate::node::closing).
 
-use crate::model::time::micros;
 use crate::node::event::ClockReading;
 use crate::node::message::Message;
-use crate::node::services::StepContext;
 use crate::node::{Node, TICK};
-use crate::{Duration, KeyspaceId, Observation, PartitionId, Timestamp, Wall};
+use crate::{Duration, KeyspaceId, Timestamp};
 
 /// A keyspace closes the timestamps of other keyspaces this often.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 /// A node that leads more partitions of a keyspace closes its time less often, because each of them sends a message.
 const WATERMARKS_PER_TICK: u32 = 128;
 
-impl StepContext<'_> {
-    /// A partition shows more changes than before.
-    pub(in crate::node) fn on_partition_changed(&mut self, partition: PartitionId) {
-        let now = self.timestamp();
-        self.services.closing.changed_at.insert(partition, now);
-    }
-
-    /// Adds to an answer where and when it was read, and has its timestamps closed.
-    pub(in crate::node) fn add_visit(
-        &mut self,
-        partition: PartitionId,
-        observation: &mut Observation,
-    ) {
-        if !self.layout().has_watermarks(partition.keyspace) {
-            return;
-        }
-
-        let now = self.timestamp();
-        let time = *self
-            .services
-            .closing
-            .changed_at
-            .entry(partition)
-            .or_insert(now);
-        observation.visit = Some((self.layout().region, time));
-        self.close_soon(partition.keyspace, time);
-    }
-
-    /// A time before the creation of a keyspace, by any right clock. `None` if it is unknown, or still in the future.
-    pub(in crate::node) fn empty_until(&self, keyspace: KeyspaceId) -> Option<Timestamp> {
-        let created_at = self.layout().created_at.get(&keyspace)?;
-        let tolerance = 2 * micros(self.layout().limits.max_offset);
-        let earliest = Wall(created_at.0.saturating_sub(tolerance));
-        (earliest <= self.clocks.wall).then(|| Timestamp::at(earliest))
-    }
-
-    /// A session has got a timestamp of this region.
-    pub(in crate::node) fn close_soon(&mut self, keyspace: KeyspaceId, timestamp: Timestamp) {
-        if self.layout().has_watermarks(keyspace) {
-            let progress = self.services.closing.keyspaces.entry(keyspace).or_default();
-            progress.wanted = progress.wanted.max(timestamp);
-        }
-    }
-}
-
 impl Node {
     /// Closes time, on all nodes of the region, in the keyspaces whose clients have new timestamps.
-    pub(in crate::node) fn close_used_keyspaces(&mut self, clocks: ClockReading) {
+    pub(super) fn close_used_keyspaces(&mut self, clocks: ClockReading) {
         let mut due = Vec::new();
         for (&keyspace, progress) in &mut self.services.closing.keyspaces {
             if progress.wanted > progress.closed && clocks.time >= progress.pauses_until {
@@ -78,7 +31,7 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn on_close_time(
+    pub(super) fn on_close_time(
         &mut self,
         clocks: ClockReading,
         keyspace: KeyspaceId,
@@ -105,7 +58,7 @@ impl Node {
     }
 
     /// Closes time in all keyspaces, together with the statuses of idle partitions.
-    pub(in crate::node) fn close_other_keyspaces(&mut self, clocks: ClockReading) {
+    pub(super) fn close_other_keyspaces(&mut self, clocks: ClockReading) {
         let now = clocks.time;
         let closing = &mut self.services.closing;
         if now < closing.others_closed_at.next_multiple_of(IDLE_EVERY) {

@@ -3,8 +3,6 @@
 //! A session's timestamps count for all partitions, also for idle ones. So once an answer has given a client a new timestamp, all
 //! partitions of the region close it: those of the same keyspace at once, the others within a second. Otherwise nothing happens.
 
-mod driver;
-
 use std::collections::BTreeMap;
 
 use crate::node::layout::{Layout, METADATA};
@@ -13,20 +11,20 @@ use crate::{Feature, KeyspaceId, PartitionId, Time, Timestamp};
 /// Which timestamps the clients of a node have got, and which are closed.
 #[derive(Debug, Default)]
 pub(super) struct Closing {
-    keyspaces: BTreeMap<KeyspaceId, Progress>,
+    pub(super) keyspaces: BTreeMap<KeyspaceId, Progress>,
     /// Whether any keyspace has closed time since all last did.
-    are_others_due: bool,
-    others_closed_at: Time,
+    pub(super) are_others_due: bool,
+    pub(super) others_closed_at: Time,
     /// For each partition: a time by which this node had all the changes that it shows.
-    changed_at: BTreeMap<PartitionId, Timestamp>,
+    pub(super) changed_at: BTreeMap<PartitionId, Timestamp>,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
-    wanted: Timestamp,
-    closed: Timestamp,
+pub(super) struct Progress {
+    pub(super) wanted: Timestamp,
+    pub(super) closed: Timestamp,
     /// The keyspace does not close time again before this.
-    pauses_until: Time,
+    pub(super) pauses_until: Time,
 }
 
 impl Closing {
