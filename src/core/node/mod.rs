@@ -3,57 +3,20 @@
 //! [`Node::step`] takes an input. [`Node::flush`] returns what has to be done after all inputs so far: requests that
 //! arrive together share a log entry, a round of messages and a sync. The server and the simulators run the same code.
 
-mod admission;
-mod applier;
-mod archives;
-mod changed_keys;
-mod chunks;
-mod client_reports;
-mod client_status;
-mod clock;
-mod close_time;
-mod closing;
-mod colocation;
-mod contention;
+mod cluster;
 mod context;
-mod copy_pace;
-mod disk_speed;
-mod doubts;
-mod event;
-mod fence;
-mod group_commit;
-mod handicaps;
-mod hang_ups;
-mod inventory;
-mod layout;
-mod layout_change;
-mod leader_hints;
+mod duties;
 mod link;
-mod links;
-mod merges;
-mod message;
-mod neighbours;
-mod observe;
-mod outbox;
-mod pending;
+mod protocol;
 mod pubsub;
-mod query;
 mod replica;
 mod requests;
 mod routing;
 mod services;
-mod settled;
-mod shedding;
-mod stages;
-mod stranded;
+mod status;
+mod store;
 #[cfg(test)]
 mod tests;
-mod tracking;
-mod tuning;
-mod view;
-mod visits;
-mod witness;
-mod witnessing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,52 +25,40 @@ use sterna_consensus::HardState;
 use crate::replicate::{RegionMessage, Replicator};
 use crate::{Disk, Duration, NodeId, PartitionId, RegionId, StoreError, Time};
 
-pub use applier::{
-    Applied, Applier, EndedTerm, SnapshotItem, StoreOp, StoredPartition, SyncId, encode,
+pub use cluster::{
+    COLOCATION_ENTRIES_MIN, ClockDifferences, ColocationChange, DiskDelay, DiskId, DiskReading,
+    Growth, Inventory, Keyspace, Layout, METADATA, RequestLimits, SettledReport, UTILISATION_EVERY,
+    WitnessRecord, node_of, replica_id,
 };
-pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
-pub use chunks::{ChunkRead, SnapshotCursor, SnapshotRest, snapshot_chunk};
-pub use client_status::ClientStatus;
-pub use clock::ClockDifferences;
-pub use colocation::{COLOCATION_ENTRIES_MIN, ColocationChange, UTILISATION_EVERY};
-pub use contention::{Contention, ContentionView, Harm, RecentClaims};
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
     WINDOW_BYTES_MIN,
 };
-pub use disk_speed::{DiskDelay, DiskReading};
-pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
-pub use fence::{Attempt, Fence, Fenced, ProcessId};
-pub use handicaps::{Handicap, HandicapReport};
-pub use inventory::{Inventory, WitnessRecord};
-pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
-pub use message::{
-    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, LogPosition, Message, NodeReport,
-    ReadClaim, VersionReport,
+pub use protocol::{
+    Answer, Attempt, Changed, ClientStatus, ClockReading, ConsensusMessages, DiskSpace, Fence,
+    Fenced, Forward, Input, Inquiry, InquiryBody, Invalidation, LogPosition, Message,
+    MessageNumber, NodeReport, Output, Parcel, ProcessId, Publication, ReadClaim, Report,
+    RequestId, Topic, TopicKind, TrackingMessage, VersionReport,
 };
-pub use pubsub::{
-    Audience, Gateway, GatewayAction, Parcel, PeerChange, Probe, Publication, Subscriptions, Topic,
-    TopicKind,
+pub use pubsub::{Audience, Gateway, GatewayAction, PeerChange, Probe, Subscriptions};
+pub use status::{
+    CatchUpStage, CatchUpView, Contention, ContentionView, FlowView, Handicap, HandicapReport,
+    Harm, MissingState, RecentClaims, RegionView, RestartCause, Stage, StageHistogram, Stages,
+    View, WriteTimes,
 };
-pub use query::{Query, QueryAnswer, answer};
-pub use settled::SettledReport;
-pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
-pub use view::{CatchUpStage, CatchUpView, FlowView, MissingState, RegionView, RestartCause, View};
+pub use store::{
+    Applied, Applier, ChunkRead, EndedTerm, Query, QueryAnswer, SnapshotCursor, SnapshotItem,
+    SnapshotRest, StoreOp, StoredPartition, SyncId, answer, encode, snapshot_chunk,
+};
 
+use cluster::{GroupTuning, LeaderHints};
 use context::{Context, Neighbour};
-use fence::OwnFences;
-use group_commit::GroupCommit;
-use handicaps::Handicaps;
-use leader_hints::LeaderHints;
-use merges::Proposal;
-use outbox::Outbox;
-use pending::{Pending, ReplyTo};
+use protocol::{Outbox, OwnFences};
 use replica::{Replica, SnapshotChunk};
-use requests::Requests;
-use services::{Services, StepContext};
-use tracking::Tracking;
-use tuning::GroupTuning;
+use requests::{Pending, ReplyTo, Requests};
+use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
+use status::Handicaps;
 
 /// The interval of [`Input::Tick`], and the tick of Raft.
 pub const TICK: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Stores what a node knows as a witness, and warns of keyspaces that wait for lost data. `src/core/node/witness.rs` has the rules.
+//! Stores what a node knows as a witness, and warns of keyspaces that wait for lost data. `src/core/node/context/witness.rs` has the rules.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::codec::CodingError;
-use crate::node::layout::Layout;
+use crate::node::cluster::Layout;
 use crate::replicate::StreamMessage;
 use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time};
 

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 
-use crate::node::view::FlowView;
+use crate::node::status::FlowView;
 use crate::replicate::{LinkState, StreamMessage};
 use crate::{KeyspaceId, NodeId, PartitionId, RegionId};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::layout::METADATA;
+use crate::node::cluster::METADATA;
 use crate::replicate::{LinkLoad, LinkState};
 use crate::{KeyspaceId, NodeId, Priority, Time, TrafficPolicy};
 

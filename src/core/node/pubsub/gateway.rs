@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::parcel::{Bundle, Changes, Content};
+use super::PeerChange;
 use super::queues::{Inbound, Outbound, Outgoing};
 use super::routes::Routes;
-use super::{PeerChange, Publication, Topic};
-use crate::node::{Layout, Message, ProcessId};
+use crate::node::cluster::Layout;
+use crate::node::protocol::{Bundle, Changes, Content, Message, ProcessId, Publication, Topic};
 use crate::{
     Consistency, Duration, Feature, KeyspaceId, NodeId, Operation, Outcome, RegionId, Request,
     Session, Time, VersionVector, WhenBehind,

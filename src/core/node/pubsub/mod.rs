@@ -5,21 +5,19 @@
 //! The [`Gateway`] takes it there. Nothing is stored on disk.
 
 mod gateway;
-mod parcel;
 mod queues;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::model::glob;
-use crate::node::layout::Layout;
+use crate::node::cluster::Layout;
+use crate::node::protocol::{Publication, Topic, TopicKind};
 use crate::{Feature, KeyspaceId, NodeId};
 
 pub use gateway::{Gateway, GatewayAction, Probe};
-pub use parcel::Parcel;
 
 /// The approximate size limit of the topic names in one update, in bytes.
 const UPDATE_BYTES_FULL: usize = 32 << 10;
@@ -30,41 +28,6 @@ const PATTERN_WEIGHT_LOW: usize = 8 << 10;
 
 /// The channel prefixes of keyspace notifications and of keyevent notifications.
 const NOTIFICATIONS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
-
-/// What a client subscribes to.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Topic {
-    /// The first id of the keyspace.
-    pub keyspace: KeyspaceId,
-    /// Whether the name is a channel, a pattern or a shard channel.
-    pub kind: TopicKind,
-    /// The channel, or the pattern.
-    pub name: Bytes,
-}
-
-/// A kind of [`Topic`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum TopicKind {
-    /// The channel of `PUBLISH` with this name.
-    Channel,
-    /// All channels of `PUBLISH` that match this pattern.
-    Pattern,
-    /// The channel of `SPUBLISH` with this name.
-    ShardChannel,
-}
-
-/// A published message.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Publication {
-    /// The first id of the keyspace.
-    pub keyspace: KeyspaceId,
-    /// Whether it was published with `SPUBLISH`.
-    pub is_sharded: bool,
-    /// The channel.
-    pub channel: Bytes,
-    /// The message.
-    pub message: Bytes,
-}
 
 /// The numbers of subscribers, by topic and node.
 #[derive(Debug)]

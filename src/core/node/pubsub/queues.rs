@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Publication;
-use super::parcel::{Bundle, Changes};
+use crate::node::protocol::{Bundle, Changes, Publication};
 use crate::{Duration, KeyspaceId, NodeId, Time, VersionVector};
 
 /// After this time, a message goes on without its writes, which may be lost.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::parcel::{Bundle, Changes, Content, Parcel};
 use super::{GatewayAction, PeerChange};
-use crate::node::{Layout, Message, ProcessId};
+use crate::node::cluster::Layout;
+use crate::node::protocol::{Bundle, Changes, Content, Message, Parcel, ProcessId};
 use crate::{Duration, Feature, NodeId, Time};
 
 /// A cut shows only after some seconds. So what was sent within this time is sent again on a new route.

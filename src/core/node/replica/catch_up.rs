@@ -3,7 +3,7 @@
 use sterna_consensus::LogIndex;
 
 use crate::node::context::Context;
-use crate::node::view::{CatchUpStage, CatchUpView, MissingState, RestartCause};
+use crate::node::status::{CatchUpStage, CatchUpView, MissingState, RestartCause};
 use crate::{Duration, Time};
 
 use super::Replica;

@@ -1,8 +1,8 @@
 //! Raises a partition to the current cluster version. Client writes wait for that, so that the rules of the new version apply to them.
 
 use crate::node::Node;
+use crate::node::cluster::METADATA;
 use crate::node::context::Context;
-use crate::node::layout::METADATA;
 use crate::state::Command;
 use crate::{CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION};
 

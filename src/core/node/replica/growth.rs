@@ -3,7 +3,7 @@
 use sterna_consensus::{LogIndex, Raft};
 
 use crate::node::context::Context;
-use crate::node::event::DiskSpace;
+use crate::node::protocol::DiskSpace;
 use crate::state::growth::GrowthRequest;
 use crate::{Command, Duration, Feature, Operation, Request, Unavailable};
 

@@ -1,8 +1,8 @@
 //! Finds the [`Handicap`] of a partition on its leader.
 
 use crate::node::context::Context;
-use crate::node::event::{ClockReading, DiskSpace};
-use crate::node::handicaps::Handicap;
+use crate::node::protocol::{ClockReading, DiskSpace};
+use crate::node::status::Handicap;
 use crate::replicate::Replicator;
 use crate::{Duration, RegionId, VersionVector, Wall};
 

@@ -1,9 +1,9 @@
-//! What a replica does for [admission](crate::node::admission).
+//! What a replica does for admission (`requests/admission.rs`).
 
 use std::collections::VecDeque;
 
 use crate::node::context::Context;
-use crate::node::pending::Pending;
+use crate::node::requests::Pending;
 use crate::node::services::StepContext;
 use crate::request::Unavailable;
 

@@ -25,16 +25,12 @@ use sterna_consensus::{
 
 use crate::evaluation::RoundOutcome;
 use crate::model::time::micros;
-use crate::node::applier::{Applied, StoreOp, encode};
+use crate::node::cluster::{GroupTuning, METADATA, node_of, replica_id};
 use crate::node::context::{Context, Neighbour};
-use crate::node::event::{Output, Report};
-use crate::node::fence::{Attempt, Fence, Fenced, SeenFences};
-use crate::node::layout::{METADATA, node_of, replica_id};
-use crate::node::message::LogPosition;
-use crate::node::pending::{Pending, ReplyTo, SEND_AGAIN};
-use crate::node::query::Query;
+use crate::node::protocol::{Attempt, Fence, Fenced, LogPosition, Output, Report, SeenFences};
+use crate::node::requests::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::services::StepContext;
-use crate::node::tuning::GroupTuning;
+use crate::node::store::{Applied, Query, StoreOp, encode};
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::{Command, Rules, State, Written};
@@ -848,7 +844,7 @@ impl Replica {
         self.raft.as_ref().map_or(0, bytes)
     }
 
-    /// Whether this leader has proposed writes that the next [group commit](crate::node::group_commit) waits for.
+    /// Whether this leader has proposed writes that the next group commit (`services/group_commit.rs`) waits for.
     pub(super) fn is_in_group_commit(&self, context: &Context) -> bool {
         let Some(raft) = self.leading_raft() else {
             return false;

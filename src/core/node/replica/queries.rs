@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::event::Output;
-use crate::node::pending::Pending;
-use crate::node::query::Query;
+use crate::node::protocol::Output;
+use crate::node::requests::Pending;
 use crate::node::services::StepContext;
+use crate::node::store::Query;
 use crate::{NodeId, PageQuery, PartitionId, RegionId, Wall};
 
 /// What the answer to a query is for.

@@ -2,9 +2,9 @@
 
 use sterna_consensus::{LogIndex, PendingRead, Raft, ReadState};
 
-use crate::node::layout::replica_id;
-use crate::node::message::ReadClaim;
-use crate::node::pending::{Pending, ReplyTo};
+use crate::node::cluster::replica_id;
+use crate::node::protocol::ReadClaim;
+use crate::node::requests::{Pending, ReplyTo};
 use crate::node::services::StepContext;
 use crate::state::State;
 use crate::{Feature, PartitionId, Time, Timestamp, Wall};

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use sterna_consensus::{LogIndex, Position, Raft, Term};
 
-use crate::node::applier::encode;
-use crate::node::event::Output;
-use crate::node::pending::Pending;
+use crate::node::cluster::GroupTuning;
+use crate::node::protocol::Output;
+use crate::node::requests::Pending;
 use crate::node::services::StepContext;
-use crate::node::stages::EntryTimes;
-use crate::node::tuning::GroupTuning;
+use crate::node::status::EntryTimes;
+use crate::node::store::encode;
 use crate::state::{Command, Denied, Reply, Rules, Written};
 use crate::{PartitionId, Time};
 

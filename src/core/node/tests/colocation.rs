@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::ColocationChange;
-use crate::node::colocation::Colocation;
+use crate::node::cluster::Colocation;
 use crate::{CLUSTER_VERSION, KeyspaceKind};
 
 /// The tests write so many entries in a second that counts as full.

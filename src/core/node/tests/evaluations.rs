@@ -6,7 +6,7 @@ use crate::evaluation::{
     Access, Awaited, CommandBatch, Evaluated, Job, Jobs, Statement, Task, TaskOutcome,
     TrackingHints, Wanted,
 };
-use crate::node::pending::SEND_AGAIN;
+use crate::node::requests::SEND_AGAIN;
 
 const TASKS: PartitionId = PartitionId {
     index: PartitionId::ONLY,

@@ -5,7 +5,7 @@ use super::slow_disks::{STEP, SlowCluster};
 use super::*;
 use crate::Feature;
 use crate::evaluation::{Access, CommandBatch, Statement, Task, TrackingHints};
-use crate::node::hang_ups::HANG_UPS_MIN;
+use crate::node::requests::HANG_UPS_MIN;
 
 const VALUE: Bytes = Bytes::from_static(&[0; 100_000]);
 /// In values a second.

@@ -39,7 +39,7 @@ use sterna_consensus::{Body, Config, WriteId};
 
 use super::*;
 use crate::evaluation::{EvalRound, Evaluation, RoundOutcome};
-use crate::node::clock::RegionClock;
+use crate::node::cluster::RegionClock;
 use crate::replicate::Settings;
 use crate::request::{Data, Operation, Outcome, ReadWhat, Request, Unavailable, WhenBehind};
 use crate::state::Written;

@@ -1,7 +1,6 @@
 //! Publish/subscribe.
 
 use super::*;
-use crate::node::pubsub::{Audience, Publication, Subscriptions, Topic, TopicKind};
 
 fn layout(me: NodeId, cluster_version: u16) -> Layout {
     let mut layout = Cluster::down(&[A, B, C]).layout;

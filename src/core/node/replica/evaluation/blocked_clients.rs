@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::evaluation::{Task, Wanted};
-use crate::node::event::Output;
-use crate::node::pending::{Pending, SEND_AGAIN};
+use crate::node::protocol::Output;
+use crate::node::requests::{Pending, SEND_AGAIN};
 use crate::request::Operation;
 use crate::{Duration, Time, Wall};
 

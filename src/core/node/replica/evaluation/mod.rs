@@ -17,18 +17,16 @@ use crate::evaluation::{
     Awaited, EvalRound, Evaluated, Evaluation, EvictionWork, Job, Jobs, RoundOutcome, TaskOutcome,
     WriteBudget,
 };
-use crate::node::applier::encode;
-use crate::node::changed_keys::Changed;
+use crate::node::cluster::GroupTuning;
 use crate::node::context::NodeConfig;
-use crate::node::event::{ClockReading, DiskSpace, Output};
-use crate::node::fence::SeenFences;
-use crate::node::message::ReadClaim;
-use crate::node::pending::{Pending, ReplyTo, SEND_AGAIN};
-use crate::node::pubsub::Publication;
+use crate::node::protocol::{
+    Changed, ClockReading, DiskSpace, Output, Publication, ReadClaim, SeenFences,
+};
 use crate::node::replica::reads::{confirm_by_round, confirm_by_sender};
+use crate::node::requests::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::services::StepContext;
-use crate::node::stages::EntryTimes;
-use crate::node::tuning::GroupTuning;
+use crate::node::status::EntryTimes;
+use crate::node::store::encode;
 use crate::replicate::{LocalState, Replicator};
 use crate::request::{Outcome, Unavailable};
 use crate::state::{Command, KeyTime, Reply, Rules, State, Ttl, Write, WriteOp};

@@ -4,8 +4,8 @@
 //! evaluator has forgotten that job.
 
 use crate::evaluation::{Awaited, Job, Jobs, TaskOutcome};
-use crate::node::event::Output;
-use crate::node::pending::Pending;
+use crate::node::protocol::Output;
+use crate::node::requests::Pending;
 use crate::request::{Outcome, Unavailable};
 
 /// Why a command batch is parked.

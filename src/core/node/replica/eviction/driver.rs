@@ -1,9 +1,9 @@
 //! Keeps a partition within its share of `max_bytes`. [`Evictions`] decides, this carries it out.
 
-use crate::node::query::Query;
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
+use crate::node::store::Query;
 use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
 use crate::{Feature, RegionId, Wall};

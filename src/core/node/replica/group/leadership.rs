@@ -1,12 +1,12 @@
 //! Which member of a Raft group leads: the first that the layout names. So leaders are spread over the nodes, unless they are
-//! [colocated](crate::node::colocation).
+//! colocated (`cluster/colocation.rs`).
 //!
 //! For a strong partition the whole order counts: while its first region is away, the second one leads.
 
 use sterna_consensus::{Raft, ReplicaId};
 
+use crate::node::cluster::{node_of, replica_id};
 use crate::node::context::Context;
-use crate::node::layout::{node_of, replica_id};
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::{Duration, NodeId, RegionId, Time};

@@ -1,6 +1,6 @@
 //! The removal of a replica that its node should no longer have.
 
-use crate::node::layout::Layout;
+use crate::node::cluster::Layout;
 use crate::{Duration, PartitionId, Time};
 
 /// How often a replica that should leave asks whether it has been removed.

@@ -8,13 +8,12 @@ use sterna_consensus::{
     ReplicaId, Saved,
 };
 
-use crate::node::applier::{Applied, encode};
+use crate::node::cluster::{node_of, replica_id};
 use crate::node::context::Context;
-use crate::node::event::Report;
-use crate::node::layout::{node_of, replica_id};
-use crate::node::message::Message;
+use crate::node::protocol::{Message, Report};
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
+use crate::node::store::{Applied, encode};
 use crate::state::Command;
 use crate::{Duration, Feature, PartitionId, Time};
 

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 
 use sterna_consensus::{LogIndex, Raft};
 
-use crate::node::applier::StoreOp;
-use crate::node::event::Output;
+use crate::node::protocol::Output;
+use crate::node::store::StoreOp;
 use crate::{ArchiveOp, PartitionId, SegmentId};
 
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
-use crate::node::event::DiskSpace;
+use crate::node::protocol::DiskSpace;
 use crate::node::services::StepContext;
 use crate::{Duration, NodeId, PartitionId, Time};
 

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, VecDeque};
 use sterna_consensus::{LogIndex, LogStart, Persist, WriteId};
 
 use crate::PartitionId;
-use crate::node::applier::{StoreOp, SyncId};
-use crate::node::event::Output;
+use crate::node::protocol::Output;
 use crate::node::services::Services;
+use crate::node::store::{StoreOp, SyncId};
 
 /// What can be done once the store is synced.
 #[derive(Clone, PartialEq, Eq, Debug)]

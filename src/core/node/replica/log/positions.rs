@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use sterna_consensus::{LogIndex, ReplicaId};
 
-use crate::node::layout::node_of;
-use crate::node::message::LogPosition;
+use crate::node::cluster::node_of;
+use crate::node::protocol::LogPosition;
 use crate::node::replica::snapshot::BREAK_MAX;
 use crate::{Duration, NodeId, Time};
 

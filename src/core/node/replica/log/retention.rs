@@ -2,12 +2,12 @@
 
 use sterna_consensus::{LogIndex, LogSegment, Raft, ReplicaId};
 
-use crate::node::layout::{Layout, node_of};
-use crate::node::message::LogPosition;
-use crate::node::query::Query;
+use crate::node::cluster::{Layout, node_of};
+use crate::node::protocol::LogPosition;
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
+use crate::node::store::Query;
 use crate::{Duration, NodeId, SegmentId, Time};
 
 /// How often the size of a partition that changes is estimated.

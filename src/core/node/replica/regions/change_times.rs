@@ -1,8 +1,8 @@
-//! Measures the [stages](crate::node::stages) of changes on their way to other regions, on the leader of a partition.
+//! Measures the stages (`status/stages.rs`) of changes on their way to other regions, on the leader of a partition.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::node::stages::{Stage, Stages};
+use crate::node::status::{Stage, Stages};
 use crate::state::{ReplicationBatch, State};
 use crate::{Duration, Origin, RegionId, Time};
 

@@ -13,13 +13,12 @@ use std::collections::BTreeMap;
 
 use sterna_consensus::{LogIndex, Payload, Raft};
 
-use crate::node::applier::{decode, encode};
+use crate::node::cluster::METADATA;
 use crate::node::context::Context;
-use crate::node::event::{ClockReading, DiskSpace, Report};
-use crate::node::message::Message;
-use crate::node::pending::Pending;
-use crate::node::query::{Query, QueryAnswer};
+use crate::node::protocol::{ClockReading, DiskSpace, Message, Report};
+use crate::node::requests::Pending;
 use crate::node::services::StepContext;
+use crate::node::store::{Query, QueryAnswer, decode, encode};
 use crate::replicate::{
     Completeness, Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery,
 };
@@ -119,7 +118,7 @@ impl Replica {
 
     pub(in crate::node) fn await_all_regions(&mut self, now: Time) {
         // The operator must be able to remove a lost region.
-        if self.partition.keyspace != crate::node::METADATA {
+        if self.partition.keyspace != METADATA {
             self.readiness.begin_anew();
             self.readiness.unaccounted_at = Some(now);
         }

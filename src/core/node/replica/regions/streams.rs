@@ -1,9 +1,9 @@
 //! Connects the streams of a partition to the [links](crate::node::link) of its node.
 
-use crate::node::query::Query;
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
+use crate::node::store::Query;
 use crate::replicate::{Replicator, StreamMessage};
 use crate::{NodeId, RegionId, Time};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::event::Output;
-use crate::node::pending::{Pending, ReplyTo};
+use crate::node::protocol::Output;
+use crate::node::requests::{Pending, ReplyTo};
 use crate::node::services::StepContext;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Request, WhenBehind};

@@ -3,9 +3,9 @@
 
 use sterna_consensus::{LogIndex, LogStart};
 
-use crate::node::applier::SnapshotItem;
 use crate::node::replica::catch_up::{STUCK_AFTER, seconds_left};
-use crate::node::view::{CatchUpStage, CatchUpView};
+use crate::node::status::{CatchUpStage, CatchUpView};
+use crate::node::store::SnapshotItem;
 use crate::{Duration, NodeId, Time};
 
 /// The longest time until a chunk is requested again.

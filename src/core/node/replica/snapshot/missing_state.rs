@@ -12,9 +12,9 @@
 
 use sterna_consensus::{HardState, LogIndex, Persist, ReplicaId};
 
+use crate::node::cluster::node_of;
 use crate::node::context::Context;
-use crate::node::event::Report;
-use crate::node::layout::node_of;
+use crate::node::protocol::Report;
 use crate::node::replica::Replica;
 use crate::node::replica::group::leaving::Leaving;
 use crate::node::services::StepContext;

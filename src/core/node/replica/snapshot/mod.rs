@@ -6,14 +6,12 @@ pub(super) mod send;
 
 use sterna_consensus::LogStart;
 
-use crate::node::applier::{SnapshotItem, StoreOp};
+use crate::node::cluster::{GroupTuning, METADATA};
 use crate::node::context::Context;
-use crate::node::event::{Output, Report};
-use crate::node::layout::METADATA;
-use crate::node::message::Message;
+use crate::node::protocol::{Message, Output, Report};
 use crate::node::services::StepContext;
-use crate::node::tuning::GroupTuning;
-use crate::node::view::RestartCause;
+use crate::node::status::RestartCause;
+use crate::node::store::{SnapshotItem, StoreOp};
 use crate::{Duration, NodeId, Time};
 
 use super::Replica;

@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::LogStart;
 
-use crate::node::chunks::{ChunkRead, SnapshotRest};
-use crate::node::event::DiskSpace;
-use crate::node::message::{LogPosition, Message};
-use crate::node::query::Query;
+use crate::node::protocol::{DiskSpace, LogPosition, Message};
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
-use crate::node::view::RestartCause;
+use crate::node::status::RestartCause;
+use crate::node::store::{ChunkRead, Query, SnapshotRest};
 use crate::{Duration, NodeId, Time};
 
 use super::BREAK_MAX;

@@ -1,6 +1,6 @@
 //! Finds the keys that have just expired, while clients cache keys. The sweep is too late for that: it waits for all regions.
 
-use crate::node::query::Query;
+use crate::node::store::Query;
 use crate::state::Deadline;
 use crate::{Duration, Wall};
 

@@ -1,9 +1,9 @@
-//! Client tracking on the leader: heartbeats, and invalidations for merged and expired keys. See [`crate::node::tracking`].
+//! Client tracking on the leader: heartbeats, and invalidations for merged and expired keys. See `services/tracking.rs`.
 
 pub(super) mod expiries;
 
 use crate::Wall;
-use crate::node::changed_keys::Changed;
+use crate::node::protocol::Changed;
 use crate::node::services::StepContext;
 use crate::state::{Deadline, KeyTime, Reply};
 

@@ -23,7 +23,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a visit has the time of the last change",
-        "visits.rs",
+        "services/visits.rs",
         "self.services.closing.changed_at.insert(partition, now);",
         "_ = (partition, now);",
     ),

@@ -1,0 +1,125 @@
+//! Changes of the layout while the node runs. New replicas join their Raft groups, those that should be elsewhere leave.
+
+use std::collections::BTreeSet;
+
+use crate::node::Node;
+use crate::node::cluster::{DiskId, Layout, replica_id};
+use crate::node::protocol::{ClockReading, Message};
+use crate::node::replica::Replica;
+use crate::node::services::StepContext;
+use crate::node::store::Applied;
+use crate::state::Erasure;
+use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError};
+
+impl Node {
+    pub(crate) fn on_layout(&mut self, clocks: ClockReading, layout: Layout) {
+        self.services.follow_layout(&layout);
+        let context = &mut self.context;
+        let before = std::mem::replace(&mut context.config.layout, layout);
+        let is_same = before
+            == Layout {
+                epoch: before.epoch,
+                // The links follow this by themselves.
+                traffic: before.traffic.clone(),
+                ..context.config.layout.clone()
+            };
+        if is_same {
+            return;
+        }
+        let layout = &context.config.layout;
+        // If the name of a dropped keyspace is used again, that begins empty.
+        let is_dropped = |it: &PartitionId| {
+            before.is_strong(it.keyspace) && !layout.keyspaces.contains_key(&it.keyspace)
+        };
+        context
+            .config
+            .lost
+            .retain(|partition| !is_dropped(partition));
+        context.neighbours.retain(|node, _| layout.greets(*node));
+        context.clock.follow_layout(layout);
+        context.witnessing.follow_layout(layout);
+        self.services.closing.follow_layout(layout);
+        self.leaders.clear();
+        self.add_replicas(clocks);
+        self.find_stranded();
+        for replica in self.replicas.values_mut() {
+            if before.cluster_version == NO_CLUSTER_VERSION {
+                replica.on_first_version(clocks.time, &self.context);
+            }
+            replica.on_layout(&self.context);
+        }
+        self.dirty.extend(self.replicas.keys());
+        if before.cluster_version != self.context.config.layout.cluster_version {
+            self.send_hello(clocks.time, true);
+        }
+    }
+
+    /// Adds the replicas that the layout wants here.
+    fn add_replicas(&mut self, clocks: ClockReading) {
+        // The node may have started with a file that lacks keyspaces.
+        let is_filling = self.replicas.values().any(Replica::awaits_all_regions);
+
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        for partition in self.context.config.layout.own_partitions() {
+            let replica = self.replicas.entry(partition);
+            replica.or_insert_with(|| {
+                let mut new = Replica::new(None, Applied::empty(partition), step);
+                if is_filling {
+                    new.await_all_regions(clocks.time);
+                }
+                new
+            });
+        }
+    }
+
+    /// Updates [`Context::stranded_for`](crate::node::context::Context::stranded_for).
+    pub(crate) fn find_stranded(&mut self) {
+        let layout = &self.context.config.layout;
+        let parents = layout.stranded.keys();
+        let used =
+            parents.filter(|it| self.replicas.get(it).is_some_and(Replica::may_have_changes));
+        let children = used.filter_map(|parent| layout.children_of_stranded(*parent));
+        self.context.stranded_for = BTreeSet::from_iter(children.flatten());
+    }
+
+    /// Answers a replica that should leave, if this node leads its group.
+    pub(crate) fn on_is_member(&mut self, from: NodeId, partition: PartitionId, disk: DiskId) {
+        let raft = self.replicas.get(&partition).and_then(Replica::raft);
+        if raft.is_some_and(|raft| raft.is_removed(replica_id(from, disk))) {
+            let removed = Message::Removed(partition);
+            self.services.send(from, removed);
+        }
+    }
+
+    /// Goes on with the deletions that a stop has interrupted. Their replicas have no log any more, so they were not opened.
+    pub(crate) fn resume_deletions(
+        &mut self,
+        clocks: ClockReading,
+        store: &impl Disk,
+    ) -> Result<(), StoreError> {
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+
+        for partition in store.partitions() {
+            if !self.replicas.contains_key(&partition) && Erasure::is_needed(partition, store)? {
+                let replica = Replica::deleting(partition, step);
+                self.replicas.insert(partition, replica);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the data of replicas that were removed long ago, or that an operator has given up.
+    pub(crate) fn delete_removed(&mut self, clocks: ClockReading) {
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        for replica in self.replicas.values_mut() {
+            replica.delete_if_removed(step);
+            replica.delete_if_state_is_lost(step);
+        }
+        let replicas = &mut self.replicas;
+        let deleted = replicas.extract_if(.., |_, replica| replica.is_deleted());
+        if deleted.count() > 0 {
+            // The layout may have changed meanwhile.
+            self.add_replicas(clocks);
+        }
+    }
+}

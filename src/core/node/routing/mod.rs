@@ -1,0 +1,566 @@
+//! Client requests: validating them, and passing them to the leader of their partition.
+
+mod client_reports;
+mod doubts;
+
+use crate::model::time::micros;
+use crate::node::Node;
+use crate::node::cluster::{Layout, METADATA};
+use crate::node::protocol::{
+    Answer, ClockReading, DiskSpace, Fenced, Forward, ProcessId, ReadClaim,
+};
+use crate::node::replica::Replica;
+use crate::node::requests::{Doubt, PAUSED_AFTER, Pending, ReplyTo};
+use crate::node::services::StepContext;
+use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
+use crate::state::WriteOp;
+use crate::{
+    Dependency, Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Timestamp,
+    Wall,
+};
+
+/// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
+const RELAY_AFTER: Duration = Duration::from_millis(500);
+
+impl Node {
+    /// A client of this node has sent a request.
+    pub(super) fn on_client_request(&mut self, clocks: ClockReading, pending: Pending) {
+        // During a pause, callers give up by themselves. What they have given up must be fenced before their next request is stamped.
+        if clocks.time.since(self.retried_at) > PAUSED_AFTER {
+            self.retry(clocks);
+        }
+        self.on_request(clocks, pending);
+    }
+
+    /// Another node has forwarded a request.
+    pub(super) fn on_forward(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        forward: Forward,
+        sent: Option<Timestamp>,
+    ) {
+        self.requests.on_received(from, forward.id);
+        let deadline = clocks
+            .time
+            .after(Duration::from_micros(forward.timeout_micros));
+        let reply_to = ReplyTo::Node(from, forward.id);
+        let region = self.context.config.layout.region;
+        let mut pending = Pending::new(reply_to, forward.request, clocks.time..deadline, region);
+        pending.may_forward = forward.may_forward;
+        pending.fence = forward.fence;
+        pending.sent = sent;
+
+        // A wrong clock must not get into the log.
+        let step = StepContext::new(clocks, &self.context, &mut self.services);
+        if sent > Some(step.timestamp_limit()) {
+            return pending.send(Answer::ClockAhead, &mut self.services.outputs);
+        }
+
+        // The request is for an earlier process. Its sender retries it elsewhere when it learns that this process has ended.
+        if forward
+            .process
+            .is_some_and(|meant| meant != self.context.config.process)
+        {
+            return pending.send(Answer::NotLeader(None), &mut self.services.outputs);
+        }
+        self.on_request(clocks, pending);
+    }
+
+    /// A process stops, and has received no request of this node after number `last`. Below cluster version 8, it does not say which it is.
+    pub(super) fn on_goodbye(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        process: Option<ProcessId>,
+        last: u64,
+    ) {
+        let is_exact =
+            process.is_some() || !Feature::Fences.is_in(self.context.config.layout.cluster_version);
+        let unhandled =
+            self.requests
+                .take_after(from, process, if is_exact { last } else { u64::MAX });
+        let current = self.context.report_of(from).map(|report| report.process);
+        if process
+            .zip(current)
+            .is_none_or(|(ended, current)| ended == current)
+        {
+            self.on_disconnected(clocks, from);
+        }
+        for pending in unhandled {
+            self.route(clocks, pending);
+        }
+    }
+
+    /// Validates a new request and routes it.
+    pub(super) fn on_request(&mut self, clocks: ClockReading, pending: Pending) {
+        if let Err(refusal) = self.validate(clocks, &pending) {
+            return pending.reply(Outcome::Refused(refusal), &mut self.services.outputs);
+        }
+        self.route(clocks, pending);
+    }
+
+    fn validate(&self, clocks: ClockReading, pending: &Pending) -> Result<(), Refusal> {
+        let request = &pending.request;
+        let layout = &self.context.config.layout;
+        let limits = &layout.limits;
+        if is_too_far_in_future(request, clocks.wall, layout) {
+            return Err(Refusal::SessionAhead);
+        }
+        if !layout.keyspaces.contains_key(&request.keyspace) && !layout.is_for_stranded(request) {
+            return Err(Refusal::NoKeyspace);
+        }
+        let partition = layout.partition_of(request);
+        let is_growth = matches!(request.operation, Operation::Growth(..));
+        // The home region leads a growth even if it does not have the keyspace.
+        let is_probe = pending.region != layout.region
+            && matches!(request.operation, Operation::AwaitReplication { .. });
+        if layout.members(partition).is_empty() && !is_growth && !is_probe {
+            return Err(Refusal::KeyspaceElsewhere);
+        }
+        let is_task = request.operation.is_task();
+        if (is_task || request.operation.may_write()) && is_task != partition.is_evaluated() {
+            return Err(Refusal::MergePolicy);
+        }
+        let has_tables = partition.kind() == KeyspaceKind::Tables;
+        if is_task && request.operation.table_task().is_some() != has_tables {
+            return Err(Refusal::MergePolicy);
+        }
+        // The evaluator checks what command batches change.
+        if request.operation.batch().is_none()
+            && pending.size() > Limits::STRONG_WRITE_BYTES_MAX
+            && layout.is_strong(request.keyspace)
+        {
+            return Err(Refusal::ValueSize);
+        }
+        let Some(write) = request.operation.write() else {
+            return Ok(());
+        };
+        if request.keyspace == METADATA {
+            return Ok(());
+        }
+        if write.op.elements() > limits.parts_max {
+            return Err(Refusal::TooManyParts);
+        }
+        let name_bytes_max = write.op.name_bytes_max(limits.key_bytes_max);
+        let is_name = |name: &bytes::Bytes| (1..=name_bytes_max).contains(&name.len());
+        let is_value = |value: &bytes::Bytes| value.len() <= limits.value_bytes_max;
+        let (names_fit, values_fit) = match &write.op {
+            WriteOp::Put { value, .. } => (true, is_value(value)),
+            WriteOp::PutSiblings { values, .. } => (true, values.iter().all(is_value)),
+            WriteOp::ChangeSet { add, remove } => (add.iter().chain(remove).all(is_name), true),
+            WriteOp::ChangeMap { put, add, remove } => {
+                let put_names = put.iter().map(|(name, _)| name);
+                let add_names = add.iter().map(|(name, _)| name);
+                (
+                    put_names.chain(add_names).chain(remove).all(is_name),
+                    put.iter().all(|(_, value)| is_value(value)),
+                )
+            }
+            WriteOp::Delete { .. }
+            | WriteOp::Add(_)
+            | WriteOp::ResetCounter
+            | WriteOp::Clear(_)
+            | WriteOp::Change(_)
+            | WriteOp::Update(_)
+            | WriteOp::LifecycleUpdate(..)
+            | WriteOp::CausalUpdate(..)
+            | WriteOp::Edit(_)
+            | WriteOp::Tables(_)
+            | WriteOp::SetCounter(..)
+            | WriteOp::Flush(_) => (true, true),
+        };
+        if !names_fit || !is_name(&write.key) {
+            return Err(Refusal::KeySize);
+        }
+        if !values_fit {
+            return Err(Refusal::ValueSize);
+        }
+        if write.condition.is_some() && layout.consistency(request) == Consistency::AllRegions {
+            return Err(Refusal::Consistency);
+        }
+        Ok(())
+    }
+
+    /// Passes a request to this node's replica if that can serve it. Otherwise forwards it to another node.
+    pub(super) fn route(&mut self, clocks: ClockReading, mut pending: Pending) {
+        let partition = self.context.config.layout.partition_of(&pending.request);
+        let Layout { me, region, .. } = self.context.config.layout;
+        if pending.is_abandoned(clocks.time) {
+            return pending.time_out(region, &mut self.services.outputs);
+        }
+        if let Some(refusal) =
+            pending.refusal_if_closed(partition, &self.context.config.layout, true)
+        {
+            return pending.reply(refusal, &mut self.services.outputs);
+        }
+        if pending.region != region {
+            return self.forward_to_region(clocks, partition, pending);
+        }
+        self.dirty.insert(partition);
+        pending.claim = None;
+        self.stamp(partition, &mut pending);
+        let replica = self.replicas.get_mut(&partition).zip(pending.fence);
+        if let Some(Err(fenced)) =
+            replica.map(|(replica, fence)| replica.admit(fence, pending.sent))
+        {
+            return self.on_fenced(clocks, pending, fenced);
+        }
+        // Only the leader knows what other regions have.
+        let needs_leader = pending.is_write()
+            || pending.request.fresh_as_of.is_some()
+            || pending.request.operation.is_task()
+            || matches!(pending.request.operation, Operation::StopWaiting(..));
+        let consistency = self.context.config.layout.consistency(&pending.request);
+        let is_eventual = !needs_leader && consistency == Consistency::Eventual;
+        if let Some(replica) = self.replicas.get_mut(&partition) {
+            let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+            let request = &pending.request;
+            if is_eventual && replica.can_answer(request, &self.context) {
+                if replica.parks_read(&self.context) {
+                    return self.requests.park(pending);
+                }
+
+                let now = Wall(step.timestamp().micros);
+                return replica.read_local(now, pending, step);
+            }
+            // The cluster's metadata is small, and a change of the topology may bring space.
+            let needs_space = request.keyspace != METADATA
+                && (request.operation.write()).is_some_and(|write| !write.op.frees_space());
+            let is_space_low = self.context.disk_space >= DiskSpace::Low;
+            if is_space_low && needs_space && replica.leader() == Some(me) {
+                return pending.fail(Unavailable::DiskFull, &mut step.services.outputs);
+            }
+            match replica.submit(pending, step) {
+                None => return,
+                Some(returned) => pending = returned,
+            }
+        }
+        let leader = match self.own_replica(partition) {
+            Some(replica) => replica.leader(),
+            None => self.leaders.get(&(region, partition)).copied(),
+        };
+        let leader = leader.filter(|leader| *leader != me);
+        let is_reachable = |node: &NodeId| self.context.is_reachable(*node, clocks.time);
+        if let ReplyTo::Node(..) = pending.reply_to {
+            return match leader.filter(|leader| pending.may_forward && is_reachable(leader)) {
+                Some(leader) => self.forward(clocks, leader, false, pending),
+                None => pending.send(Answer::NotLeader(leader), &mut self.services.outputs),
+            };
+        }
+        let near = is_eventual.then(|| self.near_replica(clocks, partition));
+        let relay = || self.find_relay(clocks, partition, leader);
+        if let Some(relay) = near.flatten().or_else(relay) {
+            return self.forward(clocks, relay, true, pending);
+        }
+        // A node without a replica asks any replica, and learns from it who leads.
+        let any_replica = || {
+            let has_none = self.own_replica(partition).is_none();
+            // A child that waits for its copier says that it has no leader.
+            let is_growth = matches!(pending.request.operation, Operation::Growth(..));
+            let mut members = self
+                .context
+                .config
+                .layout
+                .members(partition)
+                .iter()
+                .copied();
+            let any = || members.find(|it| is_growth && is_reachable(it));
+            has_none.then(|| self.replica_with_leader(clocks, partition).or_else(any))?
+        };
+        match leader.filter(is_reachable).or_else(any_replica) {
+            Some(node) => self.forward(clocks, node, false, pending),
+            None => self.requests.park(pending),
+        }
+    }
+
+    /// Gives the request of a client of this node its fence, if it may write or is for the evaluator.
+    fn stamp(&mut self, partition: PartitionId, pending: &mut Pending) {
+        let layout = &self.context.config.layout;
+        if matches!(pending.reply_to, ReplyTo::Client(_))
+            && Feature::Fences.is_in(layout.cluster_version)
+            && pending.region == layout.region
+            && (pending.is_write() || pending.request.operation.is_task())
+        {
+            let term = self.own_replica(partition).and_then(Replica::leader_term);
+            pending.fence = Some(self.fences.stamp(partition, term));
+            pending.sent = None;
+        }
+    }
+
+    /// A leader has refused the fence of a request, which had no effect.
+    fn on_fenced(&mut self, clocks: ClockReading, mut pending: Pending, fenced: Fenced) {
+        if let ReplyTo::Node(..) = pending.reply_to {
+            return pending.send(Answer::Fenced(fenced), &mut self.services.outputs);
+        }
+        let partition = self.context.config.layout.partition_of(&pending.request);
+        self.fences.on_refused(partition, fenced);
+        let refused = pending.fence;
+        self.stamp(partition, &mut pending);
+        // The same fence would be refused again at once, in a loop.
+        if pending.fence == refused || pending.deadline_at_leader() <= clocks.time {
+            self.requests.park(pending);
+        } else {
+            self.route(clocks, pending);
+        }
+    }
+
+    fn forward_to_region(
+        &mut self,
+        clocks: ClockReading,
+        partition: PartitionId,
+        mut pending: Pending,
+    ) {
+        // A fence holds only for the Raft group of this region.
+        pending.fence = None;
+        pending.sent = None;
+        let replicas = self
+            .context
+            .config
+            .layout
+            .replicas(partition, pending.region);
+        if replicas.is_empty() {
+            return pending.fail(Unavailable::Region, &mut self.services.outputs);
+        }
+        // Without a connection the request would be lost, and nobody would send it again.
+        let is_connected = |node: &NodeId| self.context.connected.contains(node);
+        let connected: Vec<NodeId> = replicas.iter().copied().filter(is_connected).collect();
+        let leader = self.leaders.get(&(pending.region, partition)).copied();
+        let leader = leader.filter(is_connected);
+        match leader.or_else(|| self.requests.alternate(&connected)) {
+            Some(node) => self.forward(clocks, node, false, pending),
+            None => self.requests.park(pending),
+        }
+    }
+
+    /// The replica here, unless it is about to be deleted: its group may go on without it.
+    fn own_replica(&self, partition: PartitionId) -> Option<&Replica> {
+        let replica = self.replicas.get(&partition);
+        replica.filter(|_| self.context.config.layout.is_own(partition))
+    }
+
+    /// If this node has no replica of a strong partition: one in its region. The leader may be far away.
+    fn near_replica(&self, clocks: ClockReading, partition: PartitionId) -> Option<NodeId> {
+        let layout = &self.context.config.layout;
+        let is_near =
+            |node: &NodeId| layout.is_near(*node) && self.context.is_reachable(*node, clocks.time);
+        let mut replicas = layout.replicas(partition, RegionId::ALL).iter().copied();
+        replicas.find(is_near).filter(|_| !layout.is_own(partition))
+    }
+
+    /// If this node cannot reach a partition's leader, finds another replica that can.
+    fn find_relay(
+        &self,
+        clocks: ClockReading,
+        partition: PartitionId,
+        leader: Option<NodeId>,
+    ) -> Option<NodeId> {
+        let is_cut_off = match self.own_replica(partition) {
+            Some(replica) => {
+                clocks.time.since(replica.leaderless_since()) > RELAY_AFTER
+                    || leader.is_some_and(|leader| self.context.is_deaf(leader))
+            }
+            None => leader.is_some_and(|leader| !self.context.is_reachable(leader, clocks.time)),
+        };
+        is_cut_off.then(|| self.replica_with_leader(clocks, partition))?
+    }
+
+    /// Another node whose replica knows a leader.
+    pub(super) fn replica_with_leader(
+        &self,
+        clocks: ClockReading,
+        partition: PartitionId,
+    ) -> Option<NodeId> {
+        let layout = &self.context.config.layout;
+        let has_leader = |node: &NodeId| {
+            let neighbour = self.context.neighbours.get(node);
+            self.context.is_reachable(*node, clocks.time)
+                && neighbour.is_some_and(|neighbour| !neighbour.leaderless.contains(&partition))
+        };
+        layout.members(partition).iter().copied().find(has_leader)
+    }
+
+    fn forward(
+        &mut self,
+        clocks: ClockReading,
+        to: NodeId,
+        may_forward: bool,
+        mut pending: Pending,
+    ) {
+        if matches!(pending.reply_to, ReplyTo::Client(_))
+            && Feature::Traces.is_in(self.context.config.layout.cluster_version)
+            && pending.fence.is_some()
+            && !pending.is_clock_ahead
+        {
+            pending.sent = Some(self.services.timestamp(clocks));
+        }
+
+        let message = self
+            .requests
+            .forward(clocks.time, to, may_forward, pending, &self.context);
+        self.services.outputs.push(message);
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        id: u64,
+        answer: Answer,
+    ) {
+        if answer == Answer::Waiting {
+            if let Some(pending) = self.requests.on_waiting(id) {
+                pending.announce_waiting(&mut self.services.outputs);
+            }
+            return;
+        }
+        let Some(forwarded) = self.requests.take(id) else {
+            return;
+        };
+        if let (ReplyTo::Trace(write), Answer::Done(verdict)) =
+            (forwarded.pending.reply_to, &answer)
+        {
+            return self.services.verdicts.push((write, verdict.clone()));
+        }
+
+        // A relay has abandoned the request. If a leader says so, it has begun it, and a fence would only send all queued ones back.
+        if forwarded.is_relayed && matches!(answer, Answer::Done(Outcome::Unknown)) {
+            return self.on_doubt(clocks, id, forwarded, Doubt::Gone);
+        }
+
+        let mut pending = forwarded.pending;
+        let partition = self.context.config.layout.partition_of(&pending.request);
+        match answer {
+            Answer::Fenced(fenced) => self.on_fenced(clocks, pending, fenced),
+            Answer::Waiting => {}
+            Answer::ClockAhead if matches!(pending.reply_to, ReplyTo::Client(_)) => {
+                pending.is_clock_ahead = true;
+                self.route(clocks, pending);
+            }
+            Answer::ClockAhead => pending.send(answer, &mut self.services.outputs),
+            Answer::Done(outcome) => {
+                if let (ReplyTo::IncomingWait(partition, wait), Outcome::Replicated(applied)) =
+                    (pending.reply_to, &outcome)
+                    && let Some(replica) = self.replicas.get_mut(&partition)
+                {
+                    self.dirty.insert(partition);
+                    replica.on_region_version_vector(wait, pending.region, applied);
+                }
+                pending.reply(outcome, &mut self.services.outputs);
+            }
+            Answer::Timed(outcome, times) => {
+                let times = times.with_forwarding(pending.arrived, forwarded.at, clocks.time);
+                let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+                step.reply_timed(pending, outcome, times);
+            }
+            Answer::Unconfirmed(outcome, claim) => {
+                if self.confirm(clocks, partition, claim) {
+                    pending.reply(outcome, &mut self.services.outputs);
+                } else {
+                    self.on_not_leader(clocks, from, None, pending);
+                }
+            }
+            Answer::NotLeader(leader) => self.on_not_leader(clocks, from, leader, pending),
+        }
+    }
+
+    /// Whether the replica here still follows the leader that has answered a read.
+    fn confirm(&mut self, clocks: ClockReading, partition: PartitionId, claim: ReadClaim) -> bool {
+        // Its next vote carries this time to the next leader, for which expired values then stay expired.
+        self.services.see_timestamp(clocks, claim.clock);
+
+        let raft = self.replicas.get(&partition).and_then(Replica::raft);
+        raft.is_some_and(|raft| raft.confirms(claim.leadership))
+    }
+
+    /// A request has reached a node that does not lead. Nothing was appended, so it is safe to try again.
+    fn on_not_leader(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        leader: Option<NodeId>,
+        mut pending: Pending,
+    ) {
+        let partition = self.context.config.layout.partition_of(&pending.request);
+        let group = (pending.region, partition);
+        match leader {
+            Some(leader) => self.leaders.insert(group, leader),
+            None => self.leaders.remove(&group),
+        };
+
+        let layout = &self.context.config.layout;
+        let is_here = pending.region == layout.region;
+        let own_replica = self.own_replica(partition).filter(|_| is_here);
+        if own_replica.is_some_and(Replica::is_leader) {
+            return self.route(clocks, pending);
+        }
+
+        // Do not use a relay here: it could refuse the request at once, and the two nodes would repeat this in a loop.
+        let next = own_replica.and_then(Replica::leader).or(leader);
+        let is_reachable = |next: &NodeId| {
+            *next != from && (!is_here || self.context.is_reachable(*next, clocks.time))
+        };
+        let next = next.filter(is_reachable);
+        self.stamp(partition, &mut pending);
+        match next {
+            Some(next) => self.forward(clocks, next, false, pending),
+            None => self.requests.park(pending),
+        }
+    }
+
+    /// Routes the requests that wait for this partition's leader.
+    pub(super) fn route_parked(&mut self, partition: PartitionId) {
+        let layout = &self.context.config.layout;
+        let waits = |pending: &Pending| layout.partition_of(&pending.request) == partition;
+        let waiting = self.requests.take_parked(waits);
+        self.services.to_route.extend(waiting);
+    }
+
+    /// Retries the requests for which no leader was known, and answers those whose deadline has passed.
+    pub(super) fn retry(&mut self, clocks: ClockReading) {
+        self.retried_at = clocks.time;
+        let own = self.context.config.layout.region;
+        let failover_delay = self.context.failover_delay();
+
+        let mut retried = self.requests.take_parked(|_| true);
+        for replica in self.replicas.values_mut() {
+            replica.expire(clocks.time, failover_delay, &mut self.services.outputs);
+            retried.extend(replica.take_unserved(&self.context));
+        }
+        for pending in retried {
+            if pending.deadline_in_failover(failover_delay) <= clocks.time {
+                pending.time_out(own, &mut self.services.outputs);
+            } else {
+                self.route(clocks, pending);
+            }
+        }
+        let is_reachable = |node| self.context.is_reachable(node, clocks.time);
+        for late in self
+            .requests
+            .take_late(clocks.time, own, failover_delay, is_reachable)
+        {
+            if let Some(read) = self.on_unanswered(late) {
+                read.time_out(own, &mut self.services.outputs);
+            }
+        }
+    }
+}
+
+/// Whether a request names a timestamp that is further ahead of the clock than `max_offset`, and must wait for it or follow it.
+///
+/// After a clock error, the timestamps of a region stay ahead. A session that has seen them here waits for nothing.
+fn is_too_far_in_future(request: &Request, wall: Wall, layout: &Layout) -> bool {
+    let limit = wall.0.saturating_add(micros(layout.limits.max_offset));
+    let operation = &request.operation;
+    let after = if let Operation::AwaitReplication { after, .. } = operation {
+        Some(*after)
+    } else {
+        operation.write().map(|write| write.after)
+    };
+    let is_here = |seen: &Dependency| {
+        [layout.region, RegionId::ALL].contains(&seen.origin) || seen.at == layout.region
+    };
+    let elsewhere = request.session.dependencies().filter(|seen| !is_here(seen));
+    let mut named = elsewhere.map(|seen| seen.timestamp).chain(after);
+    named.any(|timestamp| timestamp.micros > limit)
+}

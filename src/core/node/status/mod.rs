@@ -1,0 +1,14 @@
+//! What a node shows to operators, in status pages, metrics and warnings.
+
+mod contention;
+mod handicaps;
+mod stages;
+mod view;
+
+pub use contention::{Contention, ContentionView, Harm, RecentClaims};
+pub use handicaps::{Handicap, HandicapReport};
+pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
+pub use view::{CatchUpStage, CatchUpView, FlowView, MissingState, RegionView, RestartCause, View};
+
+pub(super) use handicaps::Handicaps;
+pub(super) use stages::EntryTimes;
