@@ -62,5 +62,5 @@ pub use message::{
     Body, ElectionPhase, Entry, HardState, LogIndex, Message, Payload, Position, ReplicaId, Term,
 };
 pub use progress::{Progress, ProgressState};
-pub use raft::{Config, Persist, Raft, Ready, Saved, WriteId};
+pub use raft::{Config, ELECTION_TICKS, Persist, Raft, Ready, Saved, WriteId};
 pub use read::{LeaderClaim, PendingRead, ReadState};

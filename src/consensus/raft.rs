@@ -44,12 +44,15 @@ pub struct Config {
     pub now: u64,
 }
 
+/// The default of [`Config::election_ticks`].
+pub const ELECTION_TICKS: u64 = 5;
+
 impl Default for Config {
     /// For ticks of 100 ms: heartbeats every 200 ms, elections after 0.4 to 0.5 s.
     fn default() -> Self {
         Self {
             heartbeat_ticks: 2,
-            election_ticks: 5,
+            election_ticks: ELECTION_TICKS,
             max_message_bytes: 1 << 20,
             max_in_flight_bytes: 4 << 20,
             max_uncommitted_bytes: 16 << 20,

@@ -11,9 +11,8 @@ use crate::failure::Failure;
 use crate::scripts::{ScriptStatements, Scripts};
 use crate::slots::Slots;
 
-/// How long an attempt waits for a leader. Jedis has the shortest client timeout, two seconds, and closes the connection unless it gets
-/// a reply or an error by then.
-pub const TIMEOUT: Duration = Duration::from_millis(1900);
+/// How long an attempt waits for a leader.
+pub const TIMEOUT: Duration = sterna_core::node::COMMAND_TIMEOUT;
 
 /// A command batch in progress, driven by a [`Dispatcher`](crate::Dispatcher). It ends when a prefix of its statements is answered.
 #[derive(Debug)]

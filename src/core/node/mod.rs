@@ -17,6 +17,7 @@ mod status;
 mod store;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +52,7 @@ pub use store::{
     Applied, Applier, ChunkRead, EndedTerm, Query, QueryAnswer, SnapshotCursor, SnapshotItem,
     SnapshotRest, StoreOp, StoredPartition, SyncId, answer, encode, snapshot_chunk,
 };
+pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 
 use cluster::{GroupTuning, LeaderHints};
 use context::{Context, Neighbour};
@@ -59,14 +61,8 @@ use replica::{Replica, SnapshotChunk};
 use requests::{Pending, ReplyTo, Requests};
 use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
 use status::Handicaps;
+use timing::{FAR_HELLO_TICKS, HELLO_TICKS};
 
-/// The interval of [`Input::Tick`], and the tick of Raft.
-pub const TICK: Duration = Duration::from_millis(100);
-/// How often a node sends [`Message::Hello`] to the others of its region, in ticks. As often as heartbeats, so that both share
-/// packets.
-const HELLO_TICKS: u64 = 2;
-/// The interval of [`Message::Hello`] to other regions, in ticks, on a node that [only follows](Node::only_follows).
-const FAR_HELLO_TICKS: u64 = 4;
 /// How often missing partitions are reported, in ticks.
 const MISSING_TICKS: u64 = 600;
 /// How often clocks are compared, in ticks.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
-use sterna_core::node::{Layout, METADATA, View};
+use sterna_core::node::{CALLER_GRACE, Layout, METADATA, View};
 use sterna_core::{
     CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, RegionId,
     Request, Time, Unavailable, Wall,
@@ -31,8 +31,6 @@ use super::ready::{DiskShortage, NotReady};
 use super::sizes::SizeEstimates;
 use super::trackers::Trackers;
 
-/// How long a call waits after its deadline for the event loop to answer.
-const GRACE: Duration = Duration::from_secs(1);
 /// Replaces `requests_max` for the cluster's metadata. Otherwise clients could use up a low limit, and keep its correction out.
 const METADATA_REQUESTS_MAX: usize = 1_024;
 
@@ -191,7 +189,7 @@ impl NodeState {
 }
 
 impl Handle {
-    /// Executes a request. Returns at the latest [`GRACE`] after the timeout, and the time that a leader may add to it.
+    /// Executes a request. Returns at the latest [`CALLER_GRACE`] after the timeout, and the time that a leader may add to it.
     pub fn call(&self, request: Request, timeout: Duration) -> impl Future<Output = Outcome> {
         self.call_for(None, request, timeout)
     }
@@ -231,7 +229,7 @@ impl Handle {
             self.shared.founding.on_write(deadline);
         }
 
-        let longest = timeout + request.operation.grace() + GRACE;
+        let longest = timeout + request.operation.grace() + CALLER_GRACE;
         let (reply, answer) = oneshot::channel();
         let call = Call {
             request,

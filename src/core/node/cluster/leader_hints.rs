@@ -6,12 +6,8 @@ use std::collections::BTreeMap;
 
 use sterna_consensus::Term;
 
+use crate::node::timing::{LEADER_HINT_LIFE, STEADY_AFTER};
 use crate::{Duration, NodeId, PartitionId, Time};
-
-/// A hint expires this long after its last renewal.
-const VALID_FOR: Duration = Duration::from_millis(700);
-/// Clients are sent to a leader that has led for this long. By then its own endpoint knows that, and does not send them back.
-const STEADY_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct LeaderHint {
@@ -23,7 +19,7 @@ struct LeaderHint {
 
 impl LeaderHint {
     fn is_valid(&self, now: Time) -> bool {
-        now.since(self.last_at) < VALID_FOR
+        now.since(self.last_at) < LEADER_HINT_LIFE
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::layout::Layout;
 use crate::evaluation::EFFECTS_BYTES_MAX;
+use crate::node::timing::FAR_ELECTION_FACTOR;
 use crate::{Duration, Limits, PartitionId};
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl GroupTuning {
     /// For a strong keyspace: links of 100 Mbit/s or more, with round trips below 400 ms. The times are not measured, because the
     /// replicas would measure different ones.
     const FAR: Self = Self {
-        election_factor: 2,
+        election_factor: FAR_ELECTION_FACTOR,
         entry_bytes_full: 256 << 10,
         frame_bytes_full: 256 << 10,
         sharing_max: 16,

@@ -12,6 +12,7 @@ use crate::node::cluster::{
     DiskDelay, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of, replica_id,
 };
 use crate::node::protocol::{ClockReading, DiskSpace, NodeReport, ProcessId};
+use crate::node::timing::{FAR_NODE_TIMEOUT, NODE_TIMEOUT, UNHEARD_LIFE};
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
 
@@ -31,13 +32,6 @@ const SYNCS_PER_FAILOVER: u32 = 8;
 pub const WINDOW_BYTES_MIN: usize = 128 << 10;
 /// The default for [`NodeConfig::delete_after`]. The undoing of a drop relies on it.
 pub const DELETE_AFTER: Duration = Duration::from_hours(1);
-/// A node that has sent nothing for this long gets no requests, even if its connection is open: its process may be
-/// frozen. This is noticed at the next tick, early enough for a client that waits 0.6 s.
-pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(450);
-/// Replaces [`NODE_TIMEOUT`] for a node in another region.
-const FAR_NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A neighbour hears this node again if it has sent other messages for this long without saying that it does not.
-const UNHEARD_LIFE: Duration = Duration::from_millis(250);
 /// A node that has run for this many ticks uses the clocks of its region, even if it has heard from no other region.
 const CLOCK_UNKNOWN_TICKS: u64 = 30;
 

@@ -1,10 +1,11 @@
 //! The node's part in the archives of its Raft logs: it exchanges the positions of the replicas, and keeps all archives within a budget.
 
+use crate::node::Node;
 use crate::node::protocol::{ClockReading, LogPosition, Message, Output};
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::node::store::StoreOp;
-use crate::node::{HELLO_TICKS, Node};
+use crate::node::timing::HELLO_TICKS;
 use crate::{ArchiveOp, NodeId, PartitionId, SegmentId, Time};
 
 /// Positions that have not changed are repeated after so many ticks, because a message may be lost.

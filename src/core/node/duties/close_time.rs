@@ -1,7 +1,8 @@
 //! Tells the replicas and the other nodes of the region when to close time (`services/closing.rs`).
 
+use crate::node::Node;
 use crate::node::protocol::{ClockReading, Message};
-use crate::node::{Node, TICK};
+use crate::node::timing::TICK;
 use crate::{Duration, KeyspaceId, Timestamp};
 
 /// A keyspace closes the timestamps of other keyspaces this often.

@@ -8,18 +8,14 @@ use sterna_consensus::Term;
 use super::observe::ISOLATED_TICKS;
 use crate::node::Node;
 use crate::node::cluster::{DiskReading, replica_id};
-use crate::node::context::{NODE_TIMEOUT, Neighbour, NodeConfig};
+use crate::node::context::{Neighbour, NodeConfig};
 use crate::node::protocol::{ClockReading, Message, NodeReport, Output, Report};
 use crate::node::replica::Replica;
 use crate::node::requests::Doubt;
 use crate::node::services::StepContext;
+use crate::node::timing::{GREETING_LIFE, NODE_TIMEOUT, STEP_GAP_MAX};
 use crate::replicate::RegionMessage;
-use crate::{Duration, Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
-
-/// A neighbour that has not repeated its [`Message::DiskDelay`] for this long has a quick disk again.
-const DISK_DELAY_LIFE: Duration = Duration::from_secs(1);
-/// A node gets a tick more often than this, unless its process is paused.
-const STEP_GAP_MAX: Duration = Duration::from_millis(150);
+use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
 
 impl Node {
     /// Greets the nodes of this region, and perhaps those of the others.
@@ -107,7 +103,7 @@ impl Node {
         // The age counts until the neighbour was last heard, because a pause does not make its disk quick.
         context.disk_delays.retain(|node, (at, _)| {
             let neighbour = context.neighbours.get(node);
-            neighbour.is_some_and(|it| it.heard_at.since(*at) < DISK_DELAY_LIFE)
+            neighbour.is_some_and(|it| it.heard_at.since(*at) < GREETING_LIFE)
         });
 
         let mut nodes = context.neighbours.keys();

@@ -31,6 +31,7 @@ use crate::node::protocol::{Attempt, Fence, Fenced, LogPosition, Output, Report,
 use crate::node::requests::{Pending, ReplyTo, SEND_AGAIN};
 use crate::node::services::StepContext;
 use crate::node::store::{Applied, Query, StoreOp, encode};
+use crate::node::timing::FIRST_LEADER_TICKS;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::{Command, Rules, State, Written};
@@ -62,8 +63,6 @@ use snapshot::send::SnapshotSends;
 use tracking::expiries::Expiries;
 use writes::Writes;
 
-/// After a start, `eventual` reads wait this many ticks for a leader, who says which entries of the log are committed.
-const FIRST_LEADER_TICKS: u64 = 10;
 /// The timeouts of Raft follow syncs up to this time. A longer one was rather a stall than the speed of the disk.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 

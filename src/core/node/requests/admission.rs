@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::pending::Pending;
 use super::shedding::Shedding;
-use crate::node::TICK;
+use crate::node::timing::TICK;
 use crate::{Duration, KeyspaceId, PartitionId, Time};
 
 /// The target for the time from a proposal until it is applied, on disks without latency.

@@ -9,5 +9,5 @@ mod table;
 pub(super) use admission::Admission;
 #[cfg(test)]
 pub(super) use hang_ups::HANG_UPS_MIN;
-pub(super) use pending::{PAUSED_AFTER, Pending, ReplyTo, SEND_AGAIN};
+pub(super) use pending::{Pending, ReplyTo, SEND_AGAIN};
 pub(super) use table::{Doubt, Forwarded, Requests};

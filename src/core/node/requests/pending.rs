@@ -10,16 +10,11 @@ use crate::node::protocol::{
     Answer, Attempt, ClientStatus, Fence, Message, Output, ReadClaim, RequestId,
 };
 use crate::node::status::{EntryTimes, WriteTimes};
+use crate::node::timing::{FAILOVER_TIME_MIN, PAUSED_AFTER, URGENT_WITHIN};
 use crate::request::{Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::Write;
 use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
-/// Deadlines are checked at each tick. If one has passed for longer than this, the process has been paused.
-pub(crate) const PAUSED_AFTER: Duration = Duration::from_millis(400);
-/// A request with more time than this can wait a little longer.
-const URGENT_WITHIN: Duration = Duration::from_millis(400);
-/// A Redis command may have waited at a busy leader beyond its deadline. It still gets this long for an election and a trace.
-const FAILOVER_TIME_MIN: Duration = Duration::from_millis(1_300);
 /// A commit waits for the running sync, and then for its own.
 const SYNCS_PER_COMMIT: u32 = 2;
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::hang_ups::Patience;
 use super::pending::Pending;
-use crate::node::TICK;
+use crate::node::timing::TICK;
 use crate::{Duration, KeyspaceId, Time};
 
 /// The queue may take this share of the timeout to drain.

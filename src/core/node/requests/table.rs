@@ -7,10 +7,8 @@ use super::pending::Pending;
 use crate::model::time::micros;
 use crate::node::context::{Context, NodeConfig};
 use crate::node::protocol::{ClockReading, Forward, Message, Output, ProcessId};
+use crate::node::timing::ANSWER_GRACE;
 use crate::{Duration, Feature, NodeId, RegionId, Time};
-
-/// How long after its deadline a forwarded request may still be answered.
-const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
 /// Why the answer to a forwarded request may not come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -10,17 +10,15 @@ use crate::node::protocol::{
     Answer, ClockReading, DiskSpace, Fenced, Forward, ProcessId, ReadClaim,
 };
 use crate::node::replica::Replica;
-use crate::node::requests::{Doubt, PAUSED_AFTER, Pending, ReplyTo};
+use crate::node::requests::{Doubt, Pending, ReplyTo};
 use crate::node::services::StepContext;
+use crate::node::timing::{PAUSED_AFTER, RELAY_AFTER};
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::WriteOp;
 use crate::{
     Dependency, Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Timestamp,
     Wall,
 };
-
-/// If a node cannot reach a leader for this long, it sends requests through another replica. Most elections take less.
-const RELAY_AFTER: Duration = Duration::from_millis(500);
 
 impl Node {
     /// A client of this node has sent a request.

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::timing::GREETING_LIFE;
 use crate::{Duration, KeyspaceId, NodeId, Time};
 
-/// A neighbour repeats its report within this time, unless it has nothing to report.
-const REPORT_LIFE: Duration = Duration::from_secs(1);
 /// A return is over when no keyspace has been behind for this long.
 const RETURN_ENDS_AFTER: Duration = Duration::from_secs(10);
 
@@ -86,14 +85,14 @@ impl Handicaps {
         is_away: bool,
     ) {
         self.reported
-            .retain(|_, (at, _)| now.since(*at) < REPORT_LIFE);
+            .retain(|_, (at, _)| now.since(*at) < GREETING_LIFE);
         self.own.keyspaces = worst(own);
 
         // The neighbours need a moment to say whether they were paused, too.
         let is_away = is_away
             || self
                 .resumed_at
-                .is_some_and(|at| now.since(at) < REPORT_LIFE);
+                .is_some_and(|at| now.since(at) < GREETING_LIFE);
         if is_away || self.of_region().values().any(|it| *it == Handicap::Behind) {
             self.behind_at = now;
         }

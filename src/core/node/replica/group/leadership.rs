@@ -9,15 +9,11 @@ use crate::node::cluster::{node_of, replica_id};
 use crate::node::context::Context;
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
+use crate::node::timing::{STABLE_AFTER, SUCCESSOR_WITHIN};
 use crate::{Duration, NodeId, RegionId, Time};
 
-/// A node must be up for this long before it is given leaderships. And the leader of a strong partition leads for this long before it
-/// hands over, so that clients do not wait for an election and a transfer in a row.
-const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// The pause after a failed transfer of a strong partition to a region. That region may reach the leader, but no majority.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
-/// After it has begun to hand over, a replica keeps its commands for this long, unless it learns who leads.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a replica remembers about its leaderships.
 #[derive(Debug, Default)]

@@ -14,15 +14,14 @@ use crate::node::protocol::{Message, Report};
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::node::store::{Applied, encode};
+use crate::node::timing::QUORUM_LOST_AFTER;
 use crate::state::Command;
-use crate::{Duration, Feature, PartitionId, Time};
+use crate::{Feature, PartitionId, Time};
 
 use super::leaving::Leaving;
 
 /// A follower that lacks fewer log entries than this has caught up. Writes wait for the rest if it becomes the leader.
 const LAG_MAX: u64 = 100;
-/// A group may have lost its quorum after this long without a leader.
-const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether a follower has answered this leader, and has almost the whole log on disk.
