@@ -95,6 +95,40 @@ pub(crate) fn wrong_imports_within(package: &str) -> Vec<String> {
     wrong
 }
 
+/// An error for each import between the folders of the node that their table forbids. The root counts as the module `Node`, and
+/// what it exports again must be imported from the folder that has it.
+pub(crate) fn wrong_imports_in_node() -> Vec<String> {
+    let layers = Layers::read("src/core/node");
+    let mut wrong = Vec::new();
+
+    for mut source in sources("src/core/node") {
+        let path = source.path.clone();
+        source.path = path.replacen("src/core/node", "src", 1);
+        source.code = source
+            .code
+            .replace("crate::", "core::")
+            .replace("core::node::", "crate::");
+
+        let module = match source.module() {
+            None | Some("mod" | "tests") => continue,
+            Some(module) => module,
+        };
+        if layers.module(module).is_none() {
+            wrong.push(format!(
+                "{path}: `{module}` has no layer: add it to ARCHITECTURE.md"
+            ));
+        }
+        for (line, name) in source.imports(&|name| layers.module(name).is_some()) {
+            if !layers.may_import(module, &name) {
+                wrong.push(format!(
+                    "{path}:{line}: `{module}` may not import `{name}` (layers in ARCHITECTURE.md)"
+                ));
+            }
+        }
+    }
+    wrong
+}
+
 /// The names that the root of a package exports, each with the module that has it.
 fn reexports(root: &str) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();

@@ -92,6 +92,11 @@ fn the_core_and_the_server_keep_their_own_layers() {
     );
 }
 
+#[test]
+fn the_folders_of_the_node_keep_their_layers() {
+    check(&layers::wrong_imports_in_node());
+}
+
 /// Otherwise each edit of a command would rebuild the server.
 #[test]
 fn only_the_tests_of_the_server_use_commands() {
