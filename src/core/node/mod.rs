@@ -56,9 +56,9 @@ pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 
 use cluster::{GroupTuning, LeaderHints};
 use context::{Context, Neighbour};
-use protocol::{Outbox, OwnFences};
+use protocol::Outbox;
 use replica::{Replica, SnapshotChunk};
-use requests::{Pending, ReplyTo, Requests};
+use requests::{Pending, ReplyTo};
 use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
 use status::Handicaps;
 use timing::{FAR_HELLO_TICKS, HELLO_TICKS};
@@ -77,8 +77,6 @@ pub struct Node {
     /// Partitions with changes since the last [`Node::flush`].
     dirty: BTreeSet<PartitionId>,
     group_commit: GroupCommit,
-    requests: Requests,
-    fences: OwnFences,
     /// The last known leader of each partition, in each region.
     leaders: BTreeMap<(RegionId, PartitionId), NodeId>,
     leader_hints: LeaderHints,
@@ -116,16 +114,13 @@ impl Node {
         }));
         let own: Vec<PartitionId> = own.into_iter().collect();
         let (applier, stored) = Applier::open(config.layout.partitions, &own, store)?;
-        let layout = &config.layout;
-        let services = Services::new(clocks.time, &config);
+        let services = Services::new(clocks, &config);
         let mut node = Self {
-            fences: OwnFences::new(layout.me, config.process),
             context: Context::new(clocks, config),
             services,
             replicas: BTreeMap::new(),
             dirty: BTreeSet::new(),
             group_commit: GroupCommit::new(clocks.time),
-            requests: Requests::new(clocks),
             leaders: BTreeMap::new(),
             leader_hints: LeaderHints::default(),
             handicaps: Handicaps::new(clocks.time),
@@ -230,8 +225,8 @@ impl Node {
                 });
             }
             Input::Prefetched(number, partition) => {
-                self.with_replica(partition, clocks, |replica, _| {
-                    replica.on_prefetched(number);
+                self.with_replica(partition, clocks, |replica, step| {
+                    replica.on_prefetched(number, step);
                 });
             }
             Input::SegmentRead(id, segment) => {
@@ -265,7 +260,8 @@ impl Node {
         let retried = self.with_replica(partition, clocks, |replica, step| {
             replica.on_applied(applied, step)
         });
-        for pending in retried.into_iter().flatten() {
+        for ticket in retried.into_iter().flatten() {
+            let pending = self.services.requests.take(ticket);
             self.on_request(clocks, pending);
         }
 
@@ -278,7 +274,8 @@ impl Node {
     /// Routes the requests that replicas have given back.
     fn route_returned(&mut self, clocks: ClockReading) {
         self.follow_verdicts(clocks);
-        for pending in std::mem::take(&mut self.services.to_route) {
+        for ticket in self.services.requests.take_returned() {
+            let pending = self.services.requests.take(ticket);
             self.route(clocks, pending);
         }
     }
@@ -308,9 +305,7 @@ impl Node {
             update(replica, step);
             let has_new_leader = replica.leader().is_some() && replica.leader() != last_leader;
             if has_new_leader {
-                step.services
-                    .to_route
-                    .extend(replica.take_unserved(step.context));
+                replica.return_unserved(step);
             }
             has_new_leader
         });
@@ -391,7 +386,7 @@ impl Node {
             return;
         };
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-        replica.follow_leadership(clocks, step.context);
+        replica.follow_leadership(step);
         replica.execute_arrived(step);
 
         let has_writes = replica.has_queued_writes();
@@ -419,7 +414,8 @@ impl Node {
         let waiting = admission.waiting();
         let sizes = waiting.iter().filter_map(|partition| {
             let queue = self.replicas.get_mut(partition)?.queue_mut();
-            Some((partition.keyspace, queue.iter().map(Pending::size).sum()))
+            let queued = self.services.requests.get_all(&*queue);
+            Some((partition.keyspace, queued.map(Pending::size).sum()))
         });
         admission.shedding.on_tick(clocks.time, sizes);
 
@@ -481,8 +477,20 @@ impl Node {
     /// Tells the other nodes that this one stops. Call it last: when [`Node::is_needed`] is false, or after
     /// a time limit.
     pub fn say_goodbye(&mut self) {
-        let goodbyes = self.requests.say_goodbye(&self.context.config);
+        let goodbyes = self.services.requests.say_goodbye(&self.context.config);
         self.services.outputs.extend(goodbyes);
+    }
+
+    /// Panics if the node has broken one of its own rules. The simulators call this after each step.
+    pub fn assert_invariants(&mut self) {
+        let mut queued = Vec::new();
+        for replica in self.replicas.values_mut() {
+            replica.retain_requests(&mut |ticket, effect| {
+                queued.push((ticket, effect));
+                true
+            });
+        }
+        self.services.requests.assert_homes(queued);
     }
 
     fn on_tick(&mut self, clocks: ClockReading) {

@@ -115,9 +115,16 @@ impl Node {
             replica.delete_if_removed(step);
             replica.delete_if_state_is_lost(step);
         }
-        let replicas = &mut self.replicas;
-        let deleted = replicas.extract_if(.., |_, replica| replica.is_deleted());
-        if deleted.count() > 0 {
+
+        let mut has_deleted = false;
+        for (_, mut replica) in self.replicas.extract_if(.., |_, it| it.is_deleted()) {
+            has_deleted = true;
+            replica.retain_requests(&mut |ticket, _| {
+                step.give_up(ticket);
+                false
+            });
+        }
+        if has_deleted {
             // The layout may have changed meanwhile.
             self.add_replicas(clocks);
         }

@@ -6,6 +6,7 @@ use crate::node::Node;
 use crate::node::cluster::METADATA;
 use crate::node::protocol::{ClockReading, Output, Report};
 use crate::node::replica::Replica;
+use crate::node::requests::{Reason, RequestStage};
 use crate::node::status::View;
 use crate::node::store::Applied;
 use crate::state::LiveSize;
@@ -37,7 +38,8 @@ impl Node {
         view.partitions = own.clone().count();
         view.handicaps = self.handicaps.of_region();
         view.shed_requests = self.services.admission.shedding.refused;
-        view.requests = self.requests.len();
+        let is_routed = |it: &&_| matches!(it, RequestStage::Unsent | RequestStage::Forwarded(_));
+        view.requests = self.services.requests.stages().filter(is_routed).count();
         view.settled = self.services.settled.clone();
         let layout = &self.context.config.layout;
         let greeted = layout.nodes.keys().filter(|node| layout.greets(**node));
@@ -307,9 +309,13 @@ impl Node {
     /// Whether this node has work to finish before it stops: unanswered requests, or leaderships that another node can
     /// take over.
     pub fn is_needed(&self) -> bool {
+        // These may wait for long, and lose nothing if another leader goes on.
+        let only_waits =
+            |it: &_| matches!(it, RequestStage::Queued(Reason::Element | Reason::Regions));
+
         let mut replicas = self.replicas.values();
-        replicas.any(|it| it.has_unanswered_requests() || it.has_successor(&self.context))
-            || self.requests.len() > 0
+        replicas.any(|it| it.has_successor(&self.context))
+            || !self.services.requests.stages().all(only_waits)
     }
 
     /// The partitions that this node should have, with the root hashes of their records.

@@ -4,6 +4,7 @@ use sterna_consensus::{LogIndex, Raft};
 
 use crate::node::context::Context;
 use crate::node::protocol::DiskSpace;
+use crate::node::services::StepContext;
 use crate::state::growth::GrowthRequest;
 use crate::{Command, Duration, Feature, Operation, Request, Unavailable};
 
@@ -15,15 +16,16 @@ impl Replica {
     pub(super) fn prepare_growth(
         &mut self,
         request: &GrowthRequest,
-        context: &Context,
+        step: &StepContext<'_>,
     ) -> Result<LogIndex, Unavailable> {
+        let context = step.context;
         let layout = &context.config.layout;
         let command = match request {
             GrowthRequest::Survey => return Ok(0),
             GrowthRequest::Drain(stage) => {
                 let is_drained = layout.growth.is_some_and(|it| it.stage == *stage)
                     && self.all_voters_know_layout(context)
-                    && !self.has_writes()
+                    && !self.has_writes(step)
                     && !self.evaluations.is_removing();
                 return is_drained.then_some(0).ok_or(Unavailable::Growing);
             }

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use crate::node::context::Context;
-use crate::node::requests::Pending;
+use crate::node::requests::Ticket;
 use crate::node::services::StepContext;
-use crate::request::Unavailable;
+use crate::request::{Outcome, Unavailable};
 
 use super::Replica;
 
@@ -27,7 +27,7 @@ impl Replica {
     }
 
     /// The requests that wait before the log.
-    pub(in crate::node) fn queue_mut(&mut self) -> &mut VecDeque<Pending> {
+    pub(in crate::node) fn queue_mut(&mut self) -> &mut VecDeque<Ticket> {
         if self.partition.is_evaluated() {
             self.evaluations.queue_mut()
         } else {
@@ -37,8 +37,9 @@ impl Replica {
 
     pub(in crate::node) fn shed_load(&mut self, step: &mut StepContext<'_>) {
         let shedding = &mut step.services.admission.shedding;
-        for pending in shedding.shed(step.clocks.time, self.partition.keyspace, self.queue_mut()) {
-            pending.fail(Unavailable::Overloaded, &mut step.services.outputs);
+        let (keyspace, requests) = (self.partition.keyspace, &step.services.requests);
+        for ticket in shedding.shed(step.clocks.time, keyspace, self.queue_mut(), requests) {
+            step.reply(ticket, Outcome::Unavailable(Unavailable::Overloaded));
         }
     }
 }

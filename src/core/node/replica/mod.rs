@@ -28,7 +28,7 @@ use crate::model::time::micros;
 use crate::node::cluster::{GroupTuning, METADATA, node_of, replica_id};
 use crate::node::context::{Context, Neighbour};
 use crate::node::protocol::{Attempt, Fence, Fenced, LogPosition, Output, Report, SeenFences};
-use crate::node::requests::{Pending, ReplyTo, SEND_AGAIN};
+use crate::node::requests::{Effect, Pending, Reason, ReplyTo, SEND_AGAIN, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::{Applied, Query, StoreOp, encode};
 use crate::node::timing::FIRST_LEADER_TICKS;
@@ -51,7 +51,7 @@ use log::marks::LogMarks;
 use log::positions::MemberPositions;
 use log::retention::SizeEstimate;
 use queries::{Queries, QueryPurpose};
-use reads::Reads;
+use reads::Read;
 use regions::change_times::ChangeTimes;
 use regions::readiness::{Readiness, ReadinessVerdict};
 use regions::sessions::Knowledge;
@@ -114,7 +114,8 @@ pub(super) struct Replica {
     readiness: Readiness,
     fences: SeenFences,
     writes: Writes,
-    reads: Reads,
+    /// The linearizable reads that wait until the group has confirmed this leader.
+    reads: Vec<Read>,
     evaluations: Evaluations,
     evictions: Evictions,
     /// Exists while this replica leads in that term, and clients cache keys.
@@ -180,7 +181,7 @@ impl Replica {
             readiness: Readiness::new(step.layout().is_joining(partition)),
             fences: SeenFences::default(),
             writes: Writes::default(),
-            reads: Reads::default(),
+            reads: Vec::new(),
             evaluations: Evaluations::new(partition),
             evictions: Evictions::default(),
             expiries: None,
@@ -483,7 +484,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn has_unanswered_requests(&self) -> bool {
+    fn has_unanswered_requests(&self) -> bool {
         self.writes.are_unanswered() || !self.reads.is_empty() || self.evaluations.are_open()
     }
 
@@ -527,7 +528,7 @@ impl Replica {
         if !self.is_leader() || self.applied.state.cache.is_emptying() {
             return Some(pending);
         }
-        self.follow_leadership(step.clocks, step.context);
+        self.follow_leadership(step);
         let Some(replicator) = &self.replicator else {
             if self.copies_stranded(&pending.request, step.context) {
                 return self.execute(pending, step);
@@ -599,11 +600,11 @@ impl Replica {
             return None;
         }
         if self.may_be_revealing() {
-            self.region_waits.hold(pending);
+            self.region_waits.hold(pending, &mut step.services.requests);
             return None;
         }
         if pending.request.operation.is_task() {
-            self.evaluations.push(pending);
+            self.evaluations.push(pending, &mut step.services.requests);
             return None;
         }
         if pending.is_write() {
@@ -613,12 +614,13 @@ impl Replica {
                 let window = u64::try_from(layout.limits.operation_window.as_micros()).unwrap_or(0);
                 pending.remember_until(Wall(step.clocks.wall.0.saturating_add(window)));
             }
-            self.writes.push(pending);
+            self.writes
+                .push(step.services.requests.queue(pending, Reason::Turn));
             return None;
         }
         let mut after = 0;
         if let Operation::Growth(_, request) = &pending.request.operation {
-            match self.prepare_growth(request, step.context) {
+            match self.prepare_growth(request, step) {
                 Ok(index) => after = index,
                 Err(cause) => {
                     pending.fail(cause, &mut step.services.outputs);
@@ -626,11 +628,17 @@ impl Replica {
                 }
             }
         }
-        let now = Wall(step.timestamp().micros);
-        let Some(read) = self.begin_read(&mut pending, step) else {
+        let started_at = Wall(step.timestamp().micros);
+        let Some(id) = self.begin_read(&mut pending, step) else {
             return Some(pending);
         };
-        self.reads.push(read, after, now, pending);
+        self.reads.push(Read {
+            id,
+            after,
+            started_at,
+            closed: pending.min_closed_timestamp(),
+            ticket: step.services.requests.queue(pending, Reason::Turn),
+        });
         None
     }
 
@@ -645,7 +653,8 @@ impl Replica {
         if matches!(
             pending.request.operation,
             Operation::Read { .. } | Operation::TableRead(..)
-        ) && let Some((read, claim)) = reads::confirm_by_sender(raft, pending, step)
+        ) && let Some((read, claim)) =
+            reads::confirm_by_sender(raft, self.partition, pending.reply_to, step)
         {
             pending.claim = Some(claim);
             return Some(read);
@@ -658,14 +667,15 @@ impl Replica {
         if let Operation::AwaitReplication { regions, .. } = &pending.request.operation {
             // Until the cache is emptied, the version vector lacks the floors that take the place of lost writes.
             if self.applied.state.cache.is_emptying() {
-                return step.services.to_route.push(pending);
+                return step.services.requests.route_soon(pending);
             }
             let applied = self.applied.state.coverage.applied.clone();
             let outcome = Outcome::Replicated(applied.clone());
             let regions = regions.clone();
+            let ticket = step.services.requests.queue(pending, Reason::Regions);
             return self
                 .region_waits
-                .reply_when_replicated(applied, regions, outcome, pending);
+                .reply_when_replicated(applied, regions, outcome, ticket);
         }
         if let Operation::Trace(_, attempt) = &pending.request.operation {
             return self.answer_trace(**attempt, pending, step);
@@ -677,8 +687,8 @@ impl Replica {
 
         let operation = pending.request.operation.clone();
         let query = Query::Client(self.partition.records(), operation, at);
-        self.queries
-            .send(QueryPurpose::Client(Box::new(pending)), query, step);
+        let ticket = step.services.requests.queue(pending, Reason::Thread);
+        self.queries.send(QueryPurpose::Client(ticket), query, step);
     }
 
     /// See [`ApplyDelay::parks_read`].
@@ -857,11 +867,11 @@ impl Replica {
     }
 
     /// Whether writes of clients may still be applied here, or were perhaps applied under an earlier leader.
-    fn has_writes(&self) -> bool {
+    fn has_writes(&self, step: &StepContext<'_>) -> bool {
         let term = self.raft.as_ref().map_or(0, Raft::term);
         self.writes.are_open()
-            || self.evaluations.may_write()
-            || self.region_waits.has_writes()
+            || self.evaluations.may_write(&step.services.requests)
+            || self.region_waits.has_writes(&step.services.requests)
             || self.applied.has_transactions
             || self.applied.state.last_applied.term != term
     }
@@ -890,40 +900,36 @@ impl Replica {
             return false;
         };
         let tuning = GroupTuning::of(step.layout(), self.partition);
-        let now = step.clocks.time;
-        let is_fenced = |pending: &Pending| {
-            pending.is_abandoned(now) || !self.fences.allows(pending.fence, raft.term())
-        };
-        step.services
-            .to_route
-            .extend(self.writes.take_queued_if(is_fenced));
+        self.writes
+            .queue_mut()
+            .retain(|it| step.keep_unless_fenced(*it, &self.fences, raft.term()));
         self.writes
             .propose(self.partition, raft, rules, tuning, step)
     }
 
-    /// If this replica no longer leads, or its keyspace is gone: takes back the requests that had no effect, to route them again.
-    pub(super) fn take_unserved(&mut self, context: &Context) -> Vec<Pending> {
-        if self.is_leader() {
-            if self.rules(context).is_some() {
-                return Vec::new();
-            }
-            // A round that stayed open would hold up the next cluster version, and all commands if the keyspace returns.
-            let writes = self.writes.take_queued().into_iter();
-            return writes.chain(self.evaluations.take_unserved()).collect();
-        }
-        let writes = self.writes.take_queued().into_iter();
-        let mut tasks = if self.is_serving_commands() {
-            Vec::new()
-        } else {
-            self.evaluations.take_unserved()
-        };
-        if self.leader().is_some() {
-            tasks.extend(self.evaluations.take_reads(&context.config));
+    /// If this replica no longer leads, or its keyspace is gone: routes the requests again that have had no effect.
+    pub(super) fn return_unserved(&mut self, step: &mut StepContext<'_>) {
+        let is_leader = self.is_leader();
+        if is_leader && self.rules(step.context).is_some() {
+            return;
         }
 
-        let reads = self.reads.take();
-        let waiting = self.region_waits.take_incoming();
-        writes.chain(reads).chain(tasks).chain(waiting).collect()
+        // A round that stayed open would hold up the next cluster version, and all commands if the keyspace returns.
+        let requests = &mut step.services.requests;
+        requests.route_again(self.writes.take_queued());
+        if is_leader || !self.is_serving_commands() {
+            self.evaluations.return_unserved(requests);
+        }
+        if is_leader {
+            return;
+        }
+
+        if self.leader().is_some() {
+            self.evaluations
+                .return_reads(&step.context.config, requests);
+        }
+        requests.route_again(self.reads.drain(..).map(|read| read.ticket));
+        requests.route_again(self.region_waits.take_incoming());
     }
 
     /// Answers confirmed rounds, and starts the next one.
@@ -963,8 +969,9 @@ impl Replica {
     }
 
     /// The store has read the rows for which a task was deferred.
-    pub(super) fn on_prefetched(&mut self, number: u64) {
-        self.evaluations.on_prefetched(number);
+    pub(super) fn on_prefetched(&mut self, number: u64, step: &mut StepContext<'_>) {
+        self.evaluations
+            .on_prefetched(number, &mut step.services.requests);
     }
 
     /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far
@@ -987,15 +994,24 @@ impl Replica {
         }
         self.raise_closed_timestamp(step);
         let Some(raft) = &self.raft else { return };
-        for (started_at, pending) in self.reads.take_confirmed(raft, &self.applied.state) {
-            self.read_local(started_at, pending, step);
+        let ready = self
+            .reads
+            .extract_if(.., |it| it.is_ready(raft, &self.applied.state));
+        for read in Vec::from_iter(ready) {
+            let pending = step.services.requests.take(read.ticket);
+            self.read_local(read.started_at, pending, step);
         }
     }
 
     /// A request may require that all later writes get greater timestamps than a given one ([`Operation::AwaitReplication`]). An
     /// empty write ensures that.
     fn raise_closed_timestamp(&mut self, step: &mut StepContext<'_>) {
-        let wanted = self.reads.wanted_timestamp();
+        let wanted = self
+            .reads
+            .iter()
+            .map(|it| it.closed)
+            .max()
+            .unwrap_or_default();
         let rules = self.rules(step.context);
         let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
             return;
@@ -1019,7 +1035,7 @@ impl Replica {
         &mut self,
         mut applied: Applied,
         step: &mut StepContext<'_>,
-    ) -> Vec<Pending> {
+    ) -> Vec<Ticket> {
         // The clock follows what is applied, so that the next leader assigns no earlier timestamps.
         step.services
             .see_timestamp(step.clocks, applied.state.closed_timestamp);
@@ -1043,22 +1059,25 @@ impl Replica {
         for (position, reply) in std::mem::take(&mut applied.replies) {
             let writes = self.writes.on_applied(position, &reply);
             replaced.extend(writes.replaced);
-            for (pending, result) in writes.done {
+            for (ticket, result) in writes.done {
                 if let Ok(written) = result {
                     step.close_soon(self.partition.keyspace, written.timestamp);
                 }
 
                 let outcome = result.map_or_else(Outcome::Denied, Outcome::Written);
                 if let Ok(written) = result
-                    && step.layout().consistency(&pending.request) == Consistency::AllRegions
+                    && step.layout().consistency(&step.request(ticket).request)
+                        == Consistency::AllRegions
                 {
                     // The later stages show how long it waits for the other regions.
-                    if let Some(times) = pending.times(writes.times, step.clocks.time) {
+                    if let Some(times) = step.request(ticket).times(writes.times, step.clocks.time)
+                    {
                         step.services.view.stages.record_write(times);
                     }
                     let needed = changes_of(&written, &applied.state);
-                    self.reply_when_replicated(needed, outcome, pending, step);
+                    self.reply_when_replicated(needed, outcome, ticket, step);
                 } else {
+                    let pending = step.services.requests.take(ticket);
                     step.reply_after(pending, outcome, writes.times);
                 }
             }
@@ -1120,9 +1139,7 @@ impl Replica {
         self.positions.forget_unconfirmed(step.clocks.time);
 
         self.leave(step);
-        if !step.services.settled.partitions.contains(&self.partition)
-            && self.is_settled(step.context)
-        {
+        if !step.services.settled.partitions.contains(&self.partition) && self.is_settled(step) {
             step.services.settled.partitions.insert(self.partition);
         }
         self.raise_version(step.context);
@@ -1136,23 +1153,23 @@ impl Replica {
         self.recover_without_quorum(step);
     }
 
-    /// Answers the requests whose deadline has passed.
-    pub(super) fn expire(
-        &mut self,
-        now: Time,
-        failover_delay: Duration,
-        outputs: &mut Vec<Output>,
-    ) {
-        let writes = self.writes.expire(now, outputs).into_iter();
-        let tasks = self.evaluations.expire(
-            now,
-            self.is_serving_commands(),
-            failover_delay,
-            self.given_to_applier,
-            outputs,
-        );
-        for pending in writes.chain(self.reads.expire(now)).chain(tasks) {
-            pending.fail(Unavailable::NoLeader, outputs);
-        }
+    /// Ends the waits of blocking commands that are over.
+    pub(super) fn end_waits(&mut self, step: &mut StepContext<'_>) {
+        self.evaluations.end_waits(step);
+    }
+
+    /// Whether a request that this replica has proposed, perhaps in the log entry with this index, is still getting nearer to its answer.
+    /// A large change takes long to apply, and its leader may have passed on its leadership because of that.
+    pub(super) fn will_answer(&self, index: Option<LogIndex>) -> bool {
+        self.is_serving_commands() || index.is_some_and(|it| it <= self.given_to_applier)
+    }
+
+    /// Shows `keep` the ticket of each request that waits here, with the effect that it may have had, and forgets those that it rejects.
+    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.writes.retain_requests(keep);
+        self.reads.retain(|read| keep(read.ticket, Effect::None));
+        self.evaluations.retain_requests(keep);
+        self.region_waits.retain_requests(keep);
+        self.queries.retain_requests(keep);
     }
 }

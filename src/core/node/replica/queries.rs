@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::node::protocol::Output;
-use crate::node::requests::Pending;
+use crate::node::requests::{Effect, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::Query;
 use crate::{NodeId, PageQuery, PartitionId, RegionId, Wall};
@@ -11,7 +11,7 @@ use crate::{NodeId, PageQuery, PartitionId, RegionId, Wall};
 /// What the answer to a query is for.
 #[derive(Debug)]
 pub(super) enum QueryPurpose {
-    Client(Box<Pending>),
+    Client(Ticket),
     Stream(RegionId),
     SendPage(RegionId, PageQuery),
     AnswerRegion(RegionId),
@@ -51,6 +51,12 @@ impl Queries {
         let query = Output::Query(number, self.partition, query);
         step.services.outputs.push(query);
         number
+    }
+
+    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.purposes.retain(
+            |_, it| !matches!(it, QueryPurpose::Client(ticket) if !keep(*ticket, Effect::None)),
+        );
     }
 
     pub(super) fn on_answer(&mut self, number: u64) -> Option<QueryPurpose> {

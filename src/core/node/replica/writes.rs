@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use sterna_consensus::{LogIndex, Position, Raft, Term};
 
 use crate::node::cluster::GroupTuning;
-use crate::node::protocol::Output;
-use crate::node::requests::Pending;
+use crate::node::requests::{Effect, Pending, RequestStage, Ticket};
 use crate::node::services::StepContext;
 use crate::node::status::EntryTimes;
 use crate::node::store::encode;
@@ -19,7 +18,7 @@ const BATCH_MAX: usize = 512;
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The writes that wait to be proposed.
-    queue: VecDeque<Pending>,
+    queue: VecDeque<Ticket>,
     /// Proposed writes, by the index and term of their log entry. One index may occur in several terms.
     proposed: BTreeMap<(LogIndex, Term), Proposed>,
 }
@@ -28,23 +27,23 @@ pub(super) struct Writes {
 #[derive(Debug)]
 struct Proposed {
     /// A write that has timed out leaves `None`.
-    writes: Vec<Option<Pending>>,
+    writes: Vec<Option<Ticket>>,
     times: EntryTimes,
 }
 
 /// Writes whose log index is applied.
 #[derive(Debug, Default)]
 pub(super) struct AppliedWrites {
-    pub(super) done: Vec<(Pending, Result<Written, Denied>)>,
+    pub(super) done: Vec<(Ticket, Result<Written, Denied>)>,
     /// The times of the entry of `done`.
     pub(super) times: Option<EntryTimes>,
     /// Writes whose entries were replaced in the log, so that they had no effect.
-    pub(super) replaced: Vec<Pending>,
+    pub(super) replaced: Vec<Ticket>,
 }
 
 impl Writes {
-    pub(super) fn push(&mut self, pending: Pending) {
-        self.queue.push_back(pending);
+    pub(super) fn push(&mut self, ticket: Ticket) {
+        self.queue.push_back(ticket);
     }
 
     pub(super) fn are_queued(&self) -> bool {
@@ -80,7 +79,8 @@ impl Writes {
             return false;
         }
 
-        let mut admitted = step.services.admission.admit(partition, self.queue.iter());
+        let queued = step.services.requests.get_all(&self.queue);
+        let mut admitted = step.services.admission.admit(partition, queued);
         let mut has_proposed = false;
         let max_offset = step.layout().limits.max_offset;
         while admitted > 0 {
@@ -90,10 +90,14 @@ impl Writes {
                 bytes += pending.size();
                 fits
             };
-            let candidates = self.queue.iter().take(admitted.min(BATCH_MAX));
-            let count = candidates.take_while(fits).count();
+            let candidates = step.services.requests.get_all(&self.queue);
+            let count = candidates
+                .take(admitted.min(BATCH_MAX))
+                .take_while(fits)
+                .count();
             let batch = self.queue.iter().take(count);
             let clock = step.clock_for(batch.clone());
+            let batch = step.services.requests.get_all(batch);
             let command = Command::Write {
                 clock,
                 rules,
@@ -105,6 +109,10 @@ impl Writes {
             };
             has_proposed = true;
             admitted -= count;
+            for ticket in self.queue.iter().take(count) {
+                let stage = RequestStage::Proposed(partition, Some(index));
+                step.services.requests.set_stage(*ticket, stage);
+            }
             let writes = self.queue.drain(..count).map(Some).collect();
             let times = EntryTimes::begin(step.clocks.time);
             let before = self
@@ -138,7 +146,7 @@ impl Writes {
                 Reply::Written(results) if position == (Position { term, index }) => {
                     assert_eq!(writes.len(), results.len(), "each write has a result");
                     let results = writes.into_iter().zip(results);
-                    let done = results.filter_map(|(pending, result)| Some((pending?, *result)));
+                    let done = results.filter_map(|(ticket, result)| Some((ticket?, *result)));
                     applied.done.extend(done);
                     applied.times = Some(times);
                 }
@@ -156,41 +164,26 @@ impl Writes {
     }
 
     /// Takes back the writes that were not proposed.
-    pub(super) fn take_queued(&mut self) -> VecDeque<Pending> {
+    pub(super) fn take_queued(&mut self) -> VecDeque<Ticket> {
         std::mem::take(&mut self.queue)
     }
 
-    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Pending> {
+    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Ticket> {
         &mut self.queue
     }
 
-    /// Takes back the queued writes that match a predicate.
-    pub(super) fn take_queued_if(&mut self, is_taken: impl Fn(&Pending) -> bool) -> Vec<Pending> {
-        if !self.queue.iter().any(&is_taken) {
-            return Vec::new();
+    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.queue.retain(|ticket| keep(*ticket, Effect::None));
+        for write in self.proposed.values_mut().flat_map(|it| &mut it.writes) {
+            write.take_if(|ticket| !keep(*ticket, Effect::Possible));
         }
-        let (taken, left): (Vec<_>, Vec<_>) = self.take_queued().into_iter().partition(is_taken);
-        self.queue = left.into();
-        taken
     }
 
-    /// Handles writes whose deadline has passed: returns the queued ones, and answers the proposed ones as unknown.
-    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) -> Vec<Pending> {
-        let is_late = |pending: &Pending| pending.deadline <= now;
-        for pending in self.proposed.values_mut().flat_map(|it| &mut it.writes) {
-            // The write may still be committed, here or under another leader.
-            if let Some(late) = pending.take_if(|pending| is_late(pending)) {
-                late.reply_unknown(outputs);
-            }
-        }
-        self.take_queued_if(is_late)
-    }
-
-    /// Answers all proposed writes as unknown, because this replica will not learn whether they commit.
-    pub(super) fn forget_proposed(&mut self, outputs: &mut Vec<Output>) {
+    /// Gives up all proposed writes, because this replica will not learn whether they commit.
+    pub(super) fn forget_proposed(&mut self, step: &mut StepContext<'_>) {
         let proposed = std::mem::take(&mut self.proposed);
-        for pending in proposed.into_values().flat_map(|it| it.writes).flatten() {
-            pending.reply_unknown(outputs);
+        for ticket in proposed.into_values().flat_map(|it| it.writes).flatten() {
+            step.give_up(ticket);
         }
     }
 }

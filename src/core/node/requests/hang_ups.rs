@@ -11,7 +11,8 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
-use super::pending::Pending;
+use super::pending::Ticket;
+use super::table::Requests;
 use crate::node::protocol::ClientStatus;
 use crate::{Duration, Time};
 
@@ -47,29 +48,35 @@ impl Patience {
 
     /// Under overload, takes the requests without a client out of a partition's queue, and moves those to its end whose clients will
     /// probably hang up. They return to the front once their clients have proved to be patient.
-    pub(super) fn triage(&mut self, now: Time, requests: &mut VecDeque<Pending>) -> Vec<Pending> {
-        let has_hung_up = |pending: &Pending| pending.client == ClientStatus::HungUp;
-        self.hang_ups += requests.iter().filter(|it| has_hung_up(it)).count();
+    pub(super) fn triage(
+        &mut self,
+        now: Time,
+        tickets: &mut VecDeque<Ticket>,
+        requests: &Requests,
+    ) -> Vec<Ticket> {
+        let has_hung_up = |ticket: &Ticket| requests.get(*ticket).client == ClientStatus::HungUp;
+        self.hang_ups += tickets.iter().filter(|it| has_hung_up(it)).count();
         if self.dropped_at.is_none() && self.hang_ups < HANG_UPS_MIN {
             return Vec::new();
         }
 
-        let all = std::mem::take(requests).into_iter();
+        let all = std::mem::take(tickets).into_iter();
         let (dropped, mut kept): (Vec<_>, Vec<_>) = all.partition(has_hung_up);
-        for pending in &dropped {
+        for pending in requests.get_all(&dropped) {
             self.longest_wait = self.longest_wait.max(now.since(pending.arrived));
             self.dropped_at = Some(now);
         }
 
         // The sort is stable, so the other requests keep their order. Among those at the end, the newest has the most time left.
         let patient_after = self.longest_wait.mul_f64(PATIENT_FACTOR).min(OVERTAKEN_MAX);
-        kept.sort_by_key(|it| {
+        kept.sort_by_key(|ticket| {
+            let it = requests.get(*ticket);
             let is_waiting = it.client == ClientStatus::Waiting;
             let may_hang_up = is_waiting && now.since(it.arrived) < patient_after;
             may_hang_up.then_some(Reverse(it.arrived))
         });
 
-        *requests = kept.into();
+        *tickets = kept.into();
         dropped
     }
 }

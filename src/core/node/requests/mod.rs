@@ -4,10 +4,12 @@ mod admission;
 mod hang_ups;
 mod pending;
 mod shedding;
+mod stage;
 mod table;
 
 pub(super) use admission::Admission;
 #[cfg(test)]
 pub(super) use hang_ups::HANG_UPS_MIN;
-pub(super) use pending::{Pending, ReplyTo, SEND_AGAIN};
-pub(super) use table::{Doubt, Forwarded, Requests};
+pub(super) use pending::{Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket, question};
+pub(super) use stage::{Doubt, Effect, Forwarded, Reason, RequestStage};
+pub(super) use table::Requests;

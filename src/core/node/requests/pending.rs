@@ -10,16 +10,28 @@ use crate::node::protocol::{
     Answer, Attempt, ClientStatus, Fence, Message, Output, ReadClaim, RequestId,
 };
 use crate::node::status::{EntryTimes, WriteTimes};
-use crate::node::timing::{FAILOVER_TIME_MIN, PAUSED_AFTER, URGENT_WITHIN};
-use crate::request::{Operation, Outcome, Refusal, Request, Unavailable};
+use crate::node::timing::{FAILOVER_TIME_MIN, PAUSED_AFTER};
+use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, WhenBehind};
 use crate::state::Write;
-use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
-
-/// A commit waits for the running sync, and then for its own.
-const SYNCS_PER_COMMIT: u32 = 2;
+use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Session, Time, Timestamp, Wall};
 
 /// The answer to a command batch that was woken, has waited long enough, or has done part of its work.
 pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
+
+/// The number of a request in the [table](super::table) of its node. A request gets a new one each time that it is routed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Ticket(pub(crate) u64);
+
+/// Whether a request is getting nearer to its answer. Its [deadline](Pending::deadline) depends on that.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Outlook {
+    /// A leader is working on it, or on the requests before it.
+    Served,
+    /// A leader has it, but waits for something else.
+    Held,
+    /// No leader is known to have it. The disks add this time to a failover.
+    Leaderless(Duration),
+}
 
 /// Who gets the answer to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,8 +42,22 @@ pub(crate) enum ReplyTo {
     Node(NodeId, u64),
     /// A request that waits for other regions; see `replica/regions/waits.rs`.
     IncomingWait(PartitionId, u64),
-    /// The forwarded write with this number, which is being traced.
-    Trace(u64),
+    /// A forwarded write that is being traced.
+    Trace(Ticket),
+}
+
+/// A request of the node itself, which the leader of a partition answers.
+pub(crate) fn question(keyspace: KeyspaceId, operation: Operation) -> Request {
+    Request {
+        region: None,
+        keyspace,
+        operation,
+        consistency: Some(Consistency::Regional),
+        session: Session::default(),
+        fresh_as_of: None,
+        wait: Duration::ZERO,
+        when_behind: WhenBehind::Refuse,
+    }
 }
 
 /// A request that has not been answered yet.
@@ -41,7 +67,8 @@ pub(crate) struct Pending {
     pub(crate) request: Request,
     /// When the request reached this node.
     pub(crate) arrived: Time,
-    pub(crate) deadline: Time,
+    /// The end of the timeout that its client has set.
+    pub(crate) timeout_at: Time,
     /// When the node to which it was forwarded has first fallen silent.
     pub(crate) doubted_at: Option<Time>,
     /// The region that has to execute the request. For a strong keyspace it is always this node's, wherever the leader is.
@@ -61,7 +88,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Creates a request. `lifetime` runs from its arrival to its deadline.
+    /// Creates a request. `lifetime` runs from its arrival to the end of its timeout.
     pub(crate) fn new(
         reply_to: ReplyTo,
         request: Request,
@@ -72,7 +99,7 @@ impl Pending {
             reply_to,
             request,
             arrived: lifetime.start,
-            deadline: lifetime.end,
+            timeout_at: lifetime.end,
             doubted_at: None,
             region,
             may_forward: true,
@@ -159,53 +186,36 @@ impl Pending {
         (!passes).then_some(Outcome::Unavailable(Unavailable::Growing))
     }
 
-    /// The deadline, extended by the grace period that a leader has.
-    pub(crate) fn deadline_at_leader(&self) -> Time {
-        self.deadline.after(self.request.operation.grace())
-    }
-
-    /// The last time at which the request may begin. A blocking command must not take an element for a client that has left.
-    pub(crate) fn latest_start(&self) -> Time {
-        if self.request.operation.may_wait() {
-            self.deadline
-        } else {
-            self.deadline_at_leader()
+    /// When the request is given up.
+    ///
+    /// Most clients choose their timeout, and its end is the deadline with any outlook. Redis clients cannot choose. Their short timeout
+    /// shall end only the search for a leader, because a command may need many seconds, or wait behind one that does. So:
+    ///
+    /// - While a leader serves the command, it has a long grace period.
+    /// - A blocking command has none while it is held. It must not take an element long after its client may have left.
+    /// - Without a leader, it has the time of one failover. That counts from the first doubt, since it may have used up its timeout
+    ///   at the last leader.
+    pub(crate) fn deadline(&self, outlook: Outlook) -> Time {
+        match outlook {
+            Outlook::Held if self.request.operation.may_wait() => self.timeout_at,
+            Outlook::Served | Outlook::Held => {
+                self.timeout_at.after(self.request.operation.grace())
+            }
+            Outlook::Leaderless(failover_delay) => {
+                let elected_at = self.doubted_at.map(|at| at.after(FAILOVER_TIME_MIN));
+                let end = self.timeout_at.max(elected_at.unwrap_or_default());
+                end.after(failover_delay).min(self.deadline(Outlook::Held))
+            }
         }
     }
 
-    /// The deadline while no leader works on the request. Clients of Redis cannot choose theirs, so it follows the disks.
-    pub(crate) fn deadline_in_failover(&self, failover_delay: Duration) -> Time {
-        let after_election = self.doubted_at.map(|at| at.after(FAILOVER_TIME_MIN));
-        let deadline = self.deadline.max(after_election.unwrap_or(self.deadline));
-        deadline.after(failover_delay).min(self.latest_start())
-    }
-
-    /// Whether the client may have timed out while this process was paused. No fence was raised then, so the request must not start.
+    /// Whether the request must not begin, because its caller may have given up.
+    ///
+    /// A tick normally ends a request long before its caller does. If this process was paused, the caller may come first, tell the
+    /// client UNKNOWN, and send the client's next request. No fence was raised then, so only this check keeps the two in order.
     pub(crate) fn is_abandoned(&self, now: Time) -> bool {
-        now > self.deadline
-            && matches!(self.reply_to, ReplyTo::Client(_))
-            && now.since(self.deadline_at_leader()) > PAUSED_AFTER
-    }
-
-    /// Whether a client's read or write would miss its deadline if it waited much longer for a reveal.
-    pub(crate) fn is_urgent(&self, now: Time, sync_time: Duration) -> bool {
-        let left = self.latest_start().since(now);
-        let only_waits = matches!(
-            self.request.operation,
-            Operation::AwaitReplication { .. } | Operation::AwaitChanges(..)
-        );
-
-        // The running step and the end of the wait must be committed first, and then a write itself. One sync is to spare.
-        let commits = 2 + u32::from(self.request.operation.may_write());
-        let for_syncs = sync_time.saturating_mul(commits * SYNCS_PER_COMMIT + 1);
-        let margin = URGENT_WITHIN.min(now.since(self.arrived));
-
-        !only_waits && left <= margin.max(for_syncs)
-    }
-
-    /// Replies that the outcome is unknown.
-    pub(crate) fn reply_unknown(self, outputs: &mut Vec<Output>) {
-        self.reply(Outcome::Unknown, outputs);
+        matches!(self.reply_to, ReplyTo::Client(_))
+            && now.since(self.deadline(Outlook::Served)) > PAUSED_AFTER
     }
 
     /// Tells the forwarding node that the request is blocked. If this node fails, the request can then be retried without an error.
@@ -277,12 +287,12 @@ impl Pending {
         self.region != own && self.request.region.is_none()
     }
 
-    /// Fails a request that nobody has answered in time.
-    pub(crate) fn time_out(self, own: RegionId, outputs: &mut Vec<Output>) {
+    /// The answer if no leader has taken the request in time.
+    pub(crate) fn unserved(&self, own: RegionId) -> Outcome {
         if self.asks_another_region(own) {
-            self.reply(Outcome::NotYet, outputs);
+            Outcome::NotYet
         } else {
-            self.fail(Unavailable::NoLeader, outputs);
+            Outcome::Unavailable(Unavailable::NoLeader)
         }
     }
 

@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::hang_ups::Patience;
-use super::pending::Pending;
+use super::pending::{Outlook, Pending, Ticket};
+use super::table::Requests;
 use crate::node::timing::TICK;
 use crate::{Duration, KeyspaceId, Time};
 
@@ -82,28 +83,31 @@ impl Shedding {
         &mut self,
         now: Time,
         keyspace: KeyspaceId,
-        requests: &mut VecDeque<Pending>,
-    ) -> Vec<Pending> {
+        tickets: &mut VecDeque<Ticket>,
+        requests: &Requests,
+    ) -> Vec<Ticket> {
         // If nothing moves at all, the cause is not the load.
         let queue = self.queues.get_mut(&keyspace);
         let Some(queue) = queue.filter(|it| it.admitted > 0.0) else {
             return Vec::new();
         };
 
-        let mut refused = queue.patience.triage(now, requests);
+        let mut refused = queue.patience.triage(now, tickets, requests);
 
-        let own_bytes: usize = requests.iter().map(Pending::size).sum();
+        let own_bytes: usize = requests.get_all(&*tickets).map(Pending::size).sum();
         let mut excess = own_bytes as f64 * queue.excess_share();
 
-        for pending in std::mem::take(requests) {
+        for ticket in std::mem::take(tickets) {
+            let pending = requests.get(ticket);
+            let deadline = pending.deadline(Outlook::Served);
             let size = pending.size() as f64;
-            let timeout = pending.deadline_at_leader().since(pending.arrived);
-            let is_late = pending.deadline_at_leader() <= now;
+            let timeout = deadline.since(pending.arrived);
+            let is_late = deadline <= now;
             let is_excess = size < excess && timeout <= queue.missed_timeout;
 
             // The end of a transaction frees its items for others.
             if !is_late && !is_excess || pending.ends_transaction(true) {
-                requests.push_back(pending);
+                tickets.push_back(ticket);
                 continue;
             }
 
@@ -112,7 +116,7 @@ impl Shedding {
                 queue.missed_timeout = queue.missed_timeout.max(timeout + TICK);
             }
             excess -= size;
-            refused.push(pending);
+            refused.push(ticket);
         }
 
         if !refused.is_empty() {

@@ -1,63 +1,196 @@
-//! The requests of a node that no replica here has taken: they were forwarded, or wait until a leader is known.
+//! The one table of a node's unanswered requests.
+//!
+//! While the node routes a request, a function owns its [`Pending`], and must answer it or put it here. Between two steps, every
+//! request is here, with its [`RequestStage`]. The queues of replicas hold only [`Ticket`]s, to keep an order.
+//!
+//! So whoever takes a request out of the table is the only one who answers it. That is the queue that has its ticket, the answer of the
+//! node to which it was forwarded, or [`Requests::give_up`].
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
-use super::pending::Pending;
+use sterna_consensus::LogIndex;
+
 use crate::model::time::micros;
+use crate::node::cluster::Layout;
 use crate::node::context::{Context, NodeConfig};
-use crate::node::protocol::{ClockReading, Forward, Message, Output, ProcessId};
+use crate::node::protocol::{ClockReading, Forward, Message, Output, OwnFences};
 use crate::node::timing::ANSWER_GRACE;
-use crate::{Duration, Feature, NodeId, RegionId, Time};
+use crate::{Feature, NodeId, PartitionId, Time};
 
-/// Why the answer to a forwarded request may not come.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Doubt {
-    /// The other node may be paused, and answer later.
-    Silent,
-    /// The connection has ended, or the other node has given up.
-    Gone,
-}
+use super::pending::{Outlook, Pending, ReplyTo, Ticket};
+use super::stage::{Effect, Forwarded, Reason, RequestStage};
 
-/// A request that was forwarded to another node.
 #[derive(Debug)]
-pub(crate) struct Forwarded {
-    to: NodeId,
-    /// The only process of that node that may accept the request, if one is named.
-    process: Option<ProcessId>,
-    pub(crate) at: Time,
-    /// Whether that node may pass it on.
-    pub(crate) is_relayed: bool,
-    /// Whether the request is blocked, and so has no effect.
-    pub(crate) is_waiting: bool,
-    pub(crate) doubt: Option<Doubt>,
-    pub(crate) pending: Pending,
-}
-
-#[derive(Debug, Default)]
 pub(crate) struct Requests {
-    last_id: u64,
-    forwarded: BTreeMap<u64, Forwarded>,
-    /// The requests that wait until a leader is known.
-    parked: Vec<Pending>,
+    table: BTreeMap<Ticket, (Pending, RequestStage)>,
+    last_ticket: Ticket,
+    /// The queue of the requests that wait until a leader is known.
+    parked: Vec<Ticket>,
+    /// The queue of those that are routed again before the step ends.
+    returned: Vec<Ticket>,
+    /// The number of forwarded requests, for round-robin.
+    forwards: usize,
     /// The highest number of a request that each node has forwarded to this one.
     last_received: BTreeMap<NodeId, u64>,
+    pub(crate) fences: OwnFences,
 }
 
+#[expect(
+    clippy::expect_used,
+    reason = "a ticket leaves its queue together with its request, as the simulators assert"
+)]
 impl Requests {
-    /// Numbers start from the clock, so that a late answer from before a restart fits no new request.
-    pub(crate) fn new(clocks: ClockReading) -> Self {
+    /// Tickets start from the clock, so that a late answer from before a restart fits no new request.
+    pub(crate) fn new(clocks: ClockReading, config: &NodeConfig) -> Self {
         Self {
-            last_id: clocks.wall.0,
-            ..Self::default()
+            table: BTreeMap::new(),
+            last_ticket: Ticket(clocks.wall.0),
+            parked: Vec::new(),
+            returned: Vec::new(),
+            forwards: 0,
+            last_received: BTreeMap::new(),
+            fences: OwnFences::new(config.layout.me, config.process),
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.forwarded.len() + self.parked.len()
+    /// Adds a request. Unless it is forwarded, the caller must put the ticket into a queue.
+    pub(crate) fn insert(&mut self, pending: Pending, stage: RequestStage) -> Ticket {
+        self.last_ticket.0 += 1;
+        self.table.insert(self.last_ticket, (pending, stage));
+        self.last_ticket
     }
 
-    /// Forwards a request to a node, which may forward it once more if `may_forward`.
+    pub(crate) fn queue(&mut self, pending: Pending, reason: Reason) -> Ticket {
+        self.insert(pending, RequestStage::Queued(reason))
+    }
+
+    pub(crate) fn get(&self, ticket: Ticket) -> &Pending {
+        &self.table.get(&ticket).expect("a valid ticket").0
+    }
+
+    pub(crate) fn get_all<'a>(
+        &self,
+        tickets: impl IntoIterator<Item = &'a Ticket, IntoIter: Clone>,
+    ) -> impl Iterator<Item = &Pending> + Clone {
+        tickets.into_iter().map(|ticket| self.get(*ticket))
+    }
+
+    pub(crate) fn set_stage(&mut self, ticket: Ticket, stage: RequestStage) {
+        self.table.get_mut(&ticket).expect("a valid ticket").1 = stage;
+    }
+
+    /// Removes a request, to answer it or to route it.
+    pub(crate) fn take(&mut self, ticket: Ticket) -> Pending {
+        self.table.remove(&ticket).expect("a valid ticket").0
+    }
+
+    /// Ends a request that will get no other answer. Its stage alone decides what the client is told.
+    pub(crate) fn give_up(&mut self, ticket: Ticket, layout: &Layout, outputs: &mut Vec<Output>) {
+        let (pending, stage) = self.table.remove(&ticket).expect("a valid ticket");
+
+        // A forwarded write may still be on its way. It must not run after the client's next request.
+        if let (ReplyTo::Client(_), RequestStage::Forwarded(forwarded)) = (pending.reply_to, &stage)
+            && forwarded.effect == Effect::Possible
+        {
+            self.fences.give_up(layout.partition_of(&pending.request));
+        }
+
+        let outcome = stage.outcome(pending.unserved(layout.region));
+        pending.reply(outcome, outputs);
+    }
+}
+
+impl Requests {
+    /// Gives up the requests whose deadline has passed. If it returns true, the queues must forget their tickets.
+    ///
+    /// `will_answer` says whether the replica of a partition can still answer what it has proposed.
+    pub(crate) fn expire(
+        &mut self,
+        now: Time,
+        context: &Context,
+        will_answer: impl Fn(PartitionId, Option<LogIndex>) -> bool,
+        outputs: &mut Vec<Output>,
+    ) -> bool {
+        let layout = &context.config.layout;
+        let leaderless = Outlook::Leaderless(context.failover_delay());
+
+        let deadline = |(pending, stage): &(Pending, RequestStage)| {
+            let outlook = match *stage {
+                // The thread always reports back, and a round could not be stopped. If a disk hangs, the node ends.
+                RequestStage::Queued(Reason::Thread) => return None,
+                RequestStage::Queued(Reason::Reveal) => Outlook::Held,
+                RequestStage::Queued(_) => Outlook::Served,
+                RequestStage::Proposed(partition, index) if will_answer(partition, index) => {
+                    Outlook::Served
+                }
+                RequestStage::Forwarded(forwarded) if forwarded.doubt.is_none() => {
+                    return Some(answer_deadline(pending, &forwarded, now, context));
+                }
+                RequestStage::Unsent | RequestStage::Forwarded(_) | RequestStage::Proposed(..) => {
+                    leaderless
+                }
+            };
+            Some(pending.deadline(outlook))
+        };
+        let is_late = |entry| deadline(entry).is_some_and(|at| at <= now);
+        let late = self.table.iter().filter(|(_, entry)| is_late(*entry));
+        let late = Vec::from_iter(late.map(|(ticket, _)| *ticket));
+
+        for ticket in &late {
+            self.give_up(*ticket, layout, outputs);
+        }
+        self.parked.retain(|it| self.table.contains_key(it));
+        self.returned.retain(|it| self.table.contains_key(it));
+        !late.is_empty()
+    }
+
+    pub(crate) fn contains(&self, ticket: Ticket) -> bool {
+        self.table.contains_key(&ticket)
+    }
+
+    pub(crate) fn stages(&self) -> impl Iterator<Item = &RequestStage> {
+        self.table.values().map(|(_, stage)| stage)
+    }
+
+    pub(crate) fn iter_mut(
+        &mut self,
+    ) -> impl Iterator<Item = (Ticket, &mut Pending, &RequestStage)> {
+        let all = self.table.iter_mut();
+        all.map(|(ticket, (pending, stage))| (*ticket, pending, &*stage))
+    }
+
+    /// Lets a request wait until a leader is known, or until the next tick.
+    pub(crate) fn park(&mut self, pending: Pending) {
+        let ticket = self.insert(pending, RequestStage::Unsent);
+        self.parked.push(ticket);
+    }
+
+    /// Has parked requests routed again before the step ends.
+    pub(crate) fn unpark(&mut self, is_wanted: impl Fn(&Pending) -> bool) {
+        let is_wanted =
+            |ticket: &mut Ticket| self.table.get(ticket).is_some_and(|it| is_wanted(&it.0));
+        self.returned.extend(self.parked.extract_if(.., is_wanted));
+    }
+
+    /// Has a request routed before the step ends.
+    pub(crate) fn route_soon(&mut self, pending: Pending) {
+        let ticket = self.insert(pending, RequestStage::Unsent);
+        self.returned.push(ticket);
+    }
+
+    /// The same for requests of the table that have had no effect, and never will. Their tickets must have left their queues.
+    pub(crate) fn route_again(&mut self, tickets: impl IntoIterator<Item = Ticket>) {
+        for ticket in tickets {
+            self.set_stage(ticket, RequestStage::Unsent);
+            self.returned.push(ticket);
+        }
+    }
+
+    pub(crate) fn take_returned(&mut self) -> Vec<Ticket> {
+        std::mem::take(&mut self.returned)
+    }
+
+    /// Forwards a request to a node, which may forward it once more if `may_forward`. The ticket is its number in the messages.
     pub(crate) fn forward(
         &mut self,
         now: Time,
@@ -66,9 +199,8 @@ impl Requests {
         pending: Pending,
         context: &Context,
     ) -> Output {
-        self.last_id += 1;
-        let (id, request) = (self.last_id, pending.request.clone());
-        let timeout_micros = micros(pending.deadline.since(now));
+        let (id, request) = (self.last_ticket.0 + 1, pending.request.clone());
+        let timeout_micros = micros(pending.timeout_at.since(now));
         // The node of the client may know of a new cluster version before this one does.
         let has_fences =
             pending.fence.is_some() || Feature::Fences.is_in(context.config.layout.cluster_version);
@@ -97,114 +229,68 @@ impl Requests {
                 request: Box::new(request),
             }
         };
+
         // Below cluster version 8, leaders do not report blocked requests. Without this guess, a leader's restart would fail them all.
-        let is_waiting = !has_fences
-            && pending.request.operation.may_wait()
-            && !pending.tracking_hints().is_flush;
+        let may_wait = pending.request.operation.may_wait();
+        let effect = if !has_fences && may_wait && !pending.tracking_hints().is_flush {
+            Effect::Blocked
+        } else if pending.may_have_effect(&context.config) {
+            Effect::Possible
+        } else {
+            Effect::None
+        };
         let forwarded = Forwarded {
             to,
             process,
             at: now,
             is_relayed: may_forward,
-            is_waiting,
+            effect,
             doubt: None,
-            pending,
         };
-        self.forwarded.insert(id, forwarded);
+        self.forwards += 1;
+        self.insert(pending, RequestStage::Forwarded(forwarded));
         Output::Send(to, message)
     }
 
-    /// The forwarded requests, each with the node that has it and its number.
-    pub(crate) fn forwarded(&self) -> impl Iterator<Item = (NodeId, u64, &Pending)> {
-        let all = self.forwarded.iter();
-        all.map(|(id, it)| (it.to, *id, &it.pending))
+    /// A request that is still forwarded. An answer may come late or twice, so its ticket need not be valid.
+    pub(crate) fn forwarded(&mut self, ticket: Ticket) -> Option<(&mut Pending, &mut Forwarded)> {
+        let (pending, RequestStage::Forwarded(forwarded)) = self.table.get_mut(&ticket)? else {
+            return None;
+        };
+        Some((pending, forwarded))
+    }
+
+    pub(crate) fn find_forwarded(
+        &self,
+        is_wanted: impl Fn(Ticket, &Forwarded) -> bool,
+    ) -> Vec<Ticket> {
+        let found = self.table.iter().filter(|(ticket, (_, stage))| {
+            matches!(stage, RequestStage::Forwarded(it) if is_wanted(**ticket, it))
+        });
+        found.map(|(ticket, _)| *ticket).collect()
     }
 
     /// Picks one of `choices`, round-robin.
     pub(crate) fn alternate(&self, choices: &[NodeId]) -> Option<NodeId> {
-        let next = usize::try_from(self.last_id).unwrap_or(0) % choices.len().max(1);
-        choices.get(next).copied()
+        choices.get(self.forwards % choices.len().max(1)).copied()
     }
 
-    /// Marks a forwarded request as blocked.
-    pub(crate) fn on_waiting(&mut self, id: u64) -> Option<&Pending> {
-        let forwarded = self.forwarded.get_mut(&id)?;
-        forwarded.is_waiting = true;
-        Some(&forwarded.pending)
-    }
+    /// Panics unless each request is in exactly one queue, and its stage allows the effect that it may have there. `queued` has
+    /// what the replicas hold. A forwarded request is in the queue of another node.
+    pub(crate) fn assert_homes(&self, mut queued: Vec<(Ticket, Effect)>) {
+        let unsent = self.parked.iter().chain(&self.returned);
+        queued.extend(unsent.map(|ticket| (*ticket, Effect::None)));
+        queued.sort_unstable_by_key(|(ticket, _)| *ticket);
 
-    /// Takes back a forwarded request that was answered.
-    pub(crate) fn take(&mut self, id: u64) -> Option<Forwarded> {
-        self.forwarded.remove(&id)
-    }
-
-    /// Goes on waiting for the answer to a request that was taken back.
-    pub(crate) fn put_back(&mut self, id: u64, forwarded: Forwarded) {
-        self.forwarded.insert(id, forwarded);
-    }
-
-    /// Takes back the requests that were forwarded to a node, unless they are already in such doubt.
-    pub(crate) fn take_less_doubted(
-        &mut self,
-        node: NodeId,
-        doubt: Doubt,
-    ) -> Vec<(u64, Forwarded)> {
-        let is_taken = |it: &Forwarded| it.to == node && it.doubt < Some(doubt);
-        self.forwarded
-            .extract_if(.., |_, it| is_taken(it))
-            .collect()
-    }
-
-    /// Takes back the requests after number `last` that were for a process which has ended without them.
-    pub(crate) fn take_after(
-        &mut self,
-        node: NodeId,
-        process: Option<ProcessId>,
-        last: u64,
-    ) -> Vec<Pending> {
-        let later = (Bound::Excluded(last), Bound::Unbounded);
-        let later = self
-            .forwarded
-            .extract_if(later, |_, it| it.to == node && it.process == process);
-        later.map(|(_, forwarded)| forwarded.pending).collect()
-    }
-
-    /// Takes back the forwarded requests whose answers are late. A node that is alive says itself when it gives up.
-    pub(crate) fn take_late(
-        &mut self,
-        now: Time,
-        own_region: RegionId,
-        failover_delay: Duration,
-        is_alive: impl Fn(NodeId) -> bool,
-    ) -> Vec<Forwarded> {
-        let is_late = |forwarded: &Forwarded| {
-            let pending = &forwarded.pending;
-            if forwarded.doubt.is_some() {
-                return pending.deadline_in_failover(failover_delay) <= now;
-            }
-
-            // Another node may wait for the answer.
-            let grace = if pending.asks_another_region(own_region) {
-                Duration::ZERO
-            } else {
-                ANSWER_GRACE
-            };
-            now.since(pending.deadline) > grace
-                && (forwarded.is_waiting && pending.fence.is_some()
-                    || now.since(pending.deadline_at_leader()) > grace
-                    || !is_alive(forwarded.to))
-        };
-        let forwarded = self.forwarded.extract_if(.., |_, it| is_late(it));
-        forwarded.map(|(_, forwarded)| forwarded).collect()
-    }
-
-    pub(crate) fn park(&mut self, pending: Pending) {
-        self.parked.push(pending);
-    }
-
-    pub(crate) fn take_parked(&mut self, is_wanted: impl Fn(&Pending) -> bool) -> Vec<Pending> {
-        let parked = self.parked.extract_if(.., |pending| is_wanted(pending));
-        parked.collect()
+        let here = self
+            .table
+            .iter()
+            .filter(|(_, (_, stage))| !matches!(stage, RequestStage::Forwarded(_)));
+        let here = Vec::from_iter(here.map(|(ticket, (_, stage))| (*ticket, stage.effect())));
+        assert_eq!(
+            queued, here,
+            "each request is in one queue that fits its stage"
+        );
     }
 
     /// A node has forwarded a request with this number.
@@ -237,5 +323,26 @@ impl Requests {
         last_received
             .map(|(node, last)| Output::Send(node, goodbye(last)))
             .collect()
+    }
+}
+
+/// Until when this node waits for a node that has a request and is not in doubt.
+///
+/// That node gives up at the same deadline, and may know that the request has had no effect. So its answer gets time to arrive. That
+/// does not apply to a read in another region, because a third node may be waiting for it, too.
+fn answer_deadline(pending: &Pending, forwarded: &Forwarded, now: Time, context: &Context) -> Time {
+    let outlook = if !context.is_reachable(forwarded.to, now) {
+        Outlook::Leaderless(context.failover_delay())
+    } else if forwarded.effect == Effect::Blocked && pending.fence.is_some() {
+        Outlook::Held
+    } else {
+        Outlook::Served
+    };
+
+    let deadline = pending.deadline(outlook);
+    if pending.asks_another_region(context.config.layout.region) {
+        deadline
+    } else {
+        deadline.after(ANSWER_GRACE)
     }
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::node::Node;
 use crate::node::protocol::{ClientStatus, Message, RequestId};
-use crate::node::replica::Replica;
-use crate::node::requests::ReplyTo;
+use crate::node::requests::{ReplyTo, RequestStage};
 use crate::{Feature, NodeId};
 
 impl Node {
@@ -37,18 +36,19 @@ impl Node {
         });
     }
 
-    /// Marks the requests that wait before a log here, and tells the nodes to which the others were forwarded.
+    /// Marks the requests, and tells the nodes to which they were forwarded.
     fn pass_on_statuses(&mut self, status_of: impl Fn(ReplyTo) -> Option<ClientStatus>) {
-        for pending in self.replicas.values_mut().flat_map(Replica::queue_mut) {
-            if let Some(status) = status_of(pending.reply_to) {
-                pending.client = pending.client.max(status);
-            }
-        }
-
         let mut reports = BTreeMap::<NodeId, BTreeMap<u64, ClientStatus>>::new();
-        for (node, id, pending) in self.requests.forwarded() {
-            if let Some(status) = status_of(pending.reply_to) {
-                reports.entry(node).or_default().insert(id, status);
+        for (ticket, pending, stage) in self.services.requests.iter_mut() {
+            let Some(status) = status_of(pending.reply_to) else {
+                continue;
+            };
+            pending.client = pending.client.max(status);
+            if let RequestStage::Forwarded(forwarded) = stage {
+                reports
+                    .entry(forwarded.to)
+                    .or_default()
+                    .insert(ticket.0, status);
             }
         }
 

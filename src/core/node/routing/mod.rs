@@ -10,8 +10,8 @@ use crate::node::protocol::{
     Answer, ClockReading, DiskSpace, Fenced, Forward, ProcessId, ReadClaim,
 };
 use crate::node::replica::Replica;
-use crate::node::requests::{Doubt, Pending, ReplyTo};
-use crate::node::services::StepContext;
+use crate::node::requests::{Doubt, Effect, Outlook, Pending, ReplyTo, Ticket};
+use crate::node::services::{Services, StepContext};
 use crate::node::timing::{PAUSED_AFTER, RELAY_AFTER};
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::WriteOp;
@@ -38,7 +38,7 @@ impl Node {
         forward: Forward,
         sent: Option<Timestamp>,
     ) {
-        self.requests.on_received(from, forward.id);
+        self.services.requests.on_received(from, forward.id);
         let deadline = clocks
             .time
             .after(Duration::from_micros(forward.timeout_micros));
@@ -75,18 +75,17 @@ impl Node {
     ) {
         let is_exact =
             process.is_some() || !Feature::Fences.is_in(self.context.config.layout.cluster_version);
-        let unhandled =
-            self.requests
-                .take_after(from, process, if is_exact { last } else { u64::MAX });
+        let unhandled = self.services.requests.find_forwarded(|ticket, it| {
+            is_exact && ticket.0 > last && it.to == from && it.process == process
+        });
+        self.services.requests.route_again(unhandled);
+
         let current = self.context.report_of(from).map(|report| report.process);
         if process
             .zip(current)
             .is_none_or(|(ended, current)| ended == current)
         {
             self.on_disconnected(clocks, from);
-        }
-        for pending in unhandled {
-            self.route(clocks, pending);
         }
     }
 
@@ -185,7 +184,8 @@ impl Node {
         let partition = self.context.config.layout.partition_of(&pending.request);
         let Layout { me, region, .. } = self.context.config.layout;
         if pending.is_abandoned(clocks.time) {
-            return pending.time_out(region, &mut self.services.outputs);
+            let outcome = pending.unserved(region);
+            return pending.reply(outcome, &mut self.services.outputs);
         }
         if let Some(refusal) =
             pending.refusal_if_closed(partition, &self.context.config.layout, true)
@@ -216,7 +216,7 @@ impl Node {
             let request = &pending.request;
             if is_eventual && replica.can_answer(request, &self.context) {
                 if replica.parks_read(&self.context) {
-                    return self.requests.park(pending);
+                    return self.services.requests.park(pending);
                 }
 
                 let now = Wall(step.timestamp().micros);
@@ -268,7 +268,7 @@ impl Node {
         };
         match leader.filter(is_reachable).or_else(any_replica) {
             Some(node) => self.forward(clocks, node, false, pending),
-            None => self.requests.park(pending),
+            None => self.services.requests.park(pending),
         }
     }
 
@@ -281,7 +281,7 @@ impl Node {
             && (pending.is_write() || pending.request.operation.is_task())
         {
             let term = self.own_replica(partition).and_then(Replica::leader_term);
-            pending.fence = Some(self.fences.stamp(partition, term));
+            pending.fence = Some(self.services.requests.fences.stamp(partition, term));
             pending.sent = None;
         }
     }
@@ -292,12 +292,12 @@ impl Node {
             return pending.send(Answer::Fenced(fenced), &mut self.services.outputs);
         }
         let partition = self.context.config.layout.partition_of(&pending.request);
-        self.fences.on_refused(partition, fenced);
+        self.services.requests.fences.on_refused(partition, fenced);
         let refused = pending.fence;
         self.stamp(partition, &mut pending);
         // The same fence would be refused again at once, in a loop.
-        if pending.fence == refused || pending.deadline_at_leader() <= clocks.time {
-            self.requests.park(pending);
+        if pending.fence == refused || pending.deadline(Outlook::Served) <= clocks.time {
+            self.services.requests.park(pending);
         } else {
             self.route(clocks, pending);
         }
@@ -325,9 +325,9 @@ impl Node {
         let connected: Vec<NodeId> = replicas.iter().copied().filter(is_connected).collect();
         let leader = self.leaders.get(&(pending.region, partition)).copied();
         let leader = leader.filter(is_connected);
-        match leader.or_else(|| self.requests.alternate(&connected)) {
+        match leader.or_else(|| self.services.requests.alternate(&connected)) {
             Some(node) => self.forward(clocks, node, false, pending),
-            None => self.requests.park(pending),
+            None => self.services.requests.park(pending),
         }
     }
 
@@ -393,9 +393,10 @@ impl Node {
             pending.sent = Some(self.services.timestamp(clocks));
         }
 
-        let message = self
-            .requests
-            .forward(clocks.time, to, may_forward, pending, &self.context);
+        let message =
+            self.services
+                .requests
+                .forward(clocks.time, to, may_forward, pending, &self.context);
         self.services.outputs.push(message);
     }
 
@@ -406,27 +407,25 @@ impl Node {
         id: u64,
         answer: Answer,
     ) {
-        if answer == Answer::Waiting {
-            if let Some(pending) = self.requests.on_waiting(id) {
-                pending.announce_waiting(&mut self.services.outputs);
-            }
-            return;
-        }
-        let Some(forwarded) = self.requests.take(id) else {
+        let ticket = Ticket(id);
+        let Some((pending, forwarded)) = self.services.requests.forwarded(ticket) else {
             return;
         };
-        if let (ReplyTo::Trace(write), Answer::Done(verdict)) =
-            (forwarded.pending.reply_to, &answer)
-        {
-            return self.services.verdicts.push((write, verdict.clone()));
+        if answer == Answer::Waiting {
+            forwarded.effect = Effect::Blocked;
+            return pending.announce_waiting(&mut self.services.outputs);
         }
 
-        // A relay has abandoned the request. If a leader says so, it has begun it, and a fence would only send all queued ones back.
-        if forwarded.is_relayed && matches!(answer, Answer::Done(Outcome::Unknown)) {
-            return self.on_doubt(clocks, id, forwarded, Doubt::Gone);
+        // UNKNOWN from a relay may only mean that the relay has lost touch with the leader. The write may still be on its way, so it
+        // must be fenced off, and a trace may show that it has not run. UNKNOWN from the leader itself means that the write is in the
+        // log. A fence could not stop it there, and would make the leader refuse all queued requests of this node.
+        let is_trace = matches!(pending.reply_to, ReplyTo::Trace(_));
+        if forwarded.is_relayed && answer == Answer::Done(Outcome::Unknown) && !is_trace {
+            return self.on_doubt(clocks, ticket, Doubt::Gone);
         }
 
-        let mut pending = forwarded.pending;
+        let forwarded_at = forwarded.at;
+        let mut pending = self.services.requests.take(ticket);
         let partition = self.context.config.layout.partition_of(&pending.request);
         match answer {
             Answer::Fenced(fenced) => self.on_fenced(clocks, pending, fenced),
@@ -437,6 +436,9 @@ impl Node {
             }
             Answer::ClockAhead => pending.send(answer, &mut self.services.outputs),
             Answer::Done(outcome) => {
+                if let ReplyTo::Trace(write) = pending.reply_to {
+                    return self.services.verdicts.push((write, outcome));
+                }
                 if let (ReplyTo::IncomingWait(partition, wait), Outcome::Replicated(applied)) =
                     (pending.reply_to, &outcome)
                     && let Some(replica) = self.replicas.get_mut(&partition)
@@ -447,7 +449,7 @@ impl Node {
                 pending.reply(outcome, &mut self.services.outputs);
             }
             Answer::Timed(outcome, times) => {
-                let times = times.with_forwarding(pending.arrived, forwarded.at, clocks.time);
+                let times = times.with_forwarding(pending.arrived, forwarded_at, clocks.time);
                 let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
                 step.reply_timed(pending, outcome, times);
             }
@@ -502,7 +504,7 @@ impl Node {
         self.stamp(partition, &mut pending);
         match next {
             Some(next) => self.forward(clocks, next, false, pending),
-            None => self.requests.park(pending),
+            None => self.services.requests.park(pending),
         }
     }
 
@@ -510,37 +512,34 @@ impl Node {
     pub(super) fn route_parked(&mut self, partition: PartitionId) {
         let layout = &self.context.config.layout;
         let waits = |pending: &Pending| layout.partition_of(&pending.request) == partition;
-        let waiting = self.requests.take_parked(waits);
-        self.services.to_route.extend(waiting);
+        self.services.requests.unpark(waits);
     }
 
-    /// Retries the requests for which no leader was known, and answers those whose deadline has passed.
+    /// Gives up the requests whose deadline has passed, and routes those again for which no leader was known.
     pub(super) fn retry(&mut self, clocks: ClockReading) {
         self.retried_at = clocks.time;
-        let own = self.context.config.layout.region;
-        let failover_delay = self.context.failover_delay();
 
-        let mut retried = self.requests.take_parked(|_| true);
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         for replica in self.replicas.values_mut() {
-            replica.expire(clocks.time, failover_delay, &mut self.services.outputs);
-            retried.extend(replica.take_unserved(&self.context));
+            replica.end_waits(step);
+            replica.return_unserved(step);
         }
-        for pending in retried {
-            if pending.deadline_in_failover(failover_delay) <= clocks.time {
-                pending.time_out(own, &mut self.services.outputs);
-            } else {
-                self.route(clocks, pending);
+
+        let Services {
+            requests, outputs, ..
+        } = &mut self.services;
+        let will_answer = |partition, index| {
+            let replica = self.replicas.get(&partition);
+            replica.is_some_and(|it| it.will_answer(index))
+        };
+        if requests.expire(clocks.time, &self.context, will_answer, outputs) {
+            for replica in self.replicas.values_mut() {
+                replica.retain_requests(&mut |ticket, _| requests.contains(ticket));
             }
         }
-        let is_reachable = |node| self.context.is_reachable(node, clocks.time);
-        for late in self
-            .requests
-            .take_late(clocks.time, own, failover_delay, is_reachable)
-        {
-            if let Some(read) = self.on_unanswered(late) {
-                read.time_out(own, &mut self.services.outputs);
-            }
-        }
+
+        requests.unpark(|_| true);
+        self.route_returned(clocks);
     }
 }
 

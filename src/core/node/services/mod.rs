@@ -16,11 +16,11 @@ use crate::model::time::micros;
 use crate::node::cluster::{Colocation, Layout, METADATA, SettledReport};
 use crate::node::context::{Context, NodeConfig};
 use crate::node::link::Links;
-use crate::node::protocol::{Answer, Changed, ClockReading, Message, Output, Report};
-use crate::node::requests::{Admission, Pending, ReplyTo};
+use crate::node::protocol::{Answer, Changed, ClockReading, Message, Output, Report, SeenFences};
+use crate::node::requests::{Admission, Pending, ReplyTo, Requests, Ticket};
 use crate::node::status::{EntryTimes, RecentClaims, View, WriteTimes};
 use crate::request::Outcome;
-use crate::{Feature, NodeId, PartitionId, Time, Timestamp, Wall};
+use crate::{Feature, NodeId, PartitionId, Timestamp, Wall};
 
 pub(super) use group_commit::GroupCommit;
 pub(super) use merges::Proposal;
@@ -38,10 +38,9 @@ const MOVES_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) struct Services {
     pub(super) outputs: Vec<Output>,
-    /// Requests that replicas give back to be routed.
-    pub(super) to_route: Vec<Pending>,
-    /// The answers to traces, with the numbers of their writes.
-    pub(super) verdicts: Vec<(u64, Outcome)>,
+    pub(super) requests: Requests,
+    /// The answers to traces, with the tickets of their writes.
+    pub(super) verdicts: Vec<(Ticket, Outcome)>,
     pub(super) admission: Admission,
     pub(super) merges: Merges,
     pub(super) links: Links,
@@ -72,10 +71,10 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn new(now: Time, config: &NodeConfig) -> Self {
+    pub(super) fn new(clocks: ClockReading, config: &NodeConfig) -> Self {
         Self {
             outputs: Vec::new(),
-            to_route: Vec::new(),
+            requests: Requests::new(clocks, config),
             verdicts: Vec::new(),
             admission: Admission::new(config.window_bytes_min),
             merges: Merges::default(),
@@ -94,7 +93,7 @@ impl Services {
             moving: BTreeSet::new(),
             transfers_left: 0,
             colocation: Colocation::default(),
-            copy_pace: CopyPace::new(now),
+            copy_pace: CopyPace::new(clocks.time),
         }
     }
 
@@ -191,12 +190,41 @@ impl<'a> StepContext<'a> {
     }
 
     /// The clock for a log entry with the effects of these requests. Traces rely on it.
-    pub(super) fn clock_for<'r>(
+    pub(super) fn clock_for<'t>(&mut self, tickets: impl Iterator<Item = &'t Ticket>) -> Timestamp {
+        let now = self.timestamp();
+        let sent = tickets.filter_map(|it| self.request(*it).sent);
+        sent.fold(now, Timestamp::max)
+    }
+
+    pub(super) fn request(&self, ticket: Ticket) -> &Pending {
+        self.services.requests.get(ticket)
+    }
+
+    pub(super) fn reply(&mut self, ticket: Ticket, outcome: Outcome) {
+        let pending = self.services.requests.take(ticket);
+        pending.reply(outcome, &mut self.services.outputs);
+    }
+
+    /// Returns whether a queued request may still begin. If it may not, it is routed again, and must leave its queue.
+    pub(super) fn keep_unless_fenced(
         &mut self,
-        requests: impl Iterator<Item = &'r Pending>,
-    ) -> Timestamp {
-        let sent = requests.filter_map(|it| it.sent);
-        sent.fold(self.timestamp(), Timestamp::max)
+        ticket: Ticket,
+        fences: &SeenFences,
+        term: Term,
+    ) -> bool {
+        let pending = self.request(ticket);
+        let may_begin =
+            !pending.is_abandoned(self.clocks.time) && fences.allows(pending.fence, term);
+        if !may_begin {
+            self.services.requests.route_again([ticket]);
+        }
+        may_begin
+    }
+
+    /// See [`Requests::give_up`].
+    pub(super) fn give_up(&mut self, ticket: Ticket) {
+        let (layout, outputs) = (&self.context.config.layout, &mut self.services.outputs);
+        self.services.requests.give_up(ticket, layout, outputs);
     }
 
     /// The latest timestamp that a right clock can have made by now.

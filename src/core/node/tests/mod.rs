@@ -377,7 +377,9 @@ impl Cluster {
         let machine = self.machine(id);
         let present = present(now, machine.skew);
         machine.node.step(present, input);
+        machine.node.assert_invariants();
         let outputs = machine.node.flush(present);
+        machine.node.assert_invariants();
         let mut ops = Vec::new();
         let mut next = Vec::new();
         let machine = self.machines.get_mut(&id).expect("a node");

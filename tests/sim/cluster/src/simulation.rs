@@ -548,6 +548,7 @@ impl Simulation {
             return Ok(());
         };
         process.node.step(present, input);
+        process.node.assert_invariants();
         if has_more { Ok(()) } else { self.flush(id) }
     }
 
@@ -556,7 +557,10 @@ impl Simulation {
         let Some(process) = self.process(id) else {
             return Ok(());
         };
-        for output in process.node.flush(present) {
+        let outputs = process.node.flush(present);
+        process.node.assert_invariants();
+
+        for output in outputs {
             match output {
                 Output::Send(to, message) => {
                     if matches!(message, Message::Colocate) {

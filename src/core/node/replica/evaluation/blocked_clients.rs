@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::evaluation::{Task, Wanted};
-use crate::node::protocol::Output;
-use crate::node::requests::{Pending, SEND_AGAIN};
+use crate::node::requests::{Effect, Pending, Reason, RequestStage, SEND_AGAIN, Ticket};
+use crate::node::services::StepContext;
 use crate::request::Operation;
 use crate::{Duration, Time, Wall};
 
@@ -28,7 +28,7 @@ type Place = (Option<Wall>, u64);
 /// A blocked command batch.
 #[derive(Debug)]
 struct BlockedBatch {
-    batch: Pending,
+    batch: Ticket,
     keys: Vec<Bytes>,
     wanted: Wanted,
     until: Time,
@@ -59,8 +59,8 @@ pub(super) struct BlockedClients {
     woken: BTreeMap<Place, WakeUp>,
     /// The batches that are being resent, by the start of their wait, and until when each keeps its place.
     resending: BTreeMap<Wall, Time>,
-    /// Resent batches that have overtaken earlier ones, in order.
-    resent: Vec<Pending>,
+    /// Resent batches that have overtaken earlier ones, by the start of their wait.
+    resent: Vec<(Option<Wall>, Ticket)>,
 }
 
 /// When the client of a command batch began to wait. Nodes of earlier releases do not send this.
@@ -76,9 +76,20 @@ pub(super) fn since(batch: &Pending) -> Option<Wall> {
 
 impl BlockedClients {
     /// Blocks a command batch on these keys.
-    pub(super) fn wait(&mut self, batch: Pending, keys: Vec<Bytes>, wanted: Wanted, now: Time) {
+    pub(super) fn wait(
+        &mut self,
+        batch: Ticket,
+        keys: Vec<Bytes>,
+        wanted: Wanted,
+        step: &mut StepContext<'_>,
+    ) {
+        let requests = &mut step.services.requests;
+        requests.set_stage(batch, RequestStage::Queued(Reason::Element));
+        let pending = requests.get(batch);
+        pending.announce_waiting(&mut step.services.outputs);
+
         self.last_place += 1;
-        let place = (since(&batch), self.last_place);
+        let place = (since(pending), self.last_place);
         for key in &keys {
             let queues = self.queues.entry(key.clone()).or_default();
             queues
@@ -87,9 +98,8 @@ impl BlockedClients {
                 .waiting
                 .insert(place);
         }
-        let until = now
-            .after(WAIT_MAX.min(batch.request.wait))
-            .min(batch.deadline);
+        let until = step.clocks.time.after(WAIT_MAX.min(pending.request.wait));
+        let until = until.min(pending.timeout_at);
         let blocked = BlockedBatch {
             batch,
             keys,
@@ -101,7 +111,7 @@ impl BlockedClients {
 
     /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be
     /// left.
-    pub(super) fn wake(&mut self, key: &Bytes, added: usize, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn wake(&mut self, key: &Bytes, added: usize, step: &mut StepContext<'_>) {
         let Some(queues) = self.queues.get(key) else {
             return;
         };
@@ -112,7 +122,7 @@ impl BlockedClients {
             }
         };
         for (wanted, count) in Vec::from_iter(queues.iter().map(count)) {
-            self.wake_queue(key, &wanted, count, now, outputs);
+            self.wake_queue(key, &wanted, count, step);
         }
     }
 
@@ -121,35 +131,37 @@ impl BlockedClients {
         &mut self,
         since: Wall,
         is_used: impl Fn(&Bytes) -> bool,
-        now: Time,
-        outputs: &mut Vec<Output>,
+        step: &mut StepContext<'_>,
     ) {
         let own = (Some(since), 0)..=(Some(since), u64::MAX);
         let first = self.woken.extract_if(own, |_, _| true).next();
         if let Some((_, woken)) = first {
             let passed_on = usize::from(!is_used(&woken.key));
-            self.end_wake_up(&woken, passed_on, now, outputs);
+            self.end_wake_up(&woken, passed_on, step);
         }
     }
 
     /// Forgets the client that blocked at `since`, and passes its wake-up on.
-    pub(super) fn on_client_gone(&mut self, since: Wall, now: Time, outputs: &mut Vec<Output>) {
+    pub(super) fn on_client_gone(&mut self, since: Wall, step: &mut StepContext<'_>) {
         self.resending.remove(&since);
-        self.on_evaluated(since, |_| false, now, outputs);
+        self.on_evaluated(since, |_| false, step);
     }
 
     /// Returns the batches that have waited long enough to their nodes, and passes on the wake-ups of those that were not resent.
-    pub(super) fn expire(&mut self, now: Time, outputs: &mut Vec<Output>) {
-        let lost = Vec::from_iter(self.woken.extract_if(.., |_, woken| woken.until <= now));
+    pub(super) fn expire(&mut self, step: &mut StepContext<'_>) {
+        let lost = Vec::from_iter(
+            self.woken
+                .extract_if(.., |_, woken| woken.until <= step.clocks.time),
+        );
         for (_, woken) in lost {
-            self.end_wake_up(&woken, 1, now, outputs);
+            self.end_wake_up(&woken, 1, step);
         }
         let over = self
             .waiting
             .iter()
-            .filter(|(_, waiting)| waiting.until <= now);
+            .filter(|(_, waiting)| waiting.until <= step.clocks.time);
         for place in Vec::from_iter(over.map(|(place, _)| *place)) {
-            self.return_to_sender(place, now, outputs);
+            self.return_to_sender(place, step);
         }
     }
 
@@ -160,15 +172,9 @@ impl BlockedClients {
             .for_each(|waiting| waiting.until = Time(0));
     }
 
-    fn end_wake_up(
-        &mut self,
-        woken: &WakeUp,
-        passed_on: usize,
-        now: Time,
-        outputs: &mut Vec<Output>,
-    ) {
+    fn end_wake_up(&mut self, woken: &WakeUp, passed_on: usize, step: &mut StepContext<'_>) {
         self.update_queue(&woken.key, &woken.wanted, |queue| queue.woken -= 1);
-        self.wake_queue(&woken.key, &woken.wanted, passed_on, now, outputs);
+        self.wake_queue(&woken.key, &woken.wanted, passed_on, step);
     }
 
     fn wake_queue(
@@ -176,8 +182,7 @@ impl BlockedClients {
         key: &Bytes,
         wanted: &Wanted,
         count: usize,
-        now: Time,
-        outputs: &mut Vec<Output>,
+        step: &mut StepContext<'_>,
     ) {
         let queue = self.queues.get(key).and_then(|queues| queues.get(wanted));
         let first = queue
@@ -187,25 +192,45 @@ impl BlockedClients {
         for place in Vec::from_iter(first.copied()) {
             if *wanted != Wanted::Entries {
                 self.update_queue(key, wanted, |queue| queue.woken += 1);
-                let (key, wanted, until) = (key.clone(), wanted.clone(), now.after(WAKE_UP_MAX));
+                let (key, wanted, until) = (
+                    key.clone(),
+                    wanted.clone(),
+                    step.clocks.time.after(WAKE_UP_MAX),
+                );
                 self.woken.insert(place, WakeUp { key, wanted, until });
             }
-            self.return_to_sender(place, now, outputs);
+            self.return_to_sender(place, step);
         }
     }
 
-    fn return_to_sender(&mut self, place: Place, now: Time, outputs: &mut Vec<Output>) {
-        let Some(waiting) = self.waiting.remove(&place) else {
-            return;
-        };
+    fn return_to_sender(&mut self, place: Place, step: &mut StepContext<'_>) {
+        if let Some(batch) = self.remove(place) {
+            let until = step.clocks.time.after(RESEND_MAX);
+            self.resending.extend(place.0.zip(Some(until)));
+            step.reply(batch, SEND_AGAIN);
+        }
+    }
+
+    fn remove(&mut self, place: Place) -> Option<Ticket> {
+        let waiting = self.waiting.remove(&place)?;
         for key in &waiting.keys {
             self.update_queue(key, &waiting.wanted, |queue| {
                 _ = queue.waiting.remove(&place);
             });
         }
-        self.resending
-            .extend(place.0.zip(Some(now.after(RESEND_MAX))));
-        waiting.batch.reply(SEND_AGAIN, outputs);
+        Some(waiting.batch)
+    }
+
+    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.resent.retain(|(_, batch)| keep(*batch, Effect::None));
+
+        let gone = self
+            .waiting
+            .iter()
+            .filter(|(_, it)| !keep(it.batch, Effect::Blocked));
+        for place in Vec::from_iter(gone.map(|(place, _)| *place)) {
+            self.remove(place);
+        }
     }
 
     /// Updates a queue, and drops it if it becomes empty.
@@ -225,34 +250,34 @@ impl BlockedClients {
     }
 
     /// Holds a resent command batch until its turn. Returns any other batch.
-    pub(super) fn admit(&mut self, batch: Pending) -> Option<Pending> {
-        let own = since(&batch);
+    pub(super) fn admit(&mut self, batch: Ticket, own: Option<Wall>) -> Option<Ticket> {
         if own.and_then(|own| self.resending.remove(&own)).is_none() {
             return Some(batch);
         }
-        let place = self.resent.partition_point(|other| since(other) <= own);
-        self.resent.insert(place, batch);
+        let place = self.resent.partition_point(|(other, _)| *other <= own);
+        self.resent.insert(place, (own, batch));
         None
     }
 
     /// Takes the command batches whose turn it is.
-    pub(super) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Pending> {
+    pub(super) fn take_due(&mut self, now: Time) -> impl Iterator<Item = Ticket> {
         while let Some(first) = self.resending.first_entry()
             && *first.get() <= now
         {
             first.remove();
         }
         let first = self.resending.keys().next().copied();
-        let is_due = |batch: &Pending| first.is_none() || since(batch) < first;
-        self.resent.drain(..self.resent.partition_point(is_due))
+        let is_due = |(since, _): &(Option<Wall>, _)| first.is_none() || *since < first;
+        let due = self.resent.drain(..self.resent.partition_point(is_due));
+        due.map(|(_, batch)| batch)
     }
 
     /// Takes all command batches. The next leader refuses their old fences, so their nodes must send them again.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Ticket> {
         let Self {
             waiting, resent, ..
         } = std::mem::take(self);
         let waiting = waiting.into_values().map(|waiting| waiting.batch);
-        resent.into_iter().chain(waiting)
+        resent.into_iter().map(|(_, batch)| batch).chain(waiting)
     }
 }

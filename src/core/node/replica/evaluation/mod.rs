@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::iter::repeat;
 
 use bytes::Bytes;
-use sterna_consensus::{LogIndex, PendingRead, Position, Raft, ReadState, Term};
+use sterna_consensus::{PendingRead, Position, Raft, ReadState, Term};
 
 use crate::evaluation::{
     Awaited, EvalRound, Evaluated, Evaluation, EvictionWork, Job, Jobs, RoundOutcome, TaskOutcome,
@@ -23,7 +23,9 @@ use crate::node::protocol::{
     Changed, ClockReading, DiskSpace, Output, Publication, ReadClaim, SeenFences,
 };
 use crate::node::replica::reads::{confirm_by_round, confirm_by_sender};
-use crate::node::requests::{Pending, ReplyTo, SEND_AGAIN};
+use crate::node::requests::{
+    Effect, Pending, Reason, ReplyTo, RequestStage, Requests, SEND_AGAIN, Ticket,
+};
 use crate::node::services::StepContext;
 use crate::node::status::EntryTimes;
 use crate::node::store::encode;
@@ -34,7 +36,7 @@ use crate::{COMMAND_MICROS_MAX, Duration, Element, PartitionId, RecordKey, Time,
 
 use super::eviction::Evictions;
 use blocked_clients::{BlockedClients, since};
-use parked::{Parked, Reason};
+use parked::{Parked, Parking};
 
 /// The most command batches in a round.
 const ROUND_TASKS_MAX: usize = 256;
@@ -60,7 +62,7 @@ struct OpenRound {
     /// The time that its commands see.
     now: Wall,
     /// The requests of the round. One that has timed out leaves `None`.
-    tasks: Vec<Option<Pending>>,
+    tasks: Vec<Option<Ticket>>,
     task_bytes: usize,
     /// The tick of the node in which it began.
     tick: u64,
@@ -87,19 +89,19 @@ impl OpenRound {
         step: &mut StepContext<'_>,
     ) -> bool {
         let now = step.clocks.time;
-        let is_late = |pending: &mut Pending| {
+        let is_late = |pending: &Pending| {
             let is_forwarded = matches!(pending.reply_to, ReplyTo::Node(..));
             is_forwarded
                 && pending.fence.is_none()
-                && pending.deadline <= now
+                && pending.timeout_at <= now
                 && pending.request.operation.may_wait()
         };
         let mut has_dismissed = false;
-        for (result, pending) in evaluation.results.iter().zip(&mut self.tasks) {
+        for (result, task) in evaluation.results.iter().zip(&mut self.tasks) {
             if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
-                && let Some(late) = pending.take_if(is_late)
+                && let Some(late) = task.take_if(|it| is_late(step.request(*it)))
             {
-                late.reply(SEND_AGAIN, &mut step.services.outputs);
+                step.reply(late, SEND_AGAIN);
                 has_dismissed = true;
             }
         }
@@ -117,7 +119,8 @@ impl OpenRound {
             || !evaluation.shard_published.is_empty()
             || results.any(|it| matches!(it, Evaluated::Removing(_)));
 
-        let mut traceable = self.tasks.iter().flatten().filter(|it| it.sent.is_some());
+        let tasks = step.services.requests.get_all(self.tasks.iter().flatten());
+        let mut traceable = tasks.filter(|it| it.sent.is_some());
         has_effects && traceable.any(|it| it.may_have_effect(&step.context.config))
     }
 
@@ -126,6 +129,7 @@ impl OpenRound {
         &mut self,
         evaluation: &Evaluation,
         raft: &mut Raft,
+        partition: PartitionId,
         step: &mut StepContext<'_>,
     ) -> Option<PendingRead> {
         // A rejected task runs again, so its reply must be all that comes of it.
@@ -143,7 +147,8 @@ impl OpenRound {
         let mut claims = Vec::new();
         let mut last_read = None;
         for task in &self.tasks {
-            let (read, claim) = confirm_by_sender(raft, task.as_ref()?, step)?;
+            let reply_to = step.request((*task)?).reply_to;
+            let (read, claim) = confirm_by_sender(raft, partition, reply_to, step)?;
             claims.push(claim);
             last_read = Some(read);
         }
@@ -153,8 +158,9 @@ impl OpenRound {
     }
 
     /// The keys that the round invalidates for caching clients. Swept keys were already reported when they expired.
-    fn changed(&self) -> Changed {
-        let mut hints = self.tasks.iter().flatten().map(Pending::tracking_hints);
+    fn changed(&self, requests: &Requests) -> Changed {
+        let tasks = requests.get_all(self.tasks.iter().flatten());
+        let mut hints = tasks.map(Pending::tracking_hints);
         if hints.clone().any(|hints| hints.is_flush) {
             return Changed::All;
         }
@@ -181,7 +187,7 @@ impl OpenRound {
 #[derive(Debug)]
 pub(super) struct Evaluations {
     partition: PartitionId,
-    queue: VecDeque<Pending>,
+    queue: VecDeque<Ticket>,
     /// The unanswered rounds, in order. Only the last one can still be in evaluation.
     running: VecDeque<OpenRound>,
     blocked: BlockedClients,
@@ -231,16 +237,20 @@ impl Evaluations {
         }
     }
 
-    pub(super) fn push(&mut self, batch: Pending) {
-        self.queue.extend(self.blocked.admit(batch));
+    pub(super) fn push(&mut self, batch: Pending, requests: &mut Requests) {
+        let since = since(&batch);
+        let ticket = requests.queue(batch, Reason::Turn);
+        self.queue.extend(self.blocked.admit(ticket, since));
     }
 
     /// Whether any task may still write. Queued commits and aborts do not count: the caller checks for open transactions.
-    pub(super) fn may_write(&self) -> bool {
+    pub(super) fn may_write(&self, requests: &Requests) -> bool {
         self.running
             .iter()
             .any(|it| it.evaluation.is_none() || it.position.is_some())
-            || self.queue.iter().any(|it| !it.ends_transaction(false))
+            || requests
+                .get_all(&self.queue)
+                .any(|it| !it.ends_transaction(false))
             || !self.parked.is_empty()
     }
 
@@ -267,7 +277,11 @@ impl Evaluations {
         round.map_or(0, |it| it.task_bytes)
     }
 
-    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Pending> {
+    pub(super) fn queue(&self) -> &VecDeque<Ticket> {
+        &self.queue
+    }
+
+    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Ticket> {
         &mut self.queue
     }
 
@@ -277,9 +291,9 @@ impl Evaluations {
     }
 
     /// The size of the command batches that wait for a write budget.
-    pub(super) fn bytes_awaiting_budget(&self) -> u64 {
+    pub(super) fn bytes_awaiting_budget(&self, requests: &Requests) -> u64 {
         let waiting = self.parked.awaiting(Awaited::WriteBudget);
-        waiting.map(|it| it.size() as u64).sum()
+        requests.get_all(waiting).map(|it| it.size() as u64).sum()
     }
 
     /// The approximate size of the writes that are evaluated but not applied, in bytes.
@@ -295,10 +309,9 @@ impl Evaluations {
         self.is_evaluating() || self.jobs.has_removal() || has_waited || self.has_many_changes()
     }
 
-    /// Whether a queued task would miss its deadline, or notifications would be lost, unless a round begins soon.
-    pub(super) fn is_round_urgent(&self, now: Time, sync_time: Duration) -> bool {
-        let changed = self.changed.as_ref().map_or(0, Vec::len);
-        changed > MERGED_RECORDS_MAX / 2 || self.queue.iter().any(|it| it.is_urgent(now, sync_time))
+    /// Whether notifications would be lost unless a round begins soon.
+    pub(super) fn would_lose_notifications(&self) -> bool {
+        self.changed.as_ref().map_or(0, Vec::len) > MERGED_RECORDS_MAX / 2
     }
 
     fn has_many_changes(&self) -> bool {
@@ -326,8 +339,7 @@ impl Evaluations {
 
     /// Forgets the client that blocked at `since`.
     pub(super) fn on_client_gone(&mut self, since: Wall, step: &mut StepContext<'_>) {
-        self.blocked
-            .on_client_gone(since, step.clocks.time, &mut step.services.outputs);
+        self.blocked.on_client_gone(since, step);
     }
 
     pub(super) fn on_merge_proposed(&mut self) {
@@ -354,9 +366,9 @@ impl Evaluations {
     }
 
     /// How many of the queued command batches the next round takes, and whether it gains by waiting for more.
-    fn next_round(&self, tuning: &GroupTuning) -> (usize, bool) {
+    fn next_round(&self, tuning: &GroupTuning, requests: &Requests) -> (usize, bool) {
         let (mut count, mut statements, mut bytes) = (0, 0, 0);
-        for pending in self.queue.iter().take(ROUND_TASKS_MAX) {
+        for pending in requests.get_all(&self.queue).take(ROUND_TASKS_MAX) {
             if pending.tracking_hints().noloop_client.is_some() {
                 // A `NOLOOP` client needs a round of its own.
                 return (count.max(1), false);
@@ -388,12 +400,15 @@ impl Evaluations {
         let is_closed = step.layout().is_closed(self.partition);
         if is_closed {
             // A blocked command could still write.
-            step.services.to_route.extend(self.blocked.take_all());
+            step.services.requests.route_again(self.blocked.take_all());
         }
         self.queue.extend(self.blocked.take_due(now));
         let write_budget = evictions.write_budget(self.unapplied_bytes());
         if write_budget != WriteBudget::Bytes(0) {
-            self.release(|awaited| awaited == Awaited::WriteBudget);
+            self.release(
+                |awaited| awaited == Awaited::WriteBudget,
+                &mut step.services.requests,
+            );
         }
         let is_sweep_due = now.since(self.swept_at) >= DELETE_EXPIRED_EVERY && !is_closed;
         // Unlike loads, removals and sweeps write, so their next slice waits until the previous one is applied.
@@ -422,7 +437,7 @@ impl Evaluations {
         if is_busy || !is_current || !is_whole || !raft.is_leader() {
             return;
         }
-        let (count, may_grow) = self.next_round(tuning);
+        let (count, may_grow) = self.next_round(tuning, &step.services.requests);
         // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
         // On a slow disk, that would double their wait, so they gather only until the next tick.
         let is_writing = raft.durable_index() < last.index && raft.followers().next().is_some();
@@ -434,19 +449,18 @@ impl Evaluations {
             return;
         }
 
-        let candidates = self.queue.iter().take(count);
+        let candidates = step.services.requests.get_all(&self.queue).take(count);
         let count = step.services.admission.admit(self.partition, candidates);
         if count == 0 && !has_chores {
             return;
         }
 
-        let mut tasks: Vec<Pending> = self.queue.drain(..count).collect();
-        let is_fenced = |batch: &mut Pending| {
-            batch.is_abandoned(now) || !fences.allows(batch.fence, raft.term())
-        };
-        step.services
-            .to_route
-            .extend(tasks.extract_if(.., is_fenced));
+        let mut tasks = Vec::from_iter(self.queue.drain(..count));
+        tasks.retain(|it| step.keep_unless_fenced(*it, fences, raft.term()));
+        for task in &tasks {
+            let stage = RequestStage::Queued(Reason::Thread);
+            step.services.requests.set_stage(*task, stage);
+        }
         self.merges = 0;
         let max_offset = step.layout().limits.max_offset;
         let time = KeyTime::new(step.timestamp(), applied, max_offset);
@@ -466,8 +480,10 @@ impl Evaluations {
         };
         let round = EvalRound {
             region: layout.group(self.partition),
-            tasks: tasks
-                .iter()
+            tasks: step
+                .services
+                .requests
+                .get_all(&tasks)
                 .filter_map(|it| it.request.operation.task())
                 .collect(),
             cluster_version: applied.cluster_version,
@@ -496,7 +512,12 @@ impl Evaluations {
             number,
             now: time.now,
             tick: step.context.ticks,
-            task_bytes: tasks.iter().map(Pending::size).sum(),
+            task_bytes: step
+                .services
+                .requests
+                .get_all(&tasks)
+                .map(Pending::size)
+                .sum(),
             tasks: tasks.into_iter().map(Some).collect(),
             read: None,
             claims: Vec::new(),
@@ -524,16 +545,16 @@ impl Evaluations {
             return;
         };
         if raft.term() != self.term {
-            return self.abort_unproposed();
+            return self.abort_unproposed(&mut step.services.requests);
         }
         let mut evaluation = match outcome {
             RoundOutcome::Evaluated(evaluation) => evaluation,
-            RoundOutcome::Outdated => return self.abort_unproposed(),
+            RoundOutcome::Outdated => return self.abort_unproposed(&mut step.services.requests),
             RoundOutcome::Postponed => {
                 let tasks = std::mem::take(&mut running.tasks);
                 self.running.pop_back();
                 self.last = None;
-                return self.requeue(tasks.into_iter().flatten());
+                return self.requeue(tasks.into_iter().flatten(), &mut step.services.requests);
             }
         };
         assert!(
@@ -543,17 +564,17 @@ impl Evaluations {
         assert!(running.evaluation.is_none(), "a round is evaluated once");
         if evaluation.jobs.has_removal() && raft.is_transferring() {
             // During a leadership transfer, Raft would refuse the slices of the removal.
-            return self.abort_unproposed();
+            return self.abort_unproposed(&mut step.services.requests);
         }
         if !running.needs_entry(&evaluation, step) {
-            let by_senders = running.confirm_by_senders(&evaluation, raft, step);
+            let by_senders = running.confirm_by_senders(&evaluation, raft, self.partition, step);
             running.read = by_senders.or_else(|| confirm_by_round(raft, self.partition, step));
             if running.read.is_none() {
-                return self.abort_unproposed();
+                return self.abort_unproposed(&mut step.services.requests);
             }
         } else {
             if running.dismiss_late_blocking(&evaluation, step) {
-                return self.abort_unproposed();
+                return self.abort_unproposed(&mut step.services.requests);
             }
             let command = Command::Write {
                 clock: step.clock_for(running.tasks.iter().flatten()),
@@ -566,39 +587,46 @@ impl Evaluations {
             }
             if entry.len() > ENTRY_BYTES_MAX {
                 for batch in running.tasks.iter_mut().filter_map(Option::take) {
-                    batch.fail(Unavailable::Overloaded, &mut step.services.outputs);
+                    step.reply(batch, Outcome::Unavailable(Unavailable::Overloaded));
                 }
-                return self.abort_unproposed();
+                return self.abort_unproposed(&mut step.services.requests);
             }
             // If this fails, nothing was appended, and the command batches can be evaluated again.
             let Ok(position) = raft.propose(entry) else {
-                return self.abort_unproposed();
+                return self.abort_unproposed(&mut step.services.requests);
             };
             running.position = Some(position);
             running.times.on_proposed(step.clocks.time);
             self.last = Some(position);
         }
-        let (now, outputs) = (step.clocks.time, &mut step.services.outputs);
-        for (result, batch) in evaluation.results.iter().zip(&mut running.tasks) {
-            if let Evaluated::Deferred(awaited) = *result
-                && let Some(batch) = batch.take()
-            {
-                self.parked.push(Reason::Deferred(awaited), batch);
+        for (result, task) in evaluation.results.iter().zip(&mut running.tasks) {
+            let Some(batch) = *task else { continue };
+            if let Evaluated::Deferred(awaited) = *result {
+                *task = None;
+                let stage = RequestStage::Queued(Reason::Job);
+                step.services.requests.set_stage(batch, stage);
+                self.parked.push(Parking::Deferred(awaited), batch);
+                continue;
             }
-            if let Some(since) = batch.as_ref().and_then(since) {
+
+            if let Some(since) = since(step.request(batch)) {
                 // If the batch has changed the key, the evaluator says whether it still has elements for other blocked clients.
                 let is_changed =
                     |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
                 let is_used =
                     |key: &Bytes| matches!(result, Evaluated::Blocked(..)) || is_changed(key);
-                self.blocked.on_evaluated(since, is_used, now, outputs);
+                self.blocked.on_evaluated(since, is_used, step);
             }
-            // The batch waits from now on, so that it misses no merge while its round is being confirmed.
-            if let Evaluated::Blocked(keys, wanted) = result
-                && let Some(batch) = batch.take()
-            {
-                batch.announce_waiting(outputs);
-                self.blocked.wait(batch, keys.clone(), wanted.clone(), now);
+
+            if let Evaluated::Blocked(keys, wanted) = result {
+                // The batch waits from now on, so that it misses no merge while its round is being confirmed.
+                *task = None;
+                self.blocked.wait(batch, keys.clone(), wanted.clone(), step);
+            } else {
+                // Even without a log entry, the round may publish messages, whether or not the batch still waits.
+                let stage =
+                    RequestStage::Proposed(self.partition, running.position.map(|it| it.index));
+                step.services.requests.set_stage(batch, stage);
             }
         }
         self.jobs.clone_from(&evaluation.jobs);
@@ -609,7 +637,7 @@ impl Evaluations {
         let done = evaluation.results.len().min(running.tasks.len());
         let left = running.tasks.split_off(done).into_iter().flatten();
         running.evaluation = Some(evaluation);
-        self.requeue(retried.into_iter().chain(left));
+        self.requeue(retried.into_iter().chain(left), &mut step.services.requests);
     }
 
     /// Notes which effects are synced or committed by now.
@@ -621,19 +649,20 @@ impl Evaluations {
         }
     }
 
-    pub(super) fn on_prefetched(&mut self, number: u64) {
-        self.release(|awaited| awaited == Awaited::Prefetch(number));
+    pub(super) fn on_prefetched(&mut self, number: u64, requests: &mut Requests) {
+        self.release(|awaited| awaited == Awaited::Prefetch(number), requests);
     }
 
     /// Moves the deferred command batches whose wait is over to the front of the queue.
-    fn release(&mut self, is_over: impl Fn(Awaited) -> bool) {
+    fn release(&mut self, is_over: impl Fn(Awaited) -> bool, requests: &mut Requests) {
         let released = self.parked.release(is_over);
-        self.requeue(released.into_iter());
+        self.requeue(released.into_iter(), requests);
     }
 
     /// Puts command batches at the front of the queue.
-    fn requeue(&mut self, tasks: impl DoubleEndedIterator<Item = Pending>) {
+    fn requeue(&mut self, tasks: impl DoubleEndedIterator<Item = Ticket>, requests: &mut Requests) {
         for batch in tasks.rev() {
+            requests.set_stage(batch, RequestStage::Queued(Reason::Turn));
             self.queue.push_front(batch);
         }
     }
@@ -650,7 +679,7 @@ impl Evaluations {
         {
             match raft.read_state(read) {
                 ReadState::Waiting if !first.tasks.is_empty() => return,
-                ReadState::Lost => return self.abort_unproposed(),
+                ReadState::Lost => return self.abort_unproposed(&mut step.services.requests),
                 ReadState::Waiting | ReadState::ReadAt(_) => {
                     if let Some(first) = self.running.pop_front() {
                         self.answer(first, state, step);
@@ -688,7 +717,7 @@ impl Evaluations {
         if self.running.get(found).and_then(|running| running.position) != Some(position) {
             // Another entry has taken its place, so all that follow are lost, too.
             let lost = self.running.split_off(found);
-            return self.abort_rounds(lost);
+            return self.abort_rounds(lost, &mut step.services.requests);
         }
         // Earlier rounds have read the same state, or an earlier one.
         let rest = self.running.split_off(found + 1);
@@ -713,15 +742,18 @@ impl Evaluations {
                 |it: &&RecordKey| matches!(it.element, Element::Item(_) | Element::Score(_));
             let added = records.iter().filter(is_element).count();
             if let Some(RecordKey { key, .. }) = records.first() {
-                self.blocked
-                    .wake(key, added, step.clocks.time, &mut step.services.outputs);
+                self.blocked.wake(key, added, step);
             }
         }
     }
 
     fn answer(&mut self, running: OpenRound, state: &State, step: &mut StepContext<'_>) {
         if step.services.tracking.is_wanted(self.partition.keyspace) {
-            step.invalidate(self.partition, self.term, &running.changed());
+            step.invalidate(
+                self.partition,
+                self.term,
+                &running.changed(&step.services.requests),
+            );
         }
         let Some(evaluation) = running.evaluation else {
             return;
@@ -756,112 +788,98 @@ impl Evaluations {
         let mut claims = running.claims.into_iter();
         for (result, batch) in evaluation.results.into_iter().zip(running.tasks) {
             let claim = claims.next();
-            let Some(mut batch) = batch else { continue };
+            let Some(batch) = batch else { continue };
             match result {
                 Evaluated::Done(mut outcome) => {
                     if let TaskOutcome::Key(_, observation) = &mut outcome {
                         observation.latest.clone_from(&state.coverage.latest);
                         step.add_visit(self.partition, observation);
                     }
-                    batch.claim = claim;
-                    step.reply_after(batch, Outcome::Evaluated(outcome), times);
+                    let mut pending = step.services.requests.take(batch);
+                    pending.claim = claim;
+                    step.reply_after(pending, Outcome::Evaluated(outcome), times);
                 }
                 Evaluated::Removing(reply) => {
                     let round = running.number;
-                    self.parked.push(Reason::Removing { round, reply }, batch);
+                    let stage = RequestStage::Proposed(self.partition, None);
+                    step.services.requests.set_stage(batch, stage);
+                    self.parked.push(Parking::Removing { round, reply }, batch);
                 }
                 // These tasks were parked or blocked when the round was evaluated.
                 Evaluated::Deferred(_) | Evaluated::Blocked(..) => {}
             }
         }
-        let outputs = &mut step.services.outputs;
-        self.parked.forget_removals(self.cache_reset_round, outputs);
-        self.parked.finish_removals(&evaluation.jobs, outputs);
+        self.parked.forget_removals(self.cache_reset_round, step);
+        self.parked.finish_removals(&evaluation.jobs, step);
         for (key, count) in evaluation.ready {
-            let outputs = &mut step.services.outputs;
-            self.blocked.wake(&key, count, step.clocks.time, outputs);
+            self.blocked.wake(&key, count, step);
         }
     }
 
     /// Aborts the rounds that are not in the log, and queues their tasks again.
-    fn abort_unproposed(&mut self) {
+    fn abort_unproposed(&mut self, requests: &mut Requests) {
         let is_proposed = |running: &OpenRound| running.position.is_some();
         let last = self.running.iter().rposition(is_proposed);
         let lost = self.running.split_off(last.map_or(0, |last| last + 1));
-        self.abort_rounds(lost);
+        self.abort_rounds(lost, requests);
     }
 
-    fn abort_rounds(&mut self, lost: VecDeque<OpenRound>) {
+    fn abort_rounds(&mut self, lost: VecDeque<OpenRound>, requests: &mut Requests) {
         // The evaluator remembers changes that were not written.
         self.changed = None;
         self.merged = None;
         self.blocked.wake_all();
         self.jobs = Jobs::default();
         let tasks = lost.into_iter().flat_map(|running| running.tasks);
-        self.requeue(tasks.flatten());
-        self.release(|_| true);
+        self.requeue(tasks.flatten(), requests);
+        self.release(|_| true, requests);
     }
 
-    /// Removes and returns the command batches that had no effect, and never will.
-    pub(super) fn take_unserved(&mut self) -> Vec<Pending> {
-        self.abort_unproposed();
-        let queue = std::mem::take(&mut self.queue).into_iter();
-        queue.chain(self.blocked.take_all()).collect()
+    /// Routes the command batches again that had no effect, and never will.
+    pub(super) fn return_unserved(&mut self, requests: &mut Requests) {
+        self.abort_unproposed(requests);
+        requests.route_again(self.queue.drain(..).chain(self.blocked.take_all()));
     }
 
-    /// Removes the reads that wait for the writes of their rounds. A former leader may have a stalled disk.
-    pub(super) fn take_reads(&mut self, config: &NodeConfig) -> Vec<Pending> {
-        let tasks = self.running.iter_mut().flat_map(|it| &mut it.tasks);
-        tasks
-            .filter_map(|task| task.take_if(|it| !it.may_have_effect(config)))
-            .collect()
+    /// Routes the reads again that wait for the writes of their rounds. A former leader may have a stalled disk.
+    pub(super) fn return_reads(&mut self, config: &NodeConfig, requests: &mut Requests) {
+        for task in self.running.iter_mut().flat_map(|it| &mut it.tasks) {
+            let read = task.take_if(|it| !requests.get(*it).may_have_effect(config));
+            requests.route_again(read);
+        }
     }
 
-    /// Handles command batches whose deadline has passed: returns the queued ones, and answers the others.
-    pub(super) fn expire(
-        &mut self,
-        now: Time,
-        is_serving_commands: bool,
-        failover_delay: Duration,
-        committed: LogIndex,
-        outputs: &mut Vec<Output>,
-    ) -> Vec<Pending> {
-        self.blocked.expire(now, outputs);
-        self.queue.extend(self.blocked.take_due(now));
-        let is_late = |batch: &Pending| {
-            batch.deadline_in_failover(failover_delay) <= now
-                && (!is_serving_commands || batch.deadline_at_leader() <= now)
-        };
-        for running in self.running.iter_mut().filter(|it| it.evaluation.is_some()) {
-            // A large change takes long to apply, and its leader may have passed on its leadership because of that.
-            let is_committed = running.position.is_some_and(|it| it.index <= committed);
-            let is_over = |batch: &mut Pending| {
-                is_late(batch) && (!is_committed || batch.deadline_at_leader() <= now)
-            };
-            for batch in &mut running.tasks {
-                // Its effects may still be committed, here or under another leader.
-                if let Some(late) = batch.take_if(is_over) {
-                    late.reply_unknown(outputs);
-                }
+    /// Ends the waits of blocked clients that are over, and gives up the removals that the evaluator has forgotten.
+    pub(super) fn end_waits(&mut self, step: &mut StepContext<'_>) {
+        self.blocked.expire(step);
+        self.queue.extend(self.blocked.take_due(step.clocks.time));
+        if self.changed.is_none() {
+            self.parked.forget_removals(u64::MAX, step);
+        }
+    }
+
+    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.queue.retain(|batch| keep(*batch, Effect::None));
+        self.blocked.retain_requests(keep);
+        self.parked.retain_requests(keep);
+
+        for running in &mut self.running {
+            let effect = running
+                .evaluation
+                .as_ref()
+                .map_or(Effect::None, |_| Effect::Possible);
+            for task in &mut running.tasks {
+                task.take_if(|batch| !keep(*batch, effect));
             }
         }
-        if self.changed.is_none() {
-            self.parked.forget_removals(u64::MAX, outputs);
-        }
-        self.parked.expire(is_late, outputs);
-        let queue = std::mem::take(&mut self.queue).into_iter();
-        let (expired, left): (Vec<_>, Vec<_>) = queue.partition(is_late);
-        self.queue = left.into();
-        expired
     }
 
-    /// Answers all proposed rounds as unknown, because this replica will not learn whether they commit.
-    pub(super) fn forget_proposed(&mut self, outputs: &mut Vec<Output>) {
-        self.changed = None;
-        self.abort_unproposed();
+    /// Gives up all proposed rounds, because this replica will not learn whether they commit.
+    pub(super) fn forget_proposed(&mut self, step: &mut StepContext<'_>) {
+        self.abort_unproposed(&mut step.services.requests);
         for running in std::mem::take(&mut self.running) {
             for batch in running.tasks.into_iter().flatten() {
-                batch.reply_unknown(outputs);
+                step.give_up(batch);
             }
         }
     }

@@ -4,13 +4,13 @@
 //! evaluator has forgotten that job.
 
 use crate::evaluation::{Awaited, Job, Jobs, TaskOutcome};
-use crate::node::protocol::Output;
-use crate::node::requests::Pending;
-use crate::request::{Outcome, Unavailable};
+use crate::node::requests::{Effect, Ticket};
+use crate::node::services::StepContext;
+use crate::request::Outcome;
 
 /// Why a command batch is parked.
 #[derive(PartialEq, Debug)]
-pub(super) enum Reason {
+pub(super) enum Parking {
     /// The batch has had no effect yet.
     Deferred(Awaited),
     /// The reply is held until the [`Job::Removal`] of its round is finished.
@@ -20,13 +20,13 @@ pub(super) enum Reason {
 /// The parked command batches of a partition, in the order in which they came.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
-    tasks: Vec<(Reason, Pending)>,
+    tasks: Vec<(Parking, Ticket)>,
     /// The loads of command batches that have timed out.
     abandoned: Vec<Job>,
 }
 
 impl Parked {
-    pub(super) fn push(&mut self, reason: Reason, batch: Pending) {
+    pub(super) fn push(&mut self, reason: Parking, batch: Ticket) {
         self.tasks.push((reason, batch));
     }
 
@@ -37,20 +37,20 @@ impl Parked {
     pub(super) fn has_removals(&self) -> bool {
         self.tasks
             .iter()
-            .any(|(reason, _)| matches!(reason, Reason::Removing { .. }))
+            .any(|(reason, _)| matches!(reason, Parking::Removing { .. }))
     }
 
-    pub(super) fn awaiting(&self, awaited: Awaited) -> impl Iterator<Item = &Pending> {
+    pub(super) fn awaiting(&self, awaited: Awaited) -> impl Iterator<Item = &Ticket> + Clone {
         let found = self
             .tasks
             .iter()
-            .filter(move |(reason, _)| *reason == Reason::Deferred(awaited));
+            .filter(move |(reason, _)| *reason == Parking::Deferred(awaited));
         found.map(|(_, batch)| batch)
     }
 
     /// Takes the deferred command batches whose wait is over.
-    pub(super) fn release(&mut self, is_over: impl Fn(Awaited) -> bool) -> Vec<Pending> {
-        let is_free = |(reason, _): &mut (Reason, Pending)| matches!(reason, Reason::Deferred(it) if is_over(*it));
+    pub(super) fn release(&mut self, is_over: impl Fn(Awaited) -> bool) -> Vec<Ticket> {
+        let is_free = |(reason, _): &mut (Parking, Ticket)| matches!(reason, Parking::Deferred(it) if is_over(*it));
         self.tasks
             .extract_if(.., is_free)
             .map(|(_, batch)| batch)
@@ -58,42 +58,42 @@ impl Parked {
     }
 
     /// Answers the command batches whose removals are not among the jobs that an applied round has left.
-    pub(super) fn finish_removals(&mut self, left: &Jobs, outputs: &mut Vec<Output>) {
+    pub(super) fn finish_removals(&mut self, left: &Jobs, step: &mut StepContext<'_>) {
         for (reason, batch) in self.take_removals(|round| !left.contains(Job::Removal(round))) {
-            if let Reason::Removing { reply, .. } = reason {
-                batch.reply(Outcome::Evaluated(reply), outputs);
+            if let Parking::Removing { reply, .. } = reason {
+                step.reply(batch, Outcome::Evaluated(reply));
             }
         }
     }
 
-    /// Answers the removals of rounds before `before` as unknown: the evaluator has forgotten them, and each may be partly done.
-    pub(super) fn forget_removals(&mut self, before: u64, outputs: &mut Vec<Output>) {
+    /// Gives up the removals of rounds before `before`: the evaluator has forgotten them, and each may be partly done.
+    pub(super) fn forget_removals(&mut self, before: u64, step: &mut StepContext<'_>) {
         for (_, batch) in self.take_removals(|round| round < before) {
-            batch.reply_unknown(outputs);
+            step.give_up(batch);
         }
     }
 
     fn take_removals(
         &mut self,
         is_taken: impl Fn(u64) -> bool,
-    ) -> impl Iterator<Item = (Reason, Pending)> {
+    ) -> impl Iterator<Item = (Parking, Ticket)> {
         self.tasks.extract_if(
             ..,
-            move |(reason, _)| matches!(reason, Reason::Removing { round, .. } if is_taken(*round)),
+            move |(reason, _)| matches!(reason, Parking::Removing { round, .. } if is_taken(*round)),
         )
     }
 
-    /// Answers the command batches that are late.
-    pub(super) fn expire(&mut self, is_late: impl Fn(&Pending) -> bool, outputs: &mut Vec<Output>) {
-        for (reason, batch) in self.tasks.extract_if(.., |(_, batch)| is_late(batch)) {
-            if let Reason::Deferred(Awaited::Job(load @ Job::Load(_))) = reason {
+    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.tasks.retain(|(reason, batch)| {
+            let Parking::Deferred(awaited) = *reason else {
+                return keep(*batch, Effect::Possible);
+            };
+            let is_kept = keep(*batch, Effect::None);
+            if !is_kept && let Awaited::Job(load @ Job::Load(_)) = awaited {
                 self.abandoned.push(load);
             }
-            match reason {
-                Reason::Deferred(_) => batch.fail(Unavailable::Overloaded, outputs),
-                Reason::Removing { .. } => batch.reply_unknown(outputs),
-            }
-        }
+            is_kept
+        });
     }
 
     /// The loads that have lost their last command batch since the last call.

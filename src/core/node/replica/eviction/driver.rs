@@ -53,7 +53,9 @@ impl Replica {
             time: KeyTime::new(step.timestamp(), state, max_offset),
             capacity,
             live: state.live,
-            waiting_bytes: self.evaluations.bytes_awaiting_budget(),
+            waiting_bytes: self
+                .evaluations
+                .bytes_awaiting_budget(&step.services.requests),
             // Only the members of cleared collections can be swept without waiting for other regions.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
             earliest_expiry: self.applied.earliest_expiry,

@@ -260,14 +260,15 @@ impl Replica {
     ///
     /// This stays true under later leaders, because all voters know the layout. A leader with an older one could accept writes in a
     /// region that is leaving, or move replicas back.
-    pub(crate) fn is_settled(&self, context: &Context) -> bool {
+    pub(crate) fn is_settled(&self, step: &StepContext<'_>) -> bool {
+        let context = step.context;
         let Some(replicator) = &self.replicator else {
             return false;
         };
         let (layout, state) = (&context.config.layout, &self.applied.state);
         self.all_voters_know_layout(context)
             && if layout.is_closing(self.partition) {
-                !self.has_writes() && replicator.has_handed_over(state)
+                !self.has_writes(step) && replicator.has_handed_over(state)
             } else {
                 // A leaving region may have the only copy of what others wrote.
                 replicator.has_caught_up(state)

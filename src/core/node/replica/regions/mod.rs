@@ -15,8 +15,8 @@ use sterna_consensus::{LogIndex, Payload, Raft};
 
 use crate::node::cluster::METADATA;
 use crate::node::context::Context;
-use crate::node::protocol::{ClockReading, DiskSpace, Message, Report};
-use crate::node::requests::Pending;
+use crate::node::protocol::{DiskSpace, Message, Report};
+use crate::node::requests::{Pending, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::{Query, QueryAnswer, decode, encode};
 use crate::replicate::{
@@ -52,7 +52,8 @@ pub(super) fn has_incarnation(raft: &Raft, state: &State) -> bool {
 
 impl Replica {
     /// Starts replicating to other regions when this replica becomes the leader, and stops when it no longer is.
-    pub(in crate::node) fn follow_leadership(&mut self, clocks: ClockReading, context: &Context) {
+    pub(in crate::node) fn follow_leadership(&mut self, step: &StepContext<'_>) {
+        let (clocks, context) = (step.clocks, step.context);
         let rules = self.rules(context);
         let is_leader = self.is_leader();
         let Some(raft) = &mut self.raft else { return };
@@ -95,7 +96,7 @@ impl Replica {
         self.change_times = ChangeTimes::default();
         // The other leaders may have changed while this replica did not lead.
         self.region_leaders.clear();
-        self.update_readiness(clocks.time, context);
+        self.update_readiness(step);
         self.raised_to = Timestamp::ZERO;
         self.time_noted = Wall(0);
     }
@@ -141,9 +142,10 @@ impl Replica {
         }
     }
 
-    fn update_readiness(&mut self, now: Time, context: &Context) {
+    fn update_readiness(&mut self, step: &StepContext<'_>) {
+        let (now, context) = (step.clocks.time, step.context);
         let leader_serves = self.leader_serves(context);
-        let is_urgent = self.must_end_reveal(now, context);
+        let is_urgent = self.must_end_reveal(now, context, &step.services.requests);
 
         match &mut self.replicator {
             Some(replicator) => {
@@ -205,7 +207,7 @@ impl Replica {
 
     /// Sends what other regions need. Call it when time has passed or the state has changed.
     pub(super) fn replicate(&mut self, step: &mut StepContext<'_>) {
-        self.update_readiness(step.clocks.time, step.context);
+        self.update_readiness(step);
         let Some(replicator) = &mut self.replicator else {
             return;
         };
@@ -440,9 +442,9 @@ impl Replica {
         let mut effects = Vec::new();
         let state = &self.applied.state;
         match (purpose, answer, &mut self.replicator) {
-            (QueryPurpose::Client(pending), QueryAnswer::Client(mut outcome), _) => {
+            (QueryPurpose::Client(ticket), QueryAnswer::Client(mut outcome), _) => {
                 let has_session = !matches!(
-                    pending.request.operation,
+                    step.request(ticket).request.operation,
                     Operation::TableRead(..) | Operation::Growth(..)
                 );
                 if has_session && let Outcome::Read(_, observation) = &mut outcome {
@@ -452,13 +454,13 @@ impl Replica {
                     }
                     step.add_visit(self.partition, observation);
                 }
-                pending.reply(outcome, &mut step.services.outputs);
+                step.reply(ticket, outcome);
             }
-            (QueryPurpose::Client(pending), QueryAnswer::Revealing, _) => {
-                step.services.to_route.push(*pending);
+            (QueryPurpose::Client(ticket), QueryAnswer::Revealing, _) => {
+                step.services.requests.route_again([ticket])
             }
-            (QueryPurpose::Client(pending), _, _) => {
-                pending.fail(Unavailable::Damaged, &mut step.services.outputs);
+            (QueryPurpose::Client(ticket), _, _) => {
+                step.reply(ticket, Outcome::Unavailable(Unavailable::Damaged))
             }
             (QueryPurpose::Stream(region), QueryAnswer::Stream(read), Some(replicator)) => {
                 replicator.on_read(step.clocks.time, region, read, &mut effects);
@@ -535,15 +537,18 @@ impl Replica {
             }
         }
 
-        for pending in self.region_waits.take_arrived(&self.applied.state) {
-            let returned = self.execute(pending, step);
-            step.services.to_route.extend(returned);
+        for ticket in self.region_waits.take_arrived(&self.applied.state) {
+            let pending = step.services.requests.take(ticket);
+            if let Some(returned) = self.execute(pending, step) {
+                step.services.requests.route_soon(returned);
+            }
         }
     }
 
     /// Answers the requests that wait for replication, and gives up on late ones.
     pub(super) fn check_region_waits(&mut self, step: &mut StepContext<'_>) {
-        for pending in self.region_waits.take_late(step.clocks.time) {
+        for ticket in self.region_waits.take_late(step.clocks.time) {
+            let pending = step.services.requests.take(ticket);
             self.give_up_waiting(pending, step);
         }
         if let Some(replicator) = &mut self.replicator
@@ -551,9 +556,8 @@ impl Replica {
         {
             replicator.on_client_waiting(step.clocks.time);
         }
-        let (replicator, outputs) = (self.replicator.as_ref(), &mut step.services.outputs);
         self.region_waits
-            .answer_replicated(step.clocks.time, replicator, outputs);
+            .answer_replicated(self.replicator.as_ref(), step);
     }
 
     /// Forwards a read to the region that made the latest change in its session, if the client allows that. Otherwise
@@ -571,11 +575,11 @@ impl Replica {
             Some(region)
                 if pending.request.when_behind == WhenBehind::Forward
                     && !pending.is_write()
-                    && pending.deadline > step.clocks.time =>
+                    && pending.timeout_at > step.clocks.time =>
             {
                 pending.region = region;
                 pending.request.when_behind = WhenBehind::Refuse;
-                step.services.to_route.push(pending);
+                step.services.requests.route_soon(pending);
             }
             Some(_) | None => pending.reply(Outcome::NotYet, &mut step.services.outputs),
         }
@@ -586,17 +590,17 @@ impl Replica {
         &mut self,
         needed: VersionVector,
         outcome: Outcome,
-        pending: Pending,
+        ticket: Ticket,
         step: &mut StepContext<'_>,
     ) {
         match &self.replicator {
             Some(replicator) => {
                 let regions = replicator.regions().copied().collect();
                 self.region_waits
-                    .reply_when_replicated(needed, regions, outcome, pending);
+                    .reply_when_replicated(needed, regions, outcome, ticket);
             }
             // This replica has lost its leadership, and does not learn what the other regions have.
-            None => pending.reply(Outcome::Unknown, &mut step.services.outputs),
+            None => step.give_up(ticket),
         }
     }
 }

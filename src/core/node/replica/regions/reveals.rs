@@ -4,10 +4,30 @@ use sterna_consensus::Raft;
 
 use crate::node::context::Context;
 use crate::node::replica::Replica;
-use crate::{Command, Duration, Time};
+use crate::node::requests::{Outlook, Pending, Requests};
+use crate::node::timing::URGENT_WITHIN;
+use crate::{Command, Duration, Operation, Time};
 
 /// A follower that is within a reveal for longer may have lost touch with its leader.
 const FRESH_REVEAL_MAX: Duration = Duration::from_secs(3);
+/// A commit waits for the running sync, and then for its own.
+const SYNCS_PER_COMMIT: u32 = 2;
+
+/// Whether a client's read or write would miss its deadline if it waited much longer for a reveal.
+fn is_urgent(pending: &Pending, now: Time, sync_time: Duration) -> bool {
+    let left = pending.deadline(Outlook::Held).since(now);
+    let only_waits = matches!(
+        pending.request.operation,
+        Operation::AwaitReplication { .. } | Operation::AwaitChanges(..)
+    );
+
+    // The running step and the end of the wait must be committed first, and then a write itself. One sync is to spare.
+    let commits = 2 + u32::from(pending.is_write());
+    let for_syncs = sync_time.saturating_mul(commits * SYNCS_PER_COMMIT + 1);
+    let margin = URGENT_WITHIN.min(now.since(pending.arrived));
+
+    !only_waits && left <= margin.max(for_syncs)
+}
 
 impl Replica {
     /// Whether clients are likely to wait for a reveal, here or at the leader.
@@ -17,7 +37,12 @@ impl Replica {
     }
 
     /// Whether clients would fail if a reveal went on.
-    pub(super) fn must_end_reveal(&self, now: Time, context: &Context) -> bool {
+    pub(super) fn must_end_reveal(
+        &self,
+        now: Time,
+        context: &Context,
+        requests: &Requests,
+    ) -> bool {
         let staging = &self.applied.state.staging;
         let Some(raft) = self.leading_raft().filter(|_| staging.is_revealing()) else {
             return false;
@@ -29,8 +54,11 @@ impl Replica {
         }
 
         let sync_time = context.sync_time_of(&raft.membership().voters, now);
-        self.region_waits.has_urgent(now, sync_time)
-            || self.evaluations.is_round_urgent(now, sync_time)
+        let waiting = self.region_waits.held().chain(self.evaluations.queue());
+        self.evaluations.would_lose_notifications()
+            || requests
+                .get_all(waiting)
+                .any(|it| is_urgent(it, now, sync_time))
     }
 
     /// Whether the data is between two whole states of other regions, or may be once a new leader has applied its log.
@@ -68,6 +96,6 @@ impl Replica {
         }
 
         // No request sits through two reveals.
-        self.region_waits.has_held().then_some(true)
+        self.region_waits.held().next().map(|_| true)
     }
 }

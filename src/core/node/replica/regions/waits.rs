@@ -3,14 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::protocol::Output;
-use crate::node::requests::{Pending, ReplyTo};
+use crate::node::requests::{Effect, Pending, Reason, ReplyTo, Requests, Ticket, question};
 use crate::node::services::StepContext;
 use crate::replicate::Replicator;
-use crate::request::{Consistency, Operation, Outcome, Request, WhenBehind};
+use crate::request::{Consistency, Operation, Outcome};
 use crate::{
-    Dependency, Duration, Feature, PartitionId, RegionId, Session, State, Time, Timestamp,
-    VersionVector,
+    Dependency, Duration, Feature, PartitionId, RegionId, State, Time, Timestamp, VersionVector,
 };
 
 use super::sessions::Knowledge;
@@ -24,8 +22,9 @@ struct IncomingWait {
     unanswered: Vec<RegionId>,
     /// What the session has seen, as far as no watermark has shown that it is here.
     dependencies: Vec<Dependency>,
-    until: Time,
-    pending: Pending,
+    /// The end of the wait that the client has allowed. The request may then be answered in another region.
+    until: Option<Time>,
+    ticket: Ticket,
 }
 
 impl IncomingWait {
@@ -46,7 +45,7 @@ struct OutgoingWait {
     needed: VersionVector,
     regions: Vec<RegionId>,
     outcome: Outcome,
-    pending: Pending,
+    ticket: Ticket,
 }
 
 #[derive(Debug)]
@@ -76,9 +75,9 @@ impl RegionWaits {
         !self.outgoing.is_empty()
     }
 
-    pub(crate) fn has_writes(&self) -> bool {
+    pub(crate) fn has_writes(&self, requests: &Requests) -> bool {
         let mut incoming = self.incoming.iter();
-        incoming.any(|wait| wait.pending.is_write())
+        incoming.any(|wait| requests.get(wait.ticket).is_write())
     }
 
     /// Lets a request wait if it must see changes that are not here yet. Returns it if it need not wait.
@@ -139,60 +138,46 @@ impl RegionWaits {
 
         self.last_id += 1;
         let wait = request.wait.max(Duration::from_millis(1));
-        let until = pending.deadline.min(now.after(wait));
+        let until = pending.timeout_at.min(now.after(wait));
         for &(region, after) in &to_ask {
-            let question = Request {
-                region: None,
-                keyspace: self.partition.keyspace,
-                operation: Operation::AwaitReplication {
-                    index: self.partition.number(),
-                    after,
-                    regions: Vec::new(),
-                },
-                consistency: Some(Consistency::Regional),
-                session: Session::default(),
-                fresh_as_of: None,
-                wait: Duration::ZERO,
-                when_behind: WhenBehind::Refuse,
+            let operation = Operation::AwaitReplication {
+                index: self.partition.number(),
+                after,
+                regions: Vec::new(),
             };
+            let question = question(self.partition.keyspace, operation);
             let reply_to = ReplyTo::IncomingWait(self.partition, self.last_id);
-            let question = Pending::new(reply_to, question, now..pending.deadline, region);
-            step.services.to_route.push(question);
+            let question = Pending::new(reply_to, question, now..pending.timeout_at, region);
+            step.services.requests.route_soon(question);
         }
         self.incoming.push(IncomingWait {
             id: self.last_id,
             needed,
             unanswered: to_ask.into_iter().map(|(region, _)| region).collect(),
             dependencies,
-            until,
-            pending,
+            until: Some(until),
+            ticket: step.services.requests.queue(pending, Reason::Regions),
         });
         None
     }
 
     /// Lets a request wait for the end of a reveal.
-    pub(crate) fn hold(&mut self, pending: Pending) {
+    pub(crate) fn hold(&mut self, pending: Pending, requests: &mut Requests) {
         self.last_id += 1;
         self.incoming.push(IncomingWait {
             id: self.last_id,
             needed: VersionVector::default(),
             unanswered: Vec::new(),
             dependencies: Vec::new(),
-            until: pending.latest_start(),
-            pending,
+            until: None,
+            ticket: requests.queue(pending, Reason::Reveal),
         });
     }
 
-    /// Whether a request waits for nothing else.
-    pub(super) fn has_held(&self) -> bool {
-        self.incoming.iter().any(IncomingWait::is_held)
-    }
-
-    /// Whether such a request is about to miss its deadline.
-    pub(super) fn has_urgent(&self, now: Time, sync_time: Duration) -> bool {
-        self.incoming
-            .iter()
-            .any(|wait| wait.is_held() && wait.pending.is_urgent(now, sync_time))
+    /// The requests that wait for nothing else.
+    pub(super) fn held(&self) -> impl Iterator<Item = &Ticket> + Clone {
+        let held = self.incoming.iter().filter(|wait| wait.is_held());
+        held.map(|wait| &wait.ticket)
     }
 
     /// Drops the dependencies that have arrived. Returns the timestamp that each region could close to help the others.
@@ -229,7 +214,7 @@ impl RegionWaits {
     }
 
     /// Takes back the requests whose changes have arrived.
-    pub(super) fn take_arrived(&mut self, state: &State) -> Vec<Pending> {
+    pub(super) fn take_arrived(&mut self, state: &State) -> Vec<Ticket> {
         if state.staging.is_revealing() {
             return Vec::new();
         }
@@ -238,19 +223,21 @@ impl RegionWaits {
         let is_over =
             |wait: &mut IncomingWait| wait.knows_all_changes() && applied.includes(&wait.needed);
         let over = self.incoming.extract_if(.., is_over);
-        over.map(|wait| wait.pending).collect()
+        over.map(|wait| wait.ticket).collect()
     }
 
     /// Takes back the requests that have waited for too long.
-    pub(super) fn take_late(&mut self, now: Time) -> Vec<Pending> {
-        let late = self.incoming.extract_if(.., |wait| wait.until <= now);
-        late.map(|wait| wait.pending).collect()
+    pub(super) fn take_late(&mut self, now: Time) -> Vec<Ticket> {
+        let late = self
+            .incoming
+            .extract_if(.., |wait| wait.until.is_some_and(|it| it <= now));
+        late.map(|wait| wait.ticket).collect()
     }
 
     /// Takes back all requests that wait for changes.
-    pub(crate) fn take_incoming(&mut self) -> impl Iterator<Item = Pending> {
+    pub(crate) fn take_incoming(&mut self) -> impl Iterator<Item = Ticket> {
         let incoming = std::mem::take(&mut self.incoming).into_iter();
-        incoming.map(|wait| wait.pending)
+        incoming.map(|wait| wait.ticket)
     }
 
     /// Answers a request once these regions have received these changes.
@@ -259,23 +246,21 @@ impl RegionWaits {
         needed: VersionVector,
         regions: Vec<RegionId>,
         outcome: Outcome,
-        pending: Pending,
+        ticket: Ticket,
     ) {
         self.outgoing.push(OutgoingWait {
             needed,
             regions,
             outcome,
-            pending,
+            ticket,
         });
     }
 
-    /// Answers the requests whose change has arrived in the other regions, and late ones. Without a replicator, this replica does not
-    /// lead.
+    /// Answers the requests whose change has arrived in the other regions. Without a replicator, this replica does not learn that.
     pub(super) fn answer_replicated(
         &mut self,
-        now: Time,
         replicator: Option<&Replicator>,
-        outputs: &mut Vec<Output>,
+        step: &mut StepContext<'_>,
     ) {
         let has = |region: &RegionId, needed: &VersionVector| {
             let status = replicator.and_then(|replicator| replicator.status(*region));
@@ -284,18 +269,26 @@ impl RegionWaits {
         let is_over =
             |wait: &mut OutgoingWait| wait.regions.iter().all(|region| has(region, &wait.needed));
         for wait in self.outgoing.extract_if(.., is_over) {
-            wait.pending.reply(wait.outcome, outputs);
+            step.reply(wait.ticket, wait.outcome);
         }
-        let is_late =
-            |wait: &mut OutgoingWait| replicator.is_none() || wait.pending.deadline <= now;
-        for wait in self.outgoing.extract_if(.., is_late) {
+        for wait in self.outgoing.extract_if(.., |_| replicator.is_none()) {
+            step.give_up(wait.ticket);
+        }
+    }
+
+    pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        self.incoming.retain(|it| keep(it.ticket, Effect::None));
+        self.outgoing.retain(|it| {
             // A write is already committed in this region.
-            let outcome = if wait.pending.is_write() {
-                Outcome::Unknown
-            } else {
-                Outcome::NotYet
-            };
-            wait.pending.reply(outcome, outputs);
-        }
+            let is_question = matches!(it.outcome, Outcome::Replicated(_));
+            keep(
+                it.ticket,
+                if is_question {
+                    Effect::None
+                } else {
+                    Effect::Possible
+                },
+            )
+        });
     }
 }
