@@ -57,7 +57,7 @@ pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 use cluster::{GroupTuning, LeaderHints};
 use context::{Context, Neighbour};
 use protocol::Outbox;
-use replica::{Replica, SnapshotChunk};
+use replica::{Leading, Replica, SnapshotChunk};
 use requests::{Pending, ReplyTo};
 use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
 use status::Handicaps;
@@ -220,13 +220,13 @@ impl Node {
                 });
             }
             Input::Evaluated(number, partition, evaluation) => {
-                self.with_replica(partition, clocks, |replica, step| {
-                    replica.on_evaluated(number, evaluation, step);
+                self.with_leader(partition, clocks, |leading, step| {
+                    leading.on_evaluated(number, evaluation, step);
                 });
             }
             Input::Prefetched(number, partition) => {
-                self.with_replica(partition, clocks, |replica, step| {
-                    replica.on_prefetched(number, step);
+                self.with_leader(partition, clocks, |leading, step| {
+                    leading.on_prefetched(number, step);
                 });
             }
             Input::SegmentRead(id, segment) => {
@@ -290,7 +290,21 @@ impl Node {
         self.dirty.insert(partition);
         let replica = self.replicas.get_mut(&partition)?;
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-        Some(update(replica, step))
+        let result = update(replica, step);
+        replica.follow_role(step);
+        Some(result)
+    }
+
+    /// Passes an event to the leader of a partition, if that is here.
+    fn with_leader(
+        &mut self,
+        partition: PartitionId,
+        clocks: ClockReading,
+        update: impl FnOnce(&mut Leading<'_>, &mut StepContext<'_>),
+    ) {
+        self.with_replica(partition, clocks, |replica, step| {
+            replica.leading().map(|mut it| update(&mut it, step))
+        });
     }
 
     /// Passes an event to a partition's Raft replica. If that finds a new leader, routes the requests that wait for it.
@@ -305,7 +319,8 @@ impl Node {
             update(replica, step);
             let has_new_leader = replica.leader().is_some() && replica.leader() != last_leader;
             if has_new_leader {
-                replica.return_unserved(step);
+                replica.follow_role(step);
+                replica.return_reads(step);
             }
             has_new_leader
         });
@@ -386,16 +401,19 @@ impl Node {
             return;
         };
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-        replica.follow_leadership(step);
-        replica.execute_arrived(step);
+        replica.follow_role(step);
+        if let Some(mut leading) = replica.leading() {
+            leading.start_replicating(step);
+            leading.execute_arrived(step);
 
-        let has_writes = replica.has_queued_writes();
-        if has_writes && !may_propose {
-            self.group_commit.wait(partition);
-        } else if has_writes && replica.propose_writes(step) {
-            self.group_commit.on_proposed(partition);
-            let layout = &self.context.config.layout;
-            step.services.colocation.on_proposed(partition, layout);
+            let has_writes = leading.has_queued_writes();
+            if has_writes && !may_propose {
+                self.group_commit.wait(partition);
+            } else if has_writes && leading.propose_writes(step) {
+                self.group_commit.on_proposed(partition);
+                let layout = &self.context.config.layout;
+                step.services.colocation.on_proposed(partition, layout);
+            }
         }
         for (to, message) in replica.flush(step) {
             let tuning = GroupTuning::of(step.layout(), partition);
@@ -413,14 +431,14 @@ impl Node {
 
         let waiting = admission.waiting();
         let sizes = waiting.iter().filter_map(|partition| {
-            let queue = self.replicas.get_mut(partition)?.queue_mut();
-            let queued = self.services.requests.get_all(&*queue);
+            let mut leading = self.replicas.get_mut(partition)?.leading()?;
+            let queued = self.services.requests.get_all(&*leading.queue_mut());
             Some((partition.keyspace, queued.map(Pending::size).sum()))
         });
         admission.shedding.on_tick(clocks.time, sizes);
 
         for partition in waiting {
-            self.with_replica(partition, clocks, Replica::shed_load);
+            self.with_leader(partition, clocks, |leading, step| leading.shed_load(step));
         }
 
         if self.services.admission.shedding.is_active() != was_shedding {
@@ -433,7 +451,8 @@ impl Node {
         let merges = &mut self.services.merges;
         merges.forget_applied(now, |partition, index| {
             let replica = self.replicas.get(&partition);
-            replica.is_some_and(|replica| replica.is_applying(index))
+            replica
+                .is_some_and(|it| it.is_leader() && it.applied().state.last_applied.index < index)
         });
         let window = self.context.config.regions.merge_window;
         let admission = &mut self.services.admission;
@@ -457,20 +476,24 @@ impl Node {
             self.dirty.insert(partition);
 
             let has_turn = |it: &Replica| {
-                it.partition().keyspace == partition.keyspace && it.has_turn_to_reveal()
+                let leader = it.as_leader();
+                it.partition().keyspace == partition.keyspace
+                    && leader.is_some_and(|leader| leader.has_turn_to_reveal(&it.applied().state))
             };
             let is_turn_taken = merge.is_step() && self.replicas.values().any(has_turn);
 
-            match self.replicas.get_mut(&partition) {
-                Some(replica) if is_turn_taken && !replica.has_turn_to_reveal() => Proposal::Later,
-                Some(replica) if replica.must_wait(merge) => Proposal::Later,
-                Some(replica) => {
-                    let index = replica.propose(merge);
-                    admission.on_backlog_proposed(partition, replica.load(&self.context));
-                    index.map_or(Proposal::Rejected, Proposal::At)
-                }
-                None => Proposal::Rejected,
+            let Some(replica) = self.replicas.get_mut(&partition) else {
+                return Proposal::Rejected;
+            };
+            if is_turn_taken && !has_turn(replica) {
+                return Proposal::Later;
             }
+            let index = match replica.leading() {
+                Some(leading) if leading.must_wait(merge) => return Proposal::Later,
+                leading => leading.and_then(|mut it| it.propose(merge)),
+            };
+            admission.on_backlog_proposed(partition, replica.load(&self.context));
+            index.map_or(Proposal::Rejected, Proposal::At)
         });
     }
 
@@ -485,6 +508,12 @@ impl Node {
     pub fn assert_invariants(&mut self) {
         let mut queued = Vec::new();
         for replica in self.replicas.values_mut() {
+            let follows_raft = replica.as_leader().is_some() == replica.is_leader();
+            assert!(
+                follows_raft || self.dirty.contains(&replica.partition()),
+                "a leader exists while Raft leads"
+            );
+
             replica.retain_requests(&mut |ticket, effect| {
                 queued.push((ticket, effect));
                 true
@@ -738,8 +767,8 @@ impl Node {
         let (me, is_direct) = (layout.me, layout.nodes.get(&from) == Some(&region));
         let leader = self.replicas.get(&partition).and_then(Replica::leader);
         if leader == Some(me) {
-            self.with_replica(partition, clocks, |replica, step| {
-                replica.on_region_message(region, from, *message, step);
+            self.with_leader(partition, clocks, |leading, step| {
+                leading.on_region_message(region, from, *message, step);
             });
         } else if let Some(leader) = leader.filter(|_| is_direct) {
             // The sender does not know who leads here. Messages are forwarded only once.

@@ -293,6 +293,11 @@ impl Layout {
         request.consistency.unwrap_or(default)
     }
 
+    /// The rules for the writes to a partition. `None` if its keyspace is gone.
+    pub(crate) fn rules(&self, partition: PartitionId) -> Option<Rules> {
+        Some(self.keyspaces.get(&partition.keyspace)?.rules)
+    }
+
     /// The partitions that this node holds.
     pub fn own_partitions(&self) -> Vec<PartitionId> {
         let all = self.keyspaces.iter().flat_map(|(&keyspace, placed)| {

@@ -2,6 +2,7 @@
 
 use crate::node::Node;
 use crate::node::protocol::{ClockReading, Message};
+use crate::node::replica::Replica;
 use crate::node::timing::TICK;
 use crate::{Duration, KeyspaceId, Timestamp};
 
@@ -46,8 +47,10 @@ impl Node {
 
         let mut led: u32 = 0;
         for (partition, replica) in &mut self.replicas {
-            if partition.keyspace == keyspace && replica.is_leader() {
-                replica.request_watermark();
+            if partition.keyspace == keyspace
+                && let Some(mut leading) = replica.leading()
+            {
+                leading.request_watermark();
                 self.dirty.insert(*partition);
                 led += 1;
             }
@@ -67,8 +70,8 @@ impl Node {
         closing.others_closed_at = now;
 
         if std::mem::take(&mut closing.are_others_due) {
-            for replica in self.replicas.values_mut() {
-                replica.request_watermark();
+            for mut leading in self.replicas.values_mut().filter_map(Replica::leading) {
+                leading.request_watermark();
             }
         }
 

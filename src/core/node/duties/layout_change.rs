@@ -82,6 +82,22 @@ impl Node {
         self.context.stranded_for = BTreeSet::from_iter(children.flatten());
     }
 
+    /// Once any partition of the region has risen to a version, all its nodes have stored that.
+    pub(crate) fn update_region_version(&mut self) {
+        let layout = &self.context.config.layout;
+        let known = &mut self.context.region_version;
+        if layout.epoch == 0 {
+            *known = layout.cluster_version.max(*known);
+        }
+
+        for (partition, replica) in &self.replicas {
+            let version = replica.applied().state.cluster_version;
+            if version > *known && !layout.is_strong(partition.keyspace) {
+                *known = version;
+            }
+        }
+    }
+
     /// Answers a replica that should leave, if this node leads its group.
     pub(crate) fn on_is_member(&mut self, from: NodeId, partition: PartitionId, disk: DiskId) {
         let raft = self.replicas.get(&partition).and_then(Replica::raft);

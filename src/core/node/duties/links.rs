@@ -35,8 +35,10 @@ impl Node {
             Some((partition, Err(error))) => {
                 let report = Report::Undecodable(partition, from, error);
                 self.services.report(report);
-                if let Some(replica) = self.replicas.get_mut(&partition) {
-                    replica.on_undecodable(region, clocks.time);
+                if let Some(mut leading) =
+                    self.replicas.get_mut(&partition).and_then(Replica::leading)
+                {
+                    leading.on_undecodable(region, clocks.time);
                 }
             }
             None => {}
@@ -57,7 +59,7 @@ impl Node {
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         links.pull(|region, partition, bytes_max| {
             let replica = self.replicas.get_mut(&partition)?;
-            replica.pull(region, bytes_max, step)
+            replica.leading()?.pull(region, bytes_max, step)
         });
         self.services.links = links;
     }
@@ -70,8 +72,8 @@ impl Node {
             outlines >= config.regions.outlines_max
         };
         let is_awaited = |region, partition, number| {
-            let replica = self.replicas.get(&partition);
-            replica.is_some_and(|it| it.is_awaited(region, number))
+            let leader = self.replicas.get(&partition).and_then(Replica::as_leader);
+            leader.is_some_and(|it| it.is_awaited(region, number))
         };
 
         let Services { links, outputs, .. } = &mut self.services;

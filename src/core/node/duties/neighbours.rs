@@ -239,7 +239,9 @@ impl Node {
 
         self.services.links.forget(peer);
         for replica in self.replicas.values_mut() {
-            replica.on_new_connection(peer);
+            if let Some(mut leading) = replica.leading() {
+                leading.on_new_connection(peer);
+            }
             replica.await_position(now, peer);
         }
     }
@@ -314,11 +316,9 @@ impl Node {
         let context = &self.context;
         let layout = &context.config.layout;
         let is_returning = self.handicaps.is_returning();
-        let own = self.replicas.iter().filter_map(|(id, replica)| {
-            Some((
-                id.keyspace,
-                replica.handicap(clocks, context, is_returning)?,
-            ))
+        let own = self.replicas.iter_mut().filter_map(|(id, replica)| {
+            let handicap = replica.leading()?.handicap(clocks, context, is_returning)?;
+            Some((id.keyspace, handicap))
         });
 
         let is_far = |node: &NodeId| !layout.is_near(*node);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::node::Node;
 use crate::node::cluster::METADATA;
 use crate::node::protocol::{ClockReading, Output, Report};
-use crate::node::replica::Replica;
+use crate::node::replica::{Leader, Replica};
 use crate::node::requests::{Reason, RequestStage};
 use crate::node::status::View;
 use crate::node::store::Applied;
@@ -110,7 +110,7 @@ impl Node {
             view.without_data_unavailable +=
                 usize::from(is_without_data && !is_complete && is_counted(&replica));
             view.leading += usize::from(leader == Some(me) && is_counted(&replica));
-            if let Some(percent) = replica.fill_percent() {
+            if let Some(percent) = replica.as_leader().and_then(Leader::fill_percent) {
                 let fullest = view
                     .fill_percent
                     .entry(replica.partition().keyspace)
@@ -119,7 +119,7 @@ impl Node {
             }
             let staging = &replica.applied().state.staging;
             view.staged_bytes += staging.bytes() + staging.incomplete_bytes();
-            view.moving += usize::from(replica.is_moving(&self.context));
+            view.moving += usize::from(replica.is_moving(layout));
             let Some(replicator) = replica.replicator() else {
                 continue;
             };

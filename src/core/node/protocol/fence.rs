@@ -78,8 +78,6 @@ impl OwnFences {
 pub(crate) struct SeenFences {
     term: Term,
     senders: BTreeMap<NodeId, Sender>,
-    /// The term before that of the last applied entry.
-    pub(crate) ended: Option<EndedTerm>,
 }
 
 #[derive(Debug)]
@@ -93,33 +91,30 @@ struct Sender {
 }
 
 impl SeenFences {
-    /// An attempt has reached the leader of this term. From now on, earlier generations are refused.
-    pub(crate) fn admit(
-        &mut self,
-        fence: Fence,
-        sent: Option<Timestamp>,
-        term: Term,
-    ) -> Result<(), Fenced> {
-        self.raise(fence, term);
+    pub(crate) fn new(term: Term) -> Self {
+        let senders = BTreeMap::new();
+        Self { term, senders }
+    }
 
-        let is_allowed = self.allows(Some(fence), term);
+    /// An attempt has reached the leader of this term. From now on, earlier generations are refused.
+    pub(crate) fn admit(&mut self, fence: Fence, sent: Option<Timestamp>) -> Result<(), Fenced> {
+        self.raise(fence);
+
+        let is_allowed = self.allows(Some(fence));
         match self.senders.get_mut(&fence.node) {
             Some(sender) if is_allowed => {
                 sender.sent = sender.sent.max(sent);
                 Ok(())
             }
             sender => Err(Fenced {
-                term,
+                term: self.term,
                 process: sender.map(|it| it.process),
             }),
         }
     }
 
-    fn raise(&mut self, fence: Fence, term: Term) {
-        if std::mem::replace(&mut self.term, term) != term {
-            self.senders.clear();
-        }
-        if fence.term != term {
+    fn raise(&mut self, fence: Fence) {
+        if fence.term != self.term {
             return;
         }
 
@@ -143,26 +138,27 @@ impl SeenFences {
     }
 
     /// Whether an attempt that was admitted may begin now. A later one may have overtaken it in the leader's queues.
-    pub(crate) fn allows(&self, fence: Option<Fence>, term: Term) -> bool {
+    pub(crate) fn allows(&self, fence: Option<Fence>) -> bool {
         fence.is_none_or(|fence| {
             let sender = self.senders.get(&fence.node);
             let is_latest = sender
                 .is_some_and(|it| it.process == fence.process && it.generation == fence.generation);
-            fence.term == term && is_latest
+            fence.term == self.term && is_latest
         })
     }
 
-    /// Fences an attempt off on the leader of this term. Returns whether it has certainly not run.
-    pub(crate) fn rule_out(&mut self, attempt: Attempt, term: Term) -> bool {
+    /// Fences an attempt off on the leader of this term. Returns whether it has certainly not run. `ended` is the term before that of the
+    /// last applied entry.
+    pub(crate) fn rule_out(&mut self, attempt: Attempt, ended: Option<EndedTerm>) -> bool {
         let Attempt { mut fence, sent } = attempt;
-        if fence.term != term {
+        if fence.term != self.term {
             // After a longer gap, the group may have lost its data and begun again.
-            let ended = self.ended.filter(|it| it.term == fence.term);
+            let ended = ended.filter(|it| it.term == fence.term);
             return ended.is_some_and(|it| it.clock < sent);
         }
 
         fence.generation = fence.generation.saturating_add(1);
-        self.raise(fence, term);
+        self.raise(fence);
 
         let sender = self.senders.get(&fence.node);
         sender.is_some_and(|it| it.process == fence.process && it.sent_earlier < Some(sent))
@@ -181,29 +177,26 @@ mod tests {
 
     #[test]
     fn a_later_generation_or_term_ends_an_attempt() {
-        let (mut node, mut leader) = (
-            OwnFences::new(NodeId(1), ProcessId(7)),
-            SeenFences::default(),
-        );
+        let (mut node, mut leader) = (OwnFences::new(NodeId(1), ProcessId(7)), SeenFences::new(3));
         let first = node.stamp(PARTITION, Some(3));
-        assert_eq!(leader.admit(first, None, 3), Ok(()));
-        assert!(!leader.allows(Some(first), 4));
+        assert_eq!(leader.admit(first, None), Ok(()));
+        assert!(SeenFences::new(4).admit(first, None).is_err());
         node.give_up(PARTITION);
-        assert_eq!(leader.admit(node.stamp(PARTITION, None), None, 3), Ok(()));
-        assert!(!leader.allows(Some(first), 3) && leader.admit(first, None, 3).is_err());
+        assert_eq!(leader.admit(node.stamp(PARTITION, None), None), Ok(()));
+        assert!(!leader.allows(Some(first)) && leader.admit(first, None).is_err());
     }
 
     #[test]
     fn the_next_process_takes_over_for_good() {
         let [mut old, mut new] = [9, 2].map(|id| OwnFences::new(NodeId(1), ProcessId(id)));
-        let mut leader = SeenFences::default();
-        assert_eq!(leader.admit(old.stamp(PARTITION, Some(3)), None, 3), Ok(()));
+        let mut leader = SeenFences::new(3);
+        assert_eq!(leader.admit(old.stamp(PARTITION, Some(3)), None), Ok(()));
         let fenced = leader
-            .admit(new.stamp(PARTITION, Some(3)), None, 3)
+            .admit(new.stamp(PARTITION, Some(3)), None)
             .unwrap_err();
         new.on_refused(PARTITION, fenced);
-        assert_eq!(leader.admit(new.stamp(PARTITION, None), None, 3), Ok(()));
+        assert_eq!(leader.admit(new.stamp(PARTITION, None), None), Ok(()));
         old.give_up(PARTITION);
-        assert!(leader.admit(old.stamp(PARTITION, None), None, 3).is_err());
+        assert!(leader.admit(old.stamp(PARTITION, None), None).is_err());
     }
 }

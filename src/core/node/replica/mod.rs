@@ -1,48 +1,37 @@
 //! One partition on one node: its Raft replica, and the client requests that wait for it.
 
 mod catch_up;
-mod cluster_version;
-mod evaluation;
-mod eviction;
 mod group;
 mod growth;
-mod handicap;
-mod load;
+mod leader;
 mod log;
+mod proposed;
 mod queries;
-mod reads;
-mod regions;
+mod readiness;
 mod snapshot;
-mod tracking;
-mod writes;
-
-use std::collections::BTreeMap;
 
 use sterna_consensus::{
-    Body, Config, Error, LogIndex, LogWrite, PendingRead, Persist, Position, Raft, ReplicaId,
-    Saved, Term, WriteId,
+    Body, Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
-use crate::evaluation::RoundOutcome;
 use crate::model::time::micros;
 use crate::node::cluster::{GroupTuning, METADATA, node_of, replica_id};
 use crate::node::context::{Context, Neighbour};
-use crate::node::protocol::{Attempt, Fence, Fenced, LogPosition, Output, Report, SeenFences};
-use crate::node::requests::{Effect, Pending, Reason, ReplyTo, SEND_AGAIN, Ticket};
+use crate::node::protocol::{LogPosition, Output, Report};
+use crate::node::requests::{Effect, Pending, Ticket};
 use crate::node::services::StepContext;
-use crate::node::store::{Applied, Query, StoreOp, encode};
+use crate::node::store::{Applied, QueryAnswer, StoreOp};
 use crate::node::timing::FIRST_LEADER_TICKS;
-use crate::replicate::Replicator;
-use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
-use crate::state::{Command, Rules, State, Written};
-use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::replicate::{Completeness, Replicator};
+use crate::request::{Consistency, Operation, Outcome, Request, Unavailable};
+use crate::state::{State, Written};
+use crate::{Duration, NodeId, PartitionId, RegionId, Time, VersionVector, Wall};
 
 use catch_up::CatchUp;
-use evaluation::Evaluations;
-use eviction::Evictions;
 use group::foreign::first_term;
 use group::leadership::Handover;
 use group::leaving::Leaving;
+pub(super) use leader::{Leader, Leading};
 use log::apply_delay::ApplyDelay;
 use log::archive::Archive;
 use log::compaction::LogCompaction;
@@ -50,21 +39,17 @@ use log::disk_order::{AfterSync, DiskOrder};
 use log::marks::LogMarks;
 use log::positions::MemberPositions;
 use log::retention::SizeEstimate;
+use proposed::{ProposedWrites, Rounds};
 use queries::{Queries, QueryPurpose};
-use reads::Read;
-use regions::change_times::ChangeTimes;
-use regions::readiness::{Readiness, ReadinessVerdict};
-use regions::sessions::Knowledge;
-use regions::waits::RegionWaits;
-use regions::watermarks::WatermarkExchange;
+use readiness::Readiness;
 pub(super) use snapshot::fetch::SnapshotChunk;
 use snapshot::fetch::SnapshotFetch;
 use snapshot::send::SnapshotSends;
-use tracking::expiries::Expiries;
-use writes::Writes;
 
 /// The timeouts of Raft follow syncs up to this time. A longer one was rather a stall than the speed of the disk.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
+/// A follower that is within a reveal for longer may have lost touch with its leader.
+const FRESH_REVEAL_MAX: Duration = Duration::from_secs(3);
 
 /// Whether a disk has nothing of a group but a term, as before the first log entry arrives.
 fn has_nothing(saved: &Saved) -> bool {
@@ -106,35 +91,14 @@ pub(super) struct Replica {
     handover: Handover,
     snapshot_sends: SnapshotSends,
     snapshot_fetch: Option<SnapshotFetch>,
-    /// Exists while this replica leads.
-    replicator: Option<Replicator>,
-    change_times: ChangeTimes,
-    /// The last known leader in each other region.
-    region_leaders: BTreeMap<RegionId, NodeId>,
     readiness: Readiness,
-    fences: SeenFences,
-    writes: Writes,
-    /// The linearizable reads that wait until the group has confirmed this leader.
-    reads: Vec<Read>,
-    evaluations: Evaluations,
-    evictions: Evictions,
-    /// Exists while this replica leads in that term, and clients cache keys.
-    expiries: Option<(Term, Expiries)>,
-    region_waits: RegionWaits,
-    watermarks: WatermarkExchange,
+    /// The role: this exists while the replica leads. See [`Replica::follow_role`].
+    leadership: Option<Box<Leader>>,
+    proposed: ProposedWrites,
+    rounds: Rounds,
     queries: Queries,
-    /// The last timestamp that [`Replica::raise_closed_timestamp`] has proposed in this term.
-    raised_to: Timestamp,
-    /// The last [`Command::NoteTime`] that this replica has proposed in this term.
-    time_noted: Wall,
-    /// The last [step](crate::state::Step) that this replica has proposed.
-    last_step: Position,
     /// When this replica has applied the first step of the running reveal.
     revealing_since: Option<Time>,
-    /// The last cluster version that this replica has proposed, and in which term.
-    proposed_version: Option<(u16, Term)>,
-    /// Whether a proposal was rejected since the last tick, for example during a transfer of the leadership.
-    has_rejected: bool,
     leaderless_since: Time,
     /// When this replica last ignored the leader of a [foreign group](group::foreign).
     foreign_heard_at: Option<Time>,
@@ -175,25 +139,12 @@ impl Replica {
             handover: Handover::default(),
             snapshot_sends: SnapshotSends::default(),
             snapshot_fetch: None,
-            replicator: None,
-            change_times: ChangeTimes::default(),
-            region_leaders: BTreeMap::new(),
             readiness: Readiness::new(step.layout().is_joining(partition)),
-            fences: SeenFences::default(),
-            writes: Writes::default(),
-            reads: Vec::new(),
-            evaluations: Evaluations::new(partition),
-            evictions: Evictions::default(),
-            expiries: None,
-            region_waits: RegionWaits::new(partition),
-            watermarks: WatermarkExchange::default(),
+            leadership: None,
+            proposed: ProposedWrites::default(),
+            rounds: Rounds::new(partition),
             queries: Queries::new(partition),
-            raised_to: Timestamp::ZERO,
-            time_noted: Wall(0),
-            last_step: Position::default(),
             revealing_since: None,
-            proposed_version: None,
-            has_rejected: false,
             leaderless_since: Time(0),
             foreign_heard_at: None,
             leaving: Leaving::No,
@@ -353,8 +304,43 @@ impl Replica {
         self.raft.as_ref()
     }
 
+    /// Makes a [`Leader`] if Raft has won a term, and consumes the last one if Raft no longer leads in its term.
+    ///
+    /// The node calls it before it flushes, and after each event that usually changes the role. Until then, the last leader is out of reach.
+    pub(super) fn follow_role(&mut self, step: &mut StepContext<'_>) {
+        let term = self.leading_raft().map(Raft::term);
+        if self.leadership.as_deref().map(Leader::term) == term {
+            return;
+        }
+
+        let next = term.map(|term| Box::new(Leader::new(term)));
+        if let Some(last) = std::mem::replace(&mut self.leadership, next) {
+            last.step_down(&mut self.rounds, step);
+        }
+    }
+
+    pub(super) fn as_leader(&self) -> Option<&Leader> {
+        let leader = self.leadership.as_deref()?;
+        (self.leading_raft()?.term() == leader.term()).then_some(leader)
+    }
+
+    /// The way to all that only a leader does.
+    pub(super) fn leading(&mut self) -> Option<Leading<'_>> {
+        self.as_leader()?;
+        Some(Leading {
+            leader: self.leadership.as_deref_mut()?,
+            partition: self.partition,
+            raft: self.raft.as_mut()?,
+            applied: &self.applied,
+            readiness: &mut self.readiness,
+            proposed: &mut self.proposed,
+            rounds: &mut self.rounds,
+            queries: &mut self.queries,
+        })
+    }
+
     pub(super) fn replicator(&self) -> Option<&Replicator> {
-        self.replicator.as_ref()
+        self.as_leader()?.replicator()
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
@@ -367,30 +353,6 @@ impl Replica {
     pub(super) fn leader_term(&self) -> Option<Term> {
         let raft = self.raft.as_ref()?;
         raft.leader().map(|_| raft.term())
-    }
-
-    /// If this replica leads: notes the fence of a request, and checks it.
-    pub(super) fn admit(&mut self, fence: Fence, sent: Option<Timestamp>) -> Result<(), Fenced> {
-        let raft = self.raft.as_ref().filter(|raft| raft.is_leader());
-        raft.map_or(Ok(()), |raft| self.fences.admit(fence, sent, raft.term()))
-    }
-
-    fn answer_trace(&mut self, attempt: Attempt, pending: Pending, step: &mut StepContext<'_>) {
-        // A recovered log may lack committed entries.
-        let term = self.leading_raft().map(Raft::term);
-        let has_not_run = !step.context.config.recovers_without_quorum
-            && term.is_some_and(|term| self.fences.rule_out(attempt, term));
-
-        let verdict = if has_not_run {
-            SEND_AGAIN
-        } else {
-            Outcome::Unknown
-        };
-        if let ReplyTo::Trace(id) = pending.reply_to {
-            step.services.verdicts.push((id, verdict));
-        } else {
-            pending.reply(verdict, &mut step.services.outputs);
-        }
     }
 
     /// The Raft replica, if it leads. One that [lacks its state](Self::lacks_state) does not count, because it only hands over.
@@ -417,7 +379,6 @@ impl Replica {
     }
 
     pub(super) fn tick(&mut self, length: Duration, now: Time, context: &Context) {
-        self.has_rejected = false;
         if let Some(raft) = &mut self.raft {
             let sync_time = context.sync_time_of(&raft.membership().voters, now);
             raft.set_sync_ticks(micros(sync_time.min(SYNC_TIME_MAX)) / micros(length));
@@ -484,10 +445,6 @@ impl Replica {
         }
     }
 
-    fn has_unanswered_requests(&self) -> bool {
-        self.writes.are_unanswered() || !self.reads.is_empty() || self.evaluations.are_open()
-    }
-
     pub(super) fn on_raft_message(
         &mut self,
         from: NodeId,
@@ -519,176 +476,98 @@ impl Replica {
         }
     }
 
-    /// Accepts a client request. Returns it if this replica does not lead, or cannot serve it yet.
-    pub(super) fn submit(
-        &mut self,
-        pending: Pending,
-        step: &mut StepContext<'_>,
-    ) -> Option<Pending> {
-        if !self.is_leader() || self.applied.state.cache.is_emptying() {
-            return Some(pending);
-        }
-        self.follow_leadership(step);
-        let Some(replicator) = &self.replicator else {
-            if self.copies_stranded(&pending.request, step.context) {
-                return self.execute(pending, step);
-            }
-            return Some(pending);
-        };
-        // Other regions ask which changes are here.
-        let is_for_region = matches!(
-            pending.request.operation,
-            Operation::AwaitReplication { .. }
-        );
-        match self.readiness.admit(step.clocks.time) {
-            _ if is_for_region => {}
-            _ if self.has_lost_data(step.context) => return Some(pending),
-            ReadinessVerdict::Serve => {}
-            ReadinessVerdict::Refuse => {
-                pending.reply(Outcome::NotYet, &mut step.services.outputs);
-                return None;
-            }
-            ReadinessVerdict::Wait => return Some(pending),
-        }
-        if pending.request.operation.may_write() && self.awaits_version(step.context) {
-            return Some(pending);
-        }
-        let may_be_reachable = |region| replicator.may_be_reachable(step.clocks.time, region);
-        if pending.is_write()
-            && step.layout().consistency(&pending.request) == Consistency::AllRegions
-            && !replicator.regions().copied().all(may_be_reachable)
-        {
-            pending.fail(Unavailable::Region, &mut step.services.outputs);
-            return None;
-        }
-
-        let knowledge = Knowledge {
-            state: &self.applied.state,
-            replicator,
-            watermarks: &self.watermarks.known,
-            timestamp_limit: step.timestamp_limit(),
-            empty_until: step.empty_until(self.partition.keyspace),
-        };
-        let pending = self.region_waits.admit(pending, knowledge, step)?;
-        self.execute(pending, step)
+    /// Answers an `eventual` read from this replica's applied state.
+    pub(super) fn read_local(&mut self, at: Wall, pending: Pending, step: &mut StepContext<'_>) {
+        self.queries.read(at, pending, step);
     }
 
-    /// Queues a write, or starts a linearizable read. Returns the request if this replica does not lead.
-    fn execute(&mut self, mut pending: Pending, step: &mut StepContext<'_>) -> Option<Pending> {
-        if !self.is_leader() {
-            return Some(pending);
-        }
-        let has_transactions = self.applied.has_transactions;
-        if let Some(refusal) =
-            pending.refusal_if_closed(self.partition, step.layout(), has_transactions)
-        {
-            pending.reply(refusal, &mut step.services.outputs);
-            return None;
-        }
-        if pending.is_write()
-            && step.layout().is_closing(self.partition)
-            && !pending.ends_transaction(has_transactions)
-        {
-            // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
-            let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
-            pending.reply(refusal, &mut step.services.outputs);
-            return None;
-        }
-        if let Operation::StopWaiting(_, since) = pending.request.operation {
-            self.evaluations.on_client_gone(since, step);
-            pending.reply(SEND_AGAIN, &mut step.services.outputs);
-            return None;
-        }
-        if self.may_be_revealing() {
-            self.region_waits.hold(pending, &mut step.services.requests);
-            return None;
-        }
-        if pending.request.operation.is_task() {
-            self.evaluations.push(pending, &mut step.services.requests);
-            return None;
-        }
-        if pending.is_write() {
-            let layout = step.layout();
-            // The clocks of the client's region may be behind.
-            if layout.is_strong(self.partition.keyspace) {
-                let window = u64::try_from(layout.limits.operation_window.as_micros()).unwrap_or(0);
-                pending.remember_until(Wall(step.clocks.wall.0.saturating_add(window)));
+    pub(super) fn on_query_answer(
+        &mut self,
+        number: u64,
+        answer: QueryAnswer,
+        step: &mut StepContext<'_>,
+    ) {
+        let Some(purpose) = self.queries.on_answer(number) else {
+            return;
+        };
+        match (purpose, answer) {
+            (QueryPurpose::Client(ticket), QueryAnswer::Client(mut outcome)) => {
+                let has_session = !matches!(
+                    step.request(ticket).request.operation,
+                    Operation::TableRead(..) | Operation::Growth(..)
+                );
+                if has_session && let Outcome::Read(_, observation) = &mut outcome {
+                    // The reader may have seen entries whose result has not come back yet.
+                    if self.given_to_applier > self.applied.state.last_applied.index {
+                        step.on_partition_changed(self.partition);
+                    }
+                    step.add_visit(self.partition, observation);
+                }
+                step.reply(ticket, outcome);
             }
-            self.writes
-                .push(step.services.requests.queue(pending, Reason::Turn));
-            return None;
-        }
-        let mut after = 0;
-        if let Operation::Growth(_, request) = &pending.request.operation {
-            match self.prepare_growth(request, step) {
-                Ok(index) => after = index,
-                Err(cause) => {
-                    pending.fail(cause, &mut step.services.outputs);
-                    return None;
+            (QueryPurpose::Client(ticket), QueryAnswer::Revealing) => {
+                step.services.requests.route_again([ticket])
+            }
+            (QueryPurpose::Client(ticket), _) => {
+                step.reply(ticket, Outcome::Unavailable(Unavailable::Damaged))
+            }
+            (QueryPurpose::Chunk(chunk, to), QueryAnswer::Chunk(read)) => {
+                self.on_chunk_read(to, chunk, read, step)
+            }
+            (QueryPurpose::SnapshotBytes, QueryAnswer::SnapshotBytes(bytes)) => {
+                self.on_size_estimated(bytes, step)
+            }
+            (purpose, answer) => {
+                if let Some(mut leading) = self.leading() {
+                    leading.on_query_answer(purpose, answer, step);
                 }
             }
         }
-        let started_at = Wall(step.timestamp().micros);
-        let Some(id) = self.begin_read(&mut pending, step) else {
-            return Some(pending);
-        };
-        self.reads.push(Read {
-            id,
-            after,
-            started_at,
-            closed: pending.min_closed_timestamp(),
-            ticket: step.services.requests.queue(pending, Reason::Turn),
-        });
-        None
     }
 
-    fn begin_read(
-        &mut self,
-        pending: &mut Pending,
-        step: &mut StepContext<'_>,
-    ) -> Option<PendingRead> {
-        let raft = self.raft.as_mut()?;
-
-        // For other operations, such as a growth, the leader itself may need the confirmation.
-        if matches!(
-            pending.request.operation,
-            Operation::Read { .. } | Operation::TableRead(..)
-        ) && let Some((read, claim)) =
-            reads::confirm_by_sender(raft, self.partition, pending.reply_to, step)
-        {
-            pending.claim = Some(claim);
-            return Some(read);
-        }
-        reads::confirm_by_round(raft, self.partition, step)
-    }
-
-    /// Reads this replica's applied state. If the read is linearizable, ReadIndex must have confirmed it.
-    pub(super) fn read_local(&mut self, at: Wall, pending: Pending, step: &mut StepContext<'_>) {
-        if let Operation::AwaitReplication { regions, .. } = &pending.request.operation {
-            // Until the cache is emptied, the version vector lacks the floors that take the place of lost writes.
-            if self.applied.state.cache.is_emptying() {
-                return step.services.requests.route_soon(pending);
+    /// A new node has learned the cluster version. If its region began alone, the regions that it reaches now may have data.
+    pub(super) fn on_first_version(&mut self, now: Time, context: &Context) {
+        let may_lack_data = match self.replicator() {
+            Some(replicator) => {
+                let is_joining = replicator.regions().any(|it| context.is_connected(*it));
+                let state = &self.applied.state;
+                replicator.completeness(now, is_joining, state, |_| false) != Completeness::Complete
             }
-            let applied = self.applied.state.coverage.applied.clone();
-            let outcome = Outcome::Replicated(applied.clone());
-            let regions = regions.clone();
-            let ticket = step.services.requests.queue(pending, Reason::Regions);
-            return self
-                .region_waits
-                .reply_when_replicated(applied, regions, outcome, ticket);
+            // The node has restarted, and this replica may become the leader.
+            None => self.raft.is_some() && self.leader().is_none(),
+        };
+        if may_lack_data {
+            self.readiness.begin_anew();
         }
-        if let Operation::Trace(_, attempt) = &pending.request.operation {
-            return self.answer_trace(**attempt, pending, step);
+    }
+    pub(super) fn await_all_regions(&mut self, now: Time) {
+        // The operator must be able to remove a lost region.
+        if self.partition.keyspace != METADATA {
+            self.readiness.begin_anew();
+            self.readiness.unaccounted_at = Some(now);
         }
-        if let Operation::AwaitChanges(..) = pending.request.operation {
-            let applied = self.applied.state.coverage.applied.clone();
-            return pending.reply(Outcome::Replicated(applied), &mut step.services.outputs);
+    }
+    pub(super) fn awaits_all_regions(&self) -> bool {
+        self.readiness.is_new() && self.readiness.unaccounted_at.is_some()
+    }
+    /// The layout has changed.
+    pub(super) fn on_layout(&mut self, context: &Context) {
+        if context.config.layout.is_joining(self.partition) {
+            self.readiness.begin_anew();
         }
-
-        let operation = pending.request.operation.clone();
-        let query = Query::Client(self.partition.records(), operation, at);
-        let ticket = step.services.requests.queue(pending, Reason::Thread);
-        self.queries.send(QueryPurpose::Client(ticket), query, step);
+        if let Some(mut leading) = self.leading() {
+            leading.stop_replicating();
+        }
+        // A keyspace that was dropped may have come back.
+        let config = self.raft_config(context);
+        if let Some(raft) = &mut self.raft {
+            raft.reconfigure(config);
+        }
+    }
+    /// Whether clients are likely to wait for a reveal, here or at the leader.
+    pub(super) fn is_in_fresh_reveal(&self, now: Time) -> bool {
+        self.revealing_since
+            .is_some_and(|at| now.since(at) < FRESH_REVEAL_MAX)
     }
 
     /// See [`ApplyDelay::parks_read`].
@@ -718,7 +597,9 @@ impl Replica {
             && !self.is_replaying(context)
             && !self.is_returning()
             && !self.may_lack_copy(context)
-            && !self.may_be_revealing()
+            && !self
+                .applied
+                .may_be_revealing(self.leading_raft().map(Raft::term))
     }
 
     /// A replica on a new disk becomes a voter when it has the log, and is complete when it has applied that, too. It stays complete
@@ -766,25 +647,21 @@ impl Replica {
         &mut self,
         step: &mut StepContext<'_>,
     ) -> Vec<(NodeId, sterna_consensus::Message)> {
-        self.serve_reads(step);
-        if !self.region_waits.is_empty() {
-            self.check_region_waits(step);
+        if let Some(mut leading) = self.leading() {
+            leading.flush(step);
         }
-        self.close_time(step);
-        self.offer_to_links(step);
         self.drop_needless_snapshot(step);
         self.complete_state(step);
-        self.evaluate(step);
 
         // A former leader may still owe replies.
-        let has_requests = self.has_unanswered_requests();
+        let has_requests = self.proposed.are_unanswered() || !self.rounds.is_empty();
         let lacks_state = self.lacks_state();
         let is_log_full = self.is_log_full(step.clocks.time, step.context);
         let Some(raft) = &mut self.raft else {
             return Vec::new();
         };
-        self.writes.record_stage_times(raft, step.clocks.time);
-        self.evaluations.record_stage_times(raft, step.clocks.time);
+        self.proposed.record_stage_times(raft, step.clocks.time);
+        self.rounds.record_stage_times(raft, step.clocks.time);
         let mut ready = raft.take_ready();
         if lacks_state {
             // The follower would delete its own state, which may be the last one, for a snapshot that this replica cannot send.
@@ -863,170 +740,31 @@ impl Replica {
         } else {
             raft.commit_index()
         };
-        self.writes.are_proposed_after(done, raft.term())
+        self.proposed.are_proposed_after(done, raft.term())
     }
 
-    /// Whether writes of clients may still be applied here, or were perhaps applied under an earlier leader.
-    fn has_writes(&self, step: &StepContext<'_>) -> bool {
-        let term = self.raft.as_ref().map_or(0, Raft::term);
-        self.writes.are_open()
-            || self.evaluations.may_write(&step.services.requests)
-            || self.region_waits.has_writes(&step.services.requests)
-            || self.applied.has_transactions
-            || self.applied.state.last_applied.term != term
+    /// If another replica leads: routes the reads again that wait for the writes of this one's rounds.
+    pub(super) fn return_reads(&mut self, step: &mut StepContext<'_>) {
+        if self.leader().is_some() && !self.is_leader() {
+            self.rounds
+                .return_reads(&step.context.config, &mut step.services.requests);
+        }
     }
 
-    /// Whether this leader has yet to apply a log entry that it has proposed.
-    pub(super) fn is_applying(&self, index: LogIndex) -> bool {
-        self.is_leader() && self.applied.state.last_applied.index < index
-    }
-
-    pub(super) fn has_queued_writes(&self) -> bool {
-        self.writes.are_queued()
-    }
-
-    fn rules(&self, context: &Context) -> Option<Rules> {
-        let keyspaces = &context.config.layout.keyspaces;
-        let keyspace = keyspaces.get(&self.partition.keyspace);
-        keyspace.map(|keyspace| keyspace.rules)
-    }
-
-    /// Proposes the queued writes for which there is room. Returns whether it has proposed any.
-    pub(super) fn propose_writes(&mut self, step: &mut StepContext<'_>) -> bool {
-        let rules = self
-            .rules(step.context)
-            .filter(|_| self.replicator.is_some());
-        let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
-            return false;
+    /// The bytes that this leader has begun and not applied. Those that only wait for other regions do not count.
+    pub(super) fn load(&self, context: &Context) -> usize {
+        let Some(raft) = self.leading_raft() else {
+            return 0;
         };
-        let tuning = GroupTuning::of(step.layout(), self.partition);
-        self.writes
-            .queue_mut()
-            .retain(|it| step.keep_unless_fenced(*it, &self.fences, raft.term()));
-        self.writes
-            .propose(self.partition, raft, rules, tuning, step)
-    }
+        let applied = self.applied.state.last_applied.index;
+        let mut bytes = raft.bytes_between(applied, raft.last().index);
 
-    /// If this replica no longer leads, or its keyspace is gone: routes the requests again that have had no effect.
-    pub(super) fn return_unserved(&mut self, step: &mut StepContext<'_>) {
-        let is_leader = self.is_leader();
-        if is_leader && self.rules(step.context).is_some() {
-            return;
+        if bytes > 0 && context.config.layout.is_strong(self.partition.keyspace) {
+            let committed = raft.commit_index();
+            let travelling = raft.bytes_between(committed, raft.durable_index().max(committed));
+            bytes = bytes.saturating_sub(travelling);
         }
-
-        // A round that stayed open would hold up the next cluster version, and all commands if the keyspace returns.
-        let requests = &mut step.services.requests;
-        requests.route_again(self.writes.take_queued());
-        if is_leader || !self.is_serving_commands() {
-            self.evaluations.return_unserved(requests);
-        }
-        if is_leader {
-            return;
-        }
-
-        if self.leader().is_some() {
-            self.evaluations
-                .return_reads(&step.context.config, requests);
-        }
-        requests.route_again(self.reads.drain(..).map(|read| read.ticket));
-        requests.route_again(self.region_waits.take_incoming());
-    }
-
-    /// Answers confirmed rounds, and starts the next one.
-    fn evaluate(&mut self, step: &mut StepContext<'_>) {
-        if !self.partition.is_evaluated() || step.layout().is_copy(self.partition) {
-            return;
-        }
-        self.serve_trackers(step);
-        if let (Some(raft), Some(_)) = (&self.raft, &self.replicator) {
-            self.evaluations
-                .answer_confirmed(raft, &self.applied.state, step);
-        }
-        self.enforce_capacity(step);
-        if let (Some(raft), Some(replicator)) = (&mut self.raft, &self.replicator) {
-            let (local, evictions) = (&self.applied.local(), &mut self.evictions);
-            self.evaluations
-                .begin(raft, local, replicator, evictions, &self.fences, step);
-        }
-    }
-
-    /// The evaluator has finished a round.
-    pub(super) fn on_evaluated(
-        &mut self,
-        number: u64,
-        found: RoundOutcome,
-        step: &mut StepContext<'_>,
-    ) {
-        if let RoundOutcome::Evaluated(evaluation) = &found {
-            self.evictions
-                .on_used(step.clocks.time, &evaluation.cache.used);
-        }
-        let rules = self.rules(step.context);
-        if let (Some(raft), Some(rules)) = (&mut self.raft, rules) {
-            self.evaluations
-                .on_evaluated(number, found, raft, rules, step);
-        }
-    }
-
-    /// The store has read the rows for which a task was deferred.
-    pub(super) fn on_prefetched(&mut self, number: u64, step: &mut StepContext<'_>) {
-        self.evaluations
-            .on_prefetched(number, &mut step.services.requests);
-    }
-
-    /// Whether a command would change data that is being evaluated, or the rules for it. Merges also wait for evictions that are far
-    /// behind.
-    pub(super) fn must_wait(&self, command: &Command) -> bool {
-        if let Some(must_wait) = self.must_wait_for_steps(command) {
-            return must_wait;
-        }
-
-        let is_overfull = self.evictions.must_merges_wait(self.applied.state.live);
-        (self.evaluations.must_merges_wait() || is_overfull)
-            && (command.is_merge()
-                || matches!(command, Command::Raise { .. } | Command::Empty { .. }))
-    }
-
-    /// Answers the reads that ReadIndex has confirmed.
-    fn serve_reads(&mut self, step: &mut StepContext<'_>) {
-        if self.reads.is_empty() {
-            return;
-        }
-        self.raise_closed_timestamp(step);
-        let Some(raft) = &self.raft else { return };
-        let ready = self
-            .reads
-            .extract_if(.., |it| it.is_ready(raft, &self.applied.state));
-        for read in Vec::from_iter(ready) {
-            let pending = step.services.requests.take(read.ticket);
-            self.read_local(read.started_at, pending, step);
-        }
-    }
-
-    /// A request may require that all later writes get greater timestamps than a given one ([`Operation::AwaitReplication`]). An
-    /// empty write ensures that.
-    fn raise_closed_timestamp(&mut self, step: &mut StepContext<'_>) {
-        let wanted = self
-            .reads
-            .iter()
-            .map(|it| it.closed)
-            .max()
-            .unwrap_or_default();
-        let rules = self.rules(step.context);
-        let (Some(rules), Some(raft)) = (rules, &mut self.raft) else {
-            return;
-        };
-        if wanted <= self.applied.state.closed_timestamp.max(self.raised_to) {
-            return;
-        }
-        let command = Command::Write {
-            clock: step.timestamp().max(wanted),
-            rules,
-            writes: Vec::new(),
-        };
-        if raft.propose(encode(&command)).is_ok() {
-            self.raised_to = wanted;
-        }
+        usize::try_from(bytes).unwrap_or(0) + self.rounds.evaluating_bytes(context.ticks)
     }
 
     /// The writer has applied log entries. Returns the requests whose entries were replaced in the log: they had no
@@ -1046,18 +784,20 @@ impl Replica {
             step.on_partition_changed(self.partition);
         }
 
-        if applied.state.origin != before.origin {
-            self.request_watermark();
+        if applied.state.origin != before.origin
+            && let Some(mut leading) = self.leading()
+        {
+            leading.request_watermark();
         }
 
-        self.fences.ended = applied.ended_term.or(self.fences.ended);
+        applied.ended_term = applied.ended_term.or(self.applied.ended_term);
 
         let since = self.revealing_since.unwrap_or(step.clocks.time);
         self.revealing_since = applied.state.staging.is_revealing().then_some(since);
 
         let mut replaced = Vec::new();
         for (position, reply) in std::mem::take(&mut applied.replies) {
-            let writes = self.writes.on_applied(position, &reply);
+            let writes = self.proposed.on_applied(position, &reply);
             replaced.extend(writes.replaced);
             for (ticket, result) in writes.done {
                 if let Ok(written) = result {
@@ -1075,16 +815,22 @@ impl Replica {
                         step.services.view.stages.record_write(times);
                     }
                     let needed = changes_of(&written, &applied.state);
-                    self.reply_when_replicated(needed, outcome, ticket, step);
+                    match self.leading() {
+                        Some(mut leading) => {
+                            leading.reply_when_replicated(needed, outcome, ticket, step)
+                        }
+                        None => step.give_up(ticket),
+                    }
                 } else {
                     let pending = step.services.requests.take(ticket);
                     step.reply_after(pending, outcome, writes.times);
                 }
             }
-            self.invalidate_merged(&reply, step);
-            self.evaluations
-                .on_applied(position, &reply, &applied.state, step);
-            self.on_merged(&reply, step);
+
+            match self.leading() {
+                Some(mut leading) => leading.on_applied(position, &reply, &applied.state, step),
+                None => _ = self.rounds.on_applied(position, &applied.state, step),
+            }
         }
         if let Some(fetch) = &mut self.snapshot_fetch {
             fetch.on_applied();
@@ -1100,7 +846,10 @@ impl Replica {
     fn advance(&mut self, step: &mut StepContext<'_>) {
         self.continue_snapshot(step);
         self.compact_log(step);
-        self.replicate(step);
+        match self.leading() {
+            Some(mut leading) => leading.replicate(step),
+            None => self.readiness.follow(self.leader_serves(step.context)),
+        }
     }
 
     /// Begins to delete old log entries: first the changes that they made in the store must be synced.
@@ -1121,12 +870,18 @@ impl Replica {
             self.leaderless_since = step.clocks.time;
         }
 
-        if !self.is_resting(step.clocks.time) {
-            if let Some(replicator) = &mut self.replicator {
-                replicator.on_links(|region| step.services.links.state(region));
-            }
+        self.follow_role(step);
+        let mut is_resting = false;
+        if let Some(mut leading) = self.leading() {
+            leading.maintain(step);
+            is_resting = leading.is_resting(step.clocks.time);
+        } else {
+            // Only the evaluator of a leader goes on with a removal.
+            self.rounds.forget_removals(u64::MAX, step);
+            self.return_reads(step);
+        }
+        if !is_resting {
             self.advance(step);
-            self.maintain_watermarks(step);
         }
 
         self.past.was_complete_voter = self.is_complete_voter(step.context);
@@ -1139,11 +894,6 @@ impl Replica {
         self.positions.forget_unconfirmed(step.clocks.time);
 
         self.leave(step);
-        if !step.services.settled.partitions.contains(&self.partition) && self.is_settled(step) {
-            step.services.settled.partitions.insert(self.partition);
-        }
-        self.raise_version(step.context);
-        self.end_journal(step.context);
         if let Some(raft) = &self.raft {
             self.log_marks.follow(step.clocks.time, raft.last().index);
         }
@@ -1153,23 +903,21 @@ impl Replica {
         self.recover_without_quorum(step);
     }
 
-    /// Ends the waits of blocking commands that are over.
-    pub(super) fn end_waits(&mut self, step: &mut StepContext<'_>) {
-        self.evaluations.end_waits(step);
-    }
-
     /// Whether a request that this replica has proposed, perhaps in the log entry with this index, is still getting nearer to its answer.
     /// A large change takes long to apply, and its leader may have passed on its leadership because of that.
     pub(super) fn will_answer(&self, index: Option<LogIndex>) -> bool {
-        self.is_serving_commands() || index.is_some_and(|it| it <= self.given_to_applier)
+        self.is_leader()
+            || self.awaits_successor()
+            || index.is_some_and(|it| it <= self.given_to_applier)
     }
 
     /// Shows `keep` the ticket of each request that waits here, with the effect that it may have had, and forgets those that it rejects.
     pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
-        self.writes.retain_requests(keep);
-        self.reads.retain(|read| keep(read.ticket, Effect::None));
-        self.evaluations.retain_requests(keep);
-        self.region_waits.retain_requests(keep);
+        if let Some(leader) = &mut self.leadership {
+            leader.retain_requests(keep);
+        }
+        self.proposed.retain_requests(keep);
+        self.rounds.retain_requests(keep);
         self.queries.retain_requests(keep);
     }
 }

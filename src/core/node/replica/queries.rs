@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::node::protocol::Output;
-use crate::node::requests::{Effect, Ticket};
+use crate::node::requests::{Effect, Pending, Reason, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::Query;
 use crate::{NodeId, PageQuery, PartitionId, RegionId, Wall};
 
 /// What the answer to a query is for.
 #[derive(Debug)]
-pub(super) enum QueryPurpose {
+pub(crate) enum QueryPurpose {
     Client(Ticket),
     Stream(RegionId),
     SendPage(RegionId, PageQuery),
@@ -26,13 +26,13 @@ pub(super) enum QueryPurpose {
 }
 
 #[derive(Debug)]
-pub(super) struct Queries {
+pub(crate) struct Queries {
     partition: PartitionId,
     purposes: BTreeMap<u64, QueryPurpose>,
 }
 
 impl Queries {
-    pub(super) fn new(partition: PartitionId) -> Self {
+    pub(crate) fn new(partition: PartitionId) -> Self {
         Self {
             partition,
             purposes: BTreeMap::new(),
@@ -40,7 +40,7 @@ impl Queries {
     }
 
     /// Returns the number of the query.
-    pub(super) fn send(
+    pub(crate) fn send(
         &mut self,
         purpose: QueryPurpose,
         query: Query,
@@ -53,13 +53,24 @@ impl Queries {
         number
     }
 
-    pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+    /// Reads the applied state for a client. If the read is linearizable, ReadIndex must have confirmed it.
+    pub(crate) fn read(&mut self, at: Wall, pending: Pending, step: &mut StepContext<'_>) {
+        let query = Query::Client(
+            self.partition.records(),
+            pending.request.operation.clone(),
+            at,
+        );
+        let ticket = step.services.requests.queue(pending, Reason::Thread);
+        self.send(QueryPurpose::Client(ticket), query, step);
+    }
+
+    pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
         self.purposes.retain(
             |_, it| !matches!(it, QueryPurpose::Client(ticket) if !keep(*ticket, Effect::None)),
         );
     }
 
-    pub(super) fn on_answer(&mut self, number: u64) -> Option<QueryPurpose> {
+    pub(crate) fn on_answer(&mut self, number: u64) -> Option<QueryPurpose> {
         self.purposes.remove(&number)
     }
 }

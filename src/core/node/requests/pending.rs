@@ -40,8 +40,8 @@ pub(crate) enum ReplyTo {
     Client(RequestId),
     /// The node that has forwarded the request, and the request's number there.
     Node(NodeId, u64),
-    /// A request that waits for other regions; see `replica/regions/waits.rs`.
-    IncomingWait(PartitionId, u64),
+    /// A request that waits for other regions; see `replica/leader/regions/waits.rs`.
+    IncomingWait(PartitionId, Ticket),
     /// A forwarded write that is being traced.
     Trace(Ticket),
 }

@@ -41,6 +41,8 @@ pub(crate) enum Reason {
     Regions,
     /// The end of a reveal.
     Reveal,
+    /// The election of the replica to which the leader here has handed over.
+    Successor,
 }
 
 #[derive(Clone, Copy, Debug)]

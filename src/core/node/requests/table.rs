@@ -165,6 +165,12 @@ impl Requests {
         self.parked.push(ticket);
     }
 
+    /// The same, with the deadline that the request had at the leader here.
+    pub(crate) fn park_for_successor(&mut self, pending: Pending) {
+        let ticket = self.queue(pending, Reason::Successor);
+        self.parked.push(ticket);
+    }
+
     /// Has parked requests routed again before the step ends.
     pub(crate) fn unpark(&mut self, is_wanted: impl Fn(&Pending) -> bool) {
         let is_wanted =

@@ -198,9 +198,13 @@ impl Node {
         self.dirty.insert(partition);
         pending.claim = None;
         self.stamp(partition, &mut pending);
-        let replica = self.replicas.get_mut(&partition).zip(pending.fence);
-        if let Some(Err(fenced)) =
-            replica.map(|(replica, fence)| replica.admit(fence, pending.sent))
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        let leading = self.replicas.get_mut(&partition).and_then(|replica| {
+            replica.follow_role(step);
+            replica.leading()
+        });
+        if let Some((mut leading, fence)) = leading.zip(pending.fence)
+            && let Err(fenced) = leading.admit(fence, pending.sent)
         {
             return self.on_fenced(clocks, pending, fenced);
         }
@@ -229,9 +233,15 @@ impl Node {
             if is_space_low && needs_space && replica.leader() == Some(me) {
                 return pending.fail(Unavailable::DiskFull, &mut step.services.outputs);
             }
-            match replica.submit(pending, step) {
-                None => return,
-                Some(returned) => pending = returned,
+            if let Some(mut leading) = replica.leading() {
+                let Some(returned) = leading.submit(pending, step) else {
+                    return;
+                };
+                pending = returned;
+            } else if replica.awaits_successor() && pending.request.operation.is_task() {
+                // A command may have waited at this leader beyond its timeout. Anywhere else it would fail at once, because there is no
+                // leader for a moment. A planned handover shall fail nothing.
+                return self.services.requests.park_for_successor(pending);
             }
         }
         let leader = match self.own_replica(partition) {
@@ -441,10 +451,10 @@ impl Node {
                 }
                 if let (ReplyTo::IncomingWait(partition, wait), Outcome::Replicated(applied)) =
                     (pending.reply_to, &outcome)
-                    && let Some(replica) = self.replicas.get_mut(&partition)
                 {
-                    self.dirty.insert(partition);
-                    replica.on_region_version_vector(wait, pending.region, applied);
+                    self.with_leader(partition, clocks, |leading, _| {
+                        leading.on_region_version_vector(wait, pending.region, applied)
+                    });
                 }
                 pending.reply(outcome, &mut self.services.outputs);
             }
@@ -518,12 +528,6 @@ impl Node {
     /// Gives up the requests whose deadline has passed, and routes those again for which no leader was known.
     pub(super) fn retry(&mut self, clocks: ClockReading) {
         self.retried_at = clocks.time;
-
-        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-        for replica in self.replicas.values_mut() {
-            replica.end_waits(step);
-            replica.return_unserved(step);
-        }
 
         let Services {
             requests, outputs, ..

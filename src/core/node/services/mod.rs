@@ -16,7 +16,7 @@ use crate::model::time::micros;
 use crate::node::cluster::{Colocation, Layout, METADATA, SettledReport};
 use crate::node::context::{Context, NodeConfig};
 use crate::node::link::Links;
-use crate::node::protocol::{Answer, Changed, ClockReading, Message, Output, Report, SeenFences};
+use crate::node::protocol::{Answer, Changed, ClockReading, Message, Output, Report};
 use crate::node::requests::{Admission, Pending, ReplyTo, Requests, Ticket};
 use crate::node::status::{EntryTimes, RecentClaims, View, WriteTimes};
 use crate::request::Outcome;
@@ -203,22 +203,6 @@ impl<'a> StepContext<'a> {
     pub(super) fn reply(&mut self, ticket: Ticket, outcome: Outcome) {
         let pending = self.services.requests.take(ticket);
         pending.reply(outcome, &mut self.services.outputs);
-    }
-
-    /// Returns whether a queued request may still begin. If it may not, it is routed again, and must leave its queue.
-    pub(super) fn keep_unless_fenced(
-        &mut self,
-        ticket: Ticket,
-        fences: &SeenFences,
-        term: Term,
-    ) -> bool {
-        let pending = self.request(ticket);
-        let may_begin =
-            !pending.is_abandoned(self.clocks.time) && fences.allows(pending.fence, term);
-        if !may_begin {
-            self.services.requests.route_again([ticket]);
-        }
-        may_begin
     }
 
     /// See [`Requests::give_up`].

@@ -130,13 +130,20 @@ pub struct Applied {
     pub short_stream: Option<ShortStream>,
     /// See [`StateMachine::journal`].
     pub journal: Journal,
-    /// The last term that these entries have ended.
+    /// The last term that these entries have ended. The replica keeps an earlier one until there is another.
     pub ended_term: Option<EndedTerm>,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
 
 impl Applied {
+    /// Whether the data is between two whole states of other regions. It may also be if the replica leads in `leading_term`, and has yet
+    /// to apply the log of earlier leaders.
+    pub(crate) fn may_be_revealing(&self, leading_term: Option<Term>) -> bool {
+        let is_new_leader = leading_term > Some(self.state.last_applied.term);
+        self.state.staging.is_revealing() || is_new_leader && self.state.staging.bytes() > 0
+    }
+
     /// A partition without data.
     pub(crate) fn empty(partition: PartitionId) -> Self {
         Self {

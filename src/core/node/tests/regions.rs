@@ -157,7 +157,7 @@ fn a_leader_whose_proposals_are_rejected_tries_again_at_the_next_tick() {
     node.flush(clocks);
 
     let proposed = node.with_replica(PARTITION, clocks, |replica, _| {
-        replica.propose(&crate::Command::Sweep)
+        replica.leading().unwrap().propose(&crate::Command::Sweep)
     });
     assert_eq!(proposed, Some(None));
     assert!(

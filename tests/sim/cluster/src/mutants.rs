@@ -11,7 +11,7 @@ pub(crate) const MUTANTS: Mutants = Mutants {
 const RULES: &[Rule] = &[
     rule(
         "a write is answered by its own log entry",
-        "node/replica/writes.rs",
+        "node/replica/leader/writes.rs",
         "if position == (Position { term, index }) => {",
         "if position.index == index => {",
     ),
@@ -29,7 +29,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a read waits until its log entry is applied",
-        "node/replica/reads.rs",
+        "node/replica/leader/reads.rs",
         "ReadState::ReadAt(needed) if needed.max(read.after) <= index",
         "ReadState::ReadAt(_)",
     ),
@@ -95,31 +95,31 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a batch of tasks is answered by its own log entry",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "running.position) != Some(position) {",
         "running.position).is_none() {",
     ),
     rule(
         "a batch without effects is answered when a majority has confirmed its leader",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "ReadState::Waiting if !first.tasks.is_empty() => return,",
         "ReadState::Waiting if false => return,",
     ),
     rule(
         "a batch begins when the evaluator can know the whole log",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "let is_current = store_has_log || cache_has_log;",
         "let is_current = store_has_log || cache_has_log || raft.last().term == raft.term();",
     ),
     rule(
         "the evaluator reads again what other regions have changed",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "list.extend_from_slice(records);",
         "list.clear();",
     ),
     rule(
         "a batch whose effects are proposed may take effect after its deadline",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "late.reply_unknown(outputs);",
         "late.fail(Unavailable::NoLeader, outputs);",
     ),
@@ -137,7 +137,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "replies: a fence is checked again when its command begins",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "!fences.allows(batch.fence, raft.term())",
         "false",
     ),
@@ -179,19 +179,19 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "replies: a client that leaves passes its wake-up on",
-        "node/replica/evaluation/blocked_clients.rs",
+        "node/replica/leader/evaluation/blocked_clients.rs",
         "self.on_evaluated(since, |_| false, now, outputs);",
         "",
     ),
     rule(
         "replies: a wake-up passes on if its client is not back",
-        "node/replica/evaluation/blocked_clients.rs",
+        "node/replica/leader/evaluation/blocked_clients.rs",
         "self.end_wake_up(&woken, 1, now, outputs);",
         "self.end_wake_up(&woken, 0, now, outputs);",
     ),
     rule(
         "replies: a merged element wakes one client",
-        "node/replica/evaluation/mod.rs",
+        "node/replica/leader/evaluation/mod.rs",
         "records.iter().filter(is_element).count()",
         "usize::MAX",
     ),
@@ -269,7 +269,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "growth: a parent drains for this closing",
-        "node/replica/growth.rs",
+        "node/replica/leader/growth.rs",
         "it.stage == *stage",
         "it.stage >= *stage || true",
     ),

@@ -27,10 +27,9 @@ pub(crate) struct Handover {
 }
 
 impl Replica {
-    /// Whether this replica leads, or its chosen successor is being elected. A command may have waited here beyond its deadline, and
-    /// would fail if it were given back while there is no leader.
-    pub(crate) fn is_serving_commands(&self) -> bool {
-        self.is_leader() || self.handover.began_at.is_some() && self.leader().is_none()
+    /// Whether this replica has handed over, and its chosen successor is being elected.
+    pub(crate) fn awaits_successor(&self) -> bool {
+        self.handover.began_at.is_some() && self.leader().is_none()
     }
 
     /// Whether this replica leads and another one could take over.
@@ -92,7 +91,10 @@ impl Replica {
         let is_strong = layout.is_strong(self.partition.keyspace);
         let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
         // Only this leader knows that data is missing, or what is left of a large removal.
-        let must_stay = self.readiness.is_new() || self.evaluations.is_removing();
+        let is_removing = self
+            .as_leader()
+            .is_some_and(|it| it.is_removing(&self.rounds));
+        let must_stay = self.readiness.is_new() || is_removing;
         if is_fresh || must_stay || !step.services.may_transfer() {
             return;
         }

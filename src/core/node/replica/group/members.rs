@@ -8,7 +8,7 @@ use sterna_consensus::{
     ReplicaId, Saved,
 };
 
-use crate::node::cluster::{node_of, replica_id};
+use crate::node::cluster::{Layout, node_of, replica_id};
 use crate::node::context::Context;
 use crate::node::protocol::{Message, Report};
 use crate::node::replica::Replica;
@@ -23,7 +23,30 @@ use super::leaving::Leaving;
 /// A follower that lacks fewer log entries than this has caught up. Writes wait for the rest if it becomes the leader.
 const LAG_MAX: u64 = 100;
 
+/// Whether the members of a group are not the nodes that the layout names.
+pub(crate) fn is_moving(raft: &Raft, partition: PartitionId, layout: &Layout) -> bool {
+    let wanted = layout.members(partition);
+    // The keyspace is no longer in this region.
+    if wanted.is_empty() {
+        return false;
+    }
+    let wanted = wanted.iter().copied();
+    let members = raft.membership();
+    let voters = members.voters.iter().map(|replica| node_of(*replica));
+    // Until the new members are committed, the old ones may be needed to elect a leader.
+    members.is_joint()
+        || raft.membership_index() > raft.commit_index()
+        || !members.learners.is_empty()
+        || wanted.collect::<BTreeSet<_>>() != voters.collect::<BTreeSet<_>>()
+}
+
 impl Replica {
+    /// Whether this replica leads a group that [`is_moving`].
+    pub(crate) fn is_moving(&self, layout: &Layout) -> bool {
+        let raft = self.leading_raft();
+        raft.is_some_and(|raft| is_moving(raft, self.partition, layout))
+    }
+
     /// Whether a follower has answered this leader, and has almost the whole log on disk.
     pub(crate) fn has_caught_up(&self, id: ReplicaId, context: &Context) -> bool {
         let Some(raft) = &self.raft else { return false };
@@ -99,27 +122,6 @@ impl Replica {
         };
         // If this fails, the next tick tries again.
         _ = result;
-    }
-
-    /// Whether this replica leads, and the members are not the nodes that the layout names.
-    pub(in crate::node) fn is_moving(&self, context: &Context) -> bool {
-        let Some(raft) = self.leading_raft() else {
-            return false;
-        };
-        let layout = &context.config.layout;
-        let wanted = layout.members(self.partition);
-        // The keyspace is no longer in this region.
-        if wanted.is_empty() {
-            return false;
-        }
-        let wanted = wanted.iter().copied();
-        let members = raft.membership();
-        let voters = members.voters.iter().map(|replica| node_of(*replica));
-        // Until the new members are committed, the old ones may be needed to elect a leader.
-        members.is_joint()
-            || raft.membership_index() > raft.commit_index()
-            || !members.learners.is_empty()
-            || wanted.collect::<BTreeSet<_>>() != voters.collect::<BTreeSet<_>>()
     }
 
     /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced or removed. Otherwise empty.
@@ -253,42 +255,6 @@ impl Replica {
             }
             Err(error) => self.report_diverged(&error, step),
         }
-    }
-
-    /// Whether the partition that this replica leads is settled: its replicas are where the layout wants them, and nothing would be
-    /// lost with the nodes and regions that leave.
-    ///
-    /// This stays true under later leaders, because all voters know the layout. A leader with an older one could accept writes in a
-    /// region that is leaving, or move replicas back.
-    pub(crate) fn is_settled(&self, step: &StepContext<'_>) -> bool {
-        let context = step.context;
-        let Some(replicator) = &self.replicator else {
-            return false;
-        };
-        let (layout, state) = (&context.config.layout, &self.applied.state);
-        self.all_voters_know_layout(context)
-            && if layout.is_closing(self.partition) {
-                !self.has_writes(step) && replicator.has_handed_over(state)
-            } else {
-                // A leaving region may have the only copy of what others wrote.
-                replicator.has_caught_up(state)
-            }
-    }
-
-    /// Whether this replica leads, has applied the log of earlier leaders, and no later one can have an older layout.
-    pub(crate) fn all_voters_know_layout(&self, context: &Context) -> bool {
-        let Some(raft) = self.leading_raft() else {
-            return false;
-        };
-        let (layout, state) = (&context.config.layout, &self.applied.state);
-        let knows_layout = |replica: &ReplicaId| {
-            let node = node_of(*replica);
-            let neighbour = context.neighbours.get(&node);
-            node == layout.me || neighbour.is_some_and(|known| known.epoch >= layout.epoch)
-        };
-        state.last_applied.term == raft.term()
-            && !self.is_moving(context)
-            && raft.membership().voters.iter().all(knows_layout)
     }
 
     /// Follows the layout: a replica that should not be here asks the others whether it was removed from the group.

@@ -3,4 +3,4 @@
 pub(super) mod foreign;
 pub(super) mod leadership;
 pub(super) mod leaving;
-mod members;
+pub(super) mod members;

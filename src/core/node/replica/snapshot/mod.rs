@@ -221,7 +221,7 @@ impl Replica {
         let term = start.position.term;
         raft.install_snapshot(start, term);
         // The snapshot may contain these writes, or not.
-        self.writes.forget_proposed(step);
-        self.evaluations.forget_proposed(step);
+        self.proposed.forget_proposed(step);
+        self.rounds.forget_proposed(step);
     }
 }

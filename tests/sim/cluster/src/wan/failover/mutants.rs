@@ -11,13 +11,13 @@ pub(crate) const MUTANTS: Mutants = Mutants {
 const RULES: &[Rule] = &[
     rule(
         "a watermark waits for the writes before it",
-        "replica/regions/watermarks.rs",
+        "replica/leader/regions/watermarks.rs",
         "state.last_applied.index >= unconfirmed.last",
         "unconfirmed.last > 0",
     ),
     rule(
         "watermarks outlast a restart",
-        "replica/regions/watermarks.rs",
+        "replica/leader/regions/watermarks.rs",
         "self.store_watermark(region, now, RELAY_EVERY);",
         "",
     ),

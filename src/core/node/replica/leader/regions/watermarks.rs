@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use sterna_consensus::{LogIndex, PendingRead, ReadState};
 
 use crate::model::watermarks::Watermarks;
-use crate::node::replica::Replica;
+use crate::node::replica::leader::Leading;
 use crate::node::services::StepContext;
 use crate::replicate::RegionMessage;
 use crate::{Command, Duration, Feature, RegionId, Time, Timestamp, Wall, Watermark};
@@ -22,7 +22,7 @@ const STORE_EVERY: Duration = Duration::from_mins(1);
 /// A restart sets the hybrid logical clock back to the wall clock. So a watermark may be ahead by less than a restart takes.
 const LEAD_MICROS_MAX: u64 = 20_000;
 
-/// The watermarks of a replica, and its work on them.
+/// The watermarks of a leader, and its work on them.
 #[derive(Debug, Default)]
 pub(crate) struct WatermarkExchange {
     pub(crate) known: Watermarks,
@@ -58,27 +58,25 @@ fn take_turn(
     is_due
 }
 
-impl Replica {
-    pub(in crate::node) fn request_watermark(&mut self) {
-        self.watermarks.is_due = true;
+impl Leading<'_> {
+    pub(crate) fn request_watermark(&mut self) {
+        self.leader.watermarks.is_due = true;
     }
-
-    pub(in crate::node::replica) fn close_time(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn close_time(&mut self, step: &mut StepContext<'_>) {
         self.finish_watermark(step);
 
         // A region that is being filled may have lost writes which the others still have.
-        if self.watermarks.is_due
+        if self.leader.watermarks.is_due
             && !self.readiness.is_new()
-            && self.watermarks.unconfirmed.is_none()
+            && self.leader.watermarks.unconfirmed.is_none()
             && self.may_close_time(step)
-            && let Some(raft) = &mut self.raft
-            && let Ok(read) = raft.read()
+            && let Ok(read) = self.raft.read()
         {
-            self.watermarks.is_due = false;
-            self.watermarks.unconfirmed = Some(Unconfirmed {
+            self.leader.watermarks.is_due = false;
+            self.leader.watermarks.unconfirmed = Some(Unconfirmed {
                 timestamp: step.timestamp(),
                 read,
-                last: raft.last().index,
+                last: self.raft.last().index,
             });
 
             // A replica without followers needs no confirmation.
@@ -87,14 +85,15 @@ impl Replica {
     }
 
     fn may_close_time(&self, step: &StepContext<'_>) -> bool {
-        self.replicator()
+        self.leader
+            .replicator()
             .is_some_and(|it| it.regions().next().is_some())
             && step.layout().has_watermarks(self.partition.keyspace)
             && !step.layout().is_closed(self.partition)
     }
 
     fn finish_watermark(&mut self, step: &mut StepContext<'_>) {
-        let Some((unconfirmed, raft)) = self.watermarks.unconfirmed.zip(self.raft.as_ref()) else {
+        let Some(unconfirmed) = self.leader.watermarks.unconfirmed else {
             return;
         };
         let state = &self.applied.state;
@@ -103,11 +102,13 @@ impl Replica {
         let is_applied = state.last_applied.index >= unconfirmed.last && !state.cache.is_emptying();
         let is_past =
             unconfirmed.timestamp.micros <= step.clocks.wall.0.saturating_add(LEAD_MICROS_MAX);
-        match raft.read_state(&unconfirmed.read) {
-            ReadState::ReadAt(_) if is_applied && is_past => self.watermarks.unconfirmed = None,
+        match self.raft.read_state(&unconfirmed.read) {
+            ReadState::ReadAt(_) if is_applied && is_past => {
+                self.leader.watermarks.unconfirmed = None
+            }
             ReadState::ReadAt(_) | ReadState::Waiting => return,
             ReadState::Lost => {
-                self.watermarks.unconfirmed = None;
+                self.leader.watermarks.unconfirmed = None;
                 return;
             }
         }
@@ -124,7 +125,8 @@ impl Replica {
         };
 
         // Of its own watermarks, a region needs only the last.
-        self.watermarks
+        self.leader
+            .watermarks
             .known
             .add(watermark.clone(), &watermark.changes);
         for to in self.other_regions() {
@@ -137,7 +139,8 @@ impl Replica {
         if watermark.timestamp > step.timestamp_limit() {
             watermark.timestamp = Timestamp::at(step.clocks.wall);
         }
-        self.watermarks
+        self.leader
+            .watermarks
             .known
             .add(watermark, &self.applied.state.coverage.applied);
     }
@@ -151,6 +154,7 @@ impl Replica {
         step: &mut StepContext<'_>,
     ) {
         let later = self
+            .leader
             .watermarks
             .known
             .of(of)
@@ -159,7 +163,7 @@ impl Replica {
             self.send_to_region(by, RegionMessage::Watermark(watermark), step);
         }
 
-        if self.watermarks.known.latest(of) >= needed {
+        if self.leader.watermarks.known.latest(of) >= needed {
             return;
         }
         if of == step.layout().region {
@@ -180,9 +184,9 @@ impl Replica {
         needed: Timestamp,
         step: &mut StepContext<'_>,
     ) {
-        if self.watermarks.known.latest(of) < needed
+        if self.leader.watermarks.known.latest(of) < needed
             && take_turn(
-                &mut self.watermarks.asked_at,
+                &mut self.leader.watermarks.asked_at,
                 of,
                 step.clocks.time,
                 ASK_EVERY,
@@ -200,7 +204,7 @@ impl Replica {
             asked = vec![of];
         }
 
-        let known = self.watermarks.known.latest(of);
+        let known = self.leader.watermarks.known.latest(of);
         for to in asked {
             self.send_to_region(
                 to,
@@ -211,15 +215,16 @@ impl Replica {
     }
 
     /// Periodic work, so that sessions outlast the loss of a region, and later elections and restarts here.
-    pub(in crate::node::replica) fn maintain_watermarks(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn maintain_watermarks(&mut self, step: &mut StepContext<'_>) {
         // After the clocks were set back, an unfinished watermark would keep all others waiting for its time.
         let limit = step.timestamp_limit();
         let premature = self
+            .leader
             .watermarks
             .unconfirmed
             .take_if(|it| it.timestamp > limit);
-        self.watermarks.is_due |= premature.is_some();
-        self.watermarks.known.forget_after(limit);
+        self.leader.watermarks.is_due |= premature.is_some();
+        self.leader.watermarks.known.forget_after(limit);
 
         if !self.may_close_time(step) {
             return;
@@ -233,7 +238,12 @@ impl Replica {
             }
 
             self.store_watermark(region, now, RELAY_EVERY);
-            if take_turn(&mut self.watermarks.asked_at, region, now, RELAY_EVERY) {
+            if take_turn(
+                &mut self.leader.watermarks.asked_at,
+                region,
+                now,
+                RELAY_EVERY,
+            ) {
                 self.send_want(region, Timestamp::ZERO, step);
             }
         }
@@ -241,7 +251,7 @@ impl Replica {
 
     fn store_watermark(&mut self, region: RegionId, now: Time, interval: Duration) {
         let state = &self.applied.state;
-        let exchange = &mut self.watermarks;
+        let exchange = &mut self.leader.watermarks;
         let stored = state
             .complete_until
             .get(&region)
@@ -260,13 +270,15 @@ impl Replica {
     }
 
     fn other_regions(&self) -> Vec<RegionId> {
-        self.replicator()
+        self.leader
+            .replicator()
             .map(|it| it.regions().copied().collect())
             .unwrap_or_default()
     }
 
     fn reaches(&self, region: RegionId, now: Time) -> bool {
-        self.replicator()
+        self.leader
+            .replicator()
             .is_some_and(|it| it.is_reachable(now, region))
     }
 }

@@ -6,19 +6,19 @@ use crate::node::status::Handicap;
 use crate::replicate::Replicator;
 use crate::{Duration, RegionId, VersionVector, Wall};
 
-use super::Replica;
+use super::Leading;
 
 /// A region that has returned is far behind while its lag is longer.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
-impl Replica {
-    pub(in crate::node) fn handicap(
+impl Leading<'_> {
+    pub(crate) fn handicap(
         &self,
         clocks: ClockReading,
         context: &Context,
         is_region_returning: bool,
     ) -> Option<Handicap> {
-        let replicator = self.replicator.as_ref()?;
+        let replicator = self.leader.replicator.as_ref()?;
         let is_behind = |region: &RegionId| self.is_far_behind(*region, replicator, clocks);
 
         if self.readiness.is_new() {

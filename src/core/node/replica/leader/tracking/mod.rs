@@ -4,32 +4,33 @@ pub(super) mod expiries;
 
 use crate::Wall;
 use crate::node::protocol::Changed;
+use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
 use crate::state::{Deadline, KeyTime, Reply};
 
-use super::Replica;
-use super::queries::QueryPurpose;
+use super::Leading;
 use expiries::Expiries;
 
-impl Replica {
+impl Leading<'_> {
     /// Sends heartbeats, and looks for expired keys. It must precede each evaluation.
     pub(super) fn serve_trackers(&mut self, step: &mut StepContext<'_>) {
         let Some(term) = self.tracked_term(step) else {
-            self.expiries = None;
-            return self.evaluations.limit_sweep(None);
+            self.leader.expiries = None;
+            return self.leader.evaluations.limit_sweep(None);
         };
         let max_offset = step.layout().limits.max_offset;
         let now = KeyTime::new(step.timestamp(), &self.applied.state, max_offset).now;
         // The deadlines that a round sets are not in the store yet.
-        let now = self.evaluations.oldest_time().map_or(now, |it| it.min(now));
-        self.expiries.take_if(|(since, _)| *since != term);
-        let (_, expiries) = self
+        let now = self.rounds.oldest_time().map_or(now, |it| it.min(now));
+        let expiries = self
+            .leader
             .expiries
-            .get_or_insert_with(|| (term, Expiries::new(now)));
+            .get_or_insert_with(|| Expiries::new(now));
         if let Some(query) = expiries.next_query(now, self.applied.earliest_expiry) {
             self.queries.send(QueryPurpose::Deadlines(now), query, step);
         }
-        self.evaluations
+        self.leader
+            .evaluations
             .limit_sweep(Some(expiries.reported_until()));
         step.invalidate(self.partition, term, &Changed::Keys(Vec::new(), None));
     }
@@ -58,7 +59,7 @@ impl Replica {
         page: Option<&[Deadline]>,
         step: &mut StepContext<'_>,
     ) {
-        if let Some((_, expiries)) = &mut self.expiries {
+        if let Some(expiries) = &mut self.leader.expiries {
             expiries.on_answer(end, page);
         }
         if let Some((term, page)) = self.tracked_term(step).zip(page) {
@@ -67,9 +68,9 @@ impl Replica {
         }
     }
 
-    /// The term, if this replica leads and any node wants to know what changes.
+    /// The term, if any node wants to know what changes.
     fn tracked_term(&self, step: &StepContext<'_>) -> Option<sterna_consensus::Term> {
         let is_wanted = step.services.tracking.is_wanted(self.partition.keyspace);
-        Some(self.leading_raft().filter(|_| is_wanted)?.term())
+        is_wanted.then_some(self.leader.term)
     }
 }

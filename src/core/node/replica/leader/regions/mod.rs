@@ -2,7 +2,6 @@
 //! effects. The submodules measure the delays, and hold the requests that must wait for other regions.
 
 pub(super) mod change_times;
-pub(super) mod readiness;
 mod reveals;
 pub(super) mod sessions;
 mod streams;
@@ -11,23 +10,19 @@ pub(super) mod watermarks;
 
 use std::collections::BTreeMap;
 
-use sterna_consensus::{LogIndex, Payload, Raft};
+use sterna_consensus::{Payload, Raft};
 
-use crate::node::cluster::METADATA;
-use crate::node::context::Context;
 use crate::node::protocol::{DiskSpace, Message, Report};
+use crate::node::replica::queries::QueryPurpose;
 use crate::node::requests::{Pending, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::{Query, QueryAnswer, decode, encode};
-use crate::replicate::{
-    Completeness, Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery,
-};
-use crate::request::{Operation, Outcome, Unavailable, WhenBehind};
+use crate::replicate::{Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery};
+use crate::request::{Outcome, WhenBehind};
 use crate::state::{Command, Reply, State};
-use crate::{Feature, KeyspaceKind, NodeId, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{Feature, KeyspaceKind, NodeId, RegionId, Time, VersionVector, Wall};
 
-use super::Replica;
-use super::queries::QueryPurpose;
+use super::Leading;
 use change_times::ChangeTimes;
 use sessions::Knowledge;
 
@@ -50,21 +45,14 @@ pub(super) fn has_incarnation(raft: &Raft, state: &State) -> bool {
     })
 }
 
-impl Replica {
-    /// Starts replicating to other regions when this replica becomes the leader, and stops when it no longer is.
-    pub(in crate::node) fn follow_leadership(&mut self, step: &StepContext<'_>) {
-        let (clocks, context) = (step.clocks, step.context);
-        let rules = self.rules(context);
-        let is_leader = self.is_leader();
-        let Some(raft) = &mut self.raft else { return };
-        if !is_leader {
-            self.replicator = None;
+impl Leading<'_> {
+    /// Starts replicating to other regions, unless it already does or must wait.
+    pub(crate) fn start_replicating(&mut self, step: &StepContext<'_>) {
+        let (clocks, context, layout) = (step.clocks, step.context, step.layout());
+        if self.leader.replicator.is_some() {
             return;
         }
-        let is_current = |replicator: &Replicator| replicator.term() == raft.term();
-        let layout = &context.config.layout;
-        let Some(rules) = rules.filter(|_| !self.replicator.as_ref().is_some_and(is_current))
-        else {
+        let Some(rules) = layout.rules(self.partition) else {
             return;
         };
         // With clocks far ahead, this leader would expire and collect all locks.
@@ -77,7 +65,7 @@ impl Replica {
         let origin = state.coverage.new_origin(group, clocks.wall);
         let command = Command::StartIncarnation { origin };
         if state.origin.is_none() && context.may_have_stranded(self.partition)
-            || !has_incarnation(raft, state) && raft.propose(encode(&command)).is_err()
+            || !has_incarnation(self.raft, state) && self.raft.propose(encode(&command)).is_err()
         {
             return;
         }
@@ -86,84 +74,41 @@ impl Replica {
         let replicator = Replicator::new(
             clocks.time,
             group,
-            raft.term(),
+            self.leader.term,
             // Each region fills its copy by itself.
             others.filter(|region| *region != group && !layout.is_copy(self.partition)),
             rules,
             context.config.regions_of(self.partition),
         );
-        self.replicator = Some(replicator);
-        self.change_times = ChangeTimes::default();
-        // The other leaders may have changed while this replica did not lead.
-        self.region_leaders.clear();
+        self.leader.replicator = Some(replicator);
+        self.leader.change_times = ChangeTimes::default();
+        self.leader.region_leaders.clear();
         self.update_readiness(step);
-        self.raised_to = Timestamp::ZERO;
-        self.time_noted = Wall(0);
-    }
-
-    /// A new node has learned the cluster version. If its region began alone, the regions that it reaches now may have data.
-    pub(in crate::node) fn on_first_version(&mut self, now: Time, context: &Context) {
-        let may_lack_data = match &self.replicator {
-            Some(replicator) => {
-                let is_joining = replicator.regions().any(|it| context.is_connected(*it));
-                let state = &self.applied.state;
-                replicator.completeness(now, is_joining, state, |_| false) != Completeness::Complete
-            }
-            // The node has restarted, and this replica may become the leader.
-            None => self.raft.is_some() && self.leader().is_none(),
-        };
-        if may_lack_data {
-            self.readiness.begin_anew();
-        }
-    }
-
-    pub(in crate::node) fn await_all_regions(&mut self, now: Time) {
-        // The operator must be able to remove a lost region.
-        if self.partition.keyspace != METADATA {
-            self.readiness.begin_anew();
-            self.readiness.unaccounted_at = Some(now);
-        }
-    }
-
-    pub(in crate::node) fn awaits_all_regions(&self) -> bool {
-        self.readiness.is_new() && self.readiness.unaccounted_at.is_some()
     }
 
     /// The layout has changed. The exchange with other regions starts again with the new regions and rules.
-    pub(in crate::node) fn on_layout(&mut self, context: &Context) {
-        if context.config.layout.is_joining(self.partition) {
-            self.readiness.begin_anew();
-        }
-        self.replicator = None;
-        // A keyspace that was dropped may have come back.
-        let config = self.raft_config(context);
-        if let Some(raft) = &mut self.raft {
-            raft.reconfigure(config);
-        }
+    pub(crate) fn stop_replicating(&mut self) {
+        self.leader.replicator = None;
     }
 
     fn update_readiness(&mut self, step: &StepContext<'_>) {
         let (now, context) = (step.clocks.time, step.context);
-        let leader_serves = self.leader_serves(context);
-        let is_urgent = self.must_end_reveal(now, context, &step.services.requests);
+        let is_urgent = self.must_end_reveal(step);
+        let Some(replicator) = &mut self.leader.replicator else {
+            return;
+        };
 
-        match &mut self.replicator {
-            Some(replicator) => {
-                let state = &self.applied.state;
-                self.readiness
-                    .update(now, self.partition, replicator, state, context);
-
-                replicator.set_new(now, self.readiness.is_new(), state);
-                replicator.set_space_low(context.disk_space >= DiskSpace::Low);
-                replicator.set_urgent(is_urgent);
-            }
-            None => self.readiness.follow(leader_serves),
-        }
+        let state = &self.applied.state;
+        self.readiness
+            .update(now, self.partition, replicator, state, context);
+        replicator.set_new(now, self.readiness.is_new(), state);
+        replicator.set_space_low(context.disk_space >= DiskSpace::Low);
+        replicator.set_urgent(is_urgent);
     }
 
     /// Changes or repairs of another region may have been merged.
     pub(super) fn on_merged(&mut self, reply: &Reply, step: &mut StepContext<'_>) {
-        let Some(replicator) = &mut self.replicator else {
+        let Some(replicator) = &mut self.leader.replicator else {
             return;
         };
         replicator.on_reply(reply);
@@ -198,42 +143,46 @@ impl Replica {
         }
     }
 
-    /// Whether this replica leads an idle partition, and nobody waits for it.
-    pub(super) fn is_resting(&self, now: Time) -> bool {
-        self.replicator().is_some_and(|it| it.is_resting(now))
+    /// Whether the partition is idle, and nobody waits for it.
+    pub(crate) fn is_resting(&self, now: Time) -> bool {
+        self.leader
+            .replicator()
+            .is_some_and(|it| it.is_resting(now))
             && !self.readiness.is_new()
-            && self.region_waits.is_empty()
+            && self.leader.region_waits.is_empty()
     }
 
     /// Sends what other regions need. Call it when time has passed or the state has changed.
-    pub(super) fn replicate(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn replicate(&mut self, step: &mut StepContext<'_>) {
         self.update_readiness(step);
-        let Some(replicator) = &mut self.replicator else {
+        let Some(replicator) = &mut self.leader.replicator else {
             return;
         };
         let moment = moment(step);
         let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
-        self.change_times
+        self.leader
+            .change_times
             .on_state(moment.time, state, replicator.regions(), stages);
-        if self.evaluations.is_overdue(moment.median) || step.layout().is_copy(self.partition) {
+        if self.rounds.is_overdue(moment.median) || step.layout().is_copy(self.partition) {
             return;
         }
         let local = self.applied.local();
         let mut effects = Vec::new();
         replicator.on_state(moment, &local, &mut effects);
-        self.region_leaders
+        self.leader
+            .region_leaders
             .retain(|region, _| replicator.is_reachable(step.clocks.time, *region));
         self.run_effects(effects, step);
     }
 
-    pub(in crate::node) fn on_region_message(
+    pub(crate) fn on_region_message(
         &mut self,
         region: RegionId,
         from: NodeId,
         message: RegionMessage,
         step: &mut StepContext<'_>,
     ) {
-        let Some(replicator) = &mut self.replicator else {
+        let Some(replicator) = &mut self.leader.replicator else {
             return;
         };
         // A follower here may have forwarded the message.
@@ -241,18 +190,18 @@ impl Replica {
         // What a leader has queued still arrives after its successor's first status.
         let is_from_leader =
             replicas.contains(&from) && !matches!(message, RegionMessage::Stream(_));
-        if is_from_leader && self.region_leaders.insert(region, from) != Some(from) {
+        if is_from_leader && self.leader.region_leaders.insert(region, from) != Some(from) {
             replicator.on_new_path(region);
-            self.watermarks.is_due = true;
+            self.leader.watermarks.is_due = true;
         }
         match message {
             RegionMessage::IdleRequest { id, tokens } => {
-                let idle_ms = self.evictions.on_request(step.clocks.time, &tokens);
+                let idle_ms = self.leader.evictions.on_request(step.clocks.time, &tokens);
                 let response = RegionMessage::IdleResponse { id, idle_ms };
                 return self.send_to_region(region, response, step);
             }
             RegionMessage::IdleResponse { id, idle_ms } => {
-                return self.evictions.on_response(region, id, &idle_ms);
+                return self.leader.evictions.on_response(region, id, &idle_ms);
             }
             RegionMessage::Watermark(watermark) => return self.on_watermark(watermark, step),
             RegionMessage::WantWatermarks { of, known, needed } => {
@@ -270,7 +219,8 @@ impl Replica {
         let moment = moment(step);
         if let (Some(page), Some(delay)) = (message.page(), replicator.delay(region)) {
             let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
-            self.change_times
+            self.leader
+                .change_times
                 .on_arrived(moment.time, page, delay, state, stages);
         }
         if let RegionMessage::Page(page) = &message {
@@ -290,10 +240,10 @@ impl Replica {
 
         if self.partition.kind() == KeyspaceKind::Tables
             && Feature::TableStreams.is_in(self.applied.state.cluster_version)
-            && now.0.abs_diff(self.time_noted.0) >= EVERY_MICROS
+            && now.0.abs_diff(self.leader.time_noted.0) >= EVERY_MICROS
             && self.propose(&Command::NoteTime(now)).is_some()
         {
-            self.time_noted = now;
+            self.leader.time_noted = now;
         }
     }
 
@@ -307,7 +257,7 @@ impl Replica {
                 Effect::Send(region, message) => self.send_to_region(region, message, step),
                 Effect::Propose(merge @ (Command::Merge { .. } | Command::Receive { .. })) => {
                     if !step.services.merges.push(self.partition, merge)
-                        && let Some(replicator) = &mut self.replicator
+                        && let Some(replicator) = &mut self.leader.replicator
                     {
                         replicator.on_merge_dropped();
                     }
@@ -318,7 +268,7 @@ impl Replica {
                         || Feature::Streaming.is_in(self.applied.state.cluster_version) =>
                 {
                     if !step.services.merges.push(self.partition, repair)
-                        && let Some(replicator) = &mut self.replicator
+                        && let Some(replicator) = &mut self.leader.replicator
                     {
                         replicator.on_proposal_rejected();
                     }
@@ -364,7 +314,8 @@ impl Replica {
         }
         if let Some(page) = message.page() {
             let stages = &mut step.services.view.stages;
-            self.change_times
+            self.leader
+                .change_times
                 .on_sent(step.clocks.time, region, page, stages);
         }
         if let RegionMessage::Stream(message) = message {
@@ -378,7 +329,7 @@ impl Replica {
             from: layout.region,
             message: Box::new(message),
         };
-        if let Some(&leader) = self.region_leaders.get(&region) {
+        if let Some(&leader) = self.leader.region_leaders.get(&region) {
             step.send(leader, wrap(message));
         } else if message.status().is_some() {
             // A leader learns who leads here only from a message that nobody has forwarded. Then it answers at once.
@@ -394,74 +345,15 @@ impl Replica {
         }
     }
 
-    /// Proposes a command. Returns its log index, unless it was rejected or is superfluous.
-    pub(in crate::node) fn propose(&mut self, command: &Command) -> Option<LogIndex> {
-        let applied = &self.applied.state.coverage.applied;
-        // A page that has waited for long was perhaps sent again.
-        if let Command::Merge { page, .. } = command
-            && applied.get(page.origin) >= page.upto
-        {
-            return None;
-        }
-        let raft = if self.must_wait(command) {
-            None
-        } else {
-            self.raft.as_mut()
-        };
-        let before = raft.as_ref().map(|raft| raft.last());
-        let proposed = raft.and_then(|raft| raft.propose(encode(command)).ok());
-        if let Some((before, position)) = before.zip(proposed).filter(|_| command.is_cleanup()) {
-            self.evaluations.on_cleanup_proposed(before, position);
-        }
-        if proposed.is_some() && command.is_merge() {
-            self.evaluations.on_merge_proposed();
-        }
-        if let Some(position) = proposed
-            && command.is_step()
-        {
-            self.last_step = position;
-        }
-        if proposed.is_none()
-            && let Some(replicator) = &mut self.replicator
-        {
-            replicator.on_proposal_rejected();
-            self.has_rejected = true;
-        }
-        proposed.map(|position| position.index)
-    }
-
-    pub(in crate::node) fn on_query_answer(
+    pub(crate) fn on_query_answer(
         &mut self,
-        number: u64,
+        purpose: QueryPurpose,
         answer: QueryAnswer,
         step: &mut StepContext<'_>,
     ) {
-        let Some(purpose) = self.queries.on_answer(number) else {
-            return;
-        };
         let mut effects = Vec::new();
         let state = &self.applied.state;
-        match (purpose, answer, &mut self.replicator) {
-            (QueryPurpose::Client(ticket), QueryAnswer::Client(mut outcome), _) => {
-                let has_session = !matches!(
-                    step.request(ticket).request.operation,
-                    Operation::TableRead(..) | Operation::Growth(..)
-                );
-                if has_session && let Outcome::Read(_, observation) = &mut outcome {
-                    // The reader may have seen entries whose result has not come back yet.
-                    if self.given_to_applier > state.last_applied.index {
-                        step.on_partition_changed(self.partition);
-                    }
-                    step.add_visit(self.partition, observation);
-                }
-                step.reply(ticket, outcome);
-            }
-            (QueryPurpose::Client(ticket), QueryAnswer::Revealing, _) => {
-                step.services.requests.route_again([ticket])
-            }
-            (QueryPurpose::Client(ticket), _, _) => {
-                step.reply(ticket, Outcome::Unavailable(Unavailable::Damaged))
-            }
+        match (purpose, answer, &mut self.leader.replicator) {
             (QueryPurpose::Stream(region), QueryAnswer::Stream(read), Some(replicator)) => {
                 replicator.on_read(step.clocks.time, region, read, &mut effects);
             }
@@ -483,61 +375,44 @@ impl Replica {
             }
             (QueryPurpose::Deadlines(end), _, _) => self.on_deadlines(end, None, step),
             (QueryPurpose::Candidates, QueryAnswer::Candidates(page), _) => {
-                self.evictions.on_page(page);
+                self.leader.evictions.on_page(page);
             }
-            (QueryPurpose::Candidates, _, _) => self.evictions.on_page_failed(step.clocks.time),
-            (QueryPurpose::Chunk(chunk, to), QueryAnswer::Chunk(read), _) => {
-                self.on_chunk_read(to, chunk, read, step);
+            (QueryPurpose::Candidates, _, _) => {
+                self.leader.evictions.on_page_failed(step.clocks.time)
             }
-            (QueryPurpose::SnapshotBytes, QueryAnswer::SnapshotBytes(bytes), _) => {
-                self.on_size_estimated(bytes, step);
-            }
-            // The replica no longer leads, or its data is damaged.
-            (
-                QueryPurpose::Chunk(..)
-                | QueryPurpose::SnapshotBytes
-                | QueryPurpose::Stream(_)
-                | QueryPurpose::SendPage(..)
-                | QueryPurpose::AnswerRegion(_)
-                | QueryPurpose::Compare
-                | QueryPurpose::Expired,
-                _,
-                _,
-            ) => {}
+            // The replicator that has asked is gone, or the data is damaged.
+            _ => {}
         }
         self.run_effects(effects, step);
     }
 
     /// Another region has answered which changes it has.
-    pub(in crate::node) fn on_region_version_vector(
+    pub(crate) fn on_region_version_vector(
         &mut self,
-        wait: u64,
+        wait: Ticket,
         region: RegionId,
         has: &VersionVector,
     ) {
-        self.region_waits.on_version_vector(wait, region, has);
+        self.leader
+            .region_waits
+            .on_version_vector(wait, region, has);
     }
 
     /// Executes the requests whose changes have arrived. Call it before writes are proposed and reads are served.
-    pub(in crate::node) fn execute_arrived(&mut self, step: &mut StepContext<'_>) {
-        if self.region_waits.is_empty() {
+    pub(crate) fn execute_arrived(&mut self, step: &mut StepContext<'_>) {
+        if self.leader.region_waits.is_empty() {
             return;
         }
 
-        if let Some(replicator) = &self.replicator {
-            let knowledge = Knowledge {
-                state: &self.applied.state,
-                replicator,
-                watermarks: &self.watermarks.known,
-                timestamp_limit: step.timestamp_limit(),
-                empty_until: step.empty_until(self.partition.keyspace),
-            };
-            for (region, needed) in self.region_waits.update_dependencies(knowledge) {
+        if let Some(replicator) = &self.leader.replicator {
+            let watermarks = &self.leader.watermarks.known;
+            let knowledge = Knowledge::new(self.applied, replicator, watermarks, step);
+            for (region, needed) in self.leader.region_waits.update_dependencies(knowledge) {
                 self.ask_for_watermark(region, needed, step);
             }
         }
 
-        for ticket in self.region_waits.take_arrived(&self.applied.state) {
+        for ticket in self.leader.region_waits.take_arrived(&self.applied.state) {
             let pending = step.services.requests.take(ticket);
             if let Some(returned) = self.execute(pending, step) {
                 step.services.requests.route_soon(returned);
@@ -547,17 +422,18 @@ impl Replica {
 
     /// Answers the requests that wait for replication, and gives up on late ones.
     pub(super) fn check_region_waits(&mut self, step: &mut StepContext<'_>) {
-        for ticket in self.region_waits.take_late(step.clocks.time) {
+        for ticket in self.leader.region_waits.take_late(step.clocks.time) {
             let pending = step.services.requests.take(ticket);
             self.give_up_waiting(pending, step);
         }
-        if let Some(replicator) = &mut self.replicator
-            && self.region_waits.has_outgoing()
+        if let Some(replicator) = &mut self.leader.replicator
+            && self.leader.region_waits.has_outgoing()
         {
             replicator.on_client_waiting(step.clocks.time);
         }
-        self.region_waits
-            .answer_replicated(self.replicator.as_ref(), step);
+        self.leader
+            .region_waits
+            .answer_replicated(self.leader.replicator.as_ref(), step);
     }
 
     /// Forwards a read to the region that made the latest change in its session, if the client allows that. Otherwise
@@ -568,7 +444,7 @@ impl Replica {
         let others = seen.filter(|seen| ![own, RegionId::ALL].contains(&seen.origin));
         let latest = others.max_by_key(|seen| seen.timestamp);
         let is_reachable = |region: &RegionId| {
-            let replicator = self.replicator.as_ref();
+            let replicator = self.leader.replicator.as_ref();
             replicator.is_some_and(|replicator| replicator.is_reachable(step.clocks.time, *region))
         };
         match latest.map(|seen| seen.origin).filter(is_reachable) {
@@ -586,20 +462,21 @@ impl Replica {
     }
 
     /// Answers a write once all other regions have it.
-    pub(super) fn reply_when_replicated(
+    pub(crate) fn reply_when_replicated(
         &mut self,
         needed: VersionVector,
         outcome: Outcome,
         ticket: Ticket,
         step: &mut StepContext<'_>,
     ) {
-        match &self.replicator {
+        match &self.leader.replicator {
             Some(replicator) => {
                 let regions = replicator.regions().copied().collect();
-                self.region_waits
+                self.leader
+                    .region_waits
                     .reply_when_replicated(needed, regions, outcome, ticket);
             }
-            // This replica has lost its leadership, and does not learn what the other regions have.
+            // This leader does not learn what the other regions have.
             None => step.give_up(ticket),
         }
     }

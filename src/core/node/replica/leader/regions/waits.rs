@@ -16,7 +16,6 @@ use super::sessions::Knowledge;
 /// A request that waits until this region has received changes of other regions.
 #[derive(Debug)]
 struct IncomingWait {
-    id: u64,
     needed: VersionVector,
     /// Regions that have not answered yet which changes they have. Their answers are added to `needed`.
     unanswered: Vec<RegionId>,
@@ -48,24 +47,13 @@ struct OutgoingWait {
     ticket: Ticket,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RegionWaits {
-    partition: PartitionId,
-    last_id: u64,
     incoming: Vec<IncomingWait>,
     outgoing: Vec<OutgoingWait>,
 }
 
 impl RegionWaits {
-    pub(crate) fn new(partition: PartitionId) -> Self {
-        Self {
-            partition,
-            last_id: 0,
-            incoming: Vec::new(),
-            outgoing: Vec::new(),
-        }
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.incoming.is_empty() && self.outgoing.is_empty()
     }
@@ -83,6 +71,7 @@ impl RegionWaits {
     /// Lets a request wait if it must see changes that are not here yet. Returns it if it need not wait.
     pub(crate) fn admit(
         &mut self,
+        partition: PartitionId,
         pending: Pending,
         knowledge: Knowledge<'_>,
         step: &mut StepContext<'_>,
@@ -136,36 +125,35 @@ impl RegionWaits {
             return Some(pending);
         }
 
-        self.last_id += 1;
         let wait = request.wait.max(Duration::from_millis(1));
         let until = pending.timeout_at.min(now.after(wait));
+        let timeout_at = pending.timeout_at;
+        let ticket = step.services.requests.queue(pending, Reason::Regions);
+
         for &(region, after) in &to_ask {
             let operation = Operation::AwaitReplication {
-                index: self.partition.number(),
+                index: partition.number(),
                 after,
                 regions: Vec::new(),
             };
-            let question = question(self.partition.keyspace, operation);
-            let reply_to = ReplyTo::IncomingWait(self.partition, self.last_id);
-            let question = Pending::new(reply_to, question, now..pending.timeout_at, region);
+            let question = question(partition.keyspace, operation);
+            let reply_to = ReplyTo::IncomingWait(partition, ticket);
+            let question = Pending::new(reply_to, question, now..timeout_at, region);
             step.services.requests.route_soon(question);
         }
         self.incoming.push(IncomingWait {
-            id: self.last_id,
             needed,
             unanswered: to_ask.into_iter().map(|(region, _)| region).collect(),
             dependencies,
             until: Some(until),
-            ticket: step.services.requests.queue(pending, Reason::Regions),
+            ticket,
         });
         None
     }
 
     /// Lets a request wait for the end of a reveal.
     pub(crate) fn hold(&mut self, pending: Pending, requests: &mut Requests) {
-        self.last_id += 1;
         self.incoming.push(IncomingWait {
-            id: self.last_id,
             needed: VersionVector::default(),
             unanswered: Vec::new(),
             dependencies: Vec::new(),
@@ -206,8 +194,13 @@ impl RegionWaits {
     }
 
     /// Another region has answered which changes it has.
-    pub(super) fn on_version_vector(&mut self, id: u64, region: RegionId, has: &VersionVector) {
-        if let Some(wait) = self.incoming.iter_mut().find(|wait| wait.id == id) {
+    pub(super) fn on_version_vector(
+        &mut self,
+        ticket: Ticket,
+        region: RegionId,
+        has: &VersionVector,
+    ) {
+        if let Some(wait) = self.incoming.iter_mut().find(|wait| wait.ticket == ticket) {
             wait.needed.join(has);
             wait.unanswered.retain(|other| *other != region);
         }
@@ -234,12 +227,6 @@ impl RegionWaits {
         late.map(|wait| wait.ticket).collect()
     }
 
-    /// Takes back all requests that wait for changes.
-    pub(crate) fn take_incoming(&mut self) -> impl Iterator<Item = Ticket> {
-        let incoming = std::mem::take(&mut self.incoming).into_iter();
-        incoming.map(|wait| wait.ticket)
-    }
-
     /// Answers a request once these regions have received these changes.
     pub(crate) fn reply_when_replicated(
         &mut self,
@@ -257,7 +244,7 @@ impl RegionWaits {
     }
 
     /// Answers the requests whose change has arrived in the other regions. Without a replicator, this replica does not learn that.
-    pub(super) fn answer_replicated(
+    pub(crate) fn answer_replicated(
         &mut self,
         replicator: Option<&Replicator>,
         step: &mut StepContext<'_>,

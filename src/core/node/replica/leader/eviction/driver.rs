@@ -1,6 +1,6 @@
 //! Keeps a partition within its share of `max_bytes`. [`Evictions`] decides, this carries it out.
 
-use crate::node::replica::Replica;
+use crate::node::replica::leader::{Leader, Leading};
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
 use crate::node::store::Query;
@@ -10,12 +10,14 @@ use crate::{Feature, RegionId, Wall};
 
 use super::{Action, EvictionInput, Evictions};
 
-impl Replica {
-    /// How much of its limit the partition uses. `None` unless this replica leads it, and has nothing to evict.
-    pub(in crate::node) fn fill_percent(&self) -> Option<u64> {
-        self.evictions.fill_percent().filter(|_| self.is_leader())
+impl Leader {
+    /// How much of its limit the partition uses. `None` unless it has nothing to evict.
+    pub(crate) fn fill_percent(&self) -> Option<u64> {
+        self.evictions.fill_percent()
     }
+}
 
+impl Leading<'_> {
     /// Advances the eviction. Call it before each evaluation.
     pub(crate) fn enforce_capacity(&mut self, step: &mut StepContext<'_>) {
         let (layout, state) = (step.layout(), &self.applied.state);
@@ -31,10 +33,10 @@ impl Replica {
             .capacity
             .filter(|_| may_write());
         // A new leader sees earlier sizes until it has applied the log.
-        let replicator = self.replicator.as_ref();
+        let replicator = self.leader.replicator.as_ref();
         let replicator = replicator.filter(|it| it.term() == state.last_applied.term);
         let (Some(capacity), Some(replicator)) = (capacity, replicator) else {
-            self.evictions = Evictions::default();
+            self.leader.evictions = Evictions::default();
             return;
         };
         let now = step.clocks.time;
@@ -54,16 +56,17 @@ impl Replica {
             capacity,
             live: state.live,
             waiting_bytes: self
+                .leader
                 .evaluations
                 .bytes_awaiting_budget(&step.services.requests),
             // Only the members of cleared collections can be swept without waiting for other regions.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
             earliest_expiry: self.applied.earliest_expiry,
-            is_evicting: self.evaluations.is_evicting(),
+            is_evicting: self.rounds.is_evicting(),
             reachable: &reachable,
             is_responsible,
         };
-        match self.evictions.advance(&situation) {
+        match self.leader.evictions.advance(&situation) {
             Some(Action::Read(query)) => {
                 let query = Query::Candidates(query);
                 self.queries.send(QueryPurpose::Candidates, query, step);

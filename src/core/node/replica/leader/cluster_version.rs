@@ -1,26 +1,22 @@
 //! Raises a partition to the current cluster version. Client writes wait for that, so that the rules of the new version apply to them.
 
-use crate::node::Node;
 use crate::node::cluster::METADATA;
 use crate::node::context::Context;
 use crate::state::Command;
 use crate::{CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION};
 
-use super::Replica;
+use super::Leading;
 
-impl Replica {
-    /// Proposes the current cluster version, if this replica leads and the partition may rise to it.
+impl Leading<'_> {
+    /// Proposes the current cluster version, if the partition may rise to it.
     pub(super) fn raise_version(&mut self, context: &Context) {
-        let (Some(raft), Some(cluster_version)) = (self.leading_raft(), self.due_version(context))
-        else {
-            return;
-        };
         // A proposal is lost only with the leadership.
-        let proposal = Some((cluster_version, raft.term()));
-        if self.proposed_version != proposal
+        let proposal = self.due_version(context);
+        if let Some(cluster_version) = proposal
+            && self.leader.proposed_version != proposal
             && self.propose(&Command::Raise { cluster_version }).is_some()
         {
-            self.proposed_version = proposal;
+            self.leader.proposed_version = proposal;
         }
     }
 
@@ -59,23 +55,5 @@ impl Replica {
         // A new partition begins at the first version. It must not serve by those rules for as long as a node is away.
         let known = context.region_version.min(cluster_version);
         (own < known && !layout.is_strong(keyspace)).then_some(known)
-    }
-}
-
-impl Node {
-    /// Once any partition of the region has risen to a version, all its nodes have stored that.
-    pub(in crate::node) fn update_region_version(&mut self) {
-        let layout = &self.context.config.layout;
-        let known = &mut self.context.region_version;
-        if layout.epoch == 0 {
-            *known = layout.cluster_version.max(*known);
-        }
-
-        for (partition, replica) in &self.replicas {
-            let version = replica.applied.state.cluster_version;
-            if version > *known && !layout.is_strong(partition.keyspace) {
-                *known = version;
-            }
-        }
     }
 }

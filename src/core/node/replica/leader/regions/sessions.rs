@@ -1,6 +1,8 @@
 //! Decides whether a partition has all that a session has seen.
 
 use crate::model::watermarks::Watermarks;
+use crate::node::services::StepContext;
+use crate::node::store::Applied;
 use crate::replicate::Replicator;
 use crate::{Dependency, Duration, RegionId, State, Time, Timestamp};
 
@@ -19,7 +21,22 @@ pub(crate) struct Knowledge<'a> {
     pub(crate) empty_until: Option<Timestamp>,
 }
 
-impl Knowledge<'_> {
+impl<'a> Knowledge<'a> {
+    pub(crate) fn new(
+        applied: &'a Applied,
+        replicator: &'a Replicator,
+        watermarks: &'a Watermarks,
+        step: &StepContext<'_>,
+    ) -> Self {
+        Self {
+            state: &applied.state,
+            replicator,
+            watermarks,
+            timestamp_limit: step.timestamp_limit(),
+            empty_until: step.empty_until(applied.partition.keyspace),
+        }
+    }
+
     /// Either the region that has made the changes or the one that has shown them can vouch for them.
     pub(super) fn has(&self, dependency: &Dependency) -> bool {
         self.has_all_of_origin(dependency)

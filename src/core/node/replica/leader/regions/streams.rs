@@ -1,6 +1,6 @@
 //! Connects the streams of a partition to the [links](crate::node::link) of its node.
 
-use crate::node::replica::Replica;
+use crate::node::replica::leader::{Leader, Leading};
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
 use crate::node::store::Query;
@@ -10,18 +10,23 @@ use crate::{NodeId, RegionId, Time};
 /// While the leader of a region is not known, its replicas forward a stream in turns of this many seconds. One of them may be cut off.
 const FORWARDER_SECONDS: u64 = 5;
 
-impl Replica {
+impl Leading<'_> {
     /// Sends the statuses that should not wait for a tick, and tells the links for which regions there is something to read.
-    pub(in crate::node::replica) fn offer_to_links(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn offer_to_links(&mut self, step: &mut StepContext<'_>) {
         // A rejection makes a status due, and replicating proposes the command again. So only a tick may try that.
-        if !self.has_rejected && self.replicator().is_some_and(Replicator::has_status_due) {
+        if !self.leader.has_rejected
+            && self
+                .leader
+                .replicator()
+                .is_some_and(Replicator::has_status_due)
+        {
             self.replicate(step);
         }
         if self.is_resting(step.clocks.time) {
             return;
         }
 
-        let Some(replicator) = &self.replicator else {
+        let Some(replicator) = &self.leader.replicator else {
             return;
         };
         for &region in replicator.regions() {
@@ -36,13 +41,13 @@ impl Replica {
     }
 
     /// Reads the next batch for a region. Returns the number of the query, and about how many bytes wait.
-    pub(in crate::node) fn pull(
+    pub(crate) fn pull(
         &mut self,
         region: RegionId,
         bytes_max: usize,
         step: &mut StepContext<'_>,
     ) -> Option<(u64, usize)> {
-        let replicator = self.replicator.as_mut()?;
+        let replicator = self.leader.replicator.as_mut()?;
         let state = &self.applied.state;
         let waiting = replicator.demand(step.clocks.time, region, state)?;
         let query = replicator.pull(step.clocks.time, region, bytes_max, state)?;
@@ -54,28 +59,20 @@ impl Replica {
     }
 
     /// What was under way to this node on an earlier connection is lost.
-    pub(in crate::node) fn on_new_connection(&mut self, node: NodeId) {
-        let mut leaders = self.region_leaders.iter();
+    pub(crate) fn on_new_connection(&mut self, node: NodeId) {
+        let mut leaders = self.leader.region_leaders.iter();
         if let Some((region, _)) = leaders.find(|(_, leader)| **leader == node)
-            && let Some(replicator) = &mut self.replicator
+            && let Some(replicator) = &mut self.leader.replicator
         {
             replicator.on_new_path(*region);
             self.request_watermark();
         }
     }
 
-    pub(in crate::node) fn on_undecodable(&mut self, from: RegionId, now: Time) {
-        if let Some(replicator) = &mut self.replicator {
+    pub(crate) fn on_undecodable(&mut self, from: RegionId, now: Time) {
+        if let Some(replicator) = &mut self.leader.replicator {
             replicator.on_undecodable(now, from);
         }
-    }
-
-    /// Whether the batch in this message of a stream is still worth sending.
-    pub(in crate::node) fn is_awaited(&self, region: RegionId, number: u64) -> bool {
-        // A forwarded stream may go back with each new forwarder. If that ended its batches, a large one would never arrive.
-        let is_forwarded = !self.region_leaders.contains_key(&region);
-        self.replicator()
-            .is_some_and(|it| is_forwarded || it.is_awaited(region, number))
     }
 
     pub(super) fn push_to_link(
@@ -93,12 +90,13 @@ impl Replica {
 
     /// The leader in a region, or else a replica that can forward to it.
     fn stream_target(&self, region: RegionId, step: &StepContext<'_>) -> Option<NodeId> {
-        if let Some(leader) = self.region_leaders.get(&region) {
+        if let Some(leader) = self.leader.region_leaders.get(&region) {
             return Some(*leader);
         }
 
         // The stream goes back when the leader becomes known, which usually takes a round trip.
         if !self
+            .leader
             .replicator()?
             .is_steadily_reachable(step.clocks.time, region)
         {
@@ -109,5 +107,15 @@ impl Replica {
         replicas.retain(|node| step.context.connected.contains(node));
         let turn = usize::try_from(step.clocks.time.0 / 1_000_000 / FORWARDER_SECONDS).ok()?;
         replicas.get(turn.checked_rem(replicas.len())?).copied()
+    }
+}
+
+impl Leader {
+    /// Whether the batch in this message of a stream is still worth sending.
+    pub(crate) fn is_awaited(&self, region: RegionId, number: u64) -> bool {
+        // A forwarded stream may go back with each new forwarder. If that ended its batches, a large one would never arrive.
+        let is_forwarded = !self.region_leaders.contains_key(&region);
+        self.replicator()
+            .is_some_and(|it| is_forwarded || it.is_awaited(region, number))
     }
 }

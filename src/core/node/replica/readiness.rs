@@ -21,7 +21,7 @@ pub(crate) struct Readiness {
     /// If data is missing: since when.
     missing_since: Time,
     /// If every other region must be accounted for before this one serves: the last time at which one was not.
-    pub(super) unaccounted_at: Option<Time>,
+    pub(crate) unaccounted_at: Option<Time>,
 }
 
 /// What a leader does with a request.
@@ -65,7 +65,7 @@ impl Readiness {
     }
 
     /// Updates the state on a follower. `leader_serves` says whether the leader has the data, if there is one.
-    pub(super) fn follow(&mut self, leader_serves: Option<bool>) {
+    pub(crate) fn follow(&mut self, leader_serves: Option<bool>) {
         self.completeness = Completeness::Complete;
         self.is_new &= leader_serves != Some(true);
     }
@@ -101,7 +101,7 @@ impl Readiness {
     }
 
     /// Updates the state on the leader.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         now: Time,
         partition: PartitionId,

@@ -1,0 +1,428 @@
+//! A round on the leader: its beginning, the proposal of its effects, and its confirmation if it has none.
+
+use bytes::Bytes;
+use sterna_consensus::{PendingRead, Raft, ReadState};
+
+use crate::evaluation::{
+    Awaited, EvalRound, Evaluated, Evaluation, EvictionWork, Job, RoundOutcome, WriteBudget,
+};
+use crate::node::cluster::GroupTuning;
+use crate::node::protocol::{DiskSpace, Output};
+use crate::node::replica::leader::reads::{confirm_by_round, confirm_by_sender};
+use crate::node::replica::leader::{Leader, Leading, keep_unless_fenced};
+use crate::node::replica::proposed::OpenRound;
+use crate::node::requests::{Pending, Reason, ReplyTo, RequestStage, SEND_AGAIN};
+use crate::node::services::StepContext;
+use crate::node::status::EntryTimes;
+use crate::node::store::encode;
+use crate::request::{Outcome, Unavailable};
+use crate::state::{Command, KeyTime};
+use crate::{Duration, PartitionId, Wall};
+
+use super::blocked_clients::since;
+
+/// A log entry must fit into a message. The evaluator refuses command batches with larger effects, so this is never reached.
+const ENTRY_BYTES_MAX: usize = 18 << 20;
+/// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
+const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
+
+impl Leading<'_> {
+    /// Answers confirmed rounds, and starts the next one.
+    pub(crate) fn evaluate(&mut self, step: &mut StepContext<'_>) {
+        if !self.partition.is_evaluated() || step.layout().is_copy(self.partition) {
+            return;
+        }
+        self.serve_trackers(step);
+        self.answer_confirmed(step);
+        self.enforce_capacity(step);
+        self.begin_round(step);
+    }
+
+    /// Begins the next round, if there is something to do, and the evaluator knows or can read everything in the log.
+    fn begin_round(&mut self, step: &mut StepContext<'_>) {
+        let Leader {
+            evaluations,
+            evictions,
+            fences,
+            replicator: Some(replicator),
+            ..
+        } = self.leader
+        else {
+            return;
+        };
+        let local = &self.applied.local();
+        let applied = local.state;
+        let now = step.clocks.time;
+        let is_closed = step.layout().is_closed(self.partition);
+        if is_closed {
+            // A blocked command could still write.
+            step.services
+                .requests
+                .route_again(evaluations.blocked.take_all());
+        }
+        evaluations.queue.extend(evaluations.blocked.take_due(now));
+        let write_budget = evictions.write_budget(self.rounds.unapplied_bytes());
+        if write_budget != WriteBudget::Bytes(0) {
+            evaluations.release(
+                |awaited| awaited == Awaited::WriteBudget,
+                &mut step.services.requests,
+            );
+        }
+        let is_sweep_due = now.since(evaluations.swept_at) >= DELETE_EXPIRED_EVERY && !is_closed;
+        // Unlike loads, removals and sweeps write, so their next slice waits until the previous one is applied.
+        let is_job_runnable = evaluations.jobs.has_load()
+            || !evaluations.jobs.0.is_empty() && self.rounds.running.is_empty();
+        let is_idle = evaluations.may_idle(local, step.clocks);
+        let has_chores = is_sweep_due && !is_idle
+            || is_job_runnable
+            || evictions.has_victims()
+            || evaluations.has_many_changes();
+        if !has_chores && evaluations.queue.is_empty() {
+            return;
+        }
+
+        let layout = step.layout();
+        let tuning = GroupTuning::of(layout, self.partition);
+        let is_busy =
+            self.rounds.is_evaluating() || self.rounds.running.len() >= tuning.running_max;
+        let last = evaluations.without_cleanups(self.raft.last());
+        let store_has_log = applied.last_applied.index >= last.index
+            && applied.last_applied.term == self.raft.term();
+        // The evaluator knows the unapplied effects of its own rounds, but must wait until a merge or other entry is applied.
+        let cache_has_log = evaluations.is_cache_valid() && evaluations.last == Some(last);
+        let is_current = store_has_log || cache_has_log;
+        let is_whole = !applied.cache.is_emptying() && !applied.staging.is_revealing();
+        if is_busy || !is_current || !is_whole {
+            return;
+        }
+        let (count, may_grow) = evaluations.next_round(tuning, &step.services.requests);
+        // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
+        // On a slow disk, that would double their wait, so they gather only until the next tick.
+        let is_writing =
+            self.raft.durable_index() < last.index && self.raft.followers().next().is_some();
+        let has_gathered = self
+            .rounds
+            .running
+            .back()
+            .is_some_and(|it| it.tick < step.context.ticks);
+        if is_writing && (may_grow && !has_gathered || layout.is_strong(self.partition.keyspace)) {
+            return;
+        }
+
+        let candidates = step
+            .services
+            .requests
+            .get_all(&evaluations.queue)
+            .take(count);
+        let count = step.services.admission.admit(self.partition, candidates);
+        if count == 0 && !has_chores {
+            return;
+        }
+
+        let mut tasks = Vec::from_iter(evaluations.queue.drain(..count));
+        tasks.retain(|it| keep_unless_fenced(*it, fences, step));
+        for task in &tasks {
+            let stage = RequestStage::Queued(Reason::Thread);
+            step.services.requests.set_stage(*task, stage);
+        }
+        evaluations.merges = 0;
+        let max_offset = step.layout().limits.max_offset;
+        let time = KeyTime::new(step.timestamp(), applied, max_offset);
+        if is_sweep_due {
+            evaluations.swept_at = now;
+        }
+        let changed = evaluations.changed.replace(Vec::new());
+        let sweep_until = evaluations
+            .sweep_limit
+            .map_or(time.now, |it| it.min(time.now));
+        let options = layout.cache(self.partition);
+        let cache = EvictionWork {
+            ttl: options.ttl,
+            whole_sets: options.whole_sets,
+            write_budget,
+            eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
+            victims: evictions.take_victims(),
+        };
+        let round = EvalRound {
+            region: layout.group(self.partition),
+            tasks: step
+                .services
+                .requests
+                .get_all(&tasks)
+                .filter_map(|it| it.request.operation.task())
+                .collect(),
+            cluster_version: applied.cluster_version,
+            time,
+            changed,
+            merged: evaluations.merged.take().unwrap_or_default(),
+            applied: self.rounds.applied,
+            cancelled: evaluations.parked.take_cancelled(),
+            earliest_expiry: local.earliest_expiry.unwrap_or(Wall(u64::MAX)),
+            sweep: replicator
+                .sweepable(sweep_until, local)
+                .filter(|_| is_sweep_due || evaluations.jobs.contains(Job::Sweep) && !is_closed),
+            is_single_region: replicator.regions().next().is_none(),
+            is_space_low: step.context.disk_space >= DiskSpace::Low,
+            key_bytes_max: layout.limits.key_bytes_max,
+            value_bytes_max: layout.limits.value_bytes_max,
+            effects_bytes_max: tuning.effects_bytes_max,
+            cache,
+        };
+        assert_eq!(round.tasks.len(), tasks.len(), "only tasks are queued");
+        let number = step.services.next_number();
+        if round.changed.is_none() {
+            self.rounds.cache_reset_round = number;
+        }
+        self.rounds.running.push_back(OpenRound {
+            term: self.raft.term(),
+            number,
+            now: time.now,
+            tick: step.context.ticks,
+            task_bytes: step
+                .services
+                .requests
+                .get_all(&tasks)
+                .map(Pending::size)
+                .sum(),
+            tasks: tasks.into_iter().map(Some).collect(),
+            read: None,
+            claims: Vec::new(),
+            evaluation: None,
+            position: None,
+            continues_removal: evaluations.jobs.has_removal(),
+            has_victims: !round.cache.victims.is_empty(),
+            times: EntryTimes::begin(now),
+        });
+        let output = Output::Evaluate(number, self.partition, Box::new(round));
+        step.services.outputs.push(output);
+    }
+
+    /// The evaluator has finished a round. Proposes its effects.
+    pub(crate) fn on_evaluated(
+        &mut self,
+        number: u64,
+        outcome: RoundOutcome,
+        step: &mut StepContext<'_>,
+    ) {
+        if let RoundOutcome::Evaluated(evaluation) = &outcome {
+            let used = &evaluation.cache.used;
+            self.leader.evictions.on_used(step.clocks.time, used);
+        }
+        let Some(rules) = step.layout().rules(self.partition) else {
+            return;
+        };
+        let evaluations = &mut self.leader.evaluations;
+        let running = self.rounds.running.back_mut();
+        let Some(running) = running.filter(|running| running.number == number) else {
+            return;
+        };
+        let mut evaluation = match outcome {
+            RoundOutcome::Evaluated(evaluation) => evaluation,
+            RoundOutcome::Outdated => return self.abort_unproposed(step),
+            RoundOutcome::Postponed => {
+                let tasks = std::mem::take(&mut running.tasks);
+                self.rounds.running.pop_back();
+                evaluations.last = None;
+                return evaluations
+                    .requeue(tasks.into_iter().flatten(), &mut step.services.requests);
+            }
+        };
+        assert!(
+            evaluation.results.len() <= running.tasks.len(),
+            "each result is that of a task"
+        );
+        assert!(running.evaluation.is_none(), "a round is evaluated once");
+        if evaluation.jobs.has_removal() && self.raft.is_transferring() {
+            // During a leadership transfer, Raft would refuse the slices of the removal.
+            return self.abort_unproposed(step);
+        }
+        if !running.needs_entry(&evaluation, step) {
+            let by_senders =
+                running.confirm_by_senders(&evaluation, self.raft, self.partition, step);
+            running.read = by_senders.or_else(|| confirm_by_round(self.raft, self.partition, step));
+            if running.read.is_none() {
+                return self.abort_unproposed(step);
+            }
+        } else {
+            if running.dismiss_late_blocking(&evaluation, step) {
+                return self.abort_unproposed(step);
+            }
+            let command = Command::Write {
+                clock: step.clock_for(running.tasks.iter().flatten()),
+                rules,
+                writes: std::mem::take(&mut evaluation.writes),
+            };
+            let entry = encode(&command);
+            if let Command::Write { writes, .. } = command {
+                evaluation.writes = writes;
+            }
+            if entry.len() > ENTRY_BYTES_MAX {
+                for batch in running.tasks.iter_mut().filter_map(Option::take) {
+                    step.reply(batch, Outcome::Unavailable(Unavailable::Overloaded));
+                }
+                return self.abort_unproposed(step);
+            }
+            // If this fails, nothing was appended, and the command batches can be evaluated again.
+            let Ok(position) = self.raft.propose(entry) else {
+                return self.abort_unproposed(step);
+            };
+            running.position = Some(position);
+            running.times.on_proposed(step.clocks.time);
+            evaluations.last = Some(position);
+        }
+        for (result, task) in evaluation.results.iter().zip(&mut running.tasks) {
+            let Some(batch) = *task else { continue };
+            if let Evaluated::Deferred(awaited) = *result {
+                *task = None;
+                let stage = RequestStage::Queued(Reason::Job);
+                step.services.requests.set_stage(batch, stage);
+                evaluations.parked.push(awaited, batch);
+                continue;
+            }
+
+            if let Some(since) = since(step.request(batch)) {
+                // If the batch has changed the key, the evaluator says whether it still has elements for other blocked clients.
+                let is_changed =
+                    |key: &Bytes| evaluation.writes.iter().any(|write| write.key == key);
+                let is_used =
+                    |key: &Bytes| matches!(result, Evaluated::Blocked(..)) || is_changed(key);
+                evaluations.blocked.on_evaluated(since, is_used, step);
+            }
+
+            if let Evaluated::Blocked(keys, wanted) = result {
+                // The batch waits from now on, so that it misses no merge while its round is being confirmed.
+                *task = None;
+                evaluations
+                    .blocked
+                    .wait(batch, keys.clone(), wanted.clone(), step);
+            } else {
+                // Even without a log entry, the round may publish messages, whether or not the batch still waits.
+                let stage =
+                    RequestStage::Proposed(self.partition, running.position.map(|it| it.index));
+                step.services.requests.set_stage(batch, stage);
+            }
+        }
+        evaluations.jobs.clone_from(&evaluation.jobs);
+        let retried = evaluations.parked.release(
+            |awaited| matches!(awaited, Awaited::Job(job) if !evaluations.jobs.contains(job)),
+        );
+        // Tasks that were not evaluated need not wait for the effects of the others.
+        let done = evaluation.results.len().min(running.tasks.len());
+        let left = running.tasks.split_off(done).into_iter().flatten();
+        running.evaluation = Some(evaluation);
+        evaluations.requeue(retried.into_iter().chain(left), &mut step.services.requests);
+    }
+
+    /// The store has read the rows for which a task was deferred.
+    pub(crate) fn on_prefetched(&mut self, number: u64, step: &mut StepContext<'_>) {
+        let is_over = |awaited| awaited == Awaited::Prefetch(number);
+        self.leader
+            .evaluations
+            .release(is_over, &mut step.services.requests);
+    }
+
+    /// Answers rounds without effects once ReadIndex has confirmed them, in order.
+    fn answer_confirmed(&mut self, step: &mut StepContext<'_>) {
+        while let Some(first) = self.rounds.running.front()
+            && let Some(read) = &first.read
+            // A round of an earlier leadership waits for the log entry after it.
+            && first.term == self.leader.term
+        {
+            match self.raft.read_state(read) {
+                ReadState::Waiting if !first.tasks.is_empty() => return,
+                ReadState::Lost => return self.abort_unproposed(step),
+                ReadState::Waiting | ReadState::ReadAt(_) => {
+                    if let Some(first) = self.rounds.running.pop_front() {
+                        let ready = self.rounds.answer(first, &self.applied.state, step);
+                        self.leader.evaluations.wake(ready, step);
+                    }
+                }
+            }
+        }
+    }
+
+    fn abort_unproposed(&mut self, step: &mut StepContext<'_>) {
+        let requests = &mut step.services.requests;
+        self.leader
+            .evaluations
+            .abort_unproposed(self.rounds, requests);
+    }
+}
+
+impl OpenRound {
+    /// Answers the blocking commands that consumed an element after their deadline, and returns whether there were any. This happens only
+    /// below cluster version 8: a node of an earlier release has resent them, so nobody would get the element.
+    fn dismiss_late_blocking(
+        &mut self,
+        evaluation: &Evaluation,
+        step: &mut StepContext<'_>,
+    ) -> bool {
+        let now = step.clocks.time;
+        let is_late = |pending: &Pending| {
+            let is_forwarded = matches!(pending.reply_to, ReplyTo::Node(..));
+            is_forwarded
+                && pending.fence.is_none()
+                && pending.timeout_at <= now
+                && pending.request.operation.may_wait()
+        };
+        let mut has_dismissed = false;
+        for (result, task) in evaluation.results.iter().zip(&mut self.tasks) {
+            if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
+                && let Some(late) = task.take_if(|it| is_late(step.request(*it)))
+            {
+                step.reply(late, SEND_AGAIN);
+                has_dismissed = true;
+            }
+        }
+        has_dismissed
+    }
+
+    /// Whether the round goes into the log. A trace would miss effects that leave no entry there.
+    fn needs_entry(&self, evaluation: &Evaluation, step: &StepContext<'_>) -> bool {
+        if !evaluation.writes.is_empty() {
+            return true;
+        }
+
+        let mut results = evaluation.results.iter();
+        let has_effects = !evaluation.published.is_empty()
+            || !evaluation.shard_published.is_empty()
+            || results.any(|it| matches!(it, Evaluated::Removing(_)));
+
+        let tasks = step.services.requests.get_all(self.tasks.iter().flatten());
+        let mut traceable = tasks.filter(|it| it.sent.is_some());
+        has_effects && traceable.any(|it| it.may_have_effect(&step.context.config))
+    }
+
+    /// Lets the senders of all tasks confirm a round that writes nothing, if they can.
+    fn confirm_by_senders(
+        &mut self,
+        evaluation: &Evaluation,
+        raft: &mut Raft,
+        partition: PartitionId,
+        step: &mut StepContext<'_>,
+    ) -> Option<PendingRead> {
+        // A rejected task runs again, so its reply must be all that comes of it.
+        let only_replies = evaluation.published.is_empty()
+            && evaluation.shard_published.is_empty()
+            && !self.continues_removal
+            && evaluation
+                .results
+                .iter()
+                .all(|it| matches!(it, Evaluated::Done(_)));
+        if !only_replies {
+            return None;
+        }
+
+        let mut claims = Vec::new();
+        let mut last_read = None;
+        for task in &self.tasks {
+            let reply_to = step.request((*task)?).reply_to;
+            let (read, claim) = confirm_by_sender(raft, partition, reply_to, step)?;
+            claims.push(claim);
+            last_read = Some(read);
+        }
+
+        self.claims = claims;
+        last_read
+    }
+}

@@ -1,0 +1,114 @@
+//! The writes of clients that are in the log, until they are applied.
+
+use std::collections::BTreeMap;
+
+use sterna_consensus::{LogIndex, Position, Raft, Term};
+
+use crate::Time;
+use crate::node::requests::{Effect, Ticket};
+use crate::node::services::StepContext;
+use crate::node::status::EntryTimes;
+use crate::state::{Denied, Reply, Written};
+
+#[derive(Debug, Default)]
+pub(crate) struct ProposedWrites {
+    /// Proposed writes, by the index and term of their log entry. One index may occur in several terms.
+    proposed: BTreeMap<(LogIndex, Term), Proposed>,
+}
+
+/// The writes of one log entry.
+#[derive(Debug)]
+struct Proposed {
+    /// A write that has timed out leaves `None`.
+    writes: Vec<Option<Ticket>>,
+    times: EntryTimes,
+}
+
+/// Writes whose log index is applied.
+#[derive(Debug, Default)]
+pub(crate) struct AppliedWrites {
+    pub(crate) done: Vec<(Ticket, Result<Written, Denied>)>,
+    /// The times of the entry of `done`.
+    pub(crate) times: Option<EntryTimes>,
+    /// Writes whose entries were replaced in the log, so that they had no effect.
+    pub(crate) replaced: Vec<Ticket>,
+}
+
+impl ProposedWrites {
+    pub(crate) fn push(&mut self, position: Position, writes: Vec<Option<Ticket>>, now: Time) {
+        let times = EntryTimes::begin(now);
+        let before = self
+            .proposed
+            .insert((position.index, position.term), Proposed { writes, times });
+        assert!(before.is_none(), "a leader appends one entry at each index");
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.proposed.is_empty()
+    }
+
+    pub(crate) fn are_unanswered(&self) -> bool {
+        let mut proposed = self.proposed.values().flat_map(|entry| &entry.writes);
+        proposed.any(Option::is_some)
+    }
+
+    /// Whether writes of this term are in the log after an entry.
+    pub(crate) fn are_proposed_after(&self, index: LogIndex, term: Term) -> bool {
+        let mut later = self.proposed.range((index + 1, 0)..);
+        later.any(|((_, own), _)| *own == term)
+    }
+
+    /// Notes which entries are synced or committed by now.
+    pub(crate) fn record_stage_times(&mut self, raft: &Raft, now: Time) {
+        for ((index, _), entry) in &mut self.proposed {
+            entry.times.record_stage_times(*index, raft, now);
+        }
+    }
+
+    /// Takes the writes that an applied log entry has completed or replaced.
+    pub(crate) fn on_applied(&mut self, position: Position, reply: &Reply) -> AppliedWrites {
+        let mut applied = AppliedWrites::default();
+
+        // No entry of an earlier term can follow this one.
+        let is_decided = |index, term| index <= position.index || term < position.term;
+        let decided = self
+            .proposed
+            .extract_if(.., |key, _| is_decided(key.0, key.1));
+
+        for ((index, term), entry) in decided {
+            let Proposed { writes, times } = entry;
+            match reply {
+                Reply::Written(results) if position == (Position { term, index }) => {
+                    assert_eq!(writes.len(), results.len(), "each write has a result");
+                    let results = writes.into_iter().zip(results);
+                    let done = results.filter_map(|(ticket, result)| Some((ticket?, *result)));
+                    applied.done.extend(done);
+                    applied.times = Some(times);
+                }
+                // Another entry was committed at this index.
+                Reply::Written(_)
+                | Reply::Merged { .. }
+                | Reply::Ignored
+                | Reply::Repaired { .. }
+                | Reply::Scanned { .. }
+                | Reply::AllKeysChanged(_)
+                | Reply::Done => applied.replaced.extend(writes.into_iter().flatten()),
+            }
+        }
+        applied
+    }
+
+    pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
+        for write in self.proposed.values_mut().flat_map(|it| &mut it.writes) {
+            write.take_if(|ticket| !keep(*ticket, Effect::Possible));
+        }
+    }
+
+    /// Gives up all proposed writes, because this replica will not learn whether they commit.
+    pub(crate) fn forget_proposed(&mut self, step: &mut StepContext<'_>) {
+        let proposed = std::mem::take(&mut self.proposed);
+        for ticket in proposed.into_values().flat_map(|it| it.writes).flatten() {
+            step.give_up(ticket);
+        }
+    }
+}
