@@ -149,7 +149,7 @@ impl Node {
         let incomplete = self.replicas.iter().filter(|(id, replica)| {
             layout.is_strong(id.keyspace)
                 && layout.is_own(**id)
-                && !replica.can_serve_reads(&self.context)
+                && !replica.is_complete(&self.context)
         });
         incomplete.map(|(id, _)| *id)
     }

@@ -83,9 +83,8 @@ impl Node {
             if let Some(leader) = leader {
                 view.leaders.insert(replica.partition(), leader);
             }
-            let is_complete = leader.is_some()
-                && replica.can_serve_reads(&self.context)
-                && !replica.is_returning();
+            let is_complete =
+                leader.is_some() && replica.is_complete(&self.context) && !replica.is_returning();
             if is_complete && replica.partition().keyspace == METADATA {
                 view.metadata_version = Some(replica.applied().state.last_applied.index);
             }

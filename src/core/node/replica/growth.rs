@@ -16,12 +16,6 @@ impl Replica {
         !state.coverage.applied.is_empty()
             || last.any(|it| it.term > 0 && it.index > state.last_applied.index)
     }
-    /// Whether this may be a child that is not sealed yet: the switch waits only for a majority. The seal brings the version vector.
-    pub(super) fn may_lack_copy(&self, context: &Context) -> bool {
-        let first_ids = &context.config.layout.first_ids;
-        self.applied.state.coverage.applied.is_empty()
-            && first_ids.contains_key(&self.partition.keyspace)
-    }
     /// How long the data stays after the replica has left. A copy without a seal has nothing that an operator could want back.
     pub(super) fn deletion_delay(&self, context: &Context) -> Duration {
         let is_unsealed_copy = self.past.was_copy && self.applied.state.coverage.applied.is_empty();

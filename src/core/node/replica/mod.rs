@@ -5,27 +5,27 @@ mod group;
 mod growth;
 mod leader;
 mod log;
+mod phase;
 mod proposed;
 mod queries;
 mod readiness;
 mod snapshot;
 
 use sterna_consensus::{
-    Body, Config, Error, LogIndex, LogWrite, Persist, Raft, ReplicaId, Saved, Term, WriteId,
+    Body, Config, Error, LogIndex, Persist, Raft, ReplicaId, Saved, Term, WriteId,
 };
 
 use crate::model::time::micros;
 use crate::node::cluster::{GroupTuning, METADATA, node_of, replica_id};
-use crate::node::context::{Context, Neighbour};
+use crate::node::context::Context;
 use crate::node::protocol::{LogPosition, Output, Report};
 use crate::node::requests::{Effect, Pending, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::{Applied, QueryAnswer, StoreOp};
-use crate::node::timing::FIRST_LEADER_TICKS;
 use crate::replicate::{Completeness, Replicator};
-use crate::request::{Consistency, Operation, Outcome, Request, Unavailable};
+use crate::request::{Consistency, Operation, Outcome, Unavailable};
 use crate::state::{State, Written};
-use crate::{Duration, NodeId, PartitionId, RegionId, Time, VersionVector, Wall};
+use crate::{Duration, NodeId, PartitionId, Time, VersionVector, Wall};
 
 use catch_up::CatchUp;
 use group::foreign::first_term;
@@ -201,95 +201,6 @@ impl Replica {
 
     fn report_diverged(&self, error: &Error, step: &mut StepContext<'_>) {
         step.report(Report::Diverged(self.partition, error.to_string()));
-    }
-
-    /// Bootstraps the Raft group once every node of the region has answered that it never had the partition. If one has it,
-    /// this replica joins the existing group. Returns whether it did either.
-    ///
-    /// For a strong partition, every node of the cluster must answer: the keyspace may have been in other regions before.
-    pub(super) fn bootstrap(&mut self, step: &mut StepContext<'_>) -> bool {
-        let has_begun = |raft: &Raft| raft.term() > 0 || raft.last().index > 0;
-        let layout = step.layout();
-        if !self.is_uninitialized
-            || self.leaving == Leaving::Deleting
-            || self.raft.as_ref().is_some_and(has_begun)
-            || !layout.is_own(self.partition)
-        {
-            return false;
-        }
-        let has_partition =
-            |neighbour: &Neighbour| neighbour.initialized.get(&self.partition).copied();
-        let mut neighbours = step.context.neighbours.values();
-        if neighbours.any(|neighbour| has_partition(neighbour) == Some(true)) {
-            self.start_raft(Saved::default(), step);
-            return true;
-        }
-        if step.context.config.lost.contains(&self.partition)
-            || step.context.awaits_witnesses(self.partition)
-            || self.has_lost_data(step.context)
-        {
-            return false;
-        }
-        let mut voters = vec![replica_id(layout.me, step.context.config.disk)];
-        let replicas = layout.members(self.partition);
-        for node in layout.peers(self.partition.keyspace) {
-            let Some(neighbour) = step.context.neighbours.get(&node) else {
-                return false;
-            };
-            let is_overruled = step.context.config.starts_empty
-                && layout.is_strong(self.partition.keyspace)
-                && !replicas.contains(&node);
-            // A node with another layout may create the group with other members.
-            if neighbour.epoch != layout.epoch
-                || has_partition(neighbour) != Some(false) && !is_overruled
-            {
-                return false;
-            }
-            if replicas.contains(&node) {
-                voters.push(replica_id(node, neighbour.disk));
-            }
-        }
-        voters.sort_unstable();
-        let saved = Saved::bootstrap(voters);
-        let log = LogWrite {
-            after: 0,
-            delete_to: 0,
-            entries: saved.entries.clone(),
-        };
-        self.disk.write_log(Persist {
-            id: 0,
-            hard_state: Some(saved.hard_state),
-            log_start: None,
-            log: Some(log),
-        });
-        self.start_raft(saved, step);
-        self.readiness.begin_anew();
-        self.positions = MemberPositions::default();
-        true
-    }
-
-    /// Whether all nodes of the region are up and none has the partition, but some had it. Their old stores may still have its
-    /// data, so only an operator can decide to begin without it.
-    pub(super) fn is_missing(&self, now: Time, context: &Context) -> bool {
-        if !self.is_uninitialized {
-            return self.is_state_lost(now, context);
-        }
-
-        let layout = &context.config.layout;
-        let answer = |node| {
-            let neighbour = context.neighbours.get(&node)?;
-            Some(neighbour.initialized.get(&self.partition).copied())
-        };
-        let answers: Option<Vec<_>> = layout.peers(self.partition.keyspace).map(answer).collect();
-        let is_lost_here = context.config.lost.contains(&self.partition);
-        layout.is_own(self.partition)
-            && answers.is_some_and(|answers| {
-                !answers.contains(&Some(true)) && (is_lost_here || answers.contains(&None))
-            })
-    }
-
-    fn has_lost_data(&self, context: &Context) -> bool {
-        context.has_lost_data(self.partition, &self.applied.state)
     }
 
     pub(super) fn partition(&self) -> PartitionId {
@@ -579,67 +490,6 @@ impl Replica {
     /// See [`ApplyDelay::take_parked_reads`].
     pub(super) fn take_parked_reads(&mut self) -> bool {
         self.apply_delay.take_parked_reads()
-    }
-
-    /// Whether this replica can answer an `eventual` read without its leader.
-    pub(super) fn can_answer(&self, request: &Request, context: &Context) -> bool {
-        let session = &request.session;
-        let has_seen_all = if context.config.layout.is_strong(self.partition.keyspace) {
-            let mut strong = session
-                .dependencies()
-                .filter(|seen| seen.origin == RegionId::ALL);
-            strong.all(|seen| seen.timestamp <= self.applied.state.closed_timestamp)
-        } else {
-            session.is_empty()
-        };
-        has_seen_all
-            && self.can_serve_reads(context)
-            && !self.is_replaying(context)
-            && !self.is_returning()
-            && !self.may_lack_copy(context)
-            && !self
-                .applied
-                .may_be_revealing(self.leading_raft().map(Raft::term))
-    }
-
-    /// A replica on a new disk becomes a voter when it has the log, and is complete when it has applied that, too. It stays complete
-    /// while other members come and go.
-    fn is_complete_voter(&self, context: &Context) -> bool {
-        let me = replica_id(context.config.layout.me, context.config.disk);
-        let applied = self.applied.state.last_applied.index;
-
-        self.raft.as_ref().is_some_and(|raft| {
-            raft.membership().is_voter(me)
-                && (self.past.was_complete_voter || applied >= raft.membership_index())
-        })
-    }
-
-    /// Whether this replica can answer `eventual` reads.
-    pub(super) fn can_serve_reads(&self, context: &Context) -> bool {
-        self.snapshot_fetch.is_none()
-            && !self.disk.is_clearing()
-            && !self.readiness.is_new()
-            && !self.has_lost_data(context)
-            && self.leader_serves(context) != Some(false)
-            && context.config.layout.is_own(self.partition)
-            && self.is_complete_voter(context)
-    }
-
-    /// Whether this replica may show older data than before its node started. Without a leader it cannot catch up, and old data is
-    /// better than none.
-    fn is_replaying(&self, context: &Context) -> bool {
-        let last = self
-            .raft
-            .as_ref()
-            .map_or(0, |raft| raft.last().index.min(self.recovered));
-        self.applied.state.last_applied.index < last
-            && (self.leader().is_some() || context.ticks < FIRST_LEADER_TICKS)
-    }
-
-    /// Whether another node, which leads, has the data of its region. `None` if there is no such node.
-    fn leader_serves(&self, context: &Context) -> Option<bool> {
-        let leader = context.neighbours.get(&self.leader()?)?;
-        Some(!leader.leaderless.contains(&self.partition))
     }
 
     /// Serves reads, writes new entries to the Raft log, passes committed ones to the applier, and returns the Raft messages to send.
