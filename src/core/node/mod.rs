@@ -26,32 +26,16 @@ use sterna_consensus::HardState;
 use crate::replicate::{RegionMessage, Replicator};
 use crate::{Disk, Duration, NodeId, PartitionId, RegionId, StoreError, Time};
 
-pub use cluster::{
-    COLOCATION_ENTRIES_MIN, ClockDifferences, ColocationChange, DiskDelay, DiskId, DiskReading,
-    Growth, Inventory, Keyspace, Layout, METADATA, RequestLimits, SettledReport, UTILISATION_EVERY,
-    WitnessRecord, node_of, replica_id,
-};
+pub use cluster::*;
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
     WINDOW_BYTES_MIN,
 };
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
-pub use protocol::{
-    Answer, Attempt, Changed, ClientStatus, ClockReading, ConsensusMessages, DiskSpace, Fence,
-    Fenced, Forward, Input, Inquiry, InquiryBody, Invalidation, LogPosition, Message,
-    MessageNumber, NodeReport, Output, Parcel, ProcessId, Publication, ReadClaim, Report,
-    RequestId, Topic, TopicKind, TrackingMessage, VersionReport,
-};
+pub use protocol::*;
 pub use pubsub::{Audience, Gateway, GatewayAction, PeerChange, Probe, Subscriptions};
-pub use status::{
-    CatchUpStage, CatchUpView, Contention, ContentionView, FlowView, Handicap, HandicapReport,
-    Harm, MissingState, RecentClaims, RegionView, RestartCause, Stage, StageHistogram, Stages,
-    View, WriteTimes,
-};
-pub use store::{
-    Applied, Applier, ChunkRead, EndedTerm, Query, QueryAnswer, SnapshotCursor, SnapshotItem,
-    SnapshotRest, StoreOp, StoredPartition, SyncId, answer, encode, snapshot_chunk,
-};
+pub use status::*;
+pub use store::*;
 pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 
 use cluster::{GroupTuning, LeaderHints};
@@ -460,10 +444,8 @@ impl Node {
         // Clients wait for each step of a reveal. On a slow disk, further batches would make these steps take several times as long.
         let mut revealing = BTreeSet::new();
         if self.context.disk_meter.delay.is_slow() {
-            let replicas = self
-                .replicas
-                .values()
-                .filter(|it| it.is_in_fresh_reveal(now));
+            let replicas = self.replicas.values();
+            let replicas = replicas.filter(|it| it.is_in_fresh_reveal(now));
             revealing.extend(replicas.map(|it| it.partition().keyspace));
         }
 
@@ -535,7 +517,7 @@ impl Node {
         for _ in 0..count {
             self.context.ticks += 1;
             for replica in self.replicas.values_mut() {
-                replica.tick(TICK, clocks.time, &self.context);
+                replica.tick(clocks.time, &self.context);
             }
             is_hello_due |= self.context.ticks.is_multiple_of(HELLO_TICKS);
             // First after ten seconds, when the nodes have told each other what they have.
@@ -565,10 +547,8 @@ impl Node {
         let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
         self.services.far_chunks = fetching.filter(is_far).count();
-        let copying = self
-            .replicas
-            .values()
-            .filter(|it| it.copies_nearby(clocks.time, &self.context));
+        let replicas = self.replicas.values();
+        let copying = replicas.filter(|it| it.copies_nearby(clocks.time, &self.context));
         self.services.near_copies = copying.count();
         let copy_rate = self.context.config.layout.limits.copy_bytes_per_second;
         self.services.copy_pace.pay(clocks.time, copy_rate);

@@ -140,17 +140,13 @@ impl Replica {
     }
 
     /// Whether it is still fetching what it has missed before its start, or during a copy. It cannot help to commit a write yet.
-    pub(in crate::node) fn is_returning(&self) -> bool {
+    pub(crate) fn is_returning(&self) -> bool {
         !self.catch_up.was_level
             && self.leaders_index() > Some(self.applied.state.last_applied.index)
     }
 
     /// `None` unless it is behind or copying.
-    pub(in crate::node) fn catch_up_view(
-        &self,
-        now: Time,
-        context: &Context,
-    ) -> Option<CatchUpView> {
+    pub(crate) fn catch_up_view(&self, now: Time, context: &Context) -> Option<CatchUpView> {
         let mut view = match (&self.snapshot_fetch, &self.catch_up.gap) {
             (Some(fetch), _) => {
                 let sender = context.replica_on(fetch.sender());

@@ -10,7 +10,7 @@ use super::Replica;
 
 impl Replica {
     /// Whether this replica has changes, or log entries of a leader that may have some.
-    pub(in crate::node) fn may_have_changes(&self) -> bool {
+    pub(crate) fn may_have_changes(&self) -> bool {
         let state = &self.applied.state;
         let mut last = self.raft.iter().map(Raft::last);
         !state.coverage.applied.is_empty()

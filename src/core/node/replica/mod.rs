@@ -22,6 +22,7 @@ use crate::node::protocol::{LogPosition, Output, Report};
 use crate::node::requests::{Effect, Pending, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::{Applied, QueryAnswer, StoreOp};
+use crate::node::timing::TICK;
 use crate::replicate::{Completeness, Replicator};
 use crate::request::{Consistency, Operation, Outcome, Unavailable};
 use crate::state::{State, Written};
@@ -289,10 +290,10 @@ impl Replica {
         self.leaderless_since
     }
 
-    pub(super) fn tick(&mut self, length: Duration, now: Time, context: &Context) {
+    pub(super) fn tick(&mut self, now: Time, context: &Context) {
         if let Some(raft) = &mut self.raft {
             let sync_time = context.sync_time_of(&raft.membership().voters, now);
-            raft.set_sync_ticks(micros(sync_time.min(SYNC_TIME_MAX)) / micros(length));
+            raft.set_sync_ticks(micros(sync_time.min(SYNC_TIME_MAX)) / micros(TICK));
             raft.tick();
         }
     }
@@ -423,10 +424,10 @@ impl Replica {
                 step.reply(ticket, Outcome::Unavailable(Unavailable::Damaged))
             }
             (QueryPurpose::Chunk(chunk, to), QueryAnswer::Chunk(read)) => {
-                self.on_chunk_read(to, chunk, read, step)
+                self.on_chunk_read(to, chunk, read, step);
             }
             (QueryPurpose::SnapshotBytes, QueryAnswer::SnapshotBytes(bytes)) => {
-                self.on_size_estimated(bytes, step)
+                self.on_size_estimated(bytes, step);
             }
             (purpose, answer) => {
                 if let Some(mut leading) = self.leading() {
@@ -536,10 +537,8 @@ impl Replica {
                 || step.layout().is_strong(keyspace);
 
             let bytes = raft.bytes_between(self.given_to_applier, ready.committed);
-            !is_urgent
-                && self
-                    .apply_delay
-                    .delays(step.context.ticks, ready.committed, bytes)
+            let ticks = step.context.ticks;
+            !is_urgent && self.apply_delay.delays(ticks, ready.committed, bytes)
         };
 
         // The entry that founds a group can be committed before this disk has it. After a crash, a state without a log counts as damage.
@@ -655,20 +654,17 @@ impl Replica {
                 }
 
                 let outcome = result.map_or_else(Outcome::Denied, Outcome::Written);
+                let pending = step.request(ticket);
                 if let Ok(written) = result
-                    && step.layout().consistency(&step.request(ticket).request)
-                        == Consistency::AllRegions
+                    && step.layout().consistency(&pending.request) == Consistency::AllRegions
                 {
                     // The later stages show how long it waits for the other regions.
-                    if let Some(times) = step.request(ticket).times(writes.times, step.clocks.time)
-                    {
+                    if let Some(times) = pending.times(writes.times, step.clocks.time) {
                         step.services.view.stages.record_write(times);
                     }
                     let needed = changes_of(&written, &applied.state);
                     match self.leading() {
-                        Some(mut leading) => {
-                            leading.reply_when_replicated(needed, outcome, ticket, step)
-                        }
+                        Some(mut it) => it.reply_when_replicated(needed, outcome, ticket, step),
                         None => step.give_up(ticket),
                     }
                 } else {
@@ -737,10 +733,8 @@ impl Replica {
         self.past.was_complete_voter = self.is_complete_voter(step.context);
         self.measure_lag(step.clocks.time);
         self.release_archive(step);
-        self.snapshot_sends.drop_idle(
-            step.clocks.time,
-            step.context.disk_space_for(self.partition),
-        );
+        let space = step.context.disk_space_for(self.partition);
+        self.snapshot_sends.drop_idle(step.clocks.time, space);
         self.positions.forget_unconfirmed(step.clocks.time);
 
         self.leave(step);

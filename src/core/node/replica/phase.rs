@@ -36,17 +36,15 @@ impl Replica {
         let is_behind =
             self.is_replaying(context) || self.is_returning() || self.may_lack_copy(context);
 
+        let leading_term = self.leading_raft().map(Raft::term);
+
         if !context.config.layout.is_own(self.partition) {
             Phase::Leaving
         } else if self.is_uninitialized {
             Phase::Empty
         } else if is_copying || is_region_filling {
             Phase::Copying
-        } else if is_behind
-            || self
-                .applied
-                .may_be_revealing(self.leading_raft().map(Raft::term))
-        {
+        } else if is_behind || self.applied.may_be_revealing(leading_term) {
             Phase::Replaying
         } else {
             Phase::Serving
@@ -96,11 +94,8 @@ impl Replica {
     /// Whether this replica may show older data than before its node started. Without a leader it cannot catch up, and old data is
     /// better than none.
     fn is_replaying(&self, context: &Context) -> bool {
-        let last = self
-            .raft
-            .as_ref()
-            .map_or(0, |raft| raft.last().index.min(self.recovered));
-        self.applied.state.last_applied.index < last
+        let last = self.raft.as_ref().map_or(0, |raft| raft.last().index);
+        self.applied.state.last_applied.index < last.min(self.recovered)
             && (self.leader().is_some() || context.ticks < FIRST_LEADER_TICKS)
     }
     /// Whether this may be a child that is not sealed yet: the switch waits only for a majority. The seal brings the version vector.

@@ -240,11 +240,7 @@ impl Pending {
     /// `max_offset` ahead: a clock error must not spread, and the partition's own timestamps rise anyway.
     pub(crate) fn write(&self, clock: Timestamp, max_offset: Duration) -> Option<Write> {
         let mut write = self.request.operation.write()?.clone();
-        let seen = self
-            .request
-            .session
-            .dependencies()
-            .map(|seen| seen.timestamp);
+        let seen = self.request.session.dependencies().map(|it| it.timestamp);
         let is_near = |seen: &Timestamp| {
             Duration::from_micros(seen.micros.saturating_sub(clock.micros)) <= max_offset
         };

@@ -288,15 +288,10 @@ impl Requests {
         queued.extend(unsent.map(|ticket| (*ticket, Effect::None)));
         queued.sort_unstable_by_key(|(ticket, _)| *ticket);
 
-        let here = self
-            .table
-            .iter()
-            .filter(|(_, (_, stage))| !matches!(stage, RequestStage::Forwarded(_)));
-        let here = Vec::from_iter(here.map(|(ticket, (_, stage))| (*ticket, stage.effect())));
-        assert_eq!(
-            queued, here,
-            "each request is in one queue that fits its stage"
-        );
+        let stages = self.table.iter().map(|(ticket, it)| (*ticket, &it.1));
+        let here = stages.filter(|(_, it)| !matches!(it, RequestStage::Forwarded(_)));
+        let here = Vec::from_iter(here.map(|(ticket, stage)| (ticket, stage.effect())));
+        assert_eq!(queued, here, "a request is in one queue, by its stage");
     }
 
     /// A node has forwarded a request with this number.

@@ -39,9 +39,8 @@ impl Node {
         sent: Option<Timestamp>,
     ) {
         self.services.requests.on_received(from, forward.id);
-        let deadline = clocks
-            .time
-            .after(Duration::from_micros(forward.timeout_micros));
+        let timeout = Duration::from_micros(forward.timeout_micros);
+        let deadline = clocks.time.after(timeout);
         let reply_to = ReplyTo::Node(from, forward.id);
         let region = self.context.config.layout.region;
         let mut pending = Pending::new(reply_to, forward.request, clocks.time..deadline, region);
@@ -56,10 +55,8 @@ impl Node {
         }
 
         // The request is for an earlier process. Its sender retries it elsewhere when it learns that this process has ended.
-        if forward
-            .process
-            .is_some_and(|meant| meant != self.context.config.process)
-        {
+        let own = self.context.config.process;
+        if forward.process.is_some_and(|meant| meant != own) {
             return pending.send(Answer::NotLeader(None), &mut self.services.outputs);
         }
         self.on_request(clocks, pending);
@@ -266,13 +263,8 @@ impl Node {
             let has_none = self.own_replica(partition).is_none();
             // A child that waits for its copier says that it has no leader.
             let is_growth = matches!(pending.request.operation, Operation::Growth(..));
-            let mut members = self
-                .context
-                .config
-                .layout
-                .members(partition)
-                .iter()
-                .copied();
+            let layout = &self.context.config.layout;
+            let mut members = layout.members(partition).iter().copied();
             let any = || members.find(|it| is_growth && is_reachable(it));
             has_none.then(|| self.replica_with_leader(clocks, partition).or_else(any))?
         };
@@ -322,11 +314,8 @@ impl Node {
         // A fence holds only for the Raft group of this region.
         pending.fence = None;
         pending.sent = None;
-        let replicas = self
-            .context
-            .config
-            .layout
-            .replicas(partition, pending.region);
+        let layout = &self.context.config.layout;
+        let replicas = layout.replicas(partition, pending.region);
         if replicas.is_empty() {
             return pending.fail(Unavailable::Region, &mut self.services.outputs);
         }
@@ -403,10 +392,8 @@ impl Node {
             pending.sent = Some(self.services.timestamp(clocks));
         }
 
-        let message =
-            self.services
-                .requests
-                .forward(clocks.time, to, may_forward, pending, &self.context);
+        let requests = &mut self.services.requests;
+        let message = requests.forward(clocks.time, to, may_forward, pending, &self.context);
         self.services.outputs.push(message);
     }
 

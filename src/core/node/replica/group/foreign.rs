@@ -52,7 +52,7 @@ impl Replica {
     }
 
     /// Whether a foreign group keeps trying to add this replica.
-    pub(in crate::node) fn hears_foreign_group(&self, now: Time) -> bool {
+    pub(crate) fn hears_foreign_group(&self, now: Time) -> bool {
         self.foreign_heard_at
             .is_some_and(|at| now.since(at) < SILENT_AFTER)
     }

@@ -32,11 +32,10 @@ impl Replica {
             self.start_raft(Saved::default(), step);
             return true;
         }
-        if step.context.config.lost.contains(&self.partition)
-            || step.context.awaits_witnesses(self.partition)
-            || step
-                .context
-                .has_lost_data(self.partition, &self.applied.state)
+        let context = step.context;
+        if context.config.lost.contains(&self.partition)
+            || context.awaits_witnesses(self.partition)
+            || context.has_lost_data(self.partition, &self.applied.state)
         {
             return false;
         }

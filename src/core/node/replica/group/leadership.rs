@@ -33,7 +33,7 @@ impl Replica {
     }
 
     /// Whether this replica leads and another one could take over.
-    pub(in crate::node) fn has_successor(&self, context: &Context) -> bool {
+    pub(crate) fn has_successor(&self, context: &Context) -> bool {
         let mut followers = self.raft.iter().flat_map(Raft::followers);
         followers.any(|(id, _)| {
             let neighbour = context.neighbours.get(&node_of(id));
@@ -42,7 +42,7 @@ impl Replica {
     }
 
     /// Hands over because this node is not fit to lead.
-    pub(in crate::node) fn transfer_leadership(&mut self, now: Time, context: &Context) {
+    pub(crate) fn transfer_leadership(&mut self, now: Time, context: &Context) {
         let layout = &context.config.layout;
         let is_strong = layout.is_strong(self.partition.keyspace);
         let mut members = layout.members(self.partition).iter().filter(|_| is_strong);
@@ -54,7 +54,7 @@ impl Replica {
     }
 
     /// Hands over if a voter with a clearly faster store is fit.
-    pub(in crate::node) fn transfer_to_faster_voter(&mut self, now: Time, context: &Context) {
+    pub(crate) fn transfer_to_faster_voter(&mut self, now: Time, context: &Context) {
         if self.leading_raft().is_none_or(Raft::is_transferring) {
             return;
         }

@@ -154,12 +154,12 @@ impl Replica {
         if has_lost_quorum { alive } else { Vec::new() }
     }
 
-    pub(in crate::node) fn has_lost_quorum(&self, now: Time, context: &Context) -> bool {
+    pub(crate) fn has_lost_quorum(&self, now: Time, context: &Context) -> bool {
         !self.remaining_voters(now, context).is_empty()
     }
 
     /// The end of the log, if this replica has long been without a leader. The log cannot change until it has one.
-    pub(in crate::node) fn log_end_without_leader(&self, now: Time) -> Option<Position> {
+    pub(crate) fn log_end_without_leader(&self, now: Time) -> Option<Position> {
         let is_stuck =
             self.leader().is_none() && now.since(self.leaderless_since) >= QUORUM_LOST_AFTER;
         is_stuck.then(|| self.raft.as_ref().map(Raft::last).unwrap_or_default())
@@ -278,16 +278,16 @@ impl Replica {
         }
     }
 
-    pub(in crate::node) fn on_removed(&mut self, now: Time) {
+    pub(crate) fn on_removed(&mut self, now: Time) {
         self.leaving.on_removed(now);
     }
 
-    pub(in crate::node) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.leaving != Leaving::No
     }
 
     /// Deletes the data if this replica was removed from its group long ago.
-    pub(in crate::node) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
         let delay = self.deletion_delay(step.context);
         if self.disk.is_clearing() || !self.leaving.is_over(step.clocks.time, delay) {
             return;
@@ -305,13 +305,13 @@ impl Replica {
     }
 
     /// What is left of a replica whose log is deleted. Like each replica without a log, it clears its store.
-    pub(in crate::node) fn deleting(partition: PartitionId, step: &mut StepContext<'_>) -> Self {
+    pub(crate) fn deleting(partition: PartitionId, step: &mut StepContext<'_>) -> Self {
         let mut replica = Self::new(None, Applied::empty(partition), step);
         replica.leaving = Leaving::Deleting;
         replica
     }
 
-    pub(in crate::node) fn is_deleted(&self) -> bool {
+    pub(crate) fn is_deleted(&self) -> bool {
         self.leaving == Leaving::Deleting && !self.disk.is_clearing()
     }
 }

@@ -205,9 +205,8 @@ impl Leading<'_> {
         };
 
         if command.is_cleanup() {
-            self.leader
-                .evaluations
-                .on_cleanup_proposed(before, position);
+            let evaluations = &mut self.leader.evaluations;
+            evaluations.on_cleanup_proposed(before, position);
         }
         if command.is_merge() {
             self.leader.evaluations.on_merge_proposed();
@@ -225,10 +224,8 @@ impl Leading<'_> {
             return must_wait;
         }
 
-        let is_overfull = self
-            .leader
-            .evictions
-            .must_merges_wait(self.applied.state.live);
+        let evictions = &self.leader.evictions;
+        let is_overfull = evictions.must_merges_wait(self.applied.state.live);
         (self.leader.evaluations.must_merges_wait(self.rounds) || is_overfull)
             && (command.is_merge()
                 || matches!(command, Command::Raise { .. } | Command::Empty { .. }))

@@ -117,16 +117,9 @@ impl Leading<'_> {
     /// A request may require that all later writes get greater timestamps than a given one ([`Operation::AwaitReplication`]). An
     /// empty write ensures that.
     fn raise_closed_timestamp(&mut self, wanted: Timestamp, step: &mut StepContext<'_>) {
-        let closed = self
-            .applied
-            .state
-            .closed_timestamp
-            .max(self.leader.raised_to);
-        let Some(rules) = step
-            .layout()
-            .rules(self.partition)
-            .filter(|_| wanted > closed)
-        else {
+        let closed = self.applied.state.closed_timestamp;
+        let is_needed = wanted > closed.max(self.leader.raised_to);
+        let Some(rules) = step.layout().rules(self.partition).filter(|_| is_needed) else {
             return;
         };
         let command = Command::Write {
@@ -163,13 +156,9 @@ impl Leading<'_> {
 
     fn answer_trace(&mut self, attempt: Attempt, pending: Pending, step: &mut StepContext<'_>) {
         // A recovered log may lack committed entries.
-        let has_not_run = !step.context.config.recovers_without_quorum
-            && self
-                .leader
-                .fences
-                .rule_out(attempt, self.applied.ended_term);
-
-        let verdict = if has_not_run {
+        let is_log_whole = !step.context.config.recovers_without_quorum;
+        let fences = &mut self.leader.fences;
+        let verdict = if is_log_whole && fences.rule_out(attempt, self.applied.ended_term) {
             SEND_AGAIN
         } else {
             Outcome::Unknown

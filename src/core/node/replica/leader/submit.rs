@@ -1,5 +1,6 @@
 //! Where a request enters the leader. It is refused, given back, or put into the queue for its kind.
 
+use crate::model::time::micros;
 use crate::node::protocol::{Fence, Fenced};
 use crate::node::replica::readiness::ReadinessVerdict;
 use crate::node::requests::{Pending, Reason, SEND_AGAIN};
@@ -22,7 +23,8 @@ impl Leading<'_> {
         pending: Pending,
         step: &mut StepContext<'_>,
     ) -> Option<Pending> {
-        if self.applied.state.cache.is_emptying() {
+        let state = &self.applied.state;
+        if state.cache.is_emptying() {
             return Some(pending);
         }
         self.start_replicating(step);
@@ -32,44 +34,33 @@ impl Leading<'_> {
             }
             return Some(pending);
         };
+
         // Other regions ask which changes are here.
-        let is_for_region = matches!(
-            pending.request.operation,
-            Operation::AwaitReplication { .. }
-        );
+        let operation = &pending.request.operation;
+        let is_for_region = matches!(operation, Operation::AwaitReplication { .. });
         match self.readiness.admit(step.clocks.time) {
             _ if is_for_region => {}
-            _ if step
-                .context
-                .has_lost_data(self.partition, &self.applied.state) =>
-            {
-                return Some(pending);
-            }
+            _ if step.context.has_lost_data(self.partition, state) => return Some(pending),
             ReadinessVerdict::Serve => {}
-            ReadinessVerdict::Refuse => {
-                pending.reply(Outcome::NotYet, &mut step.services.outputs);
-                return None;
-            }
+            ReadinessVerdict::Refuse => return refuse(pending, Outcome::NotYet, step),
             ReadinessVerdict::Wait => return Some(pending),
         }
-        if pending.request.operation.may_write() && self.awaits_version(step.context) {
+        if pending.is_write() && self.awaits_version(step.context) {
             return Some(pending);
         }
+
         let may_be_reachable = |region| replicator.may_be_reachable(step.clocks.time, region);
         if pending.is_write()
             && step.layout().consistency(&pending.request) == Consistency::AllRegions
             && !replicator.regions().copied().all(may_be_reachable)
         {
-            pending.fail(Unavailable::Region, &mut step.services.outputs);
-            return None;
+            return refuse(pending, Outcome::Unavailable(Unavailable::Region), step);
         }
 
         let watermarks = &self.leader.watermarks.known;
         let knowledge = Knowledge::new(self.applied, replicator, watermarks, step);
-        let pending = self
-            .leader
-            .region_waits
-            .admit(self.partition, pending, knowledge, step)?;
+        let waits = &mut self.leader.region_waits;
+        let pending = waits.admit(self.partition, pending, knowledge, step)?;
         self.execute(pending, step)
     }
 
@@ -79,61 +70,46 @@ impl Leading<'_> {
         mut pending: Pending,
         step: &mut StepContext<'_>,
     ) -> Option<Pending> {
-        let has_transactions = self.applied.has_transactions;
-        if let Some(refusal) =
-            pending.refusal_if_closed(self.partition, step.layout(), has_transactions)
-        {
-            pending.reply(refusal, &mut step.services.outputs);
-            return None;
+        let (layout, has_transactions) = (step.layout(), self.applied.has_transactions);
+        if let Some(refusal) = pending.refusal_if_closed(self.partition, layout, has_transactions) {
+            return refuse(pending, refusal, step);
         }
-        if pending.is_write()
-            && step.layout().is_closing(self.partition)
-            && !pending.ends_transaction(has_transactions)
-        {
-            // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
-            let refusal = Outcome::Refused(Refusal::KeyspaceElsewhere);
-            pending.reply(refusal, &mut step.services.outputs);
-            return None;
+
+        // Check only now, because the request may have waited. Once the partition is settled, nothing more may be written.
+        let is_closing = layout.is_closing(self.partition);
+        if pending.is_write() && is_closing && !pending.ends_transaction(has_transactions) {
+            return refuse(pending, Outcome::Refused(Refusal::KeyspaceElsewhere), step);
         }
+
+        let (leader, requests) = (&mut *self.leader, &mut step.services.requests);
         if let Operation::StopWaiting(_, since) = pending.request.operation {
-            self.leader.evaluations.on_client_gone(since, step);
+            leader.evaluations.on_client_gone(since, step);
             pending.reply(SEND_AGAIN, &mut step.services.outputs);
-            return None;
-        }
-        if self.applied.may_be_revealing(Some(self.leader.term)) {
-            self.leader
-                .region_waits
-                .hold(pending, &mut step.services.requests);
-            return None;
-        }
-        if pending.request.operation.is_task() {
-            self.leader
-                .evaluations
-                .push(pending, &mut step.services.requests);
-            return None;
-        }
-        if pending.is_write() {
-            let layout = step.layout();
+        } else if self.applied.may_be_revealing(Some(leader.term)) {
+            leader.region_waits.hold(pending, requests);
+        } else if pending.request.operation.is_task() {
+            leader.evaluations.push(pending, requests);
+        } else if pending.is_write() {
             // The clocks of the client's region may be behind.
             if layout.is_strong(self.partition.keyspace) {
-                let window = u64::try_from(layout.limits.operation_window.as_micros()).unwrap_or(0);
+                let window = micros(layout.limits.operation_window);
                 pending.remember_until(Wall(step.clocks.wall.0.saturating_add(window)));
             }
-            self.leader
-                .writes
-                .push_back(step.services.requests.queue(pending, Reason::Turn));
-            return None;
+            let ticket = requests.queue(pending, Reason::Turn);
+            leader.writes.push_back(ticket);
+        } else if let Operation::Growth(_, request) = &pending.request.operation {
+            return match self.prepare_growth(request, step) {
+                Ok(after) => self.begin_read(pending, after, step),
+                Err(cause) => refuse(pending, Outcome::Unavailable(cause), step),
+            };
+        } else {
+            return self.begin_read(pending, 0, step);
         }
-        let mut after = 0;
-        if let Operation::Growth(_, request) = &pending.request.operation {
-            match self.prepare_growth(request, step) {
-                Ok(index) => after = index,
-                Err(cause) => {
-                    pending.fail(cause, &mut step.services.outputs);
-                    return None;
-                }
-            }
-        }
-        self.begin_read(pending, after, step)
+        None
     }
+}
+
+fn refuse(pending: Pending, outcome: Outcome, step: &mut StepContext<'_>) -> Option<Pending> {
+    pending.reply(outcome, &mut step.services.outputs);
+    None
 }

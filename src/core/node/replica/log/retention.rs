@@ -25,12 +25,12 @@ pub(crate) struct SizeEstimate {
 }
 
 impl Replica {
-    pub(in crate::node) fn archive_bytes(&self) -> u64 {
+    pub(crate) fn archive_bytes(&self) -> u64 {
         self.archive.bytes()
     }
 
     /// See [`Archive::prepend`](super::archive::Archive::prepend).
-    pub(in crate::node) fn take_stored_segment(&mut self, id: SegmentId) -> bool {
+    pub(crate) fn take_stored_segment(&mut self, id: SegmentId) -> bool {
         let Some(raft) = &mut self.raft else {
             return false;
         };
@@ -69,7 +69,7 @@ impl Replica {
         }
     }
 
-    pub(in crate::node) fn shrink_archive(&mut self, bytes_max: u64, step: &mut StepContext<'_>) {
+    pub(crate) fn shrink_archive(&mut self, bytes_max: u64, step: &mut StepContext<'_>) {
         self.trim_archive(0, bytes_max, step);
     }
 
@@ -104,7 +104,7 @@ impl Replica {
         needs.min().unwrap_or(LogIndex::MAX)
     }
 
-    pub(in crate::node) fn on_segment_read(
+    pub(crate) fn on_segment_read(
         &mut self,
         id: SegmentId,
         segment: Option<LogSegment>,
@@ -122,16 +122,16 @@ impl Replica {
     }
 
     /// Whether another member is copying the partition, from this replica or another.
-    pub(in crate::node) fn is_being_copied(&self, now: Time) -> bool {
+    pub(crate) fn is_being_copied(&self, now: Time) -> bool {
         self.positions.is_any_copying(now) || self.snapshot_sends.are_open()
     }
 
-    pub(in crate::node) fn snapshot_bytes(&self) -> Option<u64> {
+    pub(crate) fn snapshot_bytes(&self) -> Option<u64> {
         self.size.bytes
     }
 
     /// When the size was last estimated, if that is due again.
-    pub(in crate::node) fn size_outdated_since(&self, now: Time) -> Option<Time> {
+    pub(crate) fn size_outdated_since(&self, now: Time) -> Option<Time> {
         let applied = self.applied.state.last_applied.index;
 
         // The archive still grows after the last write, and only an estimate limits it.
@@ -140,7 +140,7 @@ impl Replica {
         is_due.then_some(self.size.asked_at)
     }
 
-    pub(in crate::node) fn estimate_size(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn estimate_size(&mut self, step: &mut StepContext<'_>) {
         self.size.asked_at = step.clocks.time;
         self.size.basis = (self.applied.state.last_applied.index, self.archive.bytes());
         self.queries
@@ -172,17 +172,13 @@ impl Replica {
     }
 
     /// Whether the position has changed since the last call.
-    pub(in crate::node) fn take_position_change(&mut self) -> bool {
+    pub(crate) fn take_position_change(&mut self) -> bool {
         let position = self.position();
         std::mem::replace(&mut self.announced, position) != position
     }
 
     /// The position of this replica, if that node may be a member of its group.
-    pub(in crate::node) fn position_for(
-        &self,
-        node: NodeId,
-        layout: &Layout,
-    ) -> Option<LogPosition> {
+    pub(crate) fn position_for(&self, node: NodeId, layout: &Layout) -> Option<LogPosition> {
         let raft = self.raft.as_ref()?;
         if !layout.is_near(node) && !layout.is_strong(self.partition.keyspace) {
             return None;
@@ -199,16 +195,11 @@ impl Replica {
         may_be_member.then(|| self.position())
     }
 
-    pub(in crate::node) fn await_position(&mut self, now: Time, connected: NodeId) {
+    pub(crate) fn await_position(&mut self, now: Time, connected: NodeId) {
         self.positions.on_connected(now, connected);
     }
 
-    pub(in crate::node) fn on_position(
-        &mut self,
-        now: Time,
-        member: ReplicaId,
-        position: LogPosition,
-    ) {
+    pub(crate) fn on_position(&mut self, now: Time, member: ReplicaId, position: LogPosition) {
         self.positions.record(now, member, position);
         self.snapshot_sends.on_position(node_of(member), position);
     }

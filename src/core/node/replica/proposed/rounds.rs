@@ -310,10 +310,8 @@ impl Rounds {
     pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
         self.removals.retain(|it| keep(it.ticket, Effect::Possible));
         for running in &mut self.running {
-            let effect = running
-                .evaluation
-                .as_ref()
-                .map_or(Effect::None, |_| Effect::Possible);
+            let evaluation = running.evaluation.as_ref();
+            let effect = evaluation.map_or(Effect::None, |_| Effect::Possible);
             for task in &mut running.tasks {
                 task.take_if(|ticket| !keep(*ticket, effect));
             }

@@ -37,9 +37,8 @@ pub(crate) struct AppliedWrites {
 impl ProposedWrites {
     pub(crate) fn push(&mut self, position: Position, writes: Vec<Option<Ticket>>, now: Time) {
         let times = EntryTimes::begin(now);
-        let before = self
-            .proposed
-            .insert((position.index, position.term), Proposed { writes, times });
+        let key = (position.index, position.term);
+        let before = self.proposed.insert(key, Proposed { writes, times });
         assert!(before.is_none(), "a leader appends one entry at each index");
     }
 
@@ -70,10 +69,8 @@ impl ProposedWrites {
         let mut applied = AppliedWrites::default();
 
         // No entry of an earlier term can follow this one.
-        let is_decided = |index, term| index <= position.index || term < position.term;
-        let decided = self
-            .proposed
-            .extract_if(.., |key, _| is_decided(key.0, key.1));
+        let is_decided = |&(index, term): &_| index <= position.index || term < position.term;
+        let decided = self.proposed.extract_if(.., |key, _| is_decided(key));
 
         for ((index, term), entry) in decided {
             let Proposed { writes, times } = entry;

@@ -53,14 +53,14 @@ enum Step {
 }
 
 /// A chunk of a snapshot that has arrived.
-pub(in crate::node) struct SnapshotChunk {
-    pub(in crate::node) from: NodeId,
-    pub(in crate::node) chunk: u32,
+pub(crate) struct SnapshotChunk {
+    pub(crate) from: NodeId,
+    pub(crate) chunk: u32,
     /// The last log entry in the snapshot.
-    pub(in crate::node) applied: LogIndex,
-    pub(in crate::node) items: Vec<SnapshotItem>,
+    pub(crate) applied: LogIndex,
+    pub(crate) items: Vec<SnapshotItem>,
     /// Where the log begins after the last chunk.
-    pub(in crate::node) end: Option<LogStart>,
+    pub(crate) end: Option<LogStart>,
 }
 
 impl SnapshotChunk {

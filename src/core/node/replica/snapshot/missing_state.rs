@@ -29,7 +29,7 @@ const LOST_AFTER_TICKS: u64 = 50;
 
 impl Replica {
     /// Whether this replica has compacted entries, and is still copying a state that contains them.
-    pub(in crate::node) fn lacks_state(&self) -> bool {
+    pub(crate) fn lacks_state(&self) -> bool {
         self.snapshot_fetch.is_some() && self.log_start() > 0
     }
 
@@ -106,7 +106,7 @@ impl Replica {
 
     /// If no member has a state, and the operator has decided to start empty, deletes this replica with its term and its vote. The node
     /// then makes a new one. When all members have done so, they bootstrap a new group. Other partitions are not touched.
-    pub(in crate::node) fn delete_if_state_is_lost(&mut self, step: &mut StepContext<'_>) {
+    pub(crate) fn delete_if_state_is_lost(&mut self, step: &mut StepContext<'_>) {
         let is_given_up =
             step.context.config.starts_empty && self.is_state_lost(step.clocks.time, step.context);
         if !is_given_up || self.disk.is_clearing() {

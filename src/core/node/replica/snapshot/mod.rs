@@ -27,13 +27,13 @@ pub(super) const BREAK_MAX: Duration = Duration::from_mins(10);
 
 impl Replica {
     /// The node from which this replica awaits a chunk.
-    pub(in crate::node) fn awaited_sender(&self) -> Option<NodeId> {
+    pub(crate) fn awaited_sender(&self) -> Option<NodeId> {
         let fetch = self.snapshot_fetch.as_ref()?;
         fetch.is_waiting().then(|| fetch.sender())
     }
 
     /// Whether it counts towards [`NEAR_COPIES_MAX`]. A copy whose sender is away must not hold up the others.
-    pub(in crate::node) fn copies_nearby(&self, now: Time, context: &Context) -> bool {
+    pub(crate) fn copies_nearby(&self, now: Time, context: &Context) -> bool {
         self.snapshot_fetch.as_ref().is_some_and(|fetch| {
             fetch.has_begun()
                 && context.config.layout.is_near(fetch.sender())
@@ -148,7 +148,7 @@ impl Replica {
     }
 
     /// The sender cannot go on. A first chunk is simply requested again when it is late.
-    pub(in crate::node) fn on_snapshot_gone(
+    pub(crate) fn on_snapshot_gone(
         &mut self,
         from: NodeId,
         chunk: u32,
@@ -162,11 +162,7 @@ impl Replica {
     }
 
     /// Installs a chunk.
-    pub(in crate::node) fn on_snapshot(
-        &mut self,
-        chunk: SnapshotChunk,
-        step: &mut StepContext<'_>,
-    ) {
+    pub(crate) fn on_snapshot(&mut self, chunk: SnapshotChunk, step: &mut StepContext<'_>) {
         let log_start = self.log_start();
         let lacks_state = self.lacks_state();
         let Some(fetch) = &mut self.snapshot_fetch else {

@@ -67,12 +67,12 @@ impl SnapshotSends {
 }
 
 impl Replica {
-    pub(in crate::node) fn drop_sent_snapshots(&mut self) {
+    pub(crate) fn drop_sent_snapshots(&mut self) {
         self.snapshot_sends.open.clear();
     }
 
     /// Answers the request for a chunk.
-    pub(in crate::node) fn send_chunk(
+    pub(crate) fn send_chunk(
         &mut self,
         to: NodeId,
         chunk: u32,

@@ -79,8 +79,8 @@ impl BlockedClients {
     pub(super) fn wait(
         &mut self,
         batch: Ticket,
-        keys: Vec<Bytes>,
-        wanted: Wanted,
+        keys: &[Bytes],
+        wanted: &Wanted,
         step: &mut StepContext<'_>,
     ) {
         let requests = &mut step.services.requests;
@@ -90,20 +90,17 @@ impl BlockedClients {
 
         self.last_place += 1;
         let place = (since(pending), self.last_place);
-        for key in &keys {
+        for key in keys {
             let queues = self.queues.entry(key.clone()).or_default();
-            queues
-                .entry(wanted.clone())
-                .or_default()
-                .waiting
-                .insert(place);
+            let queue = queues.entry(wanted.clone()).or_default();
+            queue.waiting.insert(place);
         }
         let until = step.clocks.time.after(WAIT_MAX.min(pending.request.wait));
         let until = until.min(pending.timeout_at);
         let blocked = BlockedBatch {
             batch,
-            keys,
-            wanted,
+            keys: keys.to_vec(),
+            wanted: wanted.clone(),
             until,
         };
         self.waiting.insert(place, blocked);
@@ -149,17 +146,12 @@ impl BlockedClients {
 
     /// Returns the batches that have waited long enough to their nodes, and passes on the wake-ups of those that were not resent.
     pub(super) fn expire(&mut self, step: &mut StepContext<'_>) {
-        let lost = Vec::from_iter(
-            self.woken
-                .extract_if(.., |_, woken| woken.until <= step.clocks.time),
-        );
+        let now = step.clocks.time;
+        let lost = Vec::from_iter(self.woken.extract_if(.., |_, woken| woken.until <= now));
         for (_, woken) in lost {
             self.end_wake_up(&woken, 1, step);
         }
-        let over = self
-            .waiting
-            .iter()
-            .filter(|(_, waiting)| waiting.until <= step.clocks.time);
+        let over = self.waiting.iter().filter(|(_, it)| it.until <= now);
         for place in Vec::from_iter(over.map(|(place, _)| *place)) {
             self.return_to_sender(place, step);
         }
@@ -224,10 +216,8 @@ impl BlockedClients {
     pub(super) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
         self.resent.retain(|(_, batch)| keep(*batch, Effect::None));
 
-        let gone = self
-            .waiting
-            .iter()
-            .filter(|(_, it)| !keep(it.batch, Effect::Blocked));
+        let waiting = self.waiting.iter();
+        let gone = waiting.filter(|(_, it)| !keep(it.batch, Effect::Blocked));
         for place in Vec::from_iter(gone.map(|(place, _)| *place)) {
             self.remove(place);
         }

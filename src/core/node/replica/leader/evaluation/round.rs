@@ -9,7 +9,7 @@ use crate::evaluation::{
 use crate::node::cluster::GroupTuning;
 use crate::node::protocol::{DiskSpace, Output};
 use crate::node::replica::leader::reads::{confirm_by_round, confirm_by_sender};
-use crate::node::replica::leader::{Leader, Leading, keep_unless_fenced};
+use crate::node::replica::leader::{Leading, keep_unless_fenced};
 use crate::node::replica::proposed::OpenRound;
 use crate::node::requests::{Pending, Reason, ReplyTo, RequestStage, SEND_AGAIN};
 use crate::node::services::StepContext;
@@ -40,33 +40,24 @@ impl Leading<'_> {
 
     /// Begins the next round, if there is something to do, and the evaluator knows or can read everything in the log.
     fn begin_round(&mut self, step: &mut StepContext<'_>) {
-        let Leader {
-            evaluations,
-            evictions,
-            fences,
-            replicator: Some(replicator),
-            ..
-        } = self.leader
-        else {
+        let Some(replicator) = &self.leader.replicator else {
             return;
         };
+        let (evaluations, evictions) = (&mut self.leader.evaluations, &mut self.leader.evictions);
+        let requests = &mut step.services.requests;
+        let layout = &step.context.config.layout;
         let local = &self.applied.local();
         let applied = local.state;
         let now = step.clocks.time;
-        let is_closed = step.layout().is_closed(self.partition);
+        let is_closed = layout.is_closed(self.partition);
         if is_closed {
             // A blocked command could still write.
-            step.services
-                .requests
-                .route_again(evaluations.blocked.take_all());
+            requests.route_again(evaluations.blocked.take_all());
         }
         evaluations.queue.extend(evaluations.blocked.take_due(now));
         let write_budget = evictions.write_budget(self.rounds.unapplied_bytes());
         if write_budget != WriteBudget::Bytes(0) {
-            evaluations.release(
-                |awaited| awaited == Awaited::WriteBudget,
-                &mut step.services.requests,
-            );
+            evaluations.release(|awaited| awaited == Awaited::WriteBudget, requests);
         }
         let is_sweep_due = now.since(evaluations.swept_at) >= DELETE_EXPIRED_EVERY && !is_closed;
         // Unlike loads, removals and sweeps write, so their next slice waits until the previous one is applied.
@@ -81,10 +72,9 @@ impl Leading<'_> {
             return;
         }
 
-        let layout = step.layout();
         let tuning = GroupTuning::of(layout, self.partition);
-        let is_busy =
-            self.rounds.is_evaluating() || self.rounds.running.len() >= tuning.running_max;
+        let running = &self.rounds.running;
+        let is_busy = self.rounds.is_evaluating() || running.len() >= tuning.running_max;
         let last = evaluations.without_cleanups(self.raft.last());
         let store_has_log = applied.last_applied.index >= last.index
             && applied.last_applied.term == self.raft.term();
@@ -95,46 +85,37 @@ impl Leading<'_> {
         if is_busy || !is_current || !is_whole {
             return;
         }
-        let (count, may_grow) = evaluations.next_round(tuning, &step.services.requests);
+        let (count, may_grow) = evaluations.next_round(tuning, requests);
         // Each entry costs messages and a sync on every follower. So command batches gather while the last one is written.
         // On a slow disk, that would double their wait, so they gather only until the next tick.
         let is_writing =
             self.raft.durable_index() < last.index && self.raft.followers().next().is_some();
-        let has_gathered = self
-            .rounds
-            .running
+        let has_gathered = running
             .back()
             .is_some_and(|it| it.tick < step.context.ticks);
         if is_writing && (may_grow && !has_gathered || layout.is_strong(self.partition.keyspace)) {
             return;
         }
 
-        let candidates = step
-            .services
-            .requests
-            .get_all(&evaluations.queue)
-            .take(count);
+        let candidates = requests.get_all(&evaluations.queue).take(count);
         let count = step.services.admission.admit(self.partition, candidates);
         if count == 0 && !has_chores {
             return;
         }
 
         let mut tasks = Vec::from_iter(evaluations.queue.drain(..count));
-        tasks.retain(|it| keep_unless_fenced(*it, fences, step));
+        tasks.retain(|it| keep_unless_fenced(*it, &self.leader.fences, step));
         for task in &tasks {
             let stage = RequestStage::Queued(Reason::Thread);
             step.services.requests.set_stage(*task, stage);
         }
         evaluations.merges = 0;
-        let max_offset = step.layout().limits.max_offset;
-        let time = KeyTime::new(step.timestamp(), applied, max_offset);
+        let time = KeyTime::new(step.timestamp(), applied, layout.limits.max_offset);
         if is_sweep_due {
             evaluations.swept_at = now;
         }
         let changed = evaluations.changed.replace(Vec::new());
-        let sweep_until = evaluations
-            .sweep_limit
-            .map_or(time.now, |it| it.min(time.now));
+        let sweep_until = time.now.min(evaluations.sweep_limit.unwrap_or(time.now));
         let options = layout.cache(self.partition);
         let cache = EvictionWork {
             ttl: options.ttl,
@@ -143,14 +124,12 @@ impl Leading<'_> {
             eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
             victims: evictions.take_victims(),
         };
+        let batches = step.services.requests.get_all(&tasks);
+        let task_bytes = batches.clone().map(Pending::size).sum();
+        let batches = batches.filter_map(|it| it.request.operation.task());
         let round = EvalRound {
             region: layout.group(self.partition),
-            tasks: step
-                .services
-                .requests
-                .get_all(&tasks)
-                .filter_map(|it| it.request.operation.task())
-                .collect(),
+            tasks: batches.collect(),
             cluster_version: applied.cluster_version,
             time,
             changed,
@@ -178,12 +157,7 @@ impl Leading<'_> {
             number,
             now: time.now,
             tick: step.context.ticks,
-            task_bytes: step
-                .services
-                .requests
-                .get_all(&tasks)
-                .map(Pending::size)
-                .sum(),
+            task_bytes,
             tasks: tasks.into_iter().map(Some).collect(),
             read: None,
             claims: Vec::new(),
@@ -220,11 +194,10 @@ impl Leading<'_> {
             RoundOutcome::Evaluated(evaluation) => evaluation,
             RoundOutcome::Outdated => return self.abort_unproposed(step),
             RoundOutcome::Postponed => {
-                let tasks = std::mem::take(&mut running.tasks);
+                let tasks = std::mem::take(&mut running.tasks).into_iter().flatten();
                 self.rounds.running.pop_back();
                 evaluations.last = None;
-                return evaluations
-                    .requeue(tasks.into_iter().flatten(), &mut step.services.requests);
+                return evaluations.requeue(tasks, &mut step.services.requests);
             }
         };
         assert!(
@@ -292,20 +265,17 @@ impl Leading<'_> {
             if let Evaluated::Blocked(keys, wanted) = result {
                 // The batch waits from now on, so that it misses no merge while its round is being confirmed.
                 *task = None;
-                evaluations
-                    .blocked
-                    .wait(batch, keys.clone(), wanted.clone(), step);
+                evaluations.blocked.wait(batch, keys, wanted, step);
             } else {
                 // Even without a log entry, the round may publish messages, whether or not the batch still waits.
-                let stage =
-                    RequestStage::Proposed(self.partition, running.position.map(|it| it.index));
+                let index = running.position.map(|it| it.index);
+                let stage = RequestStage::Proposed(self.partition, index);
                 step.services.requests.set_stage(batch, stage);
             }
         }
         evaluations.jobs.clone_from(&evaluation.jobs);
-        let retried = evaluations.parked.release(
-            |awaited| matches!(awaited, Awaited::Job(job) if !evaluations.jobs.contains(job)),
-        );
+        let is_over = |it| matches!(it, Awaited::Job(job) if !evaluation.jobs.contains(job));
+        let retried = evaluations.parked.release(is_over);
         // Tasks that were not evaluated need not wait for the effects of the others.
         let done = evaluation.results.len().min(running.tasks.len());
         let left = running.tasks.split_off(done).into_iter().flatten();
@@ -316,9 +286,8 @@ impl Leading<'_> {
     /// The store has read the rows for which a task was deferred.
     pub(crate) fn on_prefetched(&mut self, number: u64, step: &mut StepContext<'_>) {
         let is_over = |awaited| awaited == Awaited::Prefetch(number);
-        self.leader
-            .evaluations
-            .release(is_over, &mut step.services.requests);
+        let requests = &mut step.services.requests;
+        self.leader.evaluations.release(is_over, requests);
     }
 
     /// Answers rounds without effects once ReadIndex has confirmed them, in order.
@@ -342,10 +311,8 @@ impl Leading<'_> {
     }
 
     fn abort_unproposed(&mut self, step: &mut StepContext<'_>) {
-        let requests = &mut step.services.requests;
-        self.leader
-            .evaluations
-            .abort_unproposed(self.rounds, requests);
+        let evaluations = &mut self.leader.evaluations;
+        evaluations.abort_unproposed(self.rounds, &mut step.services.requests);
     }
 }
 
@@ -402,13 +369,11 @@ impl OpenRound {
         step: &mut StepContext<'_>,
     ) -> Option<PendingRead> {
         // A rejected task runs again, so its reply must be all that comes of it.
+        let mut results = evaluation.results.iter();
         let only_replies = evaluation.published.is_empty()
             && evaluation.shard_published.is_empty()
             && !self.continues_removal
-            && evaluation
-                .results
-                .iter()
-                .all(|it| matches!(it, Evaluated::Done(_)));
+            && results.all(|it| matches!(it, Evaluated::Done(_)));
         if !only_replies {
             return None;
         }

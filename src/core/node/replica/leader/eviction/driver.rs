@@ -50,15 +50,13 @@ impl Leading<'_> {
         let rank = reachable.iter().filter(|region| **region < own).count();
         let is_responsible = usize::from(self.partition.number()) % (reachable.len() + 1) == rank;
         let max_offset = layout.limits.max_offset;
+        let evaluations = &self.leader.evaluations;
         let situation = EvictionInput {
             now,
             time: KeyTime::new(step.timestamp(), state, max_offset),
             capacity,
             live: state.live,
-            waiting_bytes: self
-                .leader
-                .evaluations
-                .bytes_awaiting_budget(&step.services.requests),
+            waiting_bytes: evaluations.bytes_awaiting_budget(&step.services.requests),
             // Only the members of cleared collections can be swept without waiting for other regions.
             is_clearing: self.applied.garbage_at == Some(Wall(0)),
             earliest_expiry: self.applied.earliest_expiry,

@@ -160,18 +160,16 @@ impl Leading<'_> {
         };
         let moment = moment(step);
         let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
-        self.leader
-            .change_times
-            .on_state(moment.time, state, replicator.regions(), stages);
+        let change_times = &mut self.leader.change_times;
+        change_times.on_state(moment.time, state, replicator.regions(), stages);
         if self.rounds.is_overdue(moment.median) || step.layout().is_copy(self.partition) {
             return;
         }
         let local = self.applied.local();
         let mut effects = Vec::new();
         replicator.on_state(moment, &local, &mut effects);
-        self.leader
-            .region_leaders
-            .retain(|region, _| replicator.is_reachable(step.clocks.time, *region));
+        let leaders = &mut self.leader.region_leaders;
+        leaders.retain(|region, _| replicator.is_reachable(step.clocks.time, *region));
         self.run_effects(effects, step);
     }
 
@@ -219,9 +217,8 @@ impl Leading<'_> {
         let moment = moment(step);
         if let (Some(page), Some(delay)) = (message.page(), replicator.delay(region)) {
             let (state, stages) = (&self.applied.state, &mut step.services.view.stages);
-            self.leader
-                .change_times
-                .on_arrived(moment.time, page, delay, state, stages);
+            let change_times = &mut self.leader.change_times;
+            change_times.on_arrived(moment.time, page, delay, state, stages);
         }
         if let RegionMessage::Page(page) = &message {
             let total = step.services.links.total(region, self.partition.keyspace);
@@ -314,9 +311,8 @@ impl Leading<'_> {
         }
         if let Some(page) = message.page() {
             let stages = &mut step.services.view.stages;
-            self.leader
-                .change_times
-                .on_sent(step.clocks.time, region, page, stages);
+            let change_times = &mut self.leader.change_times;
+            change_times.on_sent(step.clocks.time, region, page, stages);
         }
         if let RegionMessage::Stream(message) = message {
             return self.push_to_link(region, message, step);
@@ -393,9 +389,8 @@ impl Leading<'_> {
         region: RegionId,
         has: &VersionVector,
     ) {
-        self.leader
-            .region_waits
-            .on_version_vector(wait, region, has);
+        let waits = &mut self.leader.region_waits;
+        waits.on_version_vector(wait, region, has);
     }
 
     /// Executes the requests whose changes have arrived. Call it before writes are proposed and reads are served.
@@ -431,9 +426,8 @@ impl Leading<'_> {
         {
             replicator.on_client_waiting(step.clocks.time);
         }
-        self.leader
-            .region_waits
-            .answer_replicated(self.leader.replicator.as_ref(), step);
+        let waits = &mut self.leader.region_waits;
+        waits.answer_replicated(self.leader.replicator.as_ref(), step);
     }
 
     /// Forwards a read to the region that made the latest change in its session, if the client allows that. Otherwise
@@ -472,9 +466,8 @@ impl Leading<'_> {
         match &self.leader.replicator {
             Some(replicator) => {
                 let regions = replicator.regions().copied().collect();
-                self.leader
-                    .region_waits
-                    .reply_when_replicated(needed, regions, outcome, ticket);
+                let waits = &mut self.leader.region_waits;
+                waits.reply_when_replicated(needed, regions, outcome, ticket);
             }
             // This leader does not learn what the other regions have.
             None => step.give_up(ticket),

@@ -14,12 +14,8 @@ impl Leading<'_> {
     /// Sends the statuses that should not wait for a tick, and tells the links for which regions there is something to read.
     pub(crate) fn offer_to_links(&mut self, step: &mut StepContext<'_>) {
         // A rejection makes a status due, and replicating proposes the command again. So only a tick may try that.
-        if !self.leader.has_rejected
-            && self
-                .leader
-                .replicator()
-                .is_some_and(Replicator::has_status_due)
-        {
+        let replicator = self.leader.replicator();
+        if !self.leader.has_rejected && replicator.is_some_and(Replicator::has_status_due) {
             self.replicate(step);
         }
         if self.is_resting(step.clocks.time) {
@@ -95,11 +91,8 @@ impl Leading<'_> {
         }
 
         // The stream goes back when the leader becomes known, which usually takes a round trip.
-        if !self
-            .leader
-            .replicator()?
-            .is_steadily_reachable(step.clocks.time, region)
-        {
+        let replicator = self.leader.replicator()?;
+        if !replicator.is_steadily_reachable(step.clocks.time, region) {
             return None;
         }
 

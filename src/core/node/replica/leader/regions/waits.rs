@@ -221,9 +221,8 @@ impl RegionWaits {
 
     /// Takes back the requests that have waited for too long.
     pub(super) fn take_late(&mut self, now: Time) -> Vec<Ticket> {
-        let late = self
-            .incoming
-            .extract_if(.., |wait| wait.until.is_some_and(|it| it <= now));
+        let is_late = |wait: &mut IncomingWait| wait.until.is_some_and(|it| it <= now);
+        let late = self.incoming.extract_if(.., is_late);
         late.map(|wait| wait.ticket).collect()
     }
 

@@ -125,10 +125,8 @@ impl Leading<'_> {
         };
 
         // Of its own watermarks, a region needs only the last.
-        self.leader
-            .watermarks
-            .known
-            .add(watermark.clone(), &watermark.changes);
+        let known = &mut self.leader.watermarks.known;
+        known.add(watermark.clone(), &watermark.changes);
         for to in self.other_regions() {
             self.send_to_region(to, RegionMessage::Watermark(watermark.clone()), step);
         }
@@ -139,10 +137,8 @@ impl Leading<'_> {
         if watermark.timestamp > step.timestamp_limit() {
             watermark.timestamp = Timestamp::at(step.clocks.wall);
         }
-        self.leader
-            .watermarks
-            .known
-            .add(watermark, &self.applied.state.coverage.applied);
+        let known = &mut self.leader.watermarks.known;
+        known.add(watermark, &self.applied.state.coverage.applied);
     }
 
     /// Handles [`RegionMessage::WantWatermarks`].
@@ -153,12 +149,8 @@ impl Leading<'_> {
         (known, needed): (Timestamp, Timestamp),
         step: &mut StepContext<'_>,
     ) {
-        let later = self
-            .leader
-            .watermarks
-            .known
-            .of(of)
-            .filter(|it| it.timestamp > known);
+        let all = self.leader.watermarks.known.of(of);
+        let later = all.filter(|it| it.timestamp > known);
         for watermark in Vec::from_iter(later.cloned()) {
             self.send_to_region(by, RegionMessage::Watermark(watermark), step);
         }
@@ -184,13 +176,9 @@ impl Leading<'_> {
         needed: Timestamp,
         step: &mut StepContext<'_>,
     ) {
-        if self.leader.watermarks.known.latest(of) < needed
-            && take_turn(
-                &mut self.leader.watermarks.asked_at,
-                of,
-                step.clocks.time,
-                ASK_EVERY,
-            )
+        let exchange = &mut self.leader.watermarks;
+        if exchange.known.latest(of) < needed
+            && take_turn(&mut exchange.asked_at, of, step.clocks.time, ASK_EVERY)
         {
             self.send_want(of, needed, step);
         }
@@ -206,11 +194,8 @@ impl Leading<'_> {
 
         let known = self.leader.watermarks.known.latest(of);
         for to in asked {
-            self.send_to_region(
-                to,
-                RegionMessage::WantWatermarks { of, known, needed },
-                step,
-            );
+            let message = RegionMessage::WantWatermarks { of, known, needed };
+            self.send_to_region(to, message, step);
         }
     }
 
@@ -218,11 +203,8 @@ impl Leading<'_> {
     pub(crate) fn maintain_watermarks(&mut self, step: &mut StepContext<'_>) {
         // After the clocks were set back, an unfinished watermark would keep all others waiting for its time.
         let limit = step.timestamp_limit();
-        let premature = self
-            .leader
-            .watermarks
-            .unconfirmed
-            .take_if(|it| it.timestamp > limit);
+        let unconfirmed = &mut self.leader.watermarks.unconfirmed;
+        let premature = unconfirmed.take_if(|it| it.timestamp > limit);
         self.leader.watermarks.is_due |= premature.is_some();
         self.leader.watermarks.known.forget_after(limit);
 
@@ -252,11 +234,8 @@ impl Leading<'_> {
     fn store_watermark(&mut self, region: RegionId, now: Time, interval: Duration) {
         let state = &self.applied.state;
         let exchange = &mut self.leader.watermarks;
-        let stored = state
-            .complete_until
-            .get(&region)
-            .copied()
-            .unwrap_or_default();
+        let stored = state.complete_until.get(&region).copied();
+        let stored = stored.unwrap_or_default();
 
         if Feature::Watermarks.is_in(state.cluster_version)
             && exchange.known.latest(region) > stored

@@ -22,16 +22,13 @@ impl Leading<'_> {
         let now = KeyTime::new(step.timestamp(), &self.applied.state, max_offset).now;
         // The deadlines that a round sets are not in the store yet.
         let now = self.rounds.oldest_time().map_or(now, |it| it.min(now));
-        let expiries = self
-            .leader
-            .expiries
-            .get_or_insert_with(|| Expiries::new(now));
+        let expiries = &mut self.leader.expiries;
+        let expiries = expiries.get_or_insert_with(|| Expiries::new(now));
         if let Some(query) = expiries.next_query(now, self.applied.earliest_expiry) {
             self.queries.send(QueryPurpose::Deadlines(now), query, step);
         }
-        self.leader
-            .evaluations
-            .limit_sweep(Some(expiries.reported_until()));
+        let evaluations = &mut self.leader.evaluations;
+        evaluations.limit_sweep(Some(expiries.reported_until()));
         step.invalidate(self.partition, term, &Changed::Keys(Vec::new(), None));
     }
 
