@@ -8,8 +8,7 @@ mod copier;
 use crate::model::time::micros;
 use crate::node::Layout;
 use crate::{
-    Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Session,
-    Timestamp, Wall, WhenBehind,
+    Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Timestamp, Wall,
 };
 
 pub use crate::node::Growth;
@@ -118,13 +117,7 @@ fn request(
 fn request_of(keyspace: KeyspaceId, region: Option<RegionId>, operation: Operation) -> Request {
     Request {
         region: region.filter(|it| *it != RegionId::ALL),
-        keyspace,
-        operation,
-        consistency: Some(Consistency::Regional),
-        session: Session::default(),
-        fresh_as_of: None,
-        wait: Duration::ZERO,
-        when_behind: WhenBehind::Refuse,
+        ..Request::new(keyspace, operation, Consistency::Regional)
     }
 }
 

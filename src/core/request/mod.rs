@@ -42,6 +42,22 @@ pub struct Request {
     pub when_behind: WhenBehind,
 }
 
+impl Request {
+    /// A request for this node's region that has no session, and so waits for no other region.
+    pub fn new(keyspace: KeyspaceId, operation: Operation, consistency: Consistency) -> Self {
+        Self {
+            region: None,
+            keyspace,
+            operation,
+            consistency: Some(consistency),
+            session: Session::default(),
+            fresh_as_of: None,
+            wait: Duration::ZERO,
+            when_behind: WhenBehind::Refuse,
+        }
+    }
+}
+
 /// An operation. It names a partition by [`PartitionId::number`](crate::PartitionId::number).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Operation {

@@ -10,7 +10,7 @@ use sterna_core::growth::Decision;
 use sterna_core::node::METADATA;
 use sterna_core::{
     CLUSTER_VERSION, Condition, Consistency, Data, Denied, Duration, Etag, KeyspaceId, NodeId,
-    Operation, Outcome, ReadWhat, RegionId, Request, Session, WhenBehind, Write, WriteOp,
+    Operation, Outcome, ReadWhat, RegionId, Request, Write, WriteOp,
 };
 use sterna_placement::{
     ALL_REGIONS, AccessToken, CapChange, ChangeEntry, ChangeError, KeyspaceChange, LostNodes,
@@ -187,13 +187,8 @@ pub(super) fn request(region: Option<RegionId>, operation: Operation) -> Request
     };
     Request {
         region,
-        keyspace: METADATA,
-        operation,
-        consistency: Some(consistency),
-        session: Session::default(),
-        fresh_as_of: None,
         wait: TIMEOUT,
-        when_behind: WhenBehind::Refuse,
+        ..Request::new(METADATA, operation, consistency)
     }
 }
 

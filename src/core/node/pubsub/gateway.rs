@@ -9,7 +9,7 @@ use crate::node::cluster::Layout;
 use crate::node::protocol::{Bundle, Changes, Content, Message, ProcessId, Publication, Topic};
 use crate::{
     Consistency, Duration, Feature, KeyspaceId, NodeId, Operation, Outcome, RegionId, Request,
-    Session, Time, VersionVector, WhenBehind,
+    Time, VersionVector,
 };
 
 /// The part of a node that exchanges messages and subscriber counts with other regions.
@@ -55,15 +55,10 @@ impl Probe {
     /// The request.
     pub fn request(&self) -> Request {
         let (keyspace, partition) = self.partition;
+        let operation = Operation::AwaitChanges(partition, self.changes.clone());
         Request {
-            region: None,
-            keyspace,
-            operation: Operation::AwaitChanges(partition, self.changes.clone()),
-            consistency: Some(Consistency::Regional),
-            session: Session::default(),
-            fresh_as_of: None,
             wait: Self::TIMEOUT,
-            when_behind: WhenBehind::Refuse,
+            ..Request::new(keyspace, operation, Consistency::Regional)
         }
     }
 }

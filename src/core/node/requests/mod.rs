@@ -10,6 +10,6 @@ mod table;
 pub(super) use admission::Admission;
 #[cfg(test)]
 pub(super) use hang_ups::HANG_UPS_MIN;
-pub(super) use pending::{Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket, question};
+pub(super) use pending::{Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket};
 pub(super) use stage::{Doubt, Effect, Forwarded, Reason, RequestStage};
 pub(super) use table::Requests;

@@ -11,9 +11,9 @@ use crate::node::protocol::{
 };
 use crate::node::status::{EntryTimes, WriteTimes};
 use crate::node::timing::{FAILOVER_TIME_MIN, PAUSED_AFTER};
-use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable, WhenBehind};
+use crate::request::{Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::Write;
-use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Session, Time, Timestamp, Wall};
+use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
 /// The answer to a command batch that was woken, has waited long enough, or has done part of its work.
 pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
@@ -44,20 +44,6 @@ pub(crate) enum ReplyTo {
     IncomingWait(PartitionId, Ticket),
     /// A forwarded write that is being traced.
     Trace(Ticket),
-}
-
-/// A request of the node itself, which the leader of a partition answers.
-pub(crate) fn question(keyspace: KeyspaceId, operation: Operation) -> Request {
-    Request {
-        region: None,
-        keyspace,
-        operation,
-        consistency: Some(Consistency::Regional),
-        session: Session::default(),
-        fresh_as_of: None,
-        wait: Duration::ZERO,
-        when_behind: WhenBehind::Refuse,
-    }
 }
 
 /// A request that has not been answered yet.

@@ -6,10 +6,10 @@
 use crate::node::Node;
 use crate::node::protocol::ClockReading;
 use crate::node::requests::{
-    Doubt, Effect, Forwarded, Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket, question,
+    Doubt, Effect, Forwarded, Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket,
 };
 use crate::node::services::StepContext;
-use crate::request::Operation;
+use crate::request::{Consistency, Operation, Request};
 use crate::{Feature, NodeId};
 
 impl Node {
@@ -62,7 +62,7 @@ impl Node {
         let partition = self.context.config.layout.partition_of(&write.request);
         let operation = Operation::Trace(partition.number(), Box::new(attempt));
         let deadline = write.deadline(Outlook::Leaderless(self.context.failover_delay()));
-        let question = question(partition.keyspace, operation);
+        let question = Request::new(partition.keyspace, operation, Consistency::Regional);
         let question = Pending::new(
             ReplyTo::Trace(ticket),
             question,

@@ -8,8 +8,7 @@ use serde::Serialize;
 use sterna_core::deletion_log::{DELETED_TABLES, DeletionLog, Scope, flushes_key, is_flushes_key};
 use sterna_core::tables::Definition;
 use sterna_core::{
-    Consistency, Data, Feature, Operation, Outcome, RecordKey, RegionId, Request, Session,
-    VisibleValue, WhenBehind,
+    Consistency, Data, Feature, Operation, Outcome, RecordKey, RegionId, Request, VisibleValue,
 };
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::feed::{BulkDeletion, DeletionScope};
@@ -154,16 +153,8 @@ impl<N: NodeHandle> Api<N> {
         partition: u16,
         key: Bytes,
     ) -> Option<Vec<BulkDeletion>> {
-        let request = Request {
-            region: None,
-            keyspace: keyspace.id,
-            operation: Operation::Inspect(partition, key),
-            consistency: Some(Consistency::Eventual),
-            session: Session::default(),
-            fresh_as_of: None,
-            wait: Duration::ZERO,
-            when_behind: WhenBehind::Refuse,
-        };
+        let operation = Operation::Inspect(partition, key);
+        let request = Request::new(keyspace.id, operation, Consistency::Eventual);
         let outcome = self.node.call(request, READ_TIMEOUT).await;
         let Outcome::Read(Data::Inspection(found), _) = outcome else {
             return None;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::state::{InspectedElement, InspectedVersion, Inspection, KeyType};
 use sterna_core::{
     Consistency, Data, Duration, Element, Feature, KeyspaceId, Operation, Outcome, RecordKey,
-    Request, Session, Unavailable, VisibleValue, Wall, WhenBehind,
+    Request, Unavailable, VisibleValue, Wall,
 };
 use sterna_placement::{Keyspace, MergePolicy, Topology};
 use sterna_wire::change_record::Content;
@@ -131,19 +131,11 @@ impl KeyCopy {
             key.clone()
         };
         let number = stored_in.partition_of(&name, topology.partitions);
-        let request = Request {
-            region: None,
-            keyspace,
-            operation: match offset {
-                0 => Operation::Inspect(number, key),
-                _ => Operation::InspectFrom(number, key, offset),
-            },
-            consistency: Some(Consistency::Eventual),
-            session: Session::default(),
-            fresh_as_of: None,
-            wait: Duration::ZERO,
-            when_behind: WhenBehind::Refuse,
+        let operation = match offset {
+            0 => Operation::Inspect(number, key),
+            _ => Operation::InspectFrom(number, key, offset),
         };
+        let request = Request::new(keyspace, operation, Consistency::Eventual);
         let outcome = node.call(request, timeout).await;
         if let Outcome::Read(Data::Inspection(found), _) = outcome {
             Ok(Self::new(&found, stored_in, &topology))

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::node::requests::{Effect, Pending, Reason, ReplyTo, Requests, Ticket, question};
+use crate::node::requests::{Effect, Pending, Reason, ReplyTo, Requests, Ticket};
 use crate::node::services::StepContext;
 use crate::replicate::Replicator;
-use crate::request::{Consistency, Operation, Outcome};
+use crate::request::{Consistency, Operation, Outcome, Request};
 use crate::{
     Dependency, Duration, Feature, PartitionId, RegionId, State, Time, Timestamp, VersionVector,
 };
@@ -136,7 +136,7 @@ impl RegionWaits {
                 after,
                 regions: Vec::new(),
             };
-            let question = question(partition.keyspace, operation);
+            let question = Request::new(partition.keyspace, operation, Consistency::Regional);
             let reply_to = ReplyTo::IncomingWait(partition, ticket);
             let question = Pending::new(reply_to, question, now..timeout_at, region);
             step.services.requests.route_soon(question);
