@@ -178,7 +178,9 @@ impl Node {
             Input::Transport(to, report) => self.services.links.on_transport(to, report),
             Input::Applied(all) => {
                 for applied in all {
-                    self.on_applied(clocks, applied);
+                    self.with_replica(applied.partition, clocks, |replica, step| {
+                        replica.on_applied(applied, step);
+                    });
                 }
             }
             Input::LogSynced(writes) => {
@@ -239,22 +241,6 @@ impl Node {
         self.route_returned(clocks);
     }
 
-    fn on_applied(&mut self, clocks: ClockReading, applied: Applied) {
-        let partition = applied.partition;
-        let retried = self.with_replica(partition, clocks, |replica, step| {
-            replica.on_applied(applied, step)
-        });
-        for ticket in retried.into_iter().flatten() {
-            let pending = self.services.requests.take(ticket);
-            self.on_request(clocks, pending);
-        }
-
-        let replica = self.replicas.get_mut(&partition);
-        if replica.is_some_and(Replica::take_parked_reads) {
-            self.route_parked(partition);
-        }
-    }
-
     /// Routes the requests that replicas have given back.
     fn route_returned(&mut self, clocks: ClockReading) {
         self.follow_verdicts(clocks);
@@ -298,19 +284,18 @@ impl Node {
         clocks: ClockReading,
         update: impl FnOnce(&mut Replica, &mut StepContext<'_>),
     ) {
-        let has_new_leader = self.with_replica(partition, clocks, |replica, step| {
+        self.with_replica(partition, clocks, |replica, step| {
             let last_leader = replica.leader();
             update(replica, step);
-            let has_new_leader = replica.leader().is_some() && replica.leader() != last_leader;
-            if has_new_leader {
+
+            if replica.leader().is_some() && replica.leader() != last_leader {
                 replica.follow_role(step);
                 replica.return_reads(step);
+                step.services
+                    .requests
+                    .unpark_for(partition, &step.context.config.layout);
             }
-            has_new_leader
         });
-        if has_new_leader == Some(true) {
-            self.route_parked(partition);
-        }
     }
 
     /// Transfers this node's leaderships if it is not fit to lead.

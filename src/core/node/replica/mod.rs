@@ -488,11 +488,6 @@ impl Replica {
         self.apply_delay.parks_read(context.ticks, applied)
     }
 
-    /// See [`ApplyDelay::take_parked_reads`].
-    pub(super) fn take_parked_reads(&mut self) -> bool {
-        self.apply_delay.take_parked_reads()
-    }
-
     /// Serves reads, writes new entries to the Raft log, passes committed ones to the applier, and returns the Raft messages to send.
     pub(super) fn flush(
         &mut self,
@@ -616,13 +611,8 @@ impl Replica {
         usize::try_from(bytes).unwrap_or(0) + self.rounds.evaluating_bytes(context.ticks)
     }
 
-    /// The writer has applied log entries. Returns the requests whose entries were replaced in the log: they had no
-    /// effect.
-    pub(super) fn on_applied(
-        &mut self,
-        mut applied: Applied,
-        step: &mut StepContext<'_>,
-    ) -> Vec<Ticket> {
+    /// The writer has applied log entries.
+    pub(super) fn on_applied(&mut self, mut applied: Applied, step: &mut StepContext<'_>) {
         // The clock follows what is applied, so that the next leader assigns no earlier timestamps.
         step.services
             .see_timestamp(step.clocks, applied.state.closed_timestamp);
@@ -644,10 +634,9 @@ impl Replica {
         let since = self.revealing_since.unwrap_or(step.clocks.time);
         self.revealing_since = applied.state.staging.is_revealing().then_some(since);
 
-        let mut replaced = Vec::new();
         for (position, reply) in std::mem::take(&mut applied.replies) {
-            let writes = self.proposed.on_applied(position, &reply);
-            replaced.extend(writes.replaced);
+            let requests = &mut step.services.requests;
+            let writes = self.proposed.on_applied(position, &reply, requests);
             for (ticket, result) in writes.done {
                 if let Ok(written) = result {
                     step.close_soon(self.partition.keyspace, written.timestamp);
@@ -685,7 +674,12 @@ impl Replica {
             self.applied = applied;
         }
         self.advance(step);
-        replaced
+
+        if self.apply_delay.take_parked_reads() {
+            step.services
+                .requests
+                .unpark_for(self.partition, &step.context.config.layout);
+        }
     }
 
     /// Does what the applied state and the time allow.

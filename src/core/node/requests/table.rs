@@ -171,11 +171,17 @@ impl Requests {
         self.parked.push(ticket);
     }
 
-    /// Has parked requests routed again before the step ends.
-    pub(crate) fn unpark(&mut self, is_wanted: impl Fn(&Pending) -> bool) {
-        let is_wanted =
-            |ticket: &mut Ticket| self.table.get(ticket).is_some_and(|it| is_wanted(&it.0));
+    /// Has the parked requests for a partition routed again before the step ends.
+    pub(crate) fn unpark_for(&mut self, partition: PartitionId, layout: &Layout) {
+        let is_wanted = |ticket: &mut Ticket| {
+            let entry = self.table.get(ticket);
+            entry.is_some_and(|(it, _)| layout.partition_of(&it.request) == partition)
+        };
         self.returned.extend(self.parked.extract_if(.., is_wanted));
+    }
+
+    pub(crate) fn unpark_all(&mut self) {
+        self.returned.append(&mut self.parked);
     }
 
     /// Has a request routed before the step ends.

@@ -87,7 +87,7 @@ impl Node {
     }
 
     /// Validates a new request and routes it.
-    pub(super) fn on_request(&mut self, clocks: ClockReading, pending: Pending) {
+    fn on_request(&mut self, clocks: ClockReading, pending: Pending) {
         if let Err(refusal) = self.validate(clocks, &pending) {
             return pending.reply(Outcome::Refused(refusal), &mut self.services.outputs);
         }
@@ -505,13 +505,6 @@ impl Node {
         }
     }
 
-    /// Routes the requests that wait for this partition's leader.
-    pub(super) fn route_parked(&mut self, partition: PartitionId) {
-        let layout = &self.context.config.layout;
-        let waits = |pending: &Pending| layout.partition_of(&pending.request) == partition;
-        self.services.requests.unpark(waits);
-    }
-
     /// Gives up the requests whose deadline has passed, and routes those again for which no leader was known.
     pub(super) fn retry(&mut self, clocks: ClockReading) {
         self.retried_at = clocks.time;
@@ -529,7 +522,7 @@ impl Node {
             }
         }
 
-        requests.unpark(|_| true);
+        requests.unpark_all();
         self.route_returned(clocks);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use sterna_consensus::{LogIndex, Position, Raft, Term};
 
 use crate::Time;
-use crate::node::requests::{Effect, Ticket};
+use crate::node::requests::{Effect, Requests, Ticket};
 use crate::node::services::StepContext;
 use crate::node::status::EntryTimes;
 use crate::state::{Denied, Reply, Written};
@@ -24,14 +24,12 @@ struct Proposed {
     times: EntryTimes,
 }
 
-/// Writes whose log index is applied.
+/// The writes of an applied log entry.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedWrites {
     pub(crate) done: Vec<(Ticket, Result<Written, Denied>)>,
     /// The times of the entry of `done`.
     pub(crate) times: Option<EntryTimes>,
-    /// Writes whose entries were replaced in the log, so that they had no effect.
-    pub(crate) replaced: Vec<Ticket>,
 }
 
 impl ProposedWrites {
@@ -64,32 +62,33 @@ impl ProposedWrites {
         }
     }
 
-    /// Takes the writes that an applied log entry has completed or replaced.
-    pub(crate) fn on_applied(&mut self, position: Position, reply: &Reply) -> AppliedWrites {
+    /// Takes the writes that an applied log entry has completed.
+    ///
+    /// It also decides about other entries: one at this index or before it has been replaced, and none of an earlier term can follow it.
+    /// Their writes have had no effect and never will, so they are routed again.
+    pub(crate) fn on_applied(
+        &mut self,
+        position: Position,
+        reply: &Reply,
+        requests: &mut Requests,
+    ) -> AppliedWrites {
         let mut applied = AppliedWrites::default();
 
-        // No entry of an earlier term can follow this one.
         let is_decided = |&(index, term): &_| index <= position.index || term < position.term;
         let decided = self.proposed.extract_if(.., |key, _| is_decided(key));
 
         for ((index, term), entry) in decided {
             let Proposed { writes, times } = entry;
-            match reply {
-                Reply::Written(results) if position == (Position { term, index }) => {
-                    assert_eq!(writes.len(), results.len(), "each write has a result");
-                    let results = writes.into_iter().zip(results);
-                    let done = results.filter_map(|(ticket, result)| Some((ticket?, *result)));
-                    applied.done.extend(done);
-                    applied.times = Some(times);
-                }
-                // Another entry was committed at this index.
-                Reply::Written(_)
-                | Reply::Merged { .. }
-                | Reply::Ignored
-                | Reply::Repaired { .. }
-                | Reply::Scanned { .. }
-                | Reply::AllKeysChanged(_)
-                | Reply::Done => applied.replaced.extend(writes.into_iter().flatten()),
+            if let Reply::Written(results) = reply
+                && position == (Position { term, index })
+            {
+                assert_eq!(writes.len(), results.len(), "each write has a result");
+                let results = writes.into_iter().zip(results);
+                let done = results.filter_map(|(ticket, result)| Some((ticket?, *result)));
+                applied.done.extend(done);
+                applied.times = Some(times);
+            } else {
+                requests.route_again(writes.into_iter().flatten());
             }
         }
         applied
