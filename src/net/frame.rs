@@ -263,7 +263,7 @@ fn to_usize(length: u32) -> usize {
 mod tests {
     use sterna_core::Outcome;
     use sterna_core::evaluation::{Reply, TaskOutcome};
-    use sterna_core::node::Answer;
+    use sterna_core::node::{Answer, SnapshotChunk};
 
     use crate::tests::harness::{large, small};
 
@@ -388,16 +388,16 @@ mod tests {
     #[test]
     fn empty_items_are_no_bomb() {
         let items = vec![(0, Bytes::new(), Bytes::new()); 5 << 20];
-        let Message::Snapshot { partition, .. } = large(1, Vec::new()) else {
+        let Message::Snapshot(SnapshotChunk { partition, .. }) = large(1, Vec::new()) else {
             panic!();
         };
-        let message = Message::Snapshot {
+        let message = Message::Snapshot(SnapshotChunk {
             partition,
             chunk: 1,
             applied: 0,
             items,
             end: None,
-        };
+        });
         let payload = codec::encode(MESSAGE_VERSION, &message);
         let (error, spent) = refused(&payload);
         assert!(

@@ -39,9 +39,9 @@ pub use store::*;
 pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 
 use cluster::{GroupTuning, LeaderHints};
-use context::{Context, Neighbour};
+use context::Context;
 use protocol::Outbox;
-use replica::{Leading, Replica, SnapshotChunk};
+use replica::{Leading, Replica};
 use requests::{Pending, ReplyTo};
 use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
 use status::Handicaps;
@@ -559,29 +559,7 @@ impl Node {
             neighbour.heard_at = clocks.time;
         }
         match message {
-            Message::Hello {
-                disk,
-                epoch,
-                uninitialized,
-                initialized,
-                leaderless,
-                may_lead,
-                wall,
-            } => {
-                let neighbour = Neighbour {
-                    disk,
-                    epoch,
-                    uninitialized,
-                    initialized,
-                    leaderless,
-                    may_lead,
-                    stable_since: clocks.time,
-                    heard_at: clocks.time,
-                    deaf_at: None,
-                    report: None,
-                };
-                self.on_hello(clocks, from, neighbour, wall);
-            }
+            Message::Hello(hello) => self.on_hello(clocks, from, hello),
             Message::Consensus(ConsensusMessages { clock, messages }) => {
                 let layout = &self.context.config.layout;
                 if !self.context.clock.admits(clocks.time, from, clock, layout) {
@@ -654,22 +632,9 @@ impl Node {
                 });
             }
             Message::LogPositions(positions) => self.on_positions(clocks.time, from, positions),
-            Message::Snapshot {
-                partition,
-                chunk,
-                applied,
-                items,
-                end,
-            } => {
-                let chunk = SnapshotChunk {
-                    from,
-                    chunk,
-                    applied,
-                    items,
-                    end,
-                };
-                self.with_replica(partition, clocks, |replica, step| {
-                    replica.on_snapshot(chunk, step);
+            Message::Snapshot(chunk) => {
+                self.with_replica(chunk.partition, clocks, |replica, step| {
+                    replica.on_snapshot(from, chunk, step);
                 });
             }
             Message::Tracking(message) => {

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use quinn::AsyncUdpSocket;
-use sterna_core::node::{Answer, Message};
+use sterna_core::node::{Answer, Message, SnapshotChunk};
 use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::membership::Verdict;
 use sterna_placement::{LinkShape, membership};
@@ -363,7 +363,7 @@ pub(crate) fn small_id(message: &Message) -> u64 {
 }
 
 pub(crate) fn large(id: u32, value: Vec<u8>) -> Message {
-    Message::Snapshot {
+    Message::Snapshot(SnapshotChunk {
         partition: PartitionId {
             keyspace: KeyspaceId(7),
             index: 3,
@@ -372,7 +372,7 @@ pub(crate) fn large(id: u32, value: Vec<u8>) -> Message {
         applied: 0,
         items: vec![(0, Bytes::from_static(b"name"), Bytes::from(value))],
         end: None,
-    }
+    })
 }
 
 /// Bytes that do not compress.

@@ -11,7 +11,7 @@ use crate::evaluation::CommandBatch;
 use crate::node::cluster::{
     DiskDelay, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of, replica_id,
 };
-use crate::node::protocol::{ClockReading, DiskSpace, NodeReport, ProcessId};
+use crate::node::protocol::{ClockReading, DiskSpace, Hello, NodeReport, ProcessId};
 use crate::node::timing::{FAR_NODE_TIMEOUT, NODE_TIMEOUT, UNHEARD_LIFE};
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
@@ -113,14 +113,8 @@ fn share(bytes: u64, partition: PartitionId, undivided: u16) -> u64 {
 /// Another node in the same region, or in any region if the cluster has a strong keyspace.
 #[derive(Debug)]
 pub(crate) struct Neighbour {
-    pub(super) disk: DiskId,
-    pub(super) epoch: u64,
-    pub(super) uninitialized: BTreeSet<PartitionId>,
-    /// For partitions that are uninitialized here: whether that node has them.
-    pub(super) initialized: BTreeMap<PartitionId, bool>,
-    pub(super) leaderless: BTreeSet<PartitionId>,
-    /// Its disk is neither full nor slow, and it is not about to stop.
-    pub(super) may_lead: bool,
+    /// Its last greeting. It may lead if its disk is neither full nor slow, and it is not about to stop.
+    pub(super) hello: Hello,
     /// Since when it has been up and fit to lead.
     pub(super) stable_since: Time,
     pub(super) heard_at: Time,
@@ -226,7 +220,7 @@ impl Context {
     /// The replica id of this node or of a neighbour, on its current disk.
     pub(super) fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         let own = (node == self.config.layout.me).then_some(self.config.disk);
-        let disk = own.or_else(|| Some(self.neighbours.get(&node)?.disk))?;
+        let disk = own.or_else(|| Some(self.neighbours.get(&node)?.hello.disk))?;
         Some(replica_id(node, disk))
     }
 

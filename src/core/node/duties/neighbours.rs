@@ -9,13 +9,13 @@ use super::observe::ISOLATED_TICKS;
 use crate::node::Node;
 use crate::node::cluster::{DiskReading, replica_id};
 use crate::node::context::{Neighbour, NodeConfig};
-use crate::node::protocol::{ClockReading, Message, NodeReport, Output, Report};
+use crate::node::protocol::{ClockReading, Hello, Message, NodeReport, Output, Report};
 use crate::node::replica::Replica;
 use crate::node::requests::Doubt;
 use crate::node::services::StepContext;
 use crate::node::timing::{GREETING_LIFE, NODE_TIMEOUT, STEP_GAP_MAX};
 use crate::replicate::RegionMessage;
-use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{Feature, KeyspaceKind, NodeId, PartitionId, RegionId, Time};
 
 impl Node {
     /// Greets the nodes of this region, and perhaps those of the others.
@@ -163,13 +163,13 @@ impl Node {
                 .is_some_and(Replica::is_uninitialized);
         }
         let neighbour = self.context.neighbours.get(&node);
-        neighbour.is_some_and(|it| it.uninitialized.contains(&partition))
+        neighbour.is_some_and(|it| it.hello.uninitialized.contains(&partition))
     }
 
     fn hello(&self, now: Time, to: NodeId) -> Message {
         let config = &self.context.config;
         let receiver = self.context.neighbours.get(&to).into_iter();
-        let wanted = receiver.flat_map(|neighbour| &neighbour.uninitialized);
+        let wanted = receiver.flat_map(|neighbour| &neighbour.hello.uninitialized);
         // Without an answer, the receiver waits. That is right for a partition whose data was lost here.
         let is_initialized = |partition: &PartitionId| {
             let replica = self.replicas.get(partition);
@@ -189,7 +189,7 @@ impl Node {
             let listed = self.replicas.values().filter(|replica| is_listed(replica));
             listed.map(Replica::partition).filter(is_shared).collect()
         };
-        Message::Hello {
+        Message::Hello(Hello {
             disk: config.disk,
             epoch: config.layout.epoch,
             uninitialized: partitions(Replica::is_uninitialized),
@@ -197,7 +197,7 @@ impl Node {
             leaderless: partitions(Replica::cannot_serve),
             may_lead: self.context.may_lead() && !self.replicas.values().any(Replica::lacks_state),
             wall: self.context.clock.node(now, config.layout.me),
-        }
+        })
     }
 
     /// Tells the neighbours what this node leads.
@@ -246,26 +246,30 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_hello(
-        &mut self,
-        clocks: ClockReading,
-        from: NodeId,
-        mut neighbour: Neighbour,
-        wall: Wall,
-    ) {
+    pub(crate) fn on_hello(&mut self, clocks: ClockReading, from: NodeId, hello: Hello) {
         let layout = &self.context.config.layout;
         if !layout.greets(from) {
             return;
         }
         if layout.is_near(from) {
-            self.context.clock.on_node(clocks.time, from, wall, layout);
+            self.context
+                .clock
+                .on_node(clocks.time, from, hello.wall, layout);
         }
+
+        let mut neighbour = Neighbour {
+            hello,
+            stable_since: clocks.time,
+            heard_at: clocks.time,
+            deaf_at: None,
+            report: None,
+        };
         if let Some(known) = self.context.neighbours.get_mut(&from)
-            && known.disk == neighbour.disk
+            && known.hello.disk == neighbour.hello.disk
         {
             neighbour.report = known.report.take();
             neighbour.deaf_at = known.deaf_at;
-            if known.may_lead {
+            if known.hello.may_lead {
                 neighbour.stable_since = known.stable_since;
             }
         }
@@ -303,7 +307,7 @@ impl Node {
 
     pub(crate) fn on_disconnected(&mut self, clocks: ClockReading, peer: NodeId) {
         if let Some(neighbour) = self.context.neighbours.remove(&peer) {
-            let id = replica_id(peer, neighbour.disk);
+            let id = replica_id(peer, neighbour.hello.disk);
             self.dirty.extend(self.replicas.keys());
             for replica in self.replicas.values_mut() {
                 replica.on_disconnected(id);

@@ -266,7 +266,7 @@ impl Node {
                 .filter(|node| !self.is_empty_on(**node, partition)),
         );
         let is_leaderless = |node: &NodeId| match self.context.neighbours.get(node) {
-            Some(neighbour) => neighbour.leaderless.contains(&partition),
+            Some(neighbour) => neighbour.hello.leaderless.contains(&partition),
             None => self
                 .replicas
                 .get(&partition)

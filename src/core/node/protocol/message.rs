@@ -23,23 +23,7 @@ use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall}
 pub enum Message {
     /// Sent periodically to the nodes of the same region. While the cluster has a strong keyspace, it also goes to all others, and
     /// names only strong partitions there.
-    Hello {
-        /// The sender's disk.
-        disk: DiskId,
-        /// The number of the layout that the sender uses.
-        epoch: u64,
-        /// Partitions of which the sender's disk has nothing yet.
-        uninitialized: BTreeSet<PartitionId>,
-        /// For each partition that is uninitialized on the receiver: whether the sender has it. Missing if the sender had it,
-        /// and has lost it.
-        initialized: BTreeMap<PartitionId, bool>,
-        /// Partitions for which the sender knows no leader that can serve clients.
-        leaderless: BTreeSet<PartitionId>,
-        /// Whether the sender may be given leaderships.
-        may_lead: bool,
-        /// The sender's wall clock.
-        wall: Wall,
-    },
+    Hello(Hello),
     /// Messages of consensus, for several partitions.
     Consensus(ConsensusMessages),
     /// From the leader of a partition to the leader in another region.
@@ -92,18 +76,7 @@ pub enum Message {
         chunk: u32,
     },
     /// A chunk of a snapshot.
-    Snapshot {
-        /// The partition.
-        partition: PartitionId,
-        /// The number of this chunk, from 0.
-        chunk: u32,
-        /// The last log entry that the snapshot contains. It identifies the snapshot: chunks of two must not be mixed.
-        applied: u64,
-        /// Stored values.
-        items: Vec<SnapshotItem>,
-        /// With the last chunk: where the log continues.
-        end: Option<LogStart>,
-    },
+    Snapshot(SnapshotChunk),
     /// A client has published a message. Since cluster version 4.
     Published(Publication),
     /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet. Since cluster version 4.
@@ -161,6 +134,41 @@ pub enum Message {
     Colocate,
     /// What the sender knows of the clients of its forwarded requests, by their numbers. Since cluster version 11.
     ClientStatuses(BTreeMap<u64, ClientStatus>),
+}
+
+/// What a node tells its neighbours about itself.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Hello {
+    /// The sender's disk.
+    pub disk: DiskId,
+    /// The number of the layout that the sender uses.
+    pub epoch: u64,
+    /// Partitions of which the sender's disk has nothing yet.
+    pub uninitialized: BTreeSet<PartitionId>,
+    /// For each partition that is uninitialized on the receiver: whether the sender has it. Missing if the sender had it,
+    /// and has lost it.
+    pub initialized: BTreeMap<PartitionId, bool>,
+    /// Partitions for which the sender knows no leader that can serve clients.
+    pub leaderless: BTreeSet<PartitionId>,
+    /// Whether the sender may be given leaderships.
+    pub may_lead: bool,
+    /// The sender's wall clock.
+    pub wall: Wall,
+}
+
+/// A part of the snapshot of a partition.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SnapshotChunk {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The number of this chunk, from 0.
+    pub chunk: u32,
+    /// The last log entry that the snapshot contains. It identifies the snapshot: chunks of two must not be mixed.
+    pub applied: u64,
+    /// Stored values.
+    pub items: Vec<SnapshotItem>,
+    /// With the last chunk: where the log continues.
+    pub end: Option<LogStart>,
 }
 
 impl Message {

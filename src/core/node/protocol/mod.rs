@@ -13,8 +13,8 @@ pub use client_status::ClientStatus;
 pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Attempt, Fence, Fenced, ProcessId};
 pub use message::{
-    Answer, ConsensusMessages, Forward, Inquiry, InquiryBody, LogPosition, Message, NodeReport,
-    ReadClaim, VersionReport,
+    Answer, ConsensusMessages, Forward, Hello, Inquiry, InquiryBody, LogPosition, Message,
+    NodeReport, ReadClaim, SnapshotChunk, VersionReport,
 };
 pub use parcel::{Parcel, Publication, Topic, TopicKind};
 

@@ -43,7 +43,7 @@ use log::retention::SizeEstimate;
 use proposed::{ProposedWrites, Rounds};
 use queries::{Queries, QueryPurpose};
 use readiness::Readiness;
-pub(super) use snapshot::fetch::SnapshotChunk;
+
 use snapshot::fetch::SnapshotFetch;
 use snapshot::send::SnapshotSends;
 
@@ -366,7 +366,7 @@ impl Replica {
         let Some(neighbour) = step.context.neighbours.get(&from) else {
             return;
         };
-        let sender = replica_id(from, neighbour.disk);
+        let sender = replica_id(from, neighbour.hello.disk);
         if self.is_foreign(sender, &message) {
             self.on_foreign_message(&message, step.clocks.time);
             return;
@@ -557,7 +557,7 @@ impl Replica {
         // A message for a replica on a replaced disk must not reach its successor on the same node.
         let is_current = |node, to| {
             let neighbour = step.context.neighbours.get(&node);
-            neighbour.is_some_and(|neighbour| replica_id(node, neighbour.disk) == to)
+            neighbour.is_some_and(|neighbour| replica_id(node, neighbour.hello.disk) == to)
         };
         let messages = ready.messages.into_iter();
         messages

@@ -107,6 +107,6 @@ impl Replica {
     /// Whether another node, which leads, has the data of its region. `None` if there is no such node.
     pub(super) fn leader_serves(&self, context: &Context) -> Option<bool> {
         let leader = context.neighbours.get(&self.leader()?)?;
-        Some(!leader.leaderless.contains(&self.partition))
+        Some(!leader.hello.leaderless.contains(&self.partition))
     }
 }

@@ -372,7 +372,8 @@ impl Node {
         let has_leader = |node: &NodeId| {
             let neighbour = self.context.neighbours.get(node);
             self.context.is_reachable(*node, clocks.time)
-                && neighbour.is_some_and(|neighbour| !neighbour.leaderless.contains(&partition))
+                && neighbour
+                    .is_some_and(|neighbour| !neighbour.hello.leaderless.contains(&partition))
         };
         layout.members(partition).iter().copied().find(has_leader)
     }

@@ -26,7 +26,7 @@ impl Replica {
             return false;
         }
         let has_partition =
-            |neighbour: &Neighbour| neighbour.initialized.get(&self.partition).copied();
+            |neighbour: &Neighbour| neighbour.hello.initialized.get(&self.partition).copied();
         let mut neighbours = step.context.neighbours.values();
         if neighbours.any(|neighbour| has_partition(neighbour) == Some(true)) {
             self.start_raft(Saved::default(), step);
@@ -49,13 +49,13 @@ impl Replica {
                 && layout.is_strong(self.partition.keyspace)
                 && !replicas.contains(&node);
             // A node with another layout may create the group with other members.
-            if neighbour.epoch != layout.epoch
+            if neighbour.hello.epoch != layout.epoch
                 || has_partition(neighbour) != Some(false) && !is_overruled
             {
                 return false;
             }
             if replicas.contains(&node) {
-                voters.push(replica_id(node, neighbour.disk));
+                voters.push(replica_id(node, neighbour.hello.disk));
             }
         }
         voters.sort_unstable();
@@ -81,7 +81,7 @@ impl Replica {
         let layout = &context.config.layout;
         let answer = |node| {
             let neighbour = context.neighbours.get(&node)?;
-            Some(neighbour.initialized.get(&self.partition).copied())
+            Some(neighbour.hello.initialized.get(&self.partition).copied())
         };
         let answers: Option<Vec<_>> = layout.peers(self.partition.keyspace).map(answer).collect();
         let is_lost_here = context.config.lost.contains(&self.partition);

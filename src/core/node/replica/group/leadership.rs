@@ -37,7 +37,7 @@ impl Replica {
         let mut followers = self.raft.iter().flat_map(Raft::followers);
         followers.any(|(id, _)| {
             let neighbour = context.neighbours.get(&node_of(id));
-            neighbour.is_some_and(|neighbour| neighbour.may_lead)
+            neighbour.is_some_and(|neighbour| neighbour.hello.may_lead)
         })
     }
 
@@ -139,11 +139,12 @@ impl Replica {
     /// The replica on another node, if it could take over now.
     fn fit_to_lead(&self, node: NodeId, now: Time, context: &Context) -> Option<ReplicaId> {
         let neighbour = context.neighbours.get(&node)?;
-        let id = replica_id(node, neighbour.disk);
+        let id = replica_id(node, neighbour.hello.disk);
         let is_voter = self.raft.as_ref()?.membership().voters.contains(&id);
         // The node may have lost its leadership because it hangs. Then it has not answered this leader.
-        let is_fit =
-            neighbour.may_lead && context.is_alive(node, now) && self.has_caught_up(id, context);
+        let is_fit = neighbour.hello.may_lead
+            && context.is_alive(node, now)
+            && self.has_caught_up(id, context);
         (is_voter && is_fit).then_some(id)
     }
 }

@@ -37,7 +37,7 @@ impl Leading<'_> {
         let cluster_version = layout.cluster_version.min(CLUSTER_VERSION);
         let has_stored = |node| {
             let neighbour = context.neighbours.get(&node);
-            neighbour.is_some_and(|neighbour| neighbour.epoch >= layout.epoch)
+            neighbour.is_some_and(|neighbour| neighbour.hello.epoch >= layout.epoch)
         };
         let keyspace = self.partition.keyspace;
         let own = self.applied.state.cluster_version;

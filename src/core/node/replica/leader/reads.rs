@@ -44,7 +44,7 @@ pub(super) fn confirm_by_sender(
         return None;
     }
 
-    let disk = step.context.neighbours.get(&sender)?.disk;
+    let disk = step.context.neighbours.get(&sender)?.hello.disk;
     let (read, leadership) = raft.read_for(replica_id(sender, disk))?;
     let clock = step.timestamp();
     Some((read, ReadClaim { leadership, clock }))

@@ -35,7 +35,7 @@ impl Leading<'_> {
         let knows_layout = |replica: &ReplicaId| {
             let node = node_of(*replica);
             let neighbour = context.neighbours.get(&node);
-            node == layout.me || neighbour.is_some_and(|known| known.epoch >= layout.epoch)
+            node == layout.me || neighbour.is_some_and(|known| known.hello.epoch >= layout.epoch)
         };
         state.last_applied.term == self.raft.term()
             && !is_moving(self.raft, self.partition, layout)

@@ -3,6 +3,7 @@
 
 use sterna_consensus::{LogIndex, LogStart};
 
+use crate::node::protocol::SnapshotChunk;
 use crate::node::replica::catch_up::{STUCK_AFTER, seconds_left};
 use crate::node::status::{CatchUpStage, CatchUpView};
 use crate::node::store::SnapshotItem;
@@ -50,17 +51,6 @@ enum Step {
     Writing,
     /// The last chunk has arrived, and the whole snapshot is being synced.
     Complete,
-}
-
-/// A chunk of a snapshot that has arrived.
-pub(crate) struct SnapshotChunk {
-    pub(crate) from: NodeId,
-    pub(crate) chunk: u32,
-    /// The last log entry in the snapshot.
-    pub(crate) applied: LogIndex,
-    pub(crate) items: Vec<SnapshotItem>,
-    /// Where the log begins after the last chunk.
-    pub(crate) end: Option<LogStart>,
 }
 
 impl SnapshotChunk {

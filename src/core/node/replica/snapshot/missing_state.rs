@@ -101,7 +101,7 @@ impl Replica {
 
     fn is_empty_on(&self, node: NodeId, context: &Context) -> bool {
         let neighbour = context.neighbours.get(&node);
-        neighbour.is_some_and(|it| it.uninitialized.contains(&self.partition))
+        neighbour.is_some_and(|it| it.hello.uninitialized.contains(&self.partition))
     }
 
     /// If no member has a state, and the operator has decided to start empty, deletes this replica with its term and its vote. The node
@@ -146,7 +146,7 @@ impl Replica {
         // The last leader may have handed over because its disk is full. But even that one is better than none.
         let may_lead = |id: &ReplicaId| {
             let neighbour = context.neighbours.get(&node_of(*id));
-            neighbour.is_some_and(|it| it.may_lead)
+            neighbour.is_some_and(|it| it.hello.may_lead)
         };
         let successor = fit.max_by_key(may_lead);
 

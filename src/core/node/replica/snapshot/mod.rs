@@ -8,7 +8,7 @@ use sterna_consensus::LogStart;
 
 use crate::node::cluster::{GroupTuning, METADATA};
 use crate::node::context::Context;
-use crate::node::protocol::{Message, Output, Report};
+use crate::node::protocol::{Message, Output, Report, SnapshotChunk};
 use crate::node::services::StepContext;
 use crate::node::status::RestartCause;
 use crate::node::store::{SnapshotItem, StoreOp};
@@ -16,7 +16,7 @@ use crate::{Duration, NodeId, Time};
 
 use super::Replica;
 use super::log::disk_order::AfterSync;
-use fetch::{SnapshotChunk, SnapshotFetch};
+use fetch::SnapshotFetch;
 
 /// The most chunks that a node requests from other regions at the same time. More would be late on a slow link.
 const FAR_CHUNKS_MAX: usize = 2;
@@ -162,13 +162,18 @@ impl Replica {
     }
 
     /// Installs a chunk.
-    pub(crate) fn on_snapshot(&mut self, chunk: SnapshotChunk, step: &mut StepContext<'_>) {
+    pub(crate) fn on_snapshot(
+        &mut self,
+        from: NodeId,
+        chunk: SnapshotChunk,
+        step: &mut StepContext<'_>,
+    ) {
         let log_start = self.log_start();
         let lacks_state = self.lacks_state();
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
-        if !fetch.awaits(chunk.from, chunk.chunk) {
+        if !fetch.awaits(from, chunk.chunk) {
             return;
         }
 
@@ -181,7 +186,7 @@ impl Replica {
         }
         fetch.accept(step.clocks.time, &chunk);
 
-        if !step.layout().is_near(chunk.from) {
+        if !step.layout().is_near(from) {
             step.services.far_chunks = step.services.far_chunks.saturating_sub(1);
         }
         let rate = step.layout().limits.copy_bytes_per_second;

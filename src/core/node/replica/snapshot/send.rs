@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::LogStart;
 
-use crate::node::protocol::{DiskSpace, LogPosition, Message};
+use crate::node::protocol::{DiskSpace, LogPosition, Message, SnapshotChunk};
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
@@ -130,13 +130,13 @@ impl Replica {
             return;
         };
 
-        let message = Message::Snapshot {
+        let message = Message::Snapshot(SnapshotChunk {
             partition: self.partition,
             chunk,
             applied: read.applied,
             items: read.items,
             end: read.rest.is_none().then(|| start.clone()),
-        };
+        });
         step.send(to, message.clone());
 
         if chunk == 0 && read.rest.is_some() {
