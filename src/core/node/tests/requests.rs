@@ -1,6 +1,7 @@
 //! Forwarded requests.
 
 use super::*;
+use crate::node::requests::{Effect, Reason, RequestStage, SEND_AGAIN, Ticket};
 use crate::request::Refusal;
 use crate::state::Condition;
 
@@ -172,4 +173,115 @@ fn a_session_whose_region_is_lost_gets_not_yet() {
     let request = cluster.request_in_session(A, get("k"), session);
     cluster.advance(4 * SECOND);
     assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::NotYet));
+}
+
+/// A write of a client, whose timeout has passed.
+fn late_write(id: u64) -> Pending {
+    let operation = Operation::Write(Box::new(put("k", "v")));
+    let request = Request::new(PARTITION.keyspace, operation, Consistency::Regional);
+    Pending::new(
+        ReplyTo::Client(RequestId(id)),
+        request,
+        Time(0)..Time(1),
+        US,
+    )
+}
+
+#[test]
+fn the_stage_alone_decides_what_a_late_request_is_told() {
+    let mut cluster = Cluster::new(&[A]);
+    let now = present(cluster.now, 0).time;
+    let node = &mut cluster.machine(A).node;
+    let failed = |cause| Some(Outcome::Unavailable(cause));
+
+    for (stage, wanted) in [
+        (RequestStage::Unsent, failed(Unavailable::NoLeader)),
+        (
+            RequestStage::Queued(Reason::Turn),
+            failed(Unavailable::NoLeader),
+        ),
+        (
+            RequestStage::Queued(Reason::Successor),
+            failed(Unavailable::NoLeader),
+        ),
+        (
+            RequestStage::Queued(Reason::Job),
+            failed(Unavailable::Overloaded),
+        ),
+        (RequestStage::Queued(Reason::Regions), Some(Outcome::NotYet)),
+        (RequestStage::Queued(Reason::Reveal), Some(Outcome::NotYet)),
+        (RequestStage::Queued(Reason::Element), Some(SEND_AGAIN)),
+        (
+            RequestStage::Proposed(PARTITION, Some(9)),
+            Some(Outcome::Unknown),
+        ),
+        (
+            RequestStage::Proposed(PARTITION, None),
+            Some(Outcome::Unknown),
+        ),
+        (RequestStage::Queued(Reason::Thread), None),
+    ] {
+        let name = format!("{stage:?}");
+        let requests = &mut node.services.requests;
+        let ticket = requests.insert(late_write(1), stage);
+
+        let mut outputs = Vec::new();
+        requests.expire(now, &node.context, |_, _| true, &mut outputs);
+
+        let found = outputs.pop().map(|output| {
+            let Output::Reply(_, outcome) = output else {
+                panic!("{name}: {output:?}");
+            };
+            outcome
+        });
+        assert_eq!(requests.contains(ticket), wanted.is_none(), "{name}");
+        assert_eq!(found, wanted, "{name}");
+    }
+}
+
+#[test]
+fn the_invariant_notices_a_request_in_no_queue_in_two_or_at_the_wrong_stage() {
+    let mut cluster = Cluster::new(&[A]);
+    let requests = &mut cluster.machine(A).node.services.requests;
+    let ticket = requests.queue(late_write(1), Reason::Turn);
+    let holds = |queued: &[(Ticket, Effect)]| {
+        let check = std::panic::AssertUnwindSafe(|| requests.assert_homes(queued.to_vec()));
+        std::panic::catch_unwind(check).is_ok()
+    };
+
+    assert!(holds(&[(ticket, Effect::None)]));
+    assert!(!holds(&[]));
+    assert!(!holds(&[(ticket, Effect::None); 2]));
+    assert!(!holds(&[(ticket, Effect::Possible)]));
+}
+
+#[test]
+fn a_former_leader_gives_its_unserved_requests_back_at_once() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    cluster.cut(A, &[B, C]);
+    cluster.timeout = 5 * SECOND;
+    let read = cluster.request(A, get("k"));
+
+    let is_queued = |it: &RequestStage| matches!(it, RequestStage::Queued(_));
+    while cluster.machine(A).node.leads(PARTITION) {
+        assert!(
+            cluster
+                .machine(A)
+                .node
+                .services
+                .requests
+                .stages()
+                .all(is_queued)
+        );
+        cluster.advance(100 * MILLISECOND);
+    }
+
+    let node = &cluster.machine(A).node;
+    let stages = Vec::from_iter(node.services.requests.stages());
+    assert!(matches!(stages[..], [RequestStage::Unsent]), "{stages:?}");
+
+    cluster.advance(10 * SECOND);
+    let failed = Outcome::Unavailable(Unavailable::NoLeader);
+    assert_eq!(cluster.outcome(read), Some(failed));
 }
