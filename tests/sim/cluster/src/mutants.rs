@@ -11,9 +11,9 @@ pub(crate) const MUTANTS: Mutants = Mutants {
 const RULES: &[Rule] = &[
     rule(
         "a write is answered by its own log entry",
-        "node/replica/leader/writes.rs",
-        "if position == (Position { term, index }) => {",
-        "if position.index == index => {",
+        "node/replica/proposed/writes.rs",
+        "position == (Position { term, index })",
+        "position.index == index",
     ),
     rule(
         "log entries are deleted when the records that they have changed are synced",
@@ -24,8 +24,8 @@ const RULES: &[Rule] = &[
     rule(
         "a write that may have happened is not repeated",
         "node/routing/doubts.rs",
-        "} else if pending.may_have_effect(&self.context.config) {",
-        "} else if false {",
+        "Effect::Possible | Effect::Blocked => self",
+        "Effect::Possible => self.services.requests.route_again([ticket]), _ => self",
     ),
     rule(
         "a read waits until its log entry is applied",
@@ -83,8 +83,8 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a region leaves only when the others have its changes",
-        "node/replica/group/members.rs",
-        "!self.has_writes() && replicator.has_handed_over(state)",
+        "node/replica/leader/settling.rs",
+        "!self.has_writes(step) && replicator.has_handed_over(state)",
         "true",
     ),
     rule(
@@ -95,21 +95,21 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a batch of tasks is answered by its own log entry",
-        "node/replica/leader/evaluation/mod.rs",
+        "node/replica/proposed/rounds.rs",
         "running.position) != Some(position) {",
         "running.position).is_none() {",
     ),
     rule(
         "a batch without effects is answered when a majority has confirmed its leader",
-        "node/replica/leader/evaluation/mod.rs",
+        "node/replica/leader/evaluation/round.rs",
         "ReadState::Waiting if !first.tasks.is_empty() => return,",
         "ReadState::Waiting if false => return,",
     ),
     rule(
         "a batch begins when the evaluator can know the whole log",
-        "node/replica/leader/evaluation/mod.rs",
+        "node/replica/leader/evaluation/round.rs",
         "let is_current = store_has_log || cache_has_log;",
-        "let is_current = store_has_log || cache_has_log || raft.last().term == raft.term();",
+        "let is_current = store_has_log || cache_has_log || self.raft.last().term == self.raft.term();",
     ),
     rule(
         "the evaluator reads again what other regions have changed",
@@ -119,9 +119,9 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a batch whose effects are proposed may take effect after its deadline",
-        "node/replica/leader/evaluation/mod.rs",
-        "late.reply_unknown(outputs);",
-        "late.fail(Unavailable::NoLeader, outputs);",
+        "node/requests/stage.rs",
+        "(Effect::Possible, _) => Outcome::Unknown,",
+        "(_, Self::Proposed(..)) => unserved, (Effect::Possible, _) => Outcome::Unknown,",
     ),
     rule(
         "replies: a node raises its generation when it gives an attempt up",
@@ -132,26 +132,26 @@ const RULES: &[Rule] = &[
     rule(
         "replies: only the leader of its term begins an attempt",
         "node/protocol/fence.rs",
-        "fence.term == term && is_latest",
-        "fence.term != term || is_latest",
+        "fence.term == self.term && is_latest",
+        "fence.term != self.term || is_latest",
     ),
     rule(
         "replies: a fence is checked again when its command begins",
-        "node/replica/leader/evaluation/mod.rs",
-        "!fences.allows(batch.fence, raft.term())",
-        "false",
+        "node/replica/leader/mod.rs",
+        "fences.allows(pending.fence)",
+        "true",
     ),
     rule(
         "replies: a blocking command is sent again only if it was known to wait",
-        "node/routing/doubts.rs",
-        "if forwarded.is_waiting {",
-        "if pending.request.operation.may_wait() {",
+        "node/requests/table.rs",
+        "!has_fences && may_wait && !pending.tracking_hints().is_flush",
+        "may_wait",
     ),
     rule(
         "replies: a goodbye holds for one process",
-        "node/requests/table.rs",
-        "it.to == node && it.process == process",
-        "it.to == node",
+        "node/routing/mod.rs",
+        "it.to == from && it.process == process",
+        "it.to == from",
     ),
     rule(
         "replies: a leader has time for blocking commands and flushes, too",
@@ -180,14 +180,14 @@ const RULES: &[Rule] = &[
     rule(
         "replies: a client that leaves passes its wake-up on",
         "node/replica/leader/evaluation/blocked_clients.rs",
-        "self.on_evaluated(since, |_| false, now, outputs);",
+        "self.on_evaluated(since, |_| false, step);",
         "",
     ),
     rule(
         "replies: a wake-up passes on if its client is not back",
         "node/replica/leader/evaluation/blocked_clients.rs",
-        "self.end_wake_up(&woken, 1, now, outputs);",
-        "self.end_wake_up(&woken, 0, now, outputs);",
+        "self.end_wake_up(&woken, 1, step);",
+        "self.end_wake_up(&woken, 0, step);",
     ),
     rule(
         "replies: a merged element wakes one client",
@@ -197,7 +197,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "strong: a group is founded when all nodes of the cluster have answered",
-        "node/replica/mod.rs",
+        "node/replica/group/founding.rs",
         "for node in layout.peers(self.partition.keyspace) {",
         "for node in layout.neighbours() {",
     ),
@@ -221,7 +221,7 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "strong: a replica answers a session only if it has what that has seen",
-        "node/replica/mod.rs",
+        "node/replica/phase.rs",
         "seen.timestamp <= self.applied.state.closed_timestamp",
         "true",
     ),
