@@ -5,9 +5,10 @@ mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_consensus::{Config, ReplicaId};
+use sterna_consensus::{Config, ELECTION_TICKS, ReplicaId};
 
 use crate::evaluation::CommandBatch;
+use crate::model::time::micros;
 use crate::node::cluster::{
     DiskDelay, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of, replica_id,
 };
@@ -84,6 +85,11 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// Multiplies the election timeout, and with it the time after which a silent node is given up. Tests on busy machines need that.
+    pub fn set_patience(&mut self, factor: u32) {
+        self.consensus.election_ticks *= u64::from(factor);
+    }
+
     /// The part of [`Self::log_bytes_max`] for a partition.
     pub(super) fn log_bytes_of(&self, partition: PartitionId) -> u64 {
         share(self.log_bytes_max, partition, FULL_LOGS_MAX)
@@ -200,8 +206,10 @@ impl Context {
         } else {
             FAR_NODE_TIMEOUT
         };
+        let timeout = micros(timeout) * self.config.consensus.election_ticks / ELECTION_TICKS;
+
         let neighbour = self.neighbours.get(&node);
-        neighbour.is_some_and(|neighbour| now.since(neighbour.heard_at) < timeout)
+        neighbour.is_some_and(|it| micros(now.since(it.heard_at)) < timeout)
     }
 
     /// Whether a neighbour is heard, but says that it does not hear this node.
