@@ -1,4 +1,4 @@
-//! What nodes send and store about the partitions that have witnesses. `witness.rs` has the rules.
+//! What nodes send and store about the partitions that have witnesses. `context/witness.rs` has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What nodes and their clients are told about changed keys. `tracking.rs` decides when.
+//! What nodes and their clients are told about changed keys. `services/tracking.rs` decides when.
 
 use std::collections::BTreeSet;
 

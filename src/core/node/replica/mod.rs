@@ -1,4 +1,7 @@
-//! One partition on one node: its Raft replica, and the client requests that wait for it.
+//! One partition on one node: its Raft replica, with its log and its state.
+//!
+//! A replica has a [`phase`], which says how much of the data it has, and a role: while it leads, it has a [`leader`]. What a leader has
+//! [`proposed`] stays with the replica until it is applied.
 
 mod catch_up;
 mod group;

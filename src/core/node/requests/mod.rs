@@ -1,4 +1,6 @@
 //! The requests that a node has not answered yet, and the limits that decide which of them may begin.
+//!
+//! Read [`table`] and [`stage`] first. [`Pending::deadline`] says how long a request may wait.
 
 mod admission;
 mod hang_ups;
