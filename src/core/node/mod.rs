@@ -291,9 +291,7 @@ impl Node {
             if replica.leader().is_some() && replica.leader() != last_leader {
                 replica.follow_role(step);
                 replica.return_reads(step);
-                step.services
-                    .requests
-                    .unpark_for(partition, &step.context.config.layout);
+                step.unpark(partition);
             }
         });
     }

@@ -221,7 +221,8 @@ impl Replica {
 
     /// Makes a [`Leader`] if Raft has won a term, and consumes the last one if Raft no longer leads in its term.
     ///
-    /// The node calls it before it flushes, and after each event that usually changes the role. Until then, the last leader is out of reach.
+    /// Every event for this replica, every tick and every flush calls it. If Raft changes in between, [`Self::leading`] already hides
+    /// the last leader, so a late call delays its requests, and does no other harm.
     pub(super) fn follow_role(&mut self, step: &mut StepContext<'_>) {
         let term = self.leading_raft().map(Raft::term);
         if self.leadership.as_deref().map(Leader::term) == term {
@@ -230,7 +231,7 @@ impl Replica {
 
         let next = term.map(|term| Box::new(Leader::new(term)));
         if let Some(last) = std::mem::replace(&mut self.leadership, next) {
-            last.step_down(&mut self.rounds, step);
+            last.step_down(self.awaits_successor(), &mut self.rounds, step);
         }
     }
 
@@ -679,9 +680,7 @@ impl Replica {
         self.advance(step);
 
         if self.apply_delay.take_parked_reads() {
-            step.services
-                .requests
-                .unpark_for(self.partition, &step.context.config.layout);
+            step.unpark(self.partition);
         }
     }
 

@@ -165,23 +165,23 @@ impl Requests {
         self.parked.push(ticket);
     }
 
-    /// The same, with the deadline that the request had at the leader here.
-    pub(crate) fn park_for_successor(&mut self, pending: Pending) {
-        let ticket = self.queue(pending, Reason::Successor);
+    /// The same for a request of the table that has had no effect. Its ticket must have left its queue.
+    pub(crate) fn park_again(&mut self, ticket: Ticket, stage: RequestStage) {
+        self.set_stage(ticket, stage);
         self.parked.push(ticket);
     }
 
-    /// Has the parked requests for a partition routed again before the step ends.
-    pub(crate) fn unpark_for(&mut self, partition: PartitionId, layout: &Layout) {
+    /// Has parked requests routed again before the step ends. They are chosen by their partitions and stages.
+    pub(crate) fn unpark(
+        &mut self,
+        layout: &Layout,
+        is_wanted: impl Fn(PartitionId, &RequestStage) -> bool,
+    ) {
         let is_wanted = |ticket: &mut Ticket| {
             let entry = self.table.get(ticket);
-            entry.is_some_and(|(it, _)| layout.partition_of(&it.request) == partition)
+            entry.is_some_and(|(it, stage)| is_wanted(layout.partition_of(&it.request), stage))
         };
         self.returned.extend(self.parked.extract_if(.., is_wanted));
-    }
-
-    pub(crate) fn unpark_all(&mut self) {
-        self.returned.append(&mut self.parked);
     }
 
     /// Has a request routed before the step ends.

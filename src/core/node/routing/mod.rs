@@ -10,7 +10,9 @@ use crate::node::protocol::{
     Answer, ClockReading, DiskSpace, Fenced, Forward, ProcessId, ReadClaim,
 };
 use crate::node::replica::Replica;
-use crate::node::requests::{Doubt, Effect, Outlook, Pending, ReplyTo, Ticket};
+use crate::node::requests::{
+    Doubt, Effect, Outlook, Pending, Reason, ReplyTo, RequestStage, Ticket,
+};
 use crate::node::services::{Services, StepContext};
 use crate::node::timing::{PAUSED_AFTER, RELAY_AFTER};
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
@@ -195,11 +197,7 @@ impl Node {
         self.dirty.insert(partition);
         pending.claim = None;
         self.stamp(partition, &mut pending);
-        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-        let leading = self.replicas.get_mut(&partition).and_then(|replica| {
-            replica.follow_role(step);
-            replica.leading()
-        });
+        let leading = self.replicas.get_mut(&partition).and_then(Replica::leading);
         if let Some((mut leading, fence)) = leading.zip(pending.fence)
             && let Err(fenced) = leading.admit(fence, pending.sent)
         {
@@ -235,10 +233,6 @@ impl Node {
                     return;
                 };
                 pending = returned;
-            } else if replica.awaits_successor() && pending.request.operation.is_task() {
-                // A command may have waited at this leader beyond its timeout. Anywhere else it would fail at once, because there is no
-                // leader for a moment. A planned handover shall fail nothing.
-                return self.services.requests.park_for_successor(pending);
             }
         }
         let leader = match self.own_replica(partition) {
@@ -523,7 +517,11 @@ impl Node {
             }
         }
 
-        requests.unpark_all();
+        requests.unpark(&self.context.config.layout, |partition, stage| {
+            let replica = self.replicas.get(&partition);
+            let is_for_successor = matches!(stage, RequestStage::Queued(Reason::Successor));
+            !(is_for_successor && replica.is_some_and(Replica::awaits_successor))
+        });
         self.route_returned(clocks);
     }
 }

@@ -205,6 +205,14 @@ impl<'a> StepContext<'a> {
         pending.reply(outcome, &mut self.services.outputs);
     }
 
+    /// Has the parked requests for a partition routed again.
+    pub(super) fn unpark(&mut self, partition: PartitionId) {
+        let layout = self.layout();
+        self.services
+            .requests
+            .unpark(layout, |it, _| it == partition);
+    }
+
     /// See [`Requests::give_up`].
     pub(super) fn give_up(&mut self, ticket: Ticket) {
         let (layout, outputs) = (&self.context.config.layout, &mut self.services.outputs);

@@ -836,7 +836,7 @@ impl Cluster {
     }
 }
 
-fn has_body(message: &Message, is_wanted: fn(&Body) -> bool) -> bool {
+pub(super) fn has_body(message: &Message, is_wanted: fn(&Body) -> bool) -> bool {
     matches!(message, Message::Consensus(all) if all.messages.iter().any(|(_, it)| is_wanted(&it.body)))
 }
 

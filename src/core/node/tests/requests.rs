@@ -256,7 +256,7 @@ fn the_invariant_notices_a_request_in_no_queue_in_two_or_at_the_wrong_stage() {
 }
 
 #[test]
-fn a_former_leader_gives_its_unserved_requests_back_at_once() {
+fn a_former_leader_keeps_no_queue() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
     cluster.cut(A, &[B, C]);

@@ -293,3 +293,35 @@ fn eventual_reads_after_a_crash_have_what_was_not_in_the_checkpoint() {
         assert_eq!(cluster.value(C, "k"), Some(Bytes::from(wanted)));
     }
 }
+
+#[test]
+fn a_former_leader_sends_a_request_back_only_when_it_can_name_its_successor() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    let is_response = |message: &Message| matches!(message, Message::Response { .. });
+    let is_from_leader = |message: &Message| {
+        super::evaluations::has_body(message, |it| matches!(it, Body::AppendEntries { .. }))
+    };
+
+    // The write arrives during the transfer, so it stays in the queue. Then A votes, but does not hear who has won.
+    let clocks = present(cluster.now, 0);
+    cluster.is_held = |message| matches!(message, Message::Consensus(_));
+    cluster.input(A, Input::Stopping);
+    let write = cluster.put(C, "k", "w");
+    while cluster.machine(A).node.leads(PARTITION) {
+        cluster.deliver_messages();
+        let (from, to, message) = cluster.held.pop_front().unwrap();
+        assert!(to != A || !is_from_leader(&message));
+        cluster.input(to, Input::Message(from, message));
+    }
+    assert!(
+        !cluster
+            .sent
+            .iter()
+            .any(|(_, _, message)| is_response(message))
+    );
+    assert_eq!(cluster.machine(A).node.view(clocks).requests, 1);
+
+    cluster.release();
+    assert!(matches!(cluster.outcome(write), Some(Outcome::Written(_))));
+}

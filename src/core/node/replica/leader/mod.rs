@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use sterna_consensus::{LogIndex, Position, Raft, Term};
 
 use crate::node::protocol::SeenFences;
-use crate::node::requests::{Effect, Ticket};
+use crate::node::requests::{Effect, Reason, RequestStage, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::{Applied, encode};
 use crate::replicate::Replicator;
@@ -96,15 +96,31 @@ impl Leader {
         }
     }
 
-    /// Ends the leadership, and has its unserved requests routed again.
-    pub(super) fn step_down(mut self, rounds: &mut Rounds, step: &mut StepContext<'_>) {
+    /// Ends the leadership, and parks its unserved requests.
+    ///
+    /// They are routed when the next leader is known, or at the next tick. To send them back sooner would leave their nodes without a
+    /// leader to try. After a planned handover, commands wait for the successor across ticks: one that has waited here beyond its timeout
+    /// would fail anywhere else, and a handover shall fail nothing.
+    pub(super) fn step_down(
+        mut self,
+        is_handover: bool,
+        rounds: &mut Rounds,
+        step: &mut StepContext<'_>,
+    ) {
         self.region_waits.answer_replicated(None, step);
 
         let requests = &mut step.services.requests;
         self.evaluations.abort_unproposed(rounds, requests);
         self.retain_requests(&mut |ticket, effect| {
             assert_ne!(effect, Effect::Possible, "it would run twice");
-            requests.route_again([ticket]);
+
+            let is_command = requests.get(ticket).request.operation.is_task();
+            let stage = if is_handover && is_command && effect == Effect::None {
+                RequestStage::Queued(Reason::Successor)
+            } else {
+                RequestStage::Unsent
+            };
+            requests.park_again(ticket, stage);
             false
         });
     }
