@@ -183,7 +183,7 @@ impl Leading<'_> {
             self.leader.evictions.on_used(step.clocks.time, used);
         }
         let Some(rules) = step.layout().rules(self.partition) else {
-            return;
+            return self.abort_unproposed(step);
         };
         let evaluations = &mut self.leader.evaluations;
         let running = self.rounds.running.back_mut();
