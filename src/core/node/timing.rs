@@ -78,6 +78,10 @@ const fn assert_shorter(shorter: Duration, longer: Duration) {
     assert!(shorter.as_millis() < longer.as_millis());
 }
 
+const fn assert_at_most(time: Duration, limit: Duration) {
+    assert!(time.as_millis() <= limit.as_millis());
+}
+
 const _: () = {
     // A tick that is a little late is no pause.
     assert_shorter(TICK, STEP_GAP_MAX);
@@ -90,13 +94,13 @@ const _: () = {
     assert_shorter(ticks(2 * FAR_HELLO_TICKS), GREETING_LIFE);
     assert_shorter(ticks(2), UNHEARD_LIFE);
 
-    // When a new leader is elected, the requests of the old one are already in doubt, so it gets their traces at once.
+    // Requests must not keep going to a silent leader for longer than its followers wait for it.
     let far_election = ticks(ELECTION_TICKS * FAR_ELECTION_FACTOR);
-    assert_shorter(NODE_TIMEOUT, ELECTION_TIMEOUT);
-    assert_shorter(FAR_NODE_TIMEOUT, far_election.saturating_add(TICK));
+    assert_at_most(NODE_TIMEOUT, ELECTION_TIMEOUT);
+    assert_at_most(FAR_NODE_TIMEOUT, far_election);
 
-    // An ordinary election must end before a node concludes anything from the lack of a leader.
-    assert_shorter(ELECTION_TIMEOUT, RELAY_AFTER.saturating_add(TICK));
+    // A node concludes nothing from the lack of a leader before an election has had its chance. The graver the step, the later it comes.
+    assert_at_most(ELECTION_TIMEOUT, RELAY_AFTER);
     assert_shorter(ELECTION_TIMEOUT, ticks(FIRST_LEADER_TICKS));
     assert_shorter(ELECTION_TIMEOUT, SUCCESSOR_WITHIN);
     assert_shorter(far_election, STABLE_AFTER);

@@ -86,6 +86,7 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// Multiplies the election timeout, and with it the time after which a silent node is given up. Tests on busy machines need that.
+    /// The other times of `timing.rs` stay, so requests are more likely to fail during a failover.
     pub fn set_patience(&mut self, factor: u32) {
         self.consensus.election_ticks *= u64::from(factor);
     }

@@ -69,7 +69,7 @@ pub(crate) struct Pending {
     pub(crate) is_clock_ahead: bool,
     /// Makes the answer [`Answer::Unconfirmed`]. The request may then be sent again, so it must be certain to have no effect.
     pub(crate) claim: Option<ReadClaim>,
-    /// What was reported of its client while it waited before a log.
+    /// What was reported of its client so far.
     pub(crate) client: ClientStatus,
 }
 

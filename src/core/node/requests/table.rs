@@ -40,7 +40,8 @@ pub(crate) struct Requests {
     reason = "a ticket leaves its queue together with its request, as the simulators assert"
 )]
 impl Requests {
-    /// Tickets start from the clock, so that a late answer from before a restart fits no new request.
+    /// Tickets start from the clock, so that a late answer from before a restart fits no new request. That holds while a process
+    /// uses less than one ticket a microsecond on average. A request takes about two.
     pub(crate) fn new(clocks: ClockReading, config: &NodeConfig) -> Self {
         Self {
             table: BTreeMap::new(),
@@ -88,7 +89,8 @@ impl Requests {
     pub(crate) fn give_up(&mut self, ticket: Ticket, layout: &Layout, outputs: &mut Vec<Output>) {
         let (pending, stage) = self.table.remove(&ticket).expect("a valid ticket");
 
-        // A forwarded write may still be on its way. It must not run after the client's next request.
+        // A forwarded write may still be on its way. It must not run after the client's next request. A blocked command needs no
+        // fence: its leader only sends it back when an element comes, and any other leader refuses its term.
         if let (ReplyTo::Client(_), RequestStage::Forwarded(forwarded)) = (pending.reply_to, &stage)
             && forwarded.effect == Effect::Possible
         {

@@ -75,7 +75,7 @@ impl Evaluations {
         queued.any(|it| !it.ends_transaction(false)) || !self.parked.is_empty()
     }
 
-    /// Whether a [`Job::Removal`] is under way. Only this leader can finish it.
+    /// Whether a removal in slices is under way. Only this leader can finish it.
     pub(super) fn is_removing(&self, rounds: &Rounds) -> bool {
         self.jobs.has_removal() || rounds.is_removing()
     }
