@@ -598,7 +598,10 @@ impl Node {
             Message::Traceable(forward, sent) => {
                 self.on_forward(clocks, from, *forward, Some(sent));
             }
-            Message::ClientStatuses(statuses) => self.on_client_statuses(from, &statuses),
+            Message::ClientStatuses(statuses) => {
+                let of_sender = |(id, status)| (ReplyTo::Node(from, id), status);
+                self.on_client_statuses(&statuses.into_iter().map(of_sender).collect());
+            }
             Message::Unheard => self.on_unheard(clocks, from),
             Message::Response { id, answer } => self.on_response(clocks, from, id, *answer),
             Message::Goodbye { last } => self.on_goodbye(clocks, from, None, last),

@@ -135,10 +135,7 @@ impl Node {
         let mut has_deleted = false;
         for (_, mut replica) in self.replicas.extract_if(.., |_, it| it.is_deleted()) {
             has_deleted = true;
-            replica.retain_requests(&mut |ticket, _| {
-                step.give_up(ticket);
-                false
-            });
+            replica.retain_requests(&mut step.give_up_all());
         }
         if has_deleted {
             // The layout may have changed meanwhile.

@@ -640,8 +640,8 @@ impl Replica {
 
         for (position, reply) in std::mem::take(&mut applied.replies) {
             let requests = &mut step.services.requests;
-            let writes = self.proposed.on_applied(position, &reply, requests);
-            for (ticket, result) in writes.done {
+            let (done, times) = self.proposed.on_applied(position, &reply, requests);
+            for (ticket, result) in done {
                 if let Ok(written) = result {
                     step.close_soon(self.partition.keyspace, written.timestamp);
                 }
@@ -652,7 +652,7 @@ impl Replica {
                     && step.layout().consistency(&pending.request) == Consistency::AllRegions
                 {
                     // The later stages show how long it waits for the other regions.
-                    if let Some(times) = pending.times(writes.times, step.clocks.time) {
+                    if let Some(times) = pending.times(times, step.clocks.time) {
                         step.services.view.stages.record_write(times);
                     }
                     let needed = changes_of(&written, &applied.state);
@@ -662,7 +662,7 @@ impl Replica {
                     }
                 } else {
                     let pending = step.services.requests.take(ticket);
-                    step.reply_after(pending, outcome, writes.times);
+                    step.reply_after(pending, outcome, times);
                 }
             }
 

@@ -6,9 +6,7 @@ use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHin
 use crate::model::time::micros;
 use crate::node::cluster::{Layout, METADATA};
 use crate::node::context::NodeConfig;
-use crate::node::protocol::{
-    Answer, Attempt, ClientStatus, Fence, Message, Output, ReadClaim, RequestId,
-};
+use crate::node::protocol::{Answer, ClientStatus, Fence, Message, Output, ReadClaim, RequestId};
 use crate::node::status::{EntryTimes, WriteTimes};
 use crate::node::timing::{FAILOVER_TIME_MIN, PAUSED_AFTER};
 use crate::request::{Operation, Outcome, Refusal, Request, Unavailable};
@@ -34,7 +32,7 @@ pub(crate) enum Outlook {
 }
 
 /// Who gets the answer to a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum ReplyTo {
     /// A client of this node.
     Client(RequestId),
@@ -63,7 +61,7 @@ pub(crate) struct Pending {
     pub(crate) may_forward: bool,
     /// The fence that the client's node has stamped on the request.
     pub(crate) fence: Option<Fence>,
-    /// See [`Attempt::sent`]. `None` if the request cannot be traced.
+    /// See [`Attempt::sent`](crate::node::Attempt::sent). `None` if the request cannot be traced.
     pub(crate) sent: Option<Timestamp>,
     /// Whether a leader has refused `sent`.
     pub(crate) is_clock_ahead: bool,
@@ -128,13 +126,6 @@ impl Pending {
     /// Like [`Self::is_write`], but looks at each Redis command.
     pub(crate) fn may_have_effect(&self, config: &NodeConfig) -> bool {
         self.is_write() && self.request.operation.batch().is_none_or(config.may_write)
-    }
-
-    pub(crate) fn attempt(&self) -> Option<Attempt> {
-        Some(Attempt {
-            fence: self.fence?,
-            sent: self.sent?,
-        })
     }
 
     /// Whether the request may end a transaction of tables. See [`TableTask::ends_transaction`](crate::model::tables::TableTask::ends_transaction).
@@ -236,14 +227,6 @@ impl Pending {
             write.expires = Some(Wall(clock.micros.saturating_add(micros)));
         }
         Some(write)
-    }
-
-    /// The request may be answered once the partition's closed timestamp is at least this.
-    pub(crate) fn min_closed_timestamp(&self) -> Timestamp {
-        let Operation::AwaitReplication { after, .. } = self.request.operation else {
-            return Timestamp::ZERO;
-        };
-        after
     }
 
     pub(crate) fn reply(self, outcome: Outcome, outputs: &mut Vec<Output>) {

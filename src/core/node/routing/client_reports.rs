@@ -14,41 +14,21 @@ impl Node {
             return;
         }
 
-        self.pass_on_statuses(|reply_to| {
-            let ReplyTo::Client(id) = reply_to else {
-                return None;
-            };
-            statuses.get(&id).copied()
-        });
-    }
-
-    /// Another node reports on requests that it has forwarded to this one.
-    pub(crate) fn on_client_statuses(
-        &mut self,
-        from: NodeId,
-        statuses: &BTreeMap<u64, ClientStatus>,
-    ) {
-        self.pass_on_statuses(|reply_to| {
-            let ReplyTo::Node(node, id) = reply_to else {
-                return None;
-            };
-            statuses.get(&id).copied().filter(|_| node == from)
-        });
+        let own = statuses.iter().map(|(id, it)| (ReplyTo::Client(*id), *it));
+        self.on_client_statuses(&own.collect());
     }
 
     /// Marks the requests, and tells the nodes to which they were forwarded.
-    fn pass_on_statuses(&mut self, status_of: impl Fn(ReplyTo) -> Option<ClientStatus>) {
+    pub(crate) fn on_client_statuses(&mut self, statuses: &BTreeMap<ReplyTo, ClientStatus>) {
         let mut reports = BTreeMap::<NodeId, BTreeMap<u64, ClientStatus>>::new();
         for (ticket, pending, stage) in self.services.requests.iter_mut() {
-            let Some(status) = status_of(pending.reply_to) else {
+            let Some(&status) = statuses.get(&pending.reply_to) else {
                 continue;
             };
             pending.client = pending.client.max(status);
             if let RequestStage::Forwarded(forwarded) = stage {
-                reports
-                    .entry(forwarded.to)
-                    .or_default()
-                    .insert(ticket.0, status);
+                let report = reports.entry(forwarded.to).or_default();
+                report.insert(ticket.0, status);
             }
         }
 

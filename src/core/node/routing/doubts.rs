@@ -4,7 +4,7 @@
 //! attempt has run, and repeats it if it has not. `protocol/fence.rs` says how a leader can tell. Since cluster version 10.
 
 use crate::node::Node;
-use crate::node::protocol::ClockReading;
+use crate::node::protocol::{Attempt, ClockReading};
 use crate::node::requests::{
     Doubt, Effect, Forwarded, Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket,
 };
@@ -55,12 +55,12 @@ impl Node {
     fn trace(&mut self, clocks: ClockReading, ticket: Ticket) {
         let requests = &mut self.services.requests;
         let write = requests.get(ticket);
-        let Some(attempt) = write.attempt() else {
+        let (Some(fence), Some(sent)) = (write.fence, write.sent) else {
             return;
         };
 
         let partition = self.context.config.layout.partition_of(&write.request);
-        let operation = Operation::Trace(partition.number(), Box::new(attempt));
+        let operation = Operation::Trace(partition.number(), Box::new(Attempt { fence, sent }));
         let deadline = write.deadline(Outlook::Leaderless(self.context.failover_delay()));
         let question = Request::new(partition.keyspace, operation, Consistency::Regional);
         let question = Pending::new(

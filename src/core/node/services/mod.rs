@@ -17,7 +17,7 @@ use crate::node::cluster::{Colocation, Layout, METADATA, SettledReport};
 use crate::node::context::{Context, NodeConfig};
 use crate::node::link::Links;
 use crate::node::protocol::{Answer, Changed, ClockReading, Message, Output, Report};
-use crate::node::requests::{Admission, Pending, ReplyTo, Requests, Ticket};
+use crate::node::requests::{Admission, Effect, Pending, ReplyTo, Requests, Ticket};
 use crate::node::status::{EntryTimes, RecentClaims, View, WriteTimes};
 use crate::request::Outcome;
 use crate::{Feature, NodeId, PartitionId, Timestamp, Wall};
@@ -203,6 +203,14 @@ impl<'a> StepContext<'a> {
     pub(super) fn reply(&mut self, ticket: Ticket, outcome: Outcome) {
         let pending = self.services.requests.take(ticket);
         pending.reply(outcome, &mut self.services.outputs);
+    }
+
+    /// For `retain_requests`: gives up each request, and keeps none.
+    pub(super) fn give_up_all(&mut self) -> impl FnMut(Ticket, Effect) -> bool {
+        |ticket, _| {
+            self.give_up(ticket);
+            false
+        }
     }
 
     /// Has the parked requests for a partition routed again.

@@ -177,8 +177,9 @@ impl Leading<'_> {
         // The keyspace is gone. A round that stayed open would hold up the next cluster version, and all commands if it returns.
         if step.layout().rules(self.partition).is_none() {
             let requests = &mut step.services.requests;
-            requests.route_again(self.leader.writes.drain(..));
-            self.leader.evaluations.return_all(self.rounds, requests);
+            let evaluations = &mut self.leader.evaluations;
+            evaluations.abort_unproposed(self.rounds, requests);
+            requests.route_again(self.leader.writes.drain(..).chain(evaluations.take_all()));
         }
         if !self.leader.evaluations.is_cache_valid() {
             self.rounds.forget_removals(u64::MAX, step);

@@ -84,12 +84,17 @@ impl Leading<'_> {
             return Some(pending);
         };
 
+        let mut closed = Timestamp::ZERO;
+        if let Operation::AwaitReplication { after, .. } = pending.request.operation {
+            closed = after;
+        }
+
         pending.claim = claim;
         self.leader.reads.push(Read {
             id,
             after,
             started_at,
-            closed: pending.min_closed_timestamp(),
+            closed,
             ticket: step.services.requests.queue(pending, Reason::Turn),
         });
         None

@@ -72,7 +72,7 @@ impl Leading<'_> {
     /// The requests that wait for admission.
     pub(crate) fn queue_mut(&mut self) -> &mut VecDeque<Ticket> {
         if self.partition.is_evaluated() {
-            self.leader.evaluations.queue_mut()
+            &mut self.leader.evaluations.queue
         } else {
             &mut self.leader.writes
         }

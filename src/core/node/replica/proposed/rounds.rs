@@ -300,13 +300,6 @@ impl Rounds {
         lost.into_iter().flat_map(|it| it.tasks).flatten()
     }
 
-    /// Gives up all rounds, because this replica will not learn whether they commit.
-    pub(crate) fn forget_proposed(&mut self, step: &mut StepContext<'_>) {
-        for ticket in self.running.drain(..).flat_map(|it| it.tasks).flatten() {
-            step.give_up(ticket);
-        }
-    }
-
     pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
         self.removals.retain(|it| keep(it.ticket, Effect::Possible));
         for running in &mut self.running {

@@ -6,7 +6,7 @@ use sterna_consensus::{LogIndex, Position, Raft, Term};
 
 use crate::Time;
 use crate::node::requests::{Effect, Requests, Ticket};
-use crate::node::services::StepContext;
+
 use crate::node::status::EntryTimes;
 use crate::state::{Denied, Reply, Written};
 
@@ -24,13 +24,8 @@ struct Proposed {
     times: EntryTimes,
 }
 
-/// The writes of an applied log entry.
-#[derive(Debug, Default)]
-pub(crate) struct AppliedWrites {
-    pub(crate) done: Vec<(Ticket, Result<Written, Denied>)>,
-    /// The times of the entry of `done`.
-    pub(crate) times: Option<EntryTimes>,
-}
+/// Writes with their results, and the times of their log entry.
+type AppliedWrites = (Vec<(Ticket, Result<Written, Denied>)>, Option<EntryTimes>);
 
 impl ProposedWrites {
     pub(crate) fn push(&mut self, position: Position, writes: Vec<Option<Ticket>>, now: Time) {
@@ -85,8 +80,7 @@ impl ProposedWrites {
                 assert_eq!(writes.len(), results.len(), "each write has a result");
                 let results = writes.into_iter().zip(results);
                 let done = results.filter_map(|(ticket, result)| Some((ticket?, *result)));
-                applied.done.extend(done);
-                applied.times = Some(times);
+                applied = (done.collect(), Some(times));
             } else {
                 requests.route_again(writes.into_iter().flatten());
             }
@@ -97,14 +91,6 @@ impl ProposedWrites {
     pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
         for write in self.proposed.values_mut().flat_map(|it| &mut it.writes) {
             write.take_if(|ticket| !keep(*ticket, Effect::Possible));
-        }
-    }
-
-    /// Gives up all proposed writes, because this replica will not learn whether they commit.
-    pub(crate) fn forget_proposed(&mut self, step: &mut StepContext<'_>) {
-        let proposed = std::mem::take(&mut self.proposed);
-        for ticket in proposed.into_values().flat_map(|it| it.writes).flatten() {
-            step.give_up(ticket);
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::{Duration, NodeId, Time};
 
 use super::Replica;
 use super::log::disk_order::AfterSync;
+use super::proposed::Rounds;
 use fetch::SnapshotFetch;
 
 /// The most chunks that a node requests from other regions at the same time. More would be late on a slow link.
@@ -222,7 +223,9 @@ impl Replica {
         let term = start.position.term;
         raft.install_snapshot(start, term);
         // The snapshot may contain these writes, or not.
-        self.proposed.forget_proposed(step);
-        self.rounds.forget_proposed(step);
+        let mut give_up = step.give_up_all();
+        std::mem::take(&mut self.proposed).retain_requests(&mut give_up);
+        std::mem::replace(&mut self.rounds, Rounds::new(self.partition))
+            .retain_requests(&mut give_up);
     }
 }

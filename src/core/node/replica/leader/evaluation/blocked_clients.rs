@@ -262,12 +262,10 @@ impl BlockedClients {
         due.map(|(_, batch)| batch)
     }
 
-    /// Takes all command batches. The next leader refuses their old fences, so their nodes must send them again.
+    /// Takes all command batches.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Ticket> {
-        let Self {
-            waiting, resent, ..
-        } = std::mem::take(self);
-        let waiting = waiting.into_values().map(|waiting| waiting.batch);
-        resent.into_iter().map(|(_, batch)| batch).chain(waiting)
+        let all = std::mem::take(self);
+        let resent = all.resent.into_iter().map(|(_, batch)| batch);
+        resent.chain(all.waiting.into_values().map(|it| it.batch))
     }
 }

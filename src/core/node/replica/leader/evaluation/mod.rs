@@ -42,7 +42,7 @@ const MERGED_RECORDS_MAX: usize = 1 << 19;
 /// The command batches of a partition that are in no round.
 #[derive(Debug, Default)]
 pub(super) struct Evaluations {
-    queue: VecDeque<Ticket>,
+    pub(super) queue: VecDeque<Ticket>,
     blocked: BlockedClients,
     parked: Parked,
     /// The jobs that the last evaluated round left unfinished.
@@ -57,7 +57,7 @@ pub(super) struct Evaluations {
     cleanups: Option<(Position, Position)>,
     swept_at: Time,
     /// Keys that expire after this time are not swept yet.
-    sweep_limit: Option<Wall>,
+    pub(super) sweep_limit: Option<Wall>,
     /// Merges since the last round began.
     merges: usize,
 }
@@ -78,14 +78,6 @@ impl Evaluations {
     /// Whether a removal in slices is under way. Only this leader can finish it.
     pub(super) fn is_removing(&self, rounds: &Rounds) -> bool {
         self.jobs.has_removal() || rounds.is_removing()
-    }
-
-    pub(super) fn queue(&self) -> &VecDeque<Ticket> {
-        &self.queue
-    }
-
-    pub(super) fn queue_mut(&mut self) -> &mut VecDeque<Ticket> {
-        &mut self.queue
     }
 
     /// The size of the command batches that wait for a write budget.
@@ -109,11 +101,6 @@ impl Evaluations {
     fn has_many_changes(&self) -> bool {
         let changed = self.changed.as_ref();
         changed.is_some_and(|changed| changed.len() >= MERGED_RECORDS_THRESHOLD)
-    }
-
-    /// Keeps the keys that expire after `limit` from being swept.
-    pub(super) fn limit_sweep(&mut self, limit: Option<Wall>) {
-        self.sweep_limit = limit;
     }
 
     /// Forgets the client that blocked at `since`.
@@ -196,10 +183,9 @@ impl Evaluations {
         }
     }
 
-    /// Routes all command batches again that are not in the log.
-    pub(super) fn return_all(&mut self, rounds: &mut Rounds, requests: &mut Requests) {
-        self.abort_unproposed(rounds, requests);
-        requests.route_again(self.queue.drain(..).chain(self.blocked.take_all()));
+    /// Takes the queued and the blocked command batches.
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Ticket> {
+        self.queue.drain(..).chain(self.blocked.take_all())
     }
 
     /// Ends the waits of blocked clients that are over.

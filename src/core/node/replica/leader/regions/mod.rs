@@ -382,15 +382,9 @@ impl Leading<'_> {
         self.run_effects(effects, step);
     }
 
-    /// Another region has answered which changes it has.
-    pub(crate) fn on_region_version_vector(
-        &mut self,
-        wait: Ticket,
-        region: RegionId,
-        has: &VersionVector,
-    ) {
-        let waits = &mut self.leader.region_waits;
-        waits.on_version_vector(wait, region, has);
+    /// Another region has told a waiting request which changes it has.
+    pub(crate) fn on_version_vector(&mut self, of: Ticket, region: RegionId, has: &VersionVector) {
+        self.leader.region_waits.on_version_vector(of, region, has);
     }
 
     /// Executes the requests whose changes have arrived. Call it before writes are proposed and reads are served.

@@ -45,7 +45,7 @@ impl Leading<'_> {
 
         let sync_time = context.sync_time_of(&self.raft.membership().voters, now);
         let held = self.leader.region_waits.held();
-        let waiting = held.chain(self.leader.evaluations.queue());
+        let waiting = held.chain(&self.leader.evaluations.queue);
         self.leader.evaluations.would_lose_notifications()
             || requests
                 .get_all(waiting)

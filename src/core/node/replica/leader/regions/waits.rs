@@ -194,7 +194,7 @@ impl RegionWaits {
     }
 
     /// Another region has answered which changes it has.
-    pub(super) fn on_version_vector(
+    pub(crate) fn on_version_vector(
         &mut self,
         ticket: Ticket,
         region: RegionId,

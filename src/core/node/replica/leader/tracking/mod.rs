@@ -16,7 +16,8 @@ impl Leading<'_> {
     pub(super) fn serve_trackers(&mut self, step: &mut StepContext<'_>) {
         let Some(term) = self.tracked_term(step) else {
             self.leader.expiries = None;
-            return self.leader.evaluations.limit_sweep(None);
+            self.leader.evaluations.sweep_limit = None;
+            return;
         };
         let max_offset = step.layout().limits.max_offset;
         let now = KeyTime::new(step.timestamp(), &self.applied.state, max_offset).now;
@@ -27,8 +28,7 @@ impl Leading<'_> {
         if let Some(query) = expiries.next_query(now, self.applied.earliest_expiry) {
             self.queries.send(QueryPurpose::Deadlines(now), query, step);
         }
-        let evaluations = &mut self.leader.evaluations;
-        evaluations.limit_sweep(Some(expiries.reported_until()));
+        self.leader.evaluations.sweep_limit = Some(expiries.reported_until());
         step.invalidate(self.partition, term, &Changed::Keys(Vec::new(), None));
     }
 
