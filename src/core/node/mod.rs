@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_consensus::HardState;
 
 use crate::replicate::{RegionMessage, Replicator};
-use crate::{Disk, Duration, NodeId, PartitionId, RegionId, StoreError, Time};
+use crate::{Disk, NodeId, PartitionId, RegionId, StoreError, Time};
 
 pub use cluster::*;
 pub use context::{
@@ -405,7 +405,9 @@ impl Node {
         admission.shedding.on_tick(clocks.time, sizes);
 
         for partition in waiting {
-            self.with_leader(partition, clocks, |leading, step| leading.shed_load(step));
+            self.with_leader(partition, clocks, |leading, step| {
+                leading.shed_load(step);
+            });
         }
 
         if self.services.admission.shedding.is_active() != was_shedding {

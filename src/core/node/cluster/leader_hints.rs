@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use sterna_consensus::Term;
 
 use crate::node::timing::{LEADER_HINT_LIFE, STEADY_AFTER};
-use crate::{Duration, NodeId, PartitionId, Time};
+use crate::{NodeId, PartitionId, Time};
 
 #[derive(Debug)]
 struct LeaderHint {
@@ -71,7 +71,7 @@ impl LeaderHints {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::KeyspaceId;
+    use crate::{Duration, KeyspaceId};
 
     const PARTITION: PartitionId = PartitionId {
         keyspace: KeyspaceId(1),

@@ -422,10 +422,10 @@ impl Replica {
                 step.reply(ticket, outcome);
             }
             (QueryPurpose::Client(ticket), QueryAnswer::Revealing) => {
-                step.services.requests.route_again([ticket])
+                step.services.requests.route_again([ticket]);
             }
             (QueryPurpose::Client(ticket), _) => {
-                step.reply(ticket, Outcome::Unavailable(Unavailable::Damaged))
+                step.reply(ticket, Outcome::Unavailable(Unavailable::Damaged));
             }
             (QueryPurpose::Chunk(chunk, to), QueryAnswer::Chunk(read)) => {
                 self.on_chunk_read(to, chunk, read, step);

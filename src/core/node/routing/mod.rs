@@ -435,7 +435,7 @@ impl Node {
                     (pending.reply_to, &outcome)
                 {
                     self.with_leader(partition, clocks, |leading, _| {
-                        leading.on_version_vector(wait, pending.region, applied)
+                        leading.on_version_vector(wait, pending.region, applied);
                     });
                 }
                 pending.reply(outcome, &mut self.services.outputs);

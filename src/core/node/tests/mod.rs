@@ -43,7 +43,9 @@ use crate::node::cluster::RegionClock;
 use crate::replicate::Settings;
 use crate::request::{Data, Operation, Outcome, ReadWhat, Request, Unavailable, WhenBehind};
 use crate::state::Written;
-use crate::{Consistency, KeyspaceId, Memory, Rules, Session, Timestamp, Wall, Write, WriteOp};
+use crate::{
+    Consistency, Duration, KeyspaceId, Memory, Rules, Session, Timestamp, Wall, Write, WriteOp,
+};
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);

@@ -1,5 +1,6 @@
 //! Nodes that stop, restart, or are lost for good.
 
+use super::evaluations::has_body;
 use super::*;
 
 fn is_recovered(report: &Report) -> bool {
@@ -299,9 +300,8 @@ fn a_former_leader_sends_a_request_back_only_when_it_can_name_its_successor() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
     let is_response = |message: &Message| matches!(message, Message::Response { .. });
-    let is_from_leader = |message: &Message| {
-        super::evaluations::has_body(message, |it| matches!(it, Body::AppendEntries { .. }))
-    };
+    let is_from_leader =
+        |message: &Message| has_body(message, |it| matches!(it, Body::AppendEntries { .. }));
 
     // The write arrives during the transfer, so it stays in the queue. Then A votes, but does not hear who has won.
     let clocks = present(cluster.now, 0);

@@ -374,7 +374,7 @@ impl Leading<'_> {
                 self.leader.evictions.on_page(page);
             }
             (QueryPurpose::Candidates, _, _) => {
-                self.leader.evictions.on_page_failed(step.clocks.time)
+                self.leader.evictions.on_page_failed(step.clocks.time);
             }
             // The replicator that has asked is gone, or the data is damaged.
             _ => {}

@@ -104,7 +104,7 @@ impl Leading<'_> {
             unconfirmed.timestamp.micros <= step.clocks.wall.0.saturating_add(LEAD_MICROS_MAX);
         match self.raft.read_state(&unconfirmed.read) {
             ReadState::ReadAt(_) if is_applied && is_past => {
-                self.leader.watermarks.unconfirmed = None
+                self.leader.watermarks.unconfirmed = None;
             }
             ReadState::ReadAt(_) | ReadState::Waiting => return,
             ReadState::Lost => {
