@@ -128,6 +128,7 @@ pub(crate) async fn start(
         roster: options.roster,
         identity: options.identity,
         socket: socket.map_err(listen_error(node.peer_listen()))?,
+        patience: StartOptions::detect_patience(),
     };
     let started = RunningNode::start(start).await;
     let running =

@@ -89,6 +89,16 @@ pub struct StartOptions {
     pub identity: Identity,
     /// Its UDP socket, which may emulate WAN links.
     pub socket: Arc<dyn AsyncUdpSocket>,
+    /// See [`NodeConfig::set_patience`]. It is 1 except in tests.
+    pub patience: u32,
+}
+
+impl StartOptions {
+    /// The factor in the variable `STERNA_TEST_PATIENCE`, or 1; see `docs/internals/testing.md`.
+    pub fn detect_patience() -> u32 {
+        let factor = std::env::var("STERNA_TEST_PATIENCE").ok();
+        factor.and_then(|it| it.parse().ok()).unwrap_or(1).max(1)
+    }
 }
 
 /// Why a node did not start.
@@ -203,7 +213,7 @@ impl RunningNode {
         let opened = Tasks::blocking(move || {
             let open = || -> Result<_, Error> {
                 let files = Store::open(&directory, &store_options)?;
-                let config = NodeConfig {
+                let mut config = NodeConfig {
                     disk: files.disk(),
                     process: ProcessId(fastrand::u64(..)),
                     consensus: sterna_consensus::Config::default(),
@@ -221,6 +231,7 @@ impl RunningNode {
                     colocation_entries_min: COLOCATION_ENTRIES_MIN,
                     may_write: sterna_dispatch::may_write,
                 };
+                config.set_patience(options.patience);
                 let (mut node, writer) = Node::open(now, config, &files)?;
                 node.restore_witness_record(witness::load(directory.path()));
                 Ok((files, node, writer))

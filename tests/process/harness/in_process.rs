@@ -154,6 +154,7 @@ impl Cluster {
             data,
             identity: Identity::from_pem(&self.ca.certificate, &pem.certificate, &pem.key).unwrap(),
             socket: self.wan.socket(udp, link_end(spec.id)).unwrap(),
+            patience: 1,
         };
         let node = RunningNode::start(options).await.unwrap();
         self.nodes.insert(name.to_owned(), node);
