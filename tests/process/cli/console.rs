@@ -5,7 +5,7 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{expect_exit, lacks, skip, sterna};
+use crate::harness::{PATIENCE_VARIABLE, expect_exit, lacks, patience, skip, sterna};
 
 #[test]
 fn the_console_works_in_a_browser() {
@@ -33,5 +33,6 @@ fn run(file: &str) {
     let mut node = Command::new("node");
     node.args(["--test-reporter=spec", file]);
     node.env("STERNA", sterna().get_program());
+    node.env(PATIENCE_VARIABLE, patience().to_string());
     expect_exit(0, node.current_dir(directory));
 }

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Output};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{ProcessCluster, search_path, until};
+use super::{PATIENCE_VARIABLE, ProcessCluster, search_path, until};
 
 /// The program under test. `STERNA_BIN` names another build.
 pub(crate) fn sterna() -> Command {
@@ -100,6 +100,7 @@ impl ProcessCluster {
         let mut command = Command::new(shell);
         command.args(["-ec", script]).current_dir(self.path(""));
         command.env("PATH", format!("{}:{}", directory.display(), search_path()));
+        command.env(PATIENCE_VARIABLE, self.patience.to_string());
         command
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::raise_file_limit;
 use super::topology::KEYSPACE;
-use super::wait::until;
+use super::wait::{patience, until};
 
 /// For each request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -154,7 +154,7 @@ impl Cluster {
             data,
             identity: Identity::from_pem(&self.ca.certificate, &pem.certificate, &pem.key).unwrap(),
             socket: self.wan.socket(udp, link_end(spec.id)).unwrap(),
-            patience: 1,
+            patience: patience(),
         };
         let node = RunningNode::start(options).await.unwrap();
         self.nodes.insert(name.to_owned(), node);

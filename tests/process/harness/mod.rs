@@ -21,7 +21,7 @@ pub(crate) use topology::{
     KEYSPACE, REDIS_KEYSPACE, free_port, link_entry, local_topology, node_entry, topology,
     topology_with, with_ports, without,
 };
-pub(crate) use wait::until;
+pub(crate) use wait::{PATIENCE_VARIABLE, patience, until};
 
 use std::fmt::Debug;
 use std::str::FromStr;

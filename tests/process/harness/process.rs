@@ -10,8 +10,7 @@ use sterna_client::Client;
 use sterna_placement::Topology;
 use tempfile::TempDir;
 
-use super::wait::until;
-use super::{expect_exit, sterna};
+use super::{PATIENCE_VARIABLE, expect_exit, patience, sterna, until};
 
 /// A directory with a topology file, certificates, data and logs, and the running processes.
 pub(crate) struct ProcessCluster {
@@ -20,6 +19,8 @@ pub(crate) struct ProcessCluster {
     pub(crate) running: BTreeMap<String, Child>,
     /// Further options of `sterna serve`, for all nodes.
     pub(crate) options: &'static str,
+    /// The value of [`PATIENCE_VARIABLE`] for all nodes.
+    pub(super) patience: u32,
 }
 
 impl ProcessCluster {
@@ -31,6 +32,7 @@ impl ProcessCluster {
             dir,
             running: BTreeMap::new(),
             options: "",
+            patience: patience(),
         };
         cluster.write("topology.toml", text);
         cluster.certify("topology.toml", "certs");
@@ -66,6 +68,7 @@ impl ProcessCluster {
     pub(crate) fn sterna(&self, line: &str) -> Command {
         let mut command = sterna();
         command.args(line.split_whitespace()).current_dir(&self.dir);
+        command.env(PATIENCE_VARIABLE, self.patience.to_string());
         command
     }
 

@@ -1,4 +1,4 @@
-//! Waits for conditions.
+//! How long tests wait for conditions, and nodes for each other.
 
 use std::time::Duration;
 
@@ -10,6 +10,17 @@ use super::setting;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 /// Time between two checks.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
+/// The variable that multiplies a node's timeouts for silent neighbours and for elections.
+pub(crate) const PATIENCE_VARIABLE: &str = "STERNA_TEST_PATIENCE";
+/// On a busy machine, a healthy node can be silent for longer than the 450 ms after which its neighbours give it up. A test that allows
+/// no error would then fail. With this factor, an election within a region begins after 1.1 s at the latest, so a request still outlasts
+/// a failover: Redis commands have 1.9 s, and HTTP requests 2 s. With 3, that would be a matter of luck.
+const PATIENCE: u32 = 2;
+
+/// The factor for the nodes of all tests that are not timed. [`PATIENCE_VARIABLE`] sets another one.
+pub(crate) fn patience() -> u32 {
+    setting(PATIENCE_VARIABLE).unwrap_or(PATIENCE)
+}
 
 /// Waits until the condition is true. Panics after 90 seconds, or `STERNA_WAIT_SECONDS`.
 pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {

@@ -44,9 +44,9 @@ fn caching(addresses: &[String], key: &str) -> Vec<RedisClient> {
     let clients = addresses.iter().map(|address| {
         loop {
             let mut client = tracker(address, "");
-            // While a leader hands over, nothing may be cached.
+            // While a leader hands over, nothing may be cached. An election may also outlast the read, which then fails.
             let replies = client.call_raw(&format!("GET {key}")) + &client.call_raw("PING");
-            if !replies.contains("invalidate") {
+            if !replies.starts_with('-') && !replies.contains("invalidate") {
                 return client;
             }
         }

@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 
 use crate::crash::chaos::{ChaosClient, Workload, finish};
 use crate::harness::{
-    ProcessCluster, REDIS_KEYSPACE, expect_exit, free_port, printed_by, setting, skip, topology,
-    until, with_ports,
+    PATIENCE_VARIABLE, ProcessCluster, REDIS_KEYSPACE, expect_exit, free_port, patience,
+    printed_by, setting, skip, topology, until, with_ports,
 };
 use redis_load::RedisLoad;
 
@@ -143,6 +143,8 @@ fn start_old(cluster: &mut ProcessCluster, node: &str, program: &Path) {
     let new = cluster.serve(node);
     let mut old = Command::new(program);
     old.args(new.get_args()).current_dir(cluster.path(""));
+    // Releases before 0.6 ignore this. Their nodes then ask for votes sooner than the others, which refuse while they hear a leader.
+    old.env(PATIENCE_VARIABLE, patience().to_string());
     cluster.spawn(node, old);
 }
 
