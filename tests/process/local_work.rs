@@ -178,7 +178,7 @@ fn start_application(cluster: &ProcessCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_starts_without_the_home() {
+async fn timed_an_application_starts_without_the_home() {
     let mut cluster = launch("", &format!("{TABLES_KEYSPACE}{REDIS_KEYSPACE}")).await;
     let orders = json!({"TableName": "orders"});
 

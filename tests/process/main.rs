@@ -1,6 +1,9 @@
 //! Tests with real processes, sockets and disks. They test the glue; the simulators test the rules.
 //!
 //! They run as threads of one process, so none may change its environment, its directory or the offset of its clock.
+//!
+//! A test whose name begins with `timed_` checks that something happens within a limit of wall time, so the gate runs it alone. All
+//! others must pass on a busy machine: they wait for events, and their limits only end a test that hangs.
 #![cfg(test)]
 
 mod backup;

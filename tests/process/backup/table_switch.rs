@@ -235,7 +235,7 @@ async fn only_an_eventual_backup_warns_of_restored_tables() {
 
 /// `STERNA_TABLES` sets their number.
 #[tokio::test(flavor = "multi_thread")]
-async fn many_tables_share_their_round_trips_to_the_deciding_region() {
+async fn timed_many_tables_share_their_round_trips_to_the_deciding_region() {
     let tables: u32 = setting("STERNA_TABLES").unwrap_or(200);
     let cluster = launch(
         &["us", "eu"],

@@ -23,7 +23,7 @@ pub(super) fn curl(cluster: &ProcessCluster, url: &str, args: &[&str]) -> (u16, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_token_is_refused_in_all_regions() {
+async fn timed_a_revoked_token_is_refused_in_all_regions() {
     if lacks("curl") {
         return;
     }

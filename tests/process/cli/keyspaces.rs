@@ -33,7 +33,7 @@ async fn write(client: Client, stop: CancellationToken) -> usize {
 
 /// Types `docs/keyspaces.md` twice: with all regions, and while one is cut off. That one still has the first keyspace when it returns.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_team_comes_and_goes_as_the_manual_says() {
+async fn timed_a_team_comes_and_goes_as_the_manual_says() {
     if lacks("redis-cli") {
         return;
     }

@@ -37,7 +37,7 @@ async fn a_region_with_wrong_clocks_is_named_and_its_changes_still_arrive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_stages_of_writes_add_up_to_their_latency_and_show_the_delay_of_a_link() {
+async fn timed_the_stages_of_writes_add_up_to_their_latency_and_show_the_delay_of_a_link() {
     const WRITES: u32 = 40;
     let text = topology("stages", &[("us", 3), ("eu", 1)]);
     let cluster = ProcessCluster::launch_dev(&text.replace("rtt_ms = 4", "rtt_ms = 1000")).await;

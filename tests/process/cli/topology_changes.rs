@@ -38,7 +38,7 @@ async fn write(client: Client, name: &str, stop: CancellationToken) -> (usize, V
 
 /// A region gets more nodes, another one comes and goes, and no write fails.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_and_regions_come_and_go_while_clients_write() {
+async fn timed_nodes_and_regions_come_and_go_while_clients_write() {
     // Its writes have the default timeout, so its nodes must not compete with another large cluster.
     let _turn = MANY_NODES.lock().await;
     let first = topology_with("changes", &[("us", 3), ("eu", 3)], "", SIBLINGS);

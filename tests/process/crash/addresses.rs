@@ -41,7 +41,7 @@ async fn nodes_start_at_new_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_move_costs_no_request() {
+async fn timed_a_planned_move_costs_no_request() {
     let first = text();
     let mut cluster = ProcessCluster::launch(&first).await;
     let stopped = CancellationToken::new();

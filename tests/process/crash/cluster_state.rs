@@ -83,9 +83,6 @@ async fn a_cut_link_is_bypassed_and_a_dead_region_keeps_its_last_report() {
     set_cut(&cluster, false);
     overview_with(&cluster, &[]).await;
     cluster.kill(&["eu-1"]);
-    let asked = Instant::now();
-    cluster.get("ap-1", "cluster");
-    assert!(asked.elapsed() < Duration::from_millis(2500));
     let down = answer_when(
         &cluster,
         "cluster",
@@ -97,6 +94,17 @@ async fn a_cut_link_is_bypassed_and_a_dead_region_keeps_its_last_report() {
     assert_eq!(node["state"], "unreachable");
     assert!(node["report_age_ms"].as_u64().unwrap() > 0);
     assert_eq!(node["report"]["version"], env!("CARGO_PKG_VERSION"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timed_the_overview_does_not_wait_long_for_a_region_that_has_just_died() {
+    let mut cluster = start("died").await;
+    overview_with(&cluster, &[]).await;
+
+    cluster.kill(&["eu-1"]);
+    let asked = Instant::now();
+    cluster.get("ap-1", "cluster");
+    assert!(asked.elapsed() < Duration::from_millis(2500));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -163,7 +163,7 @@ async fn the_death_of_one_node_costs_clients_of_the_others_one_answer_at_most() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sigterm_loses_nothing() {
+async fn timed_sigterm_loses_nothing() {
     let mut cluster = ProcessCluster::launch(&topology("term", &[("eu", 3)])).await;
     let writers = Writers::start(&cluster, &NODES, "term");
     writers.more(100).await;
@@ -191,7 +191,7 @@ async fn sigterm_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_ready_only_with_a_quorum_of_its_region() {
+async fn timed_a_node_is_ready_only_with_a_quorum_of_its_region() {
     let mut cluster = ProcessCluster::new(&topology("quorum", &[("eu", 3)]));
     cluster.start_each(&NODES);
     let client = cluster.strict_client(NODES[0]);

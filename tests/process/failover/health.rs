@@ -73,10 +73,11 @@ async fn a_region_without_a_majority_fails_its_health_checks() {
 }
 
 #[tokio::test]
-async fn neither_an_election_nor_some_lost_partitions_fail_a_health_check() {
+async fn timed_neither_an_election_nor_some_lost_partitions_fail_a_health_check() {
     let cache =
         "[[keyspace]]\nname = \"cache\"\nmerge = \"redis\"\nreplication = 1\npartitions = 8\n";
-    let mut cluster = ProcessCluster::launch(&with_redis(&[("us", 3)], cache)).await;
+    let text = with_redis(&[("us", 3)], cache);
+    let mut cluster = ProcessCluster::launch_with_real_timeouts(&text, "").await;
     let leaders = cluster.get("us-1", "leaders/redis");
     let nodes = cluster.nodes();
     let leads = |node: &&String| leaders["leaders"][0] == cluster.endpoint(node);
@@ -93,10 +94,10 @@ async fn neither_an_election_nor_some_lost_partitions_fail_a_health_check() {
 }
 
 #[tokio::test]
-async fn each_client_learns_the_health_of_its_own_keyspace() {
+async fn timed_each_client_learns_the_health_of_its_own_keyspace() {
     let locks = "[[keyspace]]\nname = \"locks\"\nmerge = \"redis\"\nstrong = true\nregions = [\"us\", \"eu\", \"ap\"]\nreplication = 1\n";
     let text = with_redis(&[("us", 1), ("eu", 1), ("ap", 1)], locks);
-    let mut cluster = ProcessCluster::launch(&text).await;
+    let mut cluster = ProcessCluster::launch_with_real_timeouts(&text, "").await;
     let mut clients = ["locks", "redis"].map(|keyspace| cluster.log_in("us-1", keyspace));
     until("the strong keyspace works", async || {
         clients[0].call("EXISTS k") == "0"

@@ -5,7 +5,7 @@ use std::process::{Child, Command, ExitStatus};
 
 use rustix::process::Signal;
 
-use super::{ProcessCluster, expect_exit, send_signal, until};
+use super::{ProcessCluster, expect_exit, patience, send_signal, until};
 
 impl ProcessCluster {
     /// Starts a process for each node of a topology file, and waits until all are ready.
@@ -15,8 +15,18 @@ impl ProcessCluster {
 
     /// Like [`Self::launch`], with further options of `sterna serve`.
     pub(crate) async fn launch_with(text: &str, options: &'static str) -> Self {
+        Self::launch_with_patience(text, options, patience()).await
+    }
+
+    /// Like [`Self::launch_with`], for a test that limits the time of a failover. The nodes have the timeouts that users get.
+    pub(crate) async fn launch_with_real_timeouts(text: &str, options: &'static str) -> Self {
+        Self::launch_with_patience(text, options, 1).await
+    }
+
+    async fn launch_with_patience(text: &str, options: &'static str, patience: u32) -> Self {
         let mut cluster = Self::new(text);
         cluster.options = options;
+        cluster.patience = patience;
         let nodes = cluster.nodes();
         cluster.start_each(&nodes);
         if options.contains("--secure") {

@@ -125,7 +125,7 @@ impl ProcessCluster {
         client.with_timeout(Some(Duration::from_secs(20)))
     }
 
-    /// A client with the node's default timeout, for tests in which a stalled request must be an error.
+    /// A client with the node's default timeout, for loops that try again, and for timed tests in which a stalled request must be an error.
     pub(crate) fn strict_client(&self, node: &str) -> Client {
         Client::new(&self.endpoint(node)).unwrap()
     }

@@ -17,7 +17,7 @@ pub(crate) const PATIENCE_VARIABLE: &str = "STERNA_TEST_PATIENCE";
 /// a failover: Redis commands have 1.9 s, and HTTP requests 2 s. With 3, that would be a matter of luck.
 const PATIENCE: u32 = 2;
 
-/// The factor for the nodes of all tests that are not timed. [`PATIENCE_VARIABLE`] sets another one.
+/// The factor for the nodes of all tests that do not limit the time of a failover. [`PATIENCE_VARIABLE`] sets another one.
 pub(crate) fn patience() -> u32 {
     setting(PATIENCE_VARIABLE).unwrap_or(PATIENCE)
 }

@@ -37,7 +37,7 @@ async fn a_script_counts_keys_and_scans_with_cursors_that_were_numbers() {
 
 /// Compares two times on the same machine. With quadratic work, the groups take far longer.
 #[tokio::test]
-async fn restoring_groups_takes_about_as_long_as_restoring_entries() {
+async fn timed_restoring_groups_takes_about_as_long_as_restoring_entries() {
     let (_cluster, [address]) = start(&[("us", 1)], ["us-1"]).await;
     let mut client = RedisClient::connect(&address);
     for part in 0..10 {

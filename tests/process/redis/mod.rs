@@ -134,9 +134,6 @@ async fn the_endpoint_replies_as_redis_does() {
     };
     let comparison = Comparison::new(servers, &[]).unwrap();
     assert!(comparison.unknown.is_empty(), "{:?}", comparison.unknown);
-    if let Some(mismatch) = comparison.run_timed().unwrap() {
-        panic!("{mismatch}");
-    }
     for seed in SEEDS {
         println!("seed {seed}");
         let found = comparison.run_with_restart(seed, COMMANDS_PER_SEED, &mut restart);
@@ -146,5 +143,24 @@ async fn the_endpoint_replies_as_redis_does() {
         if let Some(mismatch) = comparison.run_notified(seed, COMMANDS_PER_SEED).unwrap() {
             panic!("{mismatch}");
         }
+    }
+}
+
+/// Both servers must get each command before a time to live ends, and blocking commands in the order in which they were sent.
+#[tokio::test(flavor = "multi_thread")]
+async fn timed_keys_expire_and_clients_wake_as_in_redis() {
+    let Some(redis) = RedisServer::start().unwrap() else {
+        return skip(RedisServer::PROGRAM);
+    };
+    let (_cluster, [ours, second]) = start(&[("us", 1), ("eu", 1)], ["us-1", "eu-1"]).await;
+    let servers = Servers {
+        ours,
+        theirs: redis.address.clone(),
+        second_region: Some(second),
+    };
+
+    let comparison = Comparison::new(servers, &[]).unwrap();
+    if let Some(mismatch) = comparison.run_timed().unwrap() {
+        panic!("{mismatch}");
     }
 }

@@ -125,7 +125,7 @@ async fn a_keyspace_that_is_created_during_an_outage_serves_earlier_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_waits_for_one_way() {
+async fn timed_a_session_waits_for_one_way() {
     let cluster = launch("rtt_ms = 600").await;
     let mut us = cluster.redis("us-1");
     let mut eu = cluster.redis("eu-1");

@@ -8,7 +8,7 @@ mod requests;
 
 use std::fmt::Write as _;
 
-use crate::harness::{ProcessCluster, node_entry, until, with_ports};
+use crate::harness::{ProcessCluster, node_entry, setting, until, with_ports};
 
 /// In the order in which they lead.
 pub(crate) const REGIONS: [&str; 3] = ["us", "eu", "ap"];
@@ -96,7 +96,12 @@ impl File {
 
     /// Starts all nodes, and waits until the strong keyspaces work.
     pub(crate) async fn start(&self) -> ProcessCluster {
-        let cluster = ProcessCluster::launch_with(&self.text(), "--emulate-links").await;
+        // With this setting, the tests limit the time of failovers, and allow no election under load.
+        let cluster = if setting::<usize>("STERNA_STRONG_ROUNDS").is_some() {
+            ProcessCluster::launch_with_real_timeouts(&self.text(), "--emulate-links").await
+        } else {
+            ProcessCluster::launch_with(&self.text(), "--emulate-links").await
+        };
         wait_for_strong(&cluster, &cluster.nodes()[0]).await;
         cluster
     }
