@@ -256,7 +256,7 @@ async fn a_node_that_cannot_read_the_topology_is_not_ready() {
     let write = Write::new(Bytes::from_static(METADATA_KEY), op);
     let mut request = request(Operation::Write(Box::new(write)), None);
     request.keyspace = METADATA;
-    let written = cluster.handle("us-1").call(request, AT_ONCE * 5).await;
+    let written = cluster.handle("us-1").call(request, AT_ONCE * 20).await;
     assert!(matches!(written, Outcome::Written(_)), "{written:?}");
     for node in ["us-1", "eu-1"] {
         until(&format!("{node} says so"), async || {

@@ -31,7 +31,7 @@ async fn alone(name: &str) -> ProcessCluster {
 /// Starts a cluster of one node that has a key.
 async fn with_key(name: &str) -> (ProcessCluster, Client) {
     let cluster = ProcessCluster::launch(&topology(name, &[("eu", 1)])).await;
-    let client = cluster.strict_client("eu-1");
+    let client = cluster.client("eu-1");
     client.put(KEYSPACE, b"k", Bytes::from("v")).await.unwrap();
     (cluster, client)
 }

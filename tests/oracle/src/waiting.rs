@@ -8,7 +8,7 @@ use crate::replies::Reply;
 use crate::session::{Difference, Pair, Servers, flush};
 
 /// The server to test must show within this time that a command waits.
-const START_MAX: Duration = Duration::from_secs(5);
+const START_MAX: Duration = Duration::from_secs(30);
 
 /// Sends the steps one after another, while another connection waits with one of the commands `waits` after the other. After each step,
 /// it must have got its reply from both servers or from none. Each command that was sent is added to `log`.

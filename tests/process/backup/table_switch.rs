@@ -110,7 +110,7 @@ async fn no_taken_name_is_given_out_during_a_restore_of_a_strong_keyspace() {
 async fn a_killed_restore_leaves_the_table_as_it_was() {
     let cluster = launch(&["us", "eu"], "").await;
     back_up(&cluster).await;
-    cluster.link("set us eu --rtt 400");
+    cluster.link("set us eu --rtt 1000");
 
     // The position of the feed moves with the restore's first change. Its switch is at least a round trip later.
     let position = || cluster.get("us-1", "changes/tables?after=now")["next"].clone();

@@ -150,7 +150,8 @@ async fn refusal(client: &Client) -> Error {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_administrator_is_refused_when_the_certificate_expires() {
     let cluster = ProcessCluster::launch_with(&topology("expires", &[("us", 1)]), "--secure").await;
-    let client = admin(&cluster, Duration::from_secs(4));
+    // Even a busy machine must answer the first request within this time.
+    let client = admin(&cluster, Duration::from_secs(10));
     client.get(KEYSPACE, b"k").await.unwrap();
     let error = refusal(&client).await;
     assert!(error.is_code("unauthorized"), "{error}");

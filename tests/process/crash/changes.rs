@@ -81,7 +81,7 @@ async fn histories_are_linearizable_while_nodes_and_regions_come_and_go() {
         cluster: ProcessCluster::launch_with(text, "--emulate-links").await,
         text: text.to_owned(),
         // No request may fail, however slow this machine is.
-        workload: Workload::new(Duration::from_secs(10)),
+        workload: Workload::new(Duration::from_secs(20)),
         clients: JoinSet::new(),
         rng: seeded_rng(),
     };

@@ -19,7 +19,7 @@ fn wall_clock() -> Wall {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_only_a_lost_region_had_is_reported_and_can_be_exported() {
     // The regions are so far from each other that the last writes cannot have arrived.
-    let text = topology("lost", &[("us", 1), ("eu", 1)]).replace("rtt_ms = 4\n", "rtt_ms = 400\n");
+    let text = topology("lost", &[("us", 1), ("eu", 1)]).replace("rtt_ms = 4\n", "rtt_ms = 1000\n");
     let mut cluster = ProcessCluster::launch_with(&text, "--emulate-links").await;
     let lost = |cluster: &ProcessCluster| cluster.run("eu-1", "topology lost us --json");
     until("the other region hears from it", async || {

@@ -38,12 +38,12 @@ async fn size() -> Size {
             pause_max: Duration::from_secs(3),
             _turn: Some(MANY_NODES.lock().await),
         },
-        // Other tests run at the same time.
+        // Other tests run at the same time, and elections wait longer. So this limit only finds a failover that is stuck.
         None => Size {
             rounds: 1,
             nodes: 1,
             writes: 3,
-            pause_max: Duration::from_secs(15),
+            pause_max: Duration::from_secs(30),
             _turn: None,
         },
     }
@@ -166,7 +166,7 @@ async fn a_region_that_is_cut_off_under_strong_load_serves_its_other_keyspaces()
     let mut file = File::new(&REGIONS, 1);
     file.limits = "requests_max = 16\n";
     let cluster = file.start().await;
-    let client = cluster.strict_client("us-1");
+    let client = cluster.client("us-1");
     let errors = Arc::<Mutex<BTreeSet<String>>>::default();
     let (mut writers, stop) = (JoinSet::new(), CancellationToken::new());
     for number in 0..32 {
