@@ -20,6 +20,8 @@ export function launch() {
 /** A page with the console. `errors` gets what the browser logs, and every request to another host. */
 export async function open(browser, url, options) {
   const page = await browser.newPage({ viewport: DESKTOP, ignoreHTTPSErrors: true, ...options });
+  // This only ends a test that hangs. On a busy machine, a click has taken longer than the default of 30 seconds.
+  page.setDefaultTimeout(120_000);
   const errors = [];
   page.on("console", (message) => ["error", "warning"].includes(message.type()) && errors.push(`${message.text()} (${message.location().url})`));
   page.on("pageerror", (error) => errors.push(error.stack));

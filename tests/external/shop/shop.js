@@ -31,6 +31,8 @@ export class Shopper {
   static async enter(browser, url, region) {
     const shopper = new Shopper();
     shopper.page = await browser.newPage({ baseURL: url, viewport: { width: 1000, height: 640 } });
+    // This only ends a test that hangs. The default of 30 seconds is too short for a busy machine.
+    shopper.page.setDefaultTimeout(120_000);
     await shopper.visit(region);
     return shopper;
   }
