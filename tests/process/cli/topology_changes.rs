@@ -66,6 +66,10 @@ async fn timed_nodes_and_regions_come_and_go_while_clients_write() {
     cluster.succeed("us-1", "topology status");
     let history = cluster.succeed("us-1", "topology history");
     assert!(history.contains("remove region ap"), "{history}");
+    // A slow machine may not have got that far yet.
+    for node in ["us-1", "eu-2"] {
+        cluster.retry(node, &format!("get {node}-100")).await;
+    }
     stop.cancel();
     for (written, errors) in writers.join_all().await {
         assert!(written > 100 && errors.is_empty(), "{written}: {errors:?}");
