@@ -63,8 +63,9 @@ fn activity(cluster: &ProcessCluster, node: &str) -> Vec<(String, Utc)> {
     .collect()
 }
 
+/// The restore warns only if the follower has a restore point from during the flush, or from just after it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flush_in_another_region_is_undone_and_later_writes_stay() {
+async fn timed_a_flush_in_another_region_is_undone_and_later_writes_stay() {
     let mut cluster = start("flush", &[("us", 1), ("eu", 1)]).await;
     let (mut us, mut eu) = (cluster.redis("us-1"), cluster.redis("eu-1"));
     fill(&mut us, KEYS);
