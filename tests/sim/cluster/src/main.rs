@@ -27,13 +27,21 @@ use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
 use sterna_core::CLUSTER_VERSION;
-use sterna_test_support::mutation;
+use sterna_test_support::history::SimResult;
+use sterna_test_support::mutation::{self, Mutants};
 
 use seed::Seed;
 use wan::Scenario;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const ALL_MUTANTS: [Mutants; 4] = [
+    mutants::MUTANTS,
+    founding::MUTANTS,
+    wan::MUTANTS,
+    wan::failover::MUTANTS,
+];
 
 /// Runs clusters of one to five regions. Nodes crash, freeze or lose their disks, disks hang, clocks are wrong, links
 /// are cut, messages are lost. Clients send requests all the time. In each region, what they see must be linearizable.
@@ -107,12 +115,10 @@ struct Arguments {
     #[arg(long)]
     trace: bool,
     /// Print some encoded messages of each kind, for `tests/fixtures`.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "without_rules")]
     record: bool,
-    /// Remove one rule at a time from a copy of the source, and count the seeds that fail without it. With NAME, only
-    /// rules whose name contains it.
-    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
-    without_rules: Option<String>,
+    #[command(flatten)]
+    mutation: mutation::Options,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
@@ -137,40 +143,9 @@ fn main() -> ExitCode {
         cluster_version,
         trace,
         record,
-        without_rules,
+        mutation,
     } = Arguments::parse();
-    if let Some(name) = without_rules {
-        let mutants = if founding {
-            founding::MUTANTS
-        } else if failover {
-            wan::failover::MUTANTS
-        } else if wan.is_some() {
-            wan::MUTANTS
-        } else {
-            mutants::MUTANTS
-        };
-        return mutation::run(&mutants, &name, seeds);
-    }
-    if founding {
-        return run_founding_seeds(from, seeds, trace);
-    }
-
-    let run = wan::Run {
-        seed: from,
-        cluster_version: cluster_version.unwrap_or(CLUSTER_VERSION),
-        is_traced: trace,
-    };
-    match wan.as_deref() {
-        Some([]) => return run_wan_seeds(run, seeds, wan::run_seed),
-        None if failover => return run_wan_seeds(run, seeds, wan::failover::run_seed),
-        Some(scenarios) => return run_scenarios(run, scenarios),
-        None if wan_scenarios => return run_scenarios(run, Scenario::value_variants()),
-        None => {}
-    }
-
-    let (mut failed, mut all) = (0, BTreeMap::new());
-    let mut recorded = record.then(BTreeMap::new);
-    for seed in from..from + seeds {
+    let draw = |seed| {
         let mut drawn = if streams {
             Seed::for_streams(seed)
         } else {
@@ -188,7 +163,58 @@ fn main() -> ExitCode {
         drawn.has_rates |= rates;
         drawn.has_short_logs |= short_logs;
         drawn.lowest_version = cluster_version.unwrap_or(drawn.lowest_version);
+        drawn
+    };
+    let run = wan::Run {
+        seed: from,
+        cluster_version: cluster_version.unwrap_or(CLUSTER_VERSION),
+        is_traced: trace,
+    };
 
+    if mutation.removes_rules() {
+        let remove = |mutants, run_seed: &(dyn Fn(u64) -> SimResult + Sync)| {
+            mutation::run(
+                mutants,
+                &ALL_MUTANTS,
+                &mutation,
+                from..from + seeds,
+                run_seed,
+            )
+        };
+        return if founding {
+            remove(&founding::MUTANTS, &|seed| {
+                founding::run_seed(seed, trace, &mut founding::Counts::new())
+            })
+        } else if failover {
+            remove(&wan::failover::MUTANTS, &|seed| {
+                wan::failover::run_seed(wan::Run { seed, ..run }).result()
+            })
+        } else if wan.is_some() {
+            remove(&wan::MUTANTS, &|seed| {
+                wan::run_seed(wan::Run { seed, ..run }).result()
+            })
+        } else {
+            remove(&mutants::MUTANTS, &|seed| {
+                simulation::run_seed(draw(seed), trace, &mut None).map(drop)
+            })
+        };
+    }
+    if founding {
+        return run_founding_seeds(from, seeds, trace);
+    }
+
+    match wan.as_deref() {
+        Some([]) => return run_wan_seeds(run, seeds, wan::run_seed),
+        None if failover => return run_wan_seeds(run, seeds, wan::failover::run_seed),
+        Some(scenarios) => return run_scenarios(run, scenarios),
+        None if wan_scenarios => return run_scenarios(run, Scenario::value_variants()),
+        None => {}
+    }
+
+    let (mut failed, mut all) = (0, BTreeMap::new());
+    let mut recorded = record.then(BTreeMap::new);
+    for seed in from..from + seeds {
+        let drawn = draw(seed);
         match simulation::run_seed(drawn, trace, &mut recorded) {
             Ok(outcomes) => {
                 for (what, count) in outcomes {

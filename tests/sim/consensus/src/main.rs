@@ -35,18 +35,19 @@ struct Arguments {
     /// Print every event. Use it with one seed.
     #[arg(long)]
     trace: bool,
-    /// Remove one rule of the algorithm at a time from a copy of the source, and count the seeds that fail without it.
-    /// With NAME, only rules whose name contains it.
-    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
-    without_rules: Option<String>,
+    #[command(flatten)]
+    mutation: mutation::Options,
 }
 
 #[expect(clippy::print_stdout, reason = "a command line tool")]
 #[expect(clippy::disallowed_methods, reason = "tells how long the run took")]
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(name) = &arguments.without_rules {
-        return mutation::run(&mutants::MUTANTS, name, arguments.seeds);
+    if arguments.mutation.removes_rules() {
+        let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds);
+        let is_traced = false;
+        let run = |seed| run_seed(seed, is_traced, &mut Counts::default());
+        return mutation::run(&mutants::MUTANTS, &[], &arguments.mutation, seeds, &run);
     }
     let begin = Instant::now();
     let (counts, failures) = run_seeds(&arguments);

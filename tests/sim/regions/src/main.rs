@@ -13,7 +13,7 @@ mod whole_states;
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
-use network::Output;
+use network::{Output, SimResult};
 use sterna_test_support::mutation;
 
 #[global_allocator]
@@ -39,15 +39,13 @@ struct Arguments {
     #[arg(long)]
     trace: bool,
     /// Print the log of the first region and its digest, for `tests/fixtures`. Use it with one seed.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "without_rules")]
     record: bool,
     /// Run only the clients of this protocol.
     #[arg(long, value_enum)]
     only: Option<Protocol>,
-    /// Remove one rule for Redis keys or tables at a time from a copy of the source, and count the seeds that fail
-    /// without it. With NAME, only rules whose name contains it.
-    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
-    without_rules: Option<String>,
+    #[command(flatten)]
+    mutation: mutation::Options,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -68,10 +66,11 @@ fn main() -> ExitCode {
         trace,
         record,
         only,
-        without_rules,
+        mutation,
     } = Arguments::parse();
-    if let Some(name) = without_rules {
-        return mutation::run(&mutants::MUTANTS, &name, seeds);
+    if mutation.removes_rules() {
+        let run = |seed| run_seed(seed, only, Output::Nothing);
+        return mutation::run(&mutants::MUTANTS, &[], &mutation, from..from + seeds, &run);
     }
     let output = match (trace, record) {
         (_, true) => Output::Log,
@@ -80,25 +79,7 @@ fn main() -> ExitCode {
     };
     let mut failed = 0;
     for seed in from..from + seeds {
-        let result = match only {
-            Some(Protocol::Http) => simulation::run_seed(seed, output),
-            Some(Protocol::Redis) => keys::run_seed(seed, output),
-            Some(Protocol::Tables) => tables::run_seed(seed, output),
-            Some(Protocol::Transfers) => tables::transfers::run_seed(seed, output),
-            Some(Protocol::WholeStates) => whole_states::run_seed(seed, output),
-            Some(Protocol::Causal) => whole_states::run_causal_seed(seed, output),
-            None => [
-                keys::run_seed,
-                simulation::run_seed,
-                tables::run_seed,
-                tables::transfers::run_seed,
-                whole_states::run_seed,
-                whole_states::run_causal_seed,
-            ]
-            .iter()
-            .try_for_each(|run| run(seed, output)),
-        };
-        if let Err(why) = result {
+        if let Err(why) = run_seed(seed, only, output) {
             failed += 1;
             if failed <= 10 {
                 println!("seed {seed}: {why}");
@@ -110,6 +91,27 @@ fn main() -> ExitCode {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
+    }
+}
+
+fn run_seed(seed: u64, only: Option<Protocol>, output: Output) -> SimResult {
+    match only {
+        Some(Protocol::Http) => simulation::run_seed(seed, output),
+        Some(Protocol::Redis) => keys::run_seed(seed, output),
+        Some(Protocol::Tables) => tables::run_seed(seed, output),
+        Some(Protocol::Transfers) => tables::transfers::run_seed(seed, output),
+        Some(Protocol::WholeStates) => whole_states::run_seed(seed, output),
+        Some(Protocol::Causal) => whole_states::run_causal_seed(seed, output),
+        None => [
+            keys::run_seed,
+            simulation::run_seed,
+            tables::run_seed,
+            tables::transfers::run_seed,
+            whole_states::run_seed,
+            whole_states::run_causal_seed,
+        ]
+        .iter()
+        .try_for_each(|run| run(seed, output)),
     }
 }
 
