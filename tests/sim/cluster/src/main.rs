@@ -52,7 +52,7 @@ const ALL_MUTANTS: [Mutants; 4] = [
 ///
 /// Half of the seeds have Redis connections, whose replies must be true: nothing is done twice, late or by half. In half, the
 /// evaluator treats nearly all keys as large. A fifth of the seeds have tables, whose clients retry as an SDK does. In a fifth, a
-/// keyspace gets more partitions. In half, keys and items expire. In a third, links have a rate. Half begin at an earlier cluster version.
+/// keyspace gets more partitions. In half, keys and items expire. In a third, links have a rate. A fifth begin at an earlier cluster version.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]

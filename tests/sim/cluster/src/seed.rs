@@ -8,7 +8,7 @@ use crate::layout::TABLES;
 /// The cluster versions at which earlier releases have left clusters.
 const RELEASED_VERSIONS: [u16; 5] = [1, 4, 6, 7, 8];
 /// The first cluster version that has all kinds of keyspaces, and true replies to connections.
-const FULL_VERSION: u16 = 8;
+pub(crate) const FULL_VERSION: u16 = 8;
 
 /// What a run depends on.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,19 @@ pub(crate) struct Seed {
 }
 
 impl Seed {
+    /// Four of five seeds begin at the newest cluster version.
     pub(crate) fn draw(number: u64) -> Self {
+        let mut seed = Self::draw_with_more_upgrades(number);
+
+        // Five of eight have drawn an earlier version. If 8 of 25 keep it, that is a fifth of all.
+        if Rng::with_seed(number ^ (1 << 63)).u8(..25) >= 8 {
+            seed.lowest_version = CLUSTER_VERSION;
+        }
+        seed
+    }
+
+    /// The same features, but five of eight seeds begin at an earlier cluster version. Seeds that have found a fault depend on this draw.
+    pub(crate) fn draw_with_more_upgrades(number: u64) -> Self {
         // The run draws from `number` itself, and its layout must not depend on these choices.
         let mut rng = Rng::with_seed(!number);
         let released = rng.choice(RELEASED_VERSIONS).unwrap_or(FULL_VERSION);

@@ -8,7 +8,7 @@ use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 use sterna_test_support::mutation;
 
 use crate::layout::{CACHE, QUEUES, TABLES};
-use crate::seed::Seed;
+use crate::seed::{FULL_VERSION, Seed};
 use crate::{mutants, simulation};
 
 type Counts = BTreeMap<&'static str, u64>;
@@ -73,14 +73,29 @@ fn each_rule_stands_once_in_the_source() {
 }
 
 #[test]
+fn four_of_five_seeds_begin_at_the_newest_version() {
+    let versions = (0..10_000).map(|number| Seed::draw(number).first_version());
+    let newest = versions.filter(|it| *it == CLUSTER_VERSION).count();
+    assert!((7_850..8_150).contains(&newest), "{newest}");
+}
+
+#[test]
 fn fixed_seeds_hold() {
     let usual = (0..40).map(Seed::draw);
     // Tables and growth make a strong run several times as long. Other tests have these together.
     let strong = (100..150).map(|number| Seed {
         is_strong: true,
-        ..plain(number)
+        has_tables: false,
+        grows: false,
+        ..Seed::draw(number)
     });
-    let seeds: Vec<Seed> = usual.chain(strong).collect();
+    // Few of the usual seeds begin at the oldest versions, so those that can do so run again.
+    let oldest = (0..40).filter_map(|number| {
+        let seed = Seed::draw_with_more_upgrades(number);
+        let version = seed.first_version();
+        (version < FULL_VERSION && version < Seed::draw(number).first_version()).then_some(seed)
+    });
+    let seeds: Vec<Seed> = usual.chain(strong).chain(oldest).collect();
 
     let mut all = Counts::new();
     for (what, count) in run_on_all_cores(&seeds).into_iter().flatten() {
@@ -215,7 +230,7 @@ fn seeds_that_have_failed_hold() {
         &[
             96_001_107, 96_013_289, 99_603_660, 99_611_387, 99_614_039, 5_003, 32_003_564,
         ]
-        .map(Seed::draw),
+        .map(Seed::draw_with_more_upgrades),
     );
 }
 
@@ -232,7 +247,7 @@ fn plain(number: u64) -> Seed {
     Seed {
         has_tables: false,
         grows: false,
-        ..Seed::draw(number)
+        ..Seed::draw_with_more_upgrades(number)
     }
 }
 

@@ -77,10 +77,12 @@ impl Simulation {
         };
 
         let mut network = Network::new(rng, PARTITION, count, settings, output)?;
-        network.may_need_repairs = may_lose_majority || seed.is_multiple_of(2);
+        // A fifth of the seeds stay at the first cluster version. The fixed seed 304,118 must be one of them.
+        let is_old = matches!(seed % 10, 4 | 8);
+        network.may_need_repairs = may_lose_majority || is_old;
         for region in &mut network.regions {
             region.skew = network.rng.i64(-200_000..=200_000);
-            if seed % 2 == 1 {
+            if !is_old {
                 region.log.push_back(Command::Raise {
                     cluster_version: CLUSTER_VERSION,
                 });
