@@ -43,13 +43,22 @@ struct Change {
     causes: VersionVector,
 }
 
+/// Whether the run has left the limits within which W1 holds.
+#[derive(Clone, Copy, PartialEq)]
+enum Tear {
+    Never,
+    /// A region is torn. It can tear the others with its writes and relays, so no region is checked.
+    Open,
+    /// All regions are whole again, and are checked. What a torn region has sent may still arrive, and its receiver must then report a tear.
+    Healed,
+}
+
 struct Simulation {
     network: Network,
     transactions: Vec<Vec<Change>>,
     /// Whether backlogs may exceed the limits.
     may_overflow: bool,
-    /// What a region writes while it shows a part of a state is beyond the model.
-    has_overflowed: bool,
+    tear: Tear,
     /// The region that is lost for good.
     lost: Option<RegionId>,
     /// A region that has no clients and stages nothing, like one that is being filled. It must not tear the others.
@@ -119,7 +128,7 @@ impl Simulation {
             network,
             transactions: Vec::new(),
             may_overflow,
-            has_overflowed: false,
+            tear: Tear::Never,
             lost: None,
             shared_parts: BTreeSet::new(),
         })
@@ -188,7 +197,9 @@ impl Simulation {
             let is_batch = matches!(message, RegionMessage::Stream(it) if it.item.is_batch());
             *from == id && is_batch && message.page().is_none_or(|it| it.origin.region != id)
         };
-        self.has_overflowed |= is_torn && self.network.messages.iter().any(is_passed_on);
+        if is_torn && self.network.messages.iter().any(is_passed_on) {
+            self.tear = Tear::Open;
+        }
         Ok(())
     }
 
@@ -315,13 +326,22 @@ impl Simulation {
             return Ok(());
         }
 
+        if self.tear == Tear::Open && self.are_all_whole() {
+            self.tear = Tear::Healed;
+        }
+
         // If the rest of a transaction may be lost, regions can become equal only by sharing the part. They must then report it.
         let state = self.network.region(id)?.machine.state();
-        self.has_overflowed |= state.torn().any(|it| self.shared_parts.contains(&it));
+        let may_tear = self.may_overflow || self.tear == Tear::Healed;
+        if state
+            .torn()
+            .any(|it| may_tear || self.shared_parts.contains(&it))
+        {
+            self.tear = Tear::Open;
+        }
 
         let applied = state.coverage.applied.clone();
-        self.has_overflowed |= self.may_overflow && state.torn().next().is_some();
-        if self.has_overflowed {
+        if self.tear == Tear::Open {
             return Ok(());
         }
 
@@ -346,6 +366,15 @@ impl Simulation {
             Some(origin) => Err(format!("{} reports a part of {origin:?}", id.0)),
             None => Ok(()),
         }
+    }
+
+    /// Whether no remaining region is torn. `State::torn` would overlook one that is in the middle of a reveal.
+    fn are_all_whole(&self) -> bool {
+        let regions = self.network.regions.iter();
+        regions
+            .filter(|region| Some(region.id) != self.lost)
+            .map(|region| region.machine.state())
+            .all(|state| state.coverage.applied.includes(&state.ahead))
     }
 
     fn check_causes(&self, id: RegionId, applied: &VersionVector) -> SimResult {
@@ -485,7 +514,7 @@ mod tests {
 
                 let region = &simulation.network.regions[0];
                 let state = region.machine.state();
-                let is_whole = !simulation.has_overflowed && !state.staging.is_revealing();
+                let is_whole = simulation.tear == Tear::Never && !state.staging.is_revealing();
                 is_whole
                     && simulation
                         .check_causes(region.id, &state.coverage.applied)
@@ -493,6 +522,26 @@ mod tests {
             })
         };
         assert!((0..50).any(is_overtaken));
+    }
+
+    #[test]
+    fn regions_are_checked_again_after_a_tear() {
+        let heals = |seed| {
+            let mut simulation = Simulation::new(seed, Output::Nothing).unwrap();
+            (0..STEPS).any(|_| {
+                simulation.step().unwrap();
+                simulation.tear == Tear::Healed
+            })
+        };
+        assert!((0..50).any(heals));
+    }
+
+    /// In both, a batch of a torn relay takes effect only after that relay is whole again.
+    #[test]
+    fn a_region_reports_a_late_tear() {
+        for seed in [2_087, 2_384] {
+            assert_eq!(run_seed(seed, Output::Nothing), Ok(()), "seed {seed}");
+        }
     }
 
     #[test]
