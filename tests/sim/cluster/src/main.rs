@@ -12,6 +12,7 @@ mod layout;
 mod links;
 mod machine;
 mod mutants;
+mod recorded;
 mod regions;
 mod seed;
 mod simulation;
@@ -30,6 +31,7 @@ use sterna_core::CLUSTER_VERSION;
 use sterna_test_support::history::SimResult;
 use sterna_test_support::mutation::{self, Mutants};
 
+use recorded::Recorded;
 use seed::Seed;
 use wan::Scenario;
 
@@ -212,7 +214,7 @@ fn main() -> ExitCode {
     }
 
     let (mut failed, mut all) = (0, BTreeMap::new());
-    let mut recorded = record.then(BTreeMap::new);
+    let mut recorded = record.then(Recorded::default);
     for seed in from..from + seeds {
         let drawn = draw(seed);
         match simulation::run_seed(drawn, trace, &mut recorded) {
@@ -227,7 +229,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    for message in recorded.into_iter().flat_map(BTreeMap::into_values) {
+    for message in recorded.iter().flat_map(Recorded::lines) {
         println!("{message}");
     }
     println!("{all:?}");

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use sterna_consensus::{Config, WriteId};
-use sterna_core::codec;
 use sterna_core::evaluation::{EvalRound, Evaluate};
 use sterna_core::node::{
     self, Applied, CatchUpStage, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
@@ -29,6 +28,7 @@ use crate::growth::Growths;
 use crate::layout::{QUEUES, TABLES, TASKS, draw_layout, partitions, partitions_of};
 use crate::links::{Envelope, Lane, LinkState, Links, Shape};
 use crate::machine::{Machine, Process, command_bytes};
+use crate::recorded::Recorded;
 use crate::regions::RegionChanges;
 use crate::seed::Seed;
 use crate::strong::Strong;
@@ -38,8 +38,6 @@ use crate::tables::{self, Tables};
 pub(crate) const BEGIN: u64 = 1_000_000_000_000;
 pub(crate) const MILLISECOND: u64 = 1_000;
 pub(crate) const SECOND: u64 = 1_000 * MILLISECOND;
-/// Messages whose first bytes are equal are of one kind. Requests and their answers are compared without their numbers.
-const RECORDED_KIND_BYTES: usize = 4;
 /// No healthy run has so many events scheduled at once.
 const EVENTS_MAX: usize = 200_000;
 /// With tiny sizes, a transaction of a connection may change so many bytes.
@@ -122,9 +120,6 @@ pub(crate) enum PubSubEvent {
     Started,
     Input(Box<Input>),
 }
-
-/// Encoded messages in hexadecimal, by their first bytes, which say what kind of message it is.
-pub(crate) type Recorded = BTreeMap<Vec<u8>, String>;
 
 /// Runs one seed: first with faults, then without.
 pub(crate) fn run_seed(
@@ -657,21 +652,7 @@ impl Simulation {
     pub(crate) fn send(&mut self, from: NodeId, to: NodeId, message: Message) -> SimResult {
         self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
         if let Some(recorded) = &mut self.recorded {
-            let bytes = codec::encode(1, &message);
-            let kind = if let Message::Request { request, .. } = &message {
-                codec::encode(2, request)
-            } else if let Message::Forward(forward) = &message {
-                codec::encode(4, &forward.request)
-            } else if let Message::Traceable(forward, _) = &message {
-                codec::encode(5, &forward.request)
-            } else if let Message::Response { answer, .. } = &message {
-                codec::encode(3, answer)
-            } else {
-                bytes.iter().take(3).copied().collect()
-            };
-            let kind = kind.into_iter().take(RECORDED_KIND_BYTES).collect();
-            let hex = || bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            recorded.entry(kind).or_insert_with(hex);
+            recorded.add(&message);
         }
         let is_up = |id| {
             let machine: Option<&Machine> = self.machines.get(id);
