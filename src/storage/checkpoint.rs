@@ -14,7 +14,7 @@ use super::disposal::Disposal;
 use super::engine::Engine;
 use super::identity::StoreIdent;
 use super::snapshot::Snapshot;
-use super::store::StoreState;
+use super::state::StoreState;
 
 /// How often readers get the tables that were merged meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_millis(500);

@@ -13,8 +13,8 @@ use sterna_core::tables::TableTask;
 use sterna_core::{Element, Limits, PartitionId, RecordKey, WriteOp};
 use sterna_evaluator::{Evaluator, keys, stored_key};
 
-use super::prefetch::RECORDS_MAX;
-use super::store::StoreState;
+use super::prefetch_pool::RECORDS_MAX;
+use super::state::StoreState;
 
 pub(super) struct ColdTasks {
     partition: PartitionId,

@@ -22,7 +22,7 @@ use super::merger::Merger;
 use super::pacing::table_numbers;
 use super::scrub::Scrub;
 use super::shape::{LAST_LEVEL, Shape};
-use super::store::StoreState;
+use super::state::StoreState;
 use super::writer::WriteRequest;
 
 /// How often the tables are checked.
@@ -247,10 +247,10 @@ mod tests {
     use sterna_core::node::StoreOp;
     use sterna_core::{ColumnFamily, PartitionId};
 
-    use super::super::store::{Store, WhenDamaged};
     use super::*;
     use crate::shape::TableShape;
     use crate::tests::{options, partition, start, wait_until};
+    use crate::{Store, WhenDamaged};
 
     const PARTITION: PartitionId = partition(0);
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::lock::lock;
+use super::mutex::lock;
 
 /// The most that a silence grows from one sample to the next. If more time has passed, the whole process was paused.
 const SAMPLE_GAP_MAX: Duration = Duration::from_secs(1);

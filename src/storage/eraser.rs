@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sterna_core::state::Erasure;
 
-use super::store::StoreState;
+use super::state::StoreState;
 use super::writer::WriteRequest;
 
 /// How often to poll whether the write buffer has room.

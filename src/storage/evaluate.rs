@@ -15,8 +15,8 @@ use sterna_evaluator::{Evaluator, Garbage, Sizes};
 use tokio::time::Instant;
 
 use super::cold_tasks::ColdTasks;
-use super::lock::lock;
-use super::store::StoreState;
+use super::mutex::lock;
+use super::state::StoreState;
 use super::{CacheSize, Cores};
 
 /// Further keyspaces share lanes.

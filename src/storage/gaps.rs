@@ -12,7 +12,7 @@ use std::time::Duration;
 use sterna_core::{ColumnFamily, Order, Span, StoreError, Visit};
 use tokio::time::Instant;
 
-use super::lock::lock;
+use super::mutex::lock;
 
 /// The column family with the rows of indexes. Gaps in the others are not tracked.
 pub(super) const SPACE: ColumnFamily = ColumnFamily::Meta;

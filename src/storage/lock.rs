@@ -1,11 +1,11 @@
-//! Locks the data directory of a node. Nothing in it is read or changed without the lock. Also a helper for mutexes.
+//! Locks the data directory of a node. Nothing in it is read or changed without the lock.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use sterna_core::Duration;
@@ -14,11 +14,10 @@ use super::Error;
 use super::disk_calls::{DiskCall, watched};
 use super::error::file_error;
 use super::file::STORE;
+use super::real_path::OPEN_FILES;
 
 /// The file that is locked. It is empty.
 const NAME: &str = "lock";
-/// On Linux, this has a link for each open file. It leads to the same directory whatever is mounted there later.
-const OPEN_FILES: &str = "/proc/self/fd";
 /// A node that has stopped in this process may still keep its database open for a moment.
 const CLOSED_WITHIN: Duration = Duration::from_millis(500);
 
@@ -78,21 +77,10 @@ impl DataDir {
         }
     }
 
-    /// Its path. Messages show the [`real_path`] of that.
+    /// Its path. Messages show the [`real_path`](crate::real_path()) of that.
     pub fn path(&self) -> &Path {
         &self.path
     }
-}
-
-/// Turns a path in a [pinned](DataDir::pinned) directory into one that an operator can use.
-pub fn real_path(path: &Path) -> PathBuf {
-    let resolve = || {
-        let mut parts = path.strip_prefix(OPEN_FILES).ok()?.iter();
-        let mut real = fs::read_link(Path::new(OPEN_FILES).join(parts.next()?)).ok()?;
-        real.extend(parts);
-        Some(real)
-    };
-    resolve().unwrap_or_else(|| path.to_owned())
 }
 
 /// Checks that no process has the database open. Builds that predate [`DataDir`] lock only the database.
@@ -115,14 +103,10 @@ pub(super) fn check_database(data: &Path) -> Result<(), Error> {
     }
 }
 
-/// Locks a mutex, even a poisoned one.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::real_path;
 
     #[test]
     fn a_directory_has_one_user() {

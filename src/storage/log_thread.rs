@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::emulated_disk::EmulatedDisk;
-use super::store::StoreState;
+use super::state::StoreState;
 use super::sync_latency::SyncLatency;
 use super::wal::Wal;
 use super::writer::GROUP_COMMIT_MAX;

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use sterna_core::Pinned;
 
-use super::lock::lock;
+use super::mutex::lock;
 
 /// A snapshot keeps its write buffers and memtables alive. Those that are taken within this many written bytes share most of them.
 const GENERATION_BYTES: u64 = 128 << 20;

@@ -1,100 +1,21 @@
 //! Reads rows on many threads while the store is *cold*, that is, while many lookups wait for the disk. A disk answers dozens of reads in
 //! about the time of one. While the data fits into memory, none of this runs, and the threads do not exist.
 
-use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::thread;
 
 use sterna_core::ColumnFamily;
 use sterna_core::state::Prefetch;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Error;
-use super::lock::lock;
-use super::store::StoreState;
+use super::mutex::lock;
+use super::prefetch_pool::RECORDS_MAX;
+use super::state::StoreState;
 
 /// The reads that may wait for the disk at once.
 const THREADS: usize = 32;
-/// The most records that are fetched for one task, or for one wait of the writer.
-pub(super) const RECORDS_MAX: usize = 1_024;
-/// While more records wait, no task is deferred for further ones.
-const WAITING_MAX: usize = 16 * RECORDS_MAX;
-/// At least so many fetched rows are remembered. That must outlast the wait of a task, or it would be deferred again.
-const REMEMBERED_MIN: usize = 4 * WAITING_MAX;
-
-type Job = Box<dyn FnOnce() + Send>;
-
-pub(super) struct Prefetcher {
-    pool: Mutex<Pool>,
-    queue: flume::Receiver<Job>,
-    waiting: AtomicUsize,
-    /// The hashes of the rows that were fetched lately, and before that. They are taken to be in some cache.
-    fetched: Mutex<[HashSet<u64>; 2]>,
-}
-
-struct Pool {
-    /// `None` once the store is stopped.
-    jobs: Option<flume::Sender<Job>>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl Prefetcher {
-    pub(super) fn new() -> Self {
-        let (jobs, queue) = flume::unbounded();
-        let pool = Pool {
-            jobs: Some(jobs),
-            threads: Vec::new(),
-        };
-
-        Self {
-            pool: Mutex::new(pool),
-            queue,
-            waiting: AtomicUsize::new(0),
-            fetched: Mutex::default(),
-        }
-    }
-
-    /// Whether tasks may be deferred for so many more records.
-    pub(super) fn has_room(&self, records: usize) -> bool {
-        self.waiting.load(Relaxed) + records <= WAITING_MAX
-    }
-
-    #[cfg(test)]
-    pub(super) fn is_idle(&self) -> bool {
-        self.waiting.load(Relaxed) == 0
-    }
-
-    /// Drops the queued jobs and all later ones. Returns the threads, which end.
-    pub(super) fn stop(&self) -> Vec<JoinHandle<()>> {
-        let mut pool = lock(&self.pool);
-        pool.jobs = None;
-        self.queue.drain().for_each(drop);
-        std::mem::take(&mut pool.threads)
-    }
-
-    fn has_fetched(&self, record: &Prefetch) -> bool {
-        let hash = hash_of(record);
-        lock(&self.fetched).iter().any(|it| it.contains(&hash))
-    }
-
-    fn on_fetched(&self, record: &Prefetch) {
-        self.waiting.fetch_sub(1, Relaxed);
-
-        let [latest, earlier] = &mut *lock(&self.fetched);
-        if latest.len() >= REMEMBERED_MIN {
-            std::mem::swap(latest, earlier);
-            latest.clear();
-        }
-        latest.insert(hash_of(record));
-    }
-}
-
-/// A record and its summary are fetched apart.
-fn hash_of(record: &Prefetch) -> u64 {
-    xxh3_64_with_seed(&record.first_row(), record.is_overwritten.into())
-}
 
 impl StoreState {
     pub(super) fn is_cold(&self) -> bool {

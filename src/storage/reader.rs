@@ -9,7 +9,7 @@ use sterna_core::state::Prefetch;
 use sterna_core::{PartitionId, SegmentId};
 
 use super::short_read::{Caching, InMemory};
-use super::store::StoreState;
+use super::state::StoreState;
 
 /// Work for a reader thread.
 #[derive(Debug)]

@@ -12,9 +12,9 @@ use super::damage::{self, DataState};
 use super::file::{self, STORE};
 use super::kept_log::KeptLog;
 use super::open::StoreFiles;
-use super::store::WhenDamaged;
+use super::options::WhenDamaged;
 use super::tail::{self, Tail};
-use super::{Error, StoreOptions, lock, lost, release, supervise};
+use super::{Error, StoreOptions, lock, lost, real_path, release, supervise};
 
 /// Time limit for opening. It includes reading the journal.
 const OPEN_MAX: Duration = Duration::from_mins(10);
@@ -29,7 +29,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
     lost::repair(data, &options.own_partitions)?;
     if !options.when_damaged.is_loss_accepted() && is_store_gone(data)? {
         tracing::error!(
-            directory = %lock::real_path(data).display(),
+            directory = %real_path(data).display(),
             "the store is gone: this node starts empty and copies the data from its peers"
         );
         lost::add(data, &options.own_partitions)?;
@@ -38,7 +38,7 @@ pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Er
         Some(mark) if mark.state == DataState::Damaged => replace(data, options, &mark.reason)?,
         Some(mark) => {
             tracing::warn!(
-                directory = %lock::real_path(data).display(),
+                directory = %real_path(data).display(),
                 found = mark.reason,
                 "the store may be damaged: all data is verified before it is used"
             );
@@ -113,7 +113,7 @@ fn replace(data: &Path, options: &StoreOptions, reason: &str) -> Result<StoreFil
         WhenDamaged::Refuse => Some(format!(
             "no other node of its region has all of its partitions, so it is not replaced automatically. Start once with --start-empty \
              to set the store aside and lose what only this node had. If memory or a cable was to blame, remove {}/damage to try again",
-            lock::real_path(data).display()
+            real_path(data).display()
         )),
         WhenDamaged::Replace => {
             lost::add(data, &options.own_partitions)?;
@@ -155,7 +155,7 @@ fn set_aside(data: &Path, options: &StoreOptions, reason: &str) -> Result<(), Er
 
     tracing::error!(
         found = reason,
-        aside = %lock::real_path(&aside).display(),
+        aside = %real_path(&aside).display(),
         "the store is damaged: it was set aside, and this node {how} and copies the data from its peers. Keep the old store until \
          `sterna verify` succeeds"
     );

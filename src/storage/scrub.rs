@@ -12,8 +12,8 @@ use sterna_core::{Duration, PartitionId, codec};
 use super::Error;
 use super::error::file_error;
 use super::file::{self, STORE};
-use super::lock::lock;
-use super::store::StoreState;
+use super::mutex::lock;
+use super::state::StoreState;
 
 /// Pauses per second, which keep the scrub below its rate limit.
 const PAUSES: u32 = 20;

@@ -10,7 +10,7 @@ use sterna_core::{ColumnFamily, Order, Pinned, Read, Span, StoreError, Visit, ov
 use super::buffer::{Busy, WriteBuffer};
 use super::engine_snapshot::EngineSnapshot;
 use super::gaps::{self, Gaps};
-use super::lock::lock;
+use super::mutex::lock;
 use super::staged::Batch;
 
 /// A fixed state of the store.

@@ -13,7 +13,7 @@ use sterna_core::{PartitionId, StoreError};
 use super::Error;
 use super::snapshot::Snapshot;
 use super::staged::{Batch, StagedStore};
-use super::store::StoreState;
+use super::state::StoreState;
 
 /// The operations of some partitions, with their state machines.
 struct Job {

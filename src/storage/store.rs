@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -11,9 +11,7 @@ use arc_swap::ArcSwap;
 use sterna_consensus::Persist;
 use sterna_core::node::{Applier, DiskReading, Input, Query, QueryAnswer, StoreOp};
 use sterna_core::state::{Records, Size, estimate_size, spans};
-use sterna_core::{
-    ColumnFamily, Limits, NodeId, PartitionId, SegmentId, StoreError, Wall, evaluation,
-};
+use sterna_core::{ColumnFamily, PartitionId, SegmentId, StoreError, Wall, evaluation};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
@@ -21,27 +19,26 @@ use super::archive::ArchiveFiles;
 use super::checkpoint::{CheckpointThread, Waiters};
 use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
-use super::debt::Debt;
 use super::disposal::Disposal;
 use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::file::STORE;
-use super::lock::lock;
 use super::log_thread::{LogRequest, LogThread};
-use super::merger::Merger;
+use super::mutex::lock;
 use super::open::StoreFiles;
 use super::pins::Pins;
-use super::prefetch::Prefetcher;
+use super::prefetch_pool::Prefetcher;
 use super::reader::ReadRequest;
 use super::scrub::{Scrub, ScrubStats};
 use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
-use super::supervise::watch_thread;
-use super::table_reads::TableReads;
+use super::state::{Counters, StoreState};
 use super::throttle::Throttle;
 use super::watchdog::{COMPACTION_THREAD, Watchdog};
 use super::writer::{WriteRequest, WriterThread};
-use super::{CacheSize, Cores, DataDir, DiskSilence, Error, real_path, recover, release};
+use super::{
+    CacheSize, Cores, DataDir, DiskSilence, Error, StoreOptions, real_path, recover, release,
+};
 
 /// Threads that answer queries.
 const READERS: usize = 2;
@@ -49,72 +46,6 @@ const READERS: usize = 2;
 const SHORT_QUERIES_MAX: usize = 16;
 /// The stack size of each thread. Lua nests up to 200 calls with large frames. Only the used pages take memory.
 const STACK_BYTES: usize = 32 << 20;
-
-/// Called with the reason when the disk or the engine has failed. In production it is [`abort`], which does not return.
-pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
-
-/// Ends the process at once, without closing the store. Closing would repeat the failed sync, and the kernel may report success
-/// although the data is not on disk.
-pub fn abort(_reason: &str) {
-    std::process::abort();
-}
-
-/// What to do with a damaged store.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WhenDamaged {
-    /// Refuse to open it, because no other node has all of its data.
-    Refuse,
-    /// Set it aside and begin with an empty one, which other nodes fill. An intact Raft log is kept.
-    Replace,
-    /// Replace it even if no other node has the data: an operator has accepted the loss.
-    StartEmpty {
-        /// Whether other nodes have replicas of all its partitions. Their groups may need the Raft log, so an intact one is kept.
-        has_other_replicas: bool,
-    },
-}
-
-impl WhenDamaged {
-    /// Whether an operator has accepted the loss of data.
-    pub fn is_loss_accepted(self) -> bool {
-        matches!(self, Self::StartEmpty { .. })
-    }
-
-    /// Whether the node goes on with its Raft log, if that is intact.
-    pub(super) fn keeps_log(self) -> bool {
-        match self {
-            Self::Refuse => false,
-            Self::Replace => true,
-            Self::StartEmpty { has_other_replicas } => has_other_replicas,
-        }
-    }
-}
-
-/// How to open and run a store.
-#[derive(Clone)]
-pub struct StoreOptions {
-    /// The node that owns the store.
-    pub node: NodeId,
-    /// The default number of partitions of a keyspace.
-    pub partitions: u16,
-    /// The partitions that the node has replicas of.
-    pub own_partitions: Vec<PartitionId>,
-    /// Limits.
-    pub limits: Limits,
-    /// The memory for caches.
-    pub cache: CacheSize,
-    /// The cores for its threads.
-    pub cores: Cores,
-    /// What to do with a damaged store.
-    pub when_damaged: WhenDamaged,
-    /// Called when the store fails.
-    pub on_failure: OnFailure,
-}
-
-impl std::fmt::Debug for StoreOptions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StoreOptions").finish_non_exhaustive()
-    }
-}
 
 /// Counters of a store since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -147,42 +78,6 @@ pub struct StoreStats {
     pub write_limit: Option<u64>,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) commits: AtomicU64,
-    /// Bytes of the committed batches.
-    pub(super) bytes: AtomicU64,
-    pub(super) syncs: AtomicU64,
-    pub(super) sync_micros: AtomicU64,
-    pub(super) sync_latency_micros: AtomicU64,
-    pub(super) queries: AtomicU64,
-    pub(super) memory_queries: AtomicU64,
-    pub(super) rounds: AtomicU64,
-    pub(super) expired_keys: AtomicU64,
-    /// Tasks that have waited for their rows.
-    pub(super) deferred_tasks: AtomicU64,
-}
-
-/// The state that all threads share.
-pub(super) struct StoreState {
-    /// The store after the last batch.
-    pub(super) snapshots: SnapshotPublisher,
-    pub(super) partitions: u16,
-    pub(super) own_partitions: ArcSwap<Vec<PartitionId>>,
-    pub(super) counters: Counters,
-    pub(super) watchdog: Watchdog,
-    events: Sender<Input>,
-    pub(super) archive: ArchiveFiles,
-    pub(super) pins: Pins,
-    mergers: [Arc<Merger>; 3],
-    pub(super) throttle: Arc<Throttle>,
-    pub(super) table_reads: Arc<TableReads>,
-    pub(super) prefetcher: Prefetcher,
-    pub(super) data_dir: PathBuf,
-    on_failure: OnFailure,
-    pub(super) limits: Limits,
-}
-
 /// A running store.
 pub struct Store {
     pub(super) shared: Arc<StoreState>,
@@ -202,7 +97,7 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the store in a data directory; blocks. A damaged store may be replaced: see [`WhenDamaged`].
+    /// Opens the store in a data directory; blocks. A damaged store may be replaced: see [`WhenDamaged`](crate::WhenDamaged).
     ///
     /// # Errors
     /// The store cannot be opened or created, is damaged, or belongs to another node.
@@ -565,29 +460,4 @@ fn spawn(
         drop(data);
     };
     thread.spawn(run).map_err(Error::Thread)
-}
-
-impl StoreState {
-    /// Sends an event to the node. Waits while the queue is full.
-    pub(super) fn send(&self, event: Input) {
-        // Without a receiver the node has stopped.
-        _ = self.events.blocking_send(event);
-    }
-
-    pub(super) fn merge_debt(&self) -> Debt {
-        let debts = self.mergers.iter().map(|merger| merger.debt());
-        debts.fold(Debt::default(), Debt::and)
-    }
-
-    /// Marks the store for the next start, and ends the process.
-    pub(super) fn fail(&self, error: &Error) {
-        let reason = error.to_string();
-        mark(&self.data_dir, error.data_state(), &reason);
-        tracing::error!(reason, "the store has failed, the node stops");
-        (self.on_failure)(&reason);
-    }
-
-    pub(super) fn watch_thread(&self) {
-        watch_thread(&self.data_dir, DataState::Suspect);
-    }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::lock::lock;
+use super::mutex::lock;
 
 /// A longer row is not remembered. It has a block of its own in the block cache.
 const ROW_BYTES_MAX: usize = 4 << 10;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::lock::lock;
+use super::mutex::lock;
 
 /// The load is an average over about this time.
 const WINDOW: Duration = Duration::from_millis(500);

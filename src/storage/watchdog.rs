@@ -12,7 +12,7 @@ use sterna_core::evaluation::WRITER_TIME_MAX;
 use tokio::time::Instant;
 
 use super::disk_calls::{self, DiskSilence, Work};
-use super::lock::lock;
+use super::mutex::lock;
 use super::supervise::ENGINE_THREAD;
 
 pub(super) const COMPACTION_THREAD: &str = "sterna-compact";

@@ -17,7 +17,7 @@ use super::checkpoint::{Checkpoint, Waiters};
 use super::lsm;
 use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
-use super::store::StoreState;
+use super::state::StoreState;
 use super::throttle::Throttle;
 use super::{Error, free_bytes};
 

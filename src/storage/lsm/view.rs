@@ -11,7 +11,7 @@ use crate::disk_calls::{DiskCall, WatchedReads, watched};
 use crate::disposal::Disposal;
 use crate::shape::TableShape;
 
-use super::{NO_READERS, Tree, dispose_of_merged, shape_of};
+use super::tree::{NO_READERS, Tree, dispose_of_merged, shape_of};
 
 type Rows = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 /// A closure, because lsm-tree does not export the type of what it captures.

@@ -1,0 +1,84 @@
+//! What the threads of a running store share.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use arc_swap::ArcSwap;
+use sterna_core::node::Input;
+use sterna_core::{Limits, PartitionId};
+use tokio::sync::mpsc::Sender;
+
+use super::archive::ArchiveFiles;
+use super::damage::{DataState, mark};
+use super::debt::Debt;
+use super::merger::Merger;
+use super::pins::Pins;
+use super::prefetch_pool::Prefetcher;
+use super::snapshot::SnapshotPublisher;
+use super::supervise::watch_thread;
+use super::table_reads::TableReads;
+use super::throttle::Throttle;
+use super::watchdog::Watchdog;
+use super::{Error, OnFailure};
+
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    pub(super) commits: AtomicU64,
+    /// Bytes of the committed batches.
+    pub(super) bytes: AtomicU64,
+    pub(super) syncs: AtomicU64,
+    pub(super) sync_micros: AtomicU64,
+    pub(super) sync_latency_micros: AtomicU64,
+    pub(super) queries: AtomicU64,
+    pub(super) memory_queries: AtomicU64,
+    pub(super) rounds: AtomicU64,
+    pub(super) expired_keys: AtomicU64,
+    /// Tasks that have waited for their rows.
+    pub(super) deferred_tasks: AtomicU64,
+}
+
+/// The state that all threads share.
+pub(super) struct StoreState {
+    /// The store after the last batch.
+    pub(super) snapshots: SnapshotPublisher,
+    pub(super) partitions: u16,
+    pub(super) own_partitions: ArcSwap<Vec<PartitionId>>,
+    pub(super) counters: Counters,
+    pub(super) watchdog: Watchdog,
+    pub(super) events: Sender<Input>,
+    pub(super) archive: ArchiveFiles,
+    pub(super) pins: Pins,
+    pub(super) mergers: [Arc<Merger>; 3],
+    pub(super) throttle: Arc<Throttle>,
+    pub(super) table_reads: Arc<TableReads>,
+    pub(super) prefetcher: Prefetcher,
+    pub(super) data_dir: PathBuf,
+    pub(super) on_failure: OnFailure,
+    pub(super) limits: Limits,
+}
+
+impl StoreState {
+    /// Sends an event to the node. Waits while the queue is full.
+    pub(super) fn send(&self, event: Input) {
+        // Without a receiver the node has stopped.
+        _ = self.events.blocking_send(event);
+    }
+
+    pub(super) fn merge_debt(&self) -> Debt {
+        let debts = self.mergers.iter().map(|merger| merger.debt());
+        debts.fold(Debt::default(), Debt::and)
+    }
+
+    /// Marks the store for the next start, and ends the process.
+    pub(super) fn fail(&self, error: &Error) {
+        let reason = error.to_string();
+        mark(&self.data_dir, error.data_state(), &reason);
+        tracing::error!(reason, "the store has failed, the node stops");
+        (self.on_failure)(&reason);
+    }
+
+    pub(super) fn watch_thread(&self) {
+        watch_thread(&self.data_dir, DataState::Suspect);
+    }
+}
