@@ -168,7 +168,10 @@ mod tests {
             last: segment.last(),
             bytes: 100,
         };
-        files.change(vec![ArchiveOp::Add(id, segment.clone())], &Disposal::new());
+        files.change(
+            vec![ArchiveOp::Add(id, segment.clone())],
+            &Disposal::default(),
+        );
         assert_eq!(files.list().unwrap(), [id]);
         assert_eq!(files.read(id), Some(segment));
 
@@ -185,7 +188,7 @@ mod tests {
             assert_eq!(files.read(id), None);
         }
 
-        files.change(vec![ArchiveOp::Delete(id)], &Disposal::new());
+        files.change(vec![ArchiveOp::Delete(id)], &Disposal::default());
         assert_eq!(files.list().unwrap(), [other]);
     }
 }

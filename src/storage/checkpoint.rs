@@ -4,10 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flume::RecvTimeoutError;
 use sterna_core::node::{Input, SyncId};
 use sterna_core::{ArchiveOp, ColumnFamily, Order, Span};
-use tokio::time::Instant;
 
 use super::Error;
 use super::disposal::Disposal;
@@ -15,6 +13,7 @@ use super::engine::Engine;
 use super::identity::StoreIdent;
 use super::snapshot::Snapshot;
 use super::state::StoreState;
+use super::worker::Worker;
 
 /// How often readers get the tables that were merged meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
@@ -38,7 +37,7 @@ pub(super) struct Checkpoint {
     pub(super) waiters: Waiters,
 }
 
-/// Commits sealed write buffers to the database.
+/// Commits sealed write buffers to the database. It ends after the writer, which owns its queue.
 pub(super) struct CheckpointThread {
     pub(super) engine: Engine,
     pub(super) identity: StoreIdent,
@@ -48,32 +47,46 @@ pub(super) struct CheckpointThread {
     pub(super) shared: Arc<StoreState>,
 }
 
-impl CheckpointThread {
-    /// Runs until the writer has ended.
-    pub(super) fn run(mut self, queue: &flume::Receiver<Checkpoint>) {
-        self.shared.watch_thread();
+impl Worker for CheckpointThread {
+    const NAME: &str = "sterna-checkpoint";
+    type Request = Checkpoint;
+
+    fn on_start(&mut self) -> Result<(), Error> {
         _ = self.done.send(());
-        loop {
-            match queue.recv_timeout(REFRESH_EVERY) {
-                Ok(checkpoint) => {
-                    self.shared.watchdog.checkpoint.set(Some(Instant::now()));
-                    if let Err(error) = self.write(checkpoint) {
-                        return self.shared.fail(&error);
-                    }
-                    self.shared.watchdog.checkpoint.set(None);
-                    // The writer does not wait for its final checkpoint.
-                    _ = self.done.send(());
-                }
-                Err(RecvTimeoutError::Timeout) => match self.engine.refresh() {
-                    Ok(true) => self.publish(),
-                    Ok(false) => {}
-                    Err(error) => return self.shared.fail(&error),
-                },
-                Err(RecvTimeoutError::Disconnected) => return,
-            }
-        }
+        Ok(())
     }
 
+    fn on_request(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
+        let shared = Arc::clone(&self.shared);
+        shared
+            .watchdog
+            .checkpoint
+            .during(|| self.write(checkpoint))?;
+        // The writer does not wait for its final checkpoint.
+        _ = self.done.send(());
+        Ok(())
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        Some(REFRESH_EVERY)
+    }
+
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        if self.engine.refresh()? {
+            self.publish();
+        }
+        Ok(())
+    }
+}
+
+/// The mergers stop only now, because the last checkpoint may have waited for them.
+impl Drop for CheckpointThread {
+    fn drop(&mut self) {
+        self.shared.mergers.iter().for_each(|merger| merger.stop());
+    }
+}
+
+impl CheckpointThread {
     fn write(&mut self, Checkpoint { snapshot, waiters }: Checkpoint) -> Result<(), Error> {
         let buffer = Arc::clone(&snapshot.active);
 

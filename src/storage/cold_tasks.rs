@@ -93,6 +93,7 @@ impl ColdTasks {
         {
             shared.prefetch(&records, move |shared| {
                 shared.send(Input::Prefetched(number, partition));
+                Ok(())
             });
         }
     }

@@ -4,6 +4,7 @@
 //! small to make a merge due. So a thread regularly estimates the garbage, and drains a column family if that is worthwhile.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::fs;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,9 +21,11 @@ use super::file::free_bytes;
 use super::log_thread::LogRequest;
 use super::merger::Merger;
 use super::pacing::table_numbers;
-use super::scrub::Scrub;
+use super::queue::Queue;
 use super::shape::{LAST_LEVEL, Shape};
 use super::state::StoreState;
+use super::watchdog::COMPACTION_THREAD;
+use super::worker::Worker;
 use super::writer::WriteRequest;
 
 /// How often the tables are checked.
@@ -66,38 +69,46 @@ impl Occasion {
 /// Checks the tables regularly, and drains them.
 pub(super) struct CompactionThread {
     pub(super) tables: Tables,
-    pub(super) writer: flume::Sender<WriteRequest>,
-    pub(super) log: flume::Sender<LogRequest>,
-    pub(super) scrub: Arc<Scrub>,
+    pub(super) writer: Arc<Queue<WriteRequest>>,
+    pub(super) log: Arc<Queue<LogRequest>>,
+    /// The bytes that had been written at the last check.
+    pub(super) written_at_check: u64,
+    /// How long the last check has taken.
+    pub(super) check_time: Duration,
     pub(super) shared: Arc<StoreState>,
 }
 
-impl CompactionThread {
-    /// Runs until the scrub is stopped.
-    pub(super) fn run(self) {
-        self.shared.watch_thread();
-        let mut pause = CHECK_EVERY;
-        let mut written = 0;
+impl Worker for CompactionThread {
+    const NAME: &str = COMPACTION_THREAD;
+    type Request = Infallible;
 
-        while self.scrub.wait(pause).is_continue() {
-            let before = std::mem::replace(&mut written, self.written_bytes());
-            let is_idle = written - before < IDLE_BYTES;
-            if is_idle || self.is_disk_low() {
-                // Fails only if the thread has ended, and then the store is being closed.
-                _ = self.log.send(LogRequest::Trim);
-            }
-
-            let started = Instant::now();
-            match self.reclaim(is_idle) {
-                Ok(()) => {}
-                // The directory may be gone already.
-                Err(_) if self.scrub.check_stopped().is_break() => return,
-                Err(error) => return self.shared.fail(&error),
-            }
-            pause = (started.elapsed() * PAUSE_FACTOR).clamp(CHECK_EVERY, PAUSE_MAX);
-        }
+    fn on_request(&mut self, request: Infallible) -> Result<(), Error> {
+        match request {}
     }
 
+    fn timeout(&self) -> Option<Duration> {
+        Some((self.check_time * PAUSE_FACTOR).clamp(CHECK_EVERY, PAUSE_MAX))
+    }
+
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        let written = self.written_bytes();
+        let is_idle = written - self.written_at_check < IDLE_BYTES;
+        self.written_at_check = written;
+        if is_idle || self.is_disk_low() {
+            self.log.send(LogRequest::Trim);
+        }
+
+        let started = Instant::now();
+        let result = self.reclaim(is_idle);
+        self.check_time = started.elapsed();
+
+        // After a stop, the directory may be gone already.
+        let is_stopped = self.shared.threads.check_stopped().is_break();
+        if is_stopped { Ok(()) } else { result }
+    }
+}
+
+impl CompactionThread {
     /// Drains the column families that are worth it.
     fn reclaim(&self, is_idle: bool) -> Result<(), Error> {
         // These snapshots would keep old tables.
@@ -181,7 +192,7 @@ impl CompactionThread {
         let deadline = Instant::now() + DELETIONS_WAIT_MAX;
 
         while unlisted_table_bytes(merger) > table_bytes / 2 {
-            if Instant::now() > deadline || self.scrub.wait(POLL_PAUSE).is_break() {
+            if Instant::now() > deadline || self.shared.threads.pause(POLL_PAUSE).is_break() {
                 return false;
             }
         }
@@ -196,7 +207,7 @@ impl CompactionThread {
                 Err(TryLockError::Poisoned(turn)) => {
                     return ControlFlow::Continue(turn.into_inner());
                 }
-                Err(TryLockError::WouldBlock) => self.scrub.wait(POLL_PAUSE)?,
+                Err(TryLockError::WouldBlock) => self.shared.threads.pause(POLL_PAUSE)?,
             }
         }
     }
@@ -204,11 +215,11 @@ impl CompactionThread {
     /// Asks the writer to flush all memtables, and waits for their tables.
     fn flush(&self) -> ControlFlow<()> {
         let (done, flushed) = flume::unbounded();
-        _ = self.writer.send(WriteRequest::Flush(done));
+        self.writer.send(WriteRequest::Flush(done));
 
         // A writer that has ended leaves the request in its queue.
         while flushed.try_recv().is_err() {
-            self.scrub.wait(POLL_PAUSE)?;
+            self.shared.threads.pause(POLL_PAUSE)?;
         }
         ControlFlow::Continue(())
     }
@@ -304,15 +315,15 @@ mod tests {
     fn a_flush_that_the_writer_leaves_undone_ends_with_the_store() {
         let directory = tempfile::tempdir().unwrap();
         let (store, tables) = start_nearly_full(directory.path());
-        let (writer, _unread) = flume::unbounded();
         let thread = CompactionThread {
             tables,
-            writer,
-            log: flume::unbounded().0,
-            scrub: Arc::default(),
+            writer: Arc::default(),
+            log: Arc::default(),
+            written_at_check: 0,
+            check_time: Duration::ZERO,
             shared: Arc::clone(&store.shared),
         };
-        thread.scrub.stop();
+        store.shared.threads.stop();
         assert!(thread.flush().is_break());
         store.close();
     }

@@ -1,44 +1,42 @@
 //! The thread that frees memtables and deletes merged tables, one at a time. While the file system deletes a large file, syncs wait.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::Error;
 use super::disk_calls::{DiskCall, watched};
+use super::queue::Queue;
+use super::worker::Worker;
 
 /// After each item, the thread pauses for as long as that has taken, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// `None` ends the thread.
-type Item = Option<Box<dyn Send>>;
-
-#[derive(Clone)]
+/// Takes what the [`DisposalThread`] shall drop.
+#[derive(Clone, Default)]
 pub(super) struct Disposal {
-    sender: flume::Sender<Item>,
-    queue: flume::Receiver<Item>,
+    pub(super) queue: Arc<Queue<Box<dyn Send>>>,
 }
 
 impl Disposal {
-    pub(super) fn new() -> Self {
-        let (sender, queue) = flume::unbounded();
-        Self { sender, queue }
-    }
-
-    /// Drops an item on the thread. If that does not run, the item is dropped with the last clone of this value.
+    /// Drops an item on the thread. If that never runs, the item is dropped with the last clone of this value. Once the store is stopped,
+    /// no client waits any more, and the item is dropped at once.
     pub(super) fn add(&self, item: impl Send + 'static) {
-        // This cannot fail, because `self` has a receiver.
-        _ = self.sender.send(Some(Box::new(item)));
+        self.queue.send(Box::new(item));
     }
+}
 
-    pub(super) fn stop(&self) {
-        _ = self.sender.send(None);
-    }
+pub(super) struct DisposalThread;
 
-    pub(super) fn run(&self) {
-        while let Ok(Some(item)) = self.queue.recv() {
-            let began = Instant::now();
-            watched(DiskCall::Background, || drop(item));
-            std::thread::park_timeout(began.elapsed().min(PAUSE_MAX));
-        }
+impl Worker for DisposalThread {
+    const NAME: &str = "sterna-dispose";
+    type Request = Box<dyn Send>;
+
+    fn on_request(&mut self, item: Box<dyn Send>) -> Result<(), Error> {
+        let began = Instant::now();
+        watched(DiskCall::Background, || drop(item));
+        std::thread::park_timeout(began.elapsed().min(PAUSE_MAX));
+        Ok(())
     }
 }

@@ -351,7 +351,7 @@ fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
         });
     }
 
-    let disposal = Disposal::new();
+    let disposal = Disposal::default();
     let merger = |space| -> Result<_, Error> {
         let tree = Tree {
             keyspace: open_family(&database, space)?,

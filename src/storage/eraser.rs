@@ -5,51 +5,54 @@ use std::time::Duration;
 
 use sterna_core::state::Erasure;
 
+use super::Error;
+use super::queue::Queue;
 use super::state::StoreState;
+use super::worker::Worker;
 use super::writer::WriteRequest;
 
 /// How often to poll whether the write buffer has room.
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
 
 pub(super) struct EraserThread {
-    pub(super) writer: flume::Sender<WriteRequest>,
+    pub(super) writer: Arc<Queue<WriteRequest>>,
     /// The size of a full write buffer.
     pub(super) buffer_bytes: u64,
     pub(super) shared: Arc<StoreState>,
 }
 
-impl EraserThread {
-    /// Takes one step of each erasure that it gets. Runs until the writer has ended.
-    pub(super) fn run(self, queue: &flume::Receiver<Erasure>) {
-        self.shared.watch_thread();
+impl Worker for EraserThread {
+    const NAME: &str = "sterna-erase";
+    type Request = Erasure;
 
-        for mut erasure in queue {
-            let rows = match erasure.next_rows(&*self.shared.snapshots.load()) {
-                Ok(rows) => rows,
-                Err(error) => return self.shared.fail(&error.into()),
-            };
+    /// Takes one step of an erasure. If the writer is stopped meanwhile, the next start erases the rest.
+    fn on_request(&mut self, mut erasure: Erasure) -> Result<(), Error> {
+        let rows = erasure.next_rows(&*self.shared.snapshots.load())?;
 
-            // Sending fails only if the writer has ended. The next start then erases the rest.
-            if !erasure.is_done() && self.is_buffer_half_full() {
-                _ = self.writer.send(WriteRequest::Checkpoint);
-                self.await_next_buffer(queue);
-            }
-            _ = self.writer.send(WriteRequest::Erase(erasure, rows));
+        if !erasure.is_done() && self.is_buffer_half_full() {
+            self.writer.send(WriteRequest::Checkpoint);
+            self.await_next_buffer();
         }
+        self.writer.send(WriteRequest::Erase(erasure, rows));
+        Ok(())
     }
+}
 
+impl EraserThread {
     /// The other half is for clients, who would all wait if the buffer were full.
     fn is_buffer_half_full(&self) -> bool {
         self.shared.snapshots.load().active.bytes() as u64 > self.buffer_bytes / 2
     }
 
-    fn await_next_buffer(&self, queue: &flume::Receiver<Erasure>) {
+    fn await_next_buffer(&self) {
         let active = || Arc::downgrade(&self.shared.snapshots.load().active);
 
         // Clients may fill each buffer at once.
         let full = active();
-        while self.is_buffer_half_full() && active().ptr_eq(&full) && !queue.is_disconnected() {
-            std::thread::park_timeout(ROOM_PAUSE);
+        while self.is_buffer_half_full() && active().ptr_eq(&full) {
+            if self.shared.threads.pause(ROOM_PAUSE).is_break() {
+                return;
+            }
         }
     }
 }

@@ -16,8 +16,10 @@ use tokio::time::Instant;
 
 use super::cold_tasks::ColdTasks;
 use super::mutex::lock;
+use super::queue::Queue;
 use super::state::StoreState;
-use super::{CacheSize, Cores};
+use super::worker::Worker;
+use super::{CacheSize, Cores, Error};
 
 /// Further keyspaces share lanes.
 const LANES: usize = 8;
@@ -29,12 +31,12 @@ enum Request {
     Evaluate(u64, PartitionId, Box<EvalRound>),
     /// Drop the cached state of a partition.
     Forget(PartitionId),
-    Stop,
 }
 
 /// The event loop's side of the threads.
 pub(super) struct Evaluators {
-    threads: Vec<flume::Sender<Request>>,
+    /// One for each thread.
+    queues: Vec<Queue<Request>>,
     /// The thread of each partition that has had a round since the node leads it.
     assigned: Mutex<BTreeMap<PartitionId, usize>>,
     threads_per_lane: usize,
@@ -49,8 +51,9 @@ impl Evaluators {
             Some(_) => Sizes::TINY,
             None => Sizes::DEFAULT.with_cache(cache.key_bytes()),
         };
+        let threads = 0..LANES * cores.evaluators();
         Self {
-            threads: Vec::new(),
+            queues: threads.map(|_| Queue::default()).collect(),
             assigned: Mutex::default(),
             threads_per_lane: cores.evaluators(),
             sizes,
@@ -62,22 +65,19 @@ impl Evaluators {
         }
     }
 
-    pub(super) fn thread_count(&self) -> usize {
-        LANES * self.threads_per_lane
-    }
-
-    /// Registers a thread, and returns its main function.
-    pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
-        let (sender, requests) = flume::unbounded();
-        self.threads.push(sender);
-        let thread = EvaluatorThread {
-            evaluator: Evaluator::with_clock(script_clock).with_sizes(self.sizes),
-            tables: sterna_tables::Evaluator::default(),
-            budget: Arc::clone(&self.budget),
-            counted_bytes: 0,
-            shared,
-        };
-        move || thread.run(&requests)
+    /// Starts a thread for each queue.
+    pub(super) fn start(&self, shared: &Arc<StoreState>) -> Result<(), Error> {
+        for queue in &self.queues {
+            let thread = EvaluatorThread {
+                evaluator: Evaluator::with_clock(script_clock).with_sizes(self.sizes),
+                tables: sterna_tables::Evaluator::default(),
+                budget: Arc::clone(&self.budget),
+                counted_bytes: 0,
+                shared: Arc::clone(shared),
+            };
+            shared.threads.start(thread, queue)?;
+        }
+        Ok(())
     }
 
     /// Queues a round. A partition's first round assigns it to a thread.
@@ -105,14 +105,13 @@ impl Evaluators {
         }
     }
 
-    pub(super) fn stop(&self) {
-        (0..self.threads.len()).for_each(|thread| self.send(thread, Request::Stop));
+    pub(super) fn close(&self) {
+        self.queues.iter().for_each(Queue::close);
     }
 
     fn send(&self, thread: usize, request: Request) {
-        if let Some(thread) = self.threads.get(thread) {
-            // A thread ends early only after a failure, and then the process or the node stops.
-            _ = thread.send(request);
+        if let Some(queue) = self.queues.get(thread) {
+            queue.send(request);
         }
     }
 }
@@ -175,29 +174,36 @@ struct EvaluatorThread {
     shared: Arc<StoreState>,
 }
 
-impl EvaluatorThread {
-    fn run(mut self, requests: &flume::Receiver<Request>) {
-        self.shared.watch_thread();
-        for request in requests {
-            match request {
-                Request::Evaluate(number, partition, round) => {
-                    if let Err(error) = self.evaluate(number, partition, *round) {
-                        return self.shared.fail(&error.into());
-                    }
-                    free(self.evaluator.take_discarded());
-                }
-                Request::Forget(partition) => {
-                    self.tables.forget(partition);
-                    free(self.evaluator.forget(partition));
-                }
-                Request::Stop => return,
-            }
-            let bytes = self.evaluator.cached_bytes();
-            let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted_bytes, bytes));
-            self.budget.used.fetch_add(change, Relaxed);
-        }
-    }
+impl Worker for EvaluatorThread {
+    const NAME: &str = "sterna-evaluate";
+    type Request = Request;
 
+    fn on_request(&mut self, request: Request) -> Result<(), Error> {
+        let discarded = match request {
+            Request::Evaluate(number, partition, round) => {
+                self.evaluate(number, partition, *round)?;
+                self.evaluator.take_discarded()
+            }
+            Request::Forget(partition) => {
+                self.tables.forget(partition);
+                self.evaluator.forget(partition)
+            }
+        };
+        if !discarded.is_empty() {
+            let queue = Queue::default();
+            queue.send(discarded);
+            // If no thread can be started, this one frees the objects when it drops the queue.
+            _ = self.shared.threads.start(FreeThread, &queue);
+        }
+
+        let bytes = self.evaluator.cached_bytes();
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted_bytes, bytes));
+        self.budget.used.fetch_add(change, Relaxed);
+        Ok(())
+    }
+}
+
+impl EvaluatorThread {
     fn evaluate(
         &mut self,
         number: u64,
@@ -229,11 +235,16 @@ impl EvaluatorThread {
     }
 }
 
-/// Frees large objects on a new thread, or on this one if no thread can be started.
-fn free(discarded: Garbage) {
-    if !discarded.is_empty() {
-        let thread = std::thread::Builder::new().name("sterna-free".to_owned());
-        drop(thread.spawn(move || drop(discarded)));
+/// Frees the large objects that an evaluator has discarded, and then ends.
+struct FreeThread;
+
+impl Worker for FreeThread {
+    const NAME: &str = "sterna-free";
+    const STACK_BYTES: usize = 2 << 20;
+    type Request = Garbage;
+
+    fn on_request(&mut self, _dropped: Garbage) -> Result<(), Error> {
+        Ok(())
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use flume::RecvTimeoutError;
 use sterna_consensus::Persist;
 use sterna_core::PartitionId;
 use sterna_core::node::Input;
@@ -13,10 +12,11 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::emulated_disk::EmulatedDisk;
+use super::queue::Queue;
 use super::state::StoreState;
 use super::sync_latency::SyncLatency;
 use super::wal::Wal;
-use super::writer::GROUP_COMMIT_MAX;
+use super::worker::Worker;
 
 /// If no further write follows within this time, the log is [sealed](Wal::seal). That costs a sync, for which the next write may have
 /// to wait.
@@ -27,17 +27,14 @@ const SEAL_AFTER: Duration = Duration::from_secs(1);
 pub(super) enum LogRequest {
     /// Append these writes and sync them.
     Append(Vec<(PartitionId, Persist)>),
-    /// Sync a mark after the last write.
-    Seal,
     /// Give back disk space that the logs do not need.
     Trim,
-    /// Complete the queued work, and end the thread.
-    Stop,
 }
 
 /// Appends to the write-ahead log.
 pub(super) struct LogThread {
     wal: Wal,
+    queue: Arc<Queue<LogRequest>>,
     /// Whether a sync mark follows the last write.
     is_sealed: bool,
     emulated_disk: Option<EmulatedDisk>,
@@ -45,63 +42,51 @@ pub(super) struct LogThread {
     shared: Arc<StoreState>,
 }
 
+impl Worker for LogThread {
+    const NAME: &str = "sterna-log";
+    type Request = LogRequest;
+
+    /// Group commit: everything that is queued shares one sync.
+    fn on_request(&mut self, first: LogRequest) -> Result<(), Error> {
+        let (mut writes, mut must_trim) = (Vec::new(), false);
+        for request in iter::once(first).chain(self.queue.take_waiting()) {
+            match request {
+                LogRequest::Append(more) => writes.extend(more),
+                LogRequest::Trim => must_trim = true,
+            }
+        }
+
+        let shared = Arc::clone(&self.shared);
+        shared.watchdog.log.during(|| {
+            self.append(writes)?;
+            if must_trim { self.wal.trim() } else { Ok(()) }
+        })
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        (!self.is_sealed).then_some(SEAL_AFTER)
+    }
+
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        self.is_sealed = true;
+        self.shared.watchdog.log.during(|| self.wal.seal())
+    }
+
+    fn on_stop(&mut self) -> Result<(), Error> {
+        self.on_timeout()
+    }
+}
+
 impl LogThread {
-    pub(super) fn new(wal: Wal, shared: Arc<StoreState>) -> Self {
+    pub(super) fn new(wal: Wal, queue: Arc<Queue<LogRequest>>, shared: Arc<StoreState>) -> Self {
         Self {
             wal,
+            queue,
             is_sealed: false,
             emulated_disk: EmulatedDisk::from_environment(),
             latency: SyncLatency::default(),
             shared,
         }
-    }
-
-    pub(super) fn run(mut self, queue: &flume::Receiver<LogRequest>) {
-        self.shared.watch_thread();
-        let mut is_stopping = false;
-        while !is_stopping {
-            let first = self.next(queue);
-            let (mut writes, mut must_trim, mut must_seal) = (Vec::new(), false, false);
-            // Group commit: everything that is queued shares one sync.
-            let more = queue.try_iter().take(GROUP_COMMIT_MAX);
-            for request in iter::once(first).chain(more) {
-                match request {
-                    LogRequest::Append(more) => writes.extend(more),
-                    LogRequest::Seal => must_seal = true,
-                    LogRequest::Trim => must_trim = true,
-                    LogRequest::Stop => is_stopping = true,
-                }
-            }
-            self.shared.watchdog.log.set(Some(Instant::now()));
-            let mut result = self.append(writes);
-            if must_trim && result.is_ok() {
-                result = self.wal.trim();
-            }
-            if (must_seal || is_stopping) && result.is_ok() {
-                result = self.seal();
-            }
-            self.shared.watchdog.log.set(None);
-            if let Err(error) = result {
-                return self.shared.fail(&error);
-            }
-        }
-    }
-
-    fn next(&self, queue: &flume::Receiver<LogRequest>) -> LogRequest {
-        if self.is_sealed {
-            return queue.recv().unwrap_or(LogRequest::Stop);
-        }
-
-        match queue.recv_timeout(SEAL_AFTER) {
-            Ok(request) => request,
-            Err(RecvTimeoutError::Timeout) => LogRequest::Seal,
-            Err(RecvTimeoutError::Disconnected) => LogRequest::Stop,
-        }
-    }
-
-    fn seal(&mut self) -> Result<(), Error> {
-        self.is_sealed = true;
-        self.wal.seal()
     }
 
     fn append(&mut self, writes: Vec<(PartitionId, Persist)>) -> Result<(), Error> {
@@ -128,7 +113,8 @@ impl LogThread {
         if self.latency.needs_probe() {
             let started = Instant::now();
             self.shared.watchdog.log.set(Some(started));
-            self.seal()?;
+            self.is_sealed = true;
+            self.wal.seal()?;
             self.latency.on_sync(0, self.finish_sync(started, 0));
         }
 

@@ -1,6 +1,6 @@
 //! Merges the tables of a column family until nothing is due. The engine would take one step after each flush, and a deep tree needs more.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use sterna_core::ColumnFamily;
@@ -12,7 +12,10 @@ use super::error::engine_error;
 use super::lsm::{Merge, Tree};
 use super::mutex::lock;
 use super::pacing::Pace;
+use super::queue::Queue;
 use super::shape::{LAST_LEVEL, Shape};
+use super::watchdog::COMPACTION_THREAD;
+use super::worker::Worker;
 use super::{CacheSize, Error, free_bytes};
 
 /// Tables grow with a very large store, so that there are about this many. The engine plans each step in cubic time.
@@ -45,8 +48,7 @@ pub(super) struct Merger {
     progress: Mutex<Progress>,
     /// Follows from the progress and the shape. Those who read it must not wait for the tree's lock.
     debt: Mutex<Debt>,
-    wake: flume::Sender<()>,
-    woken: flume::Receiver<()>,
+    pub(super) wakeups: Queue<()>,
 }
 
 struct Progress {
@@ -57,7 +59,6 @@ struct Progress {
 
 impl Merger {
     pub(super) fn new(space: ColumnFamily, tree: Tree, pace: Pace, cache: CacheSize) -> Self {
-        let (wake, woken) = flume::bounded(1);
         Self {
             tree,
             pace,
@@ -69,30 +70,18 @@ impl Merger {
                 speed: MergeSpeed::UNKNOWN,
             }),
             debt: Mutex::default(),
-            wake,
-            woken,
+            wakeups: Queue::for_wakeups(),
         }
-    }
-
-    /// Runs until it is stopped.
-    pub(super) fn run(&self) -> Result<(), Error> {
-        while !self.pace.is_stopped() {
-            self.merge_due(usize::MAX)?;
-
-            // This cannot fail, because `self` has a sender.
-            _ = self.woken.recv();
-        }
-        Ok(())
     }
 
     pub(super) fn on_flush(&self) {
         self.update_debt();
-        self.wake();
+        self.wakeups.send(());
     }
 
     pub(super) fn stop(&self) {
         self.pace.stop();
-        self.wake();
+        self.wakeups.cancel();
     }
 
     pub(super) fn debt(&self) -> Debt {
@@ -116,7 +105,7 @@ impl Merger {
         let _turn = self.take_turn();
 
         // After this step, the thread finds out whether anything is due, and clears the debt if not.
-        self.wake();
+        self.wakeups.send(());
 
         let Some(merge) = choose(&self.tree.shape())? else {
             return Ok(false);
@@ -136,7 +125,7 @@ impl Merger {
             }
         }
 
-        self.wake();
+        self.wakeups.send(());
         Ok(false)
     }
 
@@ -230,9 +219,17 @@ impl Merger {
         *lock(&self.debt) = debt.unwrap_or_default();
         self.pace.set_urgent(shape.top_runs >= URGENT_RUNS);
     }
+}
 
-    fn wake(&self) {
-        // If the queue is full, the thread wakes anyway.
-        _ = self.wake.try_send(());
+impl Worker for Arc<Merger> {
+    const NAME: &str = COMPACTION_THREAD;
+    type Request = ();
+
+    fn on_start(&mut self) -> Result<(), Error> {
+        self.on_request(())
+    }
+
+    fn on_request(&mut self, (): ()) -> Result<(), Error> {
+        self.merge_due(usize::MAX).map(drop)
     }
 }

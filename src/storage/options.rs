@@ -1,19 +1,8 @@
 //! How to open and run a store.
 
-use std::sync::Arc;
-
 use sterna_core::{Limits, NodeId, PartitionId};
 
-use super::{CacheSize, Cores};
-
-/// Called with the reason when the disk or the engine has failed. In production it is [`abort`], which does not return.
-pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
-
-/// Ends the process at once, without closing the store. Closing would repeat the failed sync, and the kernel may report success
-/// although the data is not on disk.
-pub fn abort(_reason: &str) {
-    std::process::abort();
-}
+use super::{CacheSize, Cores, OnFailure};
 
 /// What to do with a damaged store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::thread;
 
 use sterna_core::ColumnFamily;
 use sterna_core::state::Prefetch;
@@ -11,11 +10,25 @@ use tokio::time::Instant;
 
 use super::Error;
 use super::mutex::lock;
-use super::prefetch_pool::RECORDS_MAX;
+use super::prefetch_pool::{Job, RECORDS_MAX};
 use super::state::StoreState;
+use super::worker::Worker;
 
 /// The reads that may wait for the disk at once.
 const THREADS: usize = 32;
+
+struct PrefetchThread;
+
+impl Worker for PrefetchThread {
+    const NAME: &str = "sterna-prefetch";
+    /// There are many of these threads, and they run no script.
+    const STACK_BYTES: usize = 2 << 20;
+    type Request = Job;
+
+    fn on_request(&mut self, job: Job) -> Result<(), Error> {
+        job()
+    }
+}
 
 impl StoreState {
     pub(super) fn is_cold(&self) -> bool {
@@ -39,7 +52,7 @@ impl StoreState {
     pub(super) fn prefetch(
         self: &Arc<Self>,
         records: &[Prefetch],
-        done: impl FnOnce(&Self) + Clone + Send + 'static,
+        done: impl FnOnce(&Self) -> Result<(), Error> + Clone + Send + 'static,
     ) {
         self.prefetcher.waiting.fetch_add(records.len(), Relaxed);
         let shares = records.chunks(records.len().div_ceil(THREADS).max(1));
@@ -51,15 +64,12 @@ impl StoreState {
 
             self.read_in_pool(move |shared| {
                 for record in share {
-                    if let Err(error) = record.read(&*shared.snapshots.load()) {
-                        return shared.fail(&error.into());
-                    }
+                    record.read(&*shared.snapshots.load())?;
                     shared.prefetcher.on_fetched(&record);
                 }
 
-                if unfinished.fetch_sub(1, Relaxed) == 1 {
-                    done(shared);
-                }
+                let is_last = unfinished.fetch_sub(1, Relaxed) == 1;
+                if is_last { done(shared) } else { Ok(()) }
             });
         }
     }
@@ -71,7 +81,10 @@ impl StoreState {
         for records in records.chunks(RECORDS_MAX).filter(|it| it.len() > 1) {
             // If the store stops meanwhile, the sender is dropped, and the writer reads the rows itself.
             let (done, finished) = flume::bounded(1);
-            self.prefetch(records, move |_| _ = done.send(()));
+            self.prefetch(records, move |_| {
+                _ = done.send(());
+                Ok(())
+            });
             _ = finished.recv();
 
             self.watchdog.writer.set(Some(Instant::now()));
@@ -79,27 +92,18 @@ impl StoreState {
     }
 
     /// Runs a read on one of the threads. Each of the first calls starts one.
-    pub(super) fn read_in_pool(self: &Arc<Self>, read: impl FnOnce(&Self) + Send + 'static) {
-        let mut pool = lock(&self.prefetcher.pool);
-        let Some(jobs) = &pool.jobs else { return };
+    pub(super) fn read_in_pool(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<(), Error> + Send + 'static,
+    ) {
+        let (shared, jobs) = (Arc::clone(self), &self.prefetcher.jobs);
+        jobs.send(Box::new(move || read(&shared)));
 
-        // This cannot fail, because `self` has a receiver.
-        let shared = Arc::clone(self);
-        _ = jobs.send(Box::new(move || read(&shared)));
-
-        if pool.threads.len() < THREADS {
-            let shared = Arc::clone(self);
-            let run = move || {
-                shared.watch_thread();
-                shared.prefetcher.queue.iter().for_each(|job| job());
-            };
-
-            match thread::Builder::new()
-                .name("sterna-prefetch".to_owned())
-                .spawn(run)
-            {
-                Ok(thread) => pool.threads.push(thread),
-                Err(cause) if pool.threads.is_empty() => self.fail(&Error::Thread(cause)),
+        let mut threads = lock(&self.prefetcher.threads);
+        if *threads < THREADS {
+            match self.threads.start(PrefetchThread, jobs) {
+                Ok(()) => *threads += 1,
+                Err(error) if *threads == 0 => self.threads.fail(&error),
                 Err(error) => tracing::debug!(%error, "cannot start another thread that reads"),
             }
         }

@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::thread::JoinHandle;
 
 use sterna_core::state::Prefetch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Error;
 use super::mutex::lock;
+use super::queue::Queue;
 
 /// The most records that are fetched for one task, or for one wait of the writer.
 pub(super) const RECORDS_MAX: usize = 1_024;
@@ -17,38 +18,19 @@ const WAITING_MAX: usize = 16 * RECORDS_MAX;
 /// At least so many fetched rows are remembered. That must outlast the wait of a task, or it would be deferred again.
 const REMEMBERED_MIN: usize = 4 * WAITING_MAX;
 
-pub(super) type Job = Box<dyn FnOnce() + Send>;
+pub(super) type Job = Box<dyn FnOnce() -> Result<(), Error> + Send>;
 
+#[derive(Default)]
 pub(super) struct Prefetcher {
-    pub(super) pool: Mutex<Pool>,
-    pub(super) queue: flume::Receiver<Job>,
+    pub(super) jobs: Queue<Job>,
+    /// The number of threads that have been started.
+    pub(super) threads: Mutex<usize>,
     pub(super) waiting: AtomicUsize,
     /// The hashes of the rows that were fetched lately, and before that. They are taken to be in some cache.
     fetched: Mutex<[HashSet<u64>; 2]>,
 }
 
-pub(super) struct Pool {
-    /// `None` once the store is stopped.
-    pub(super) jobs: Option<flume::Sender<Job>>,
-    pub(super) threads: Vec<JoinHandle<()>>,
-}
-
 impl Prefetcher {
-    pub(super) fn new() -> Self {
-        let (jobs, queue) = flume::unbounded();
-        let pool = Pool {
-            jobs: Some(jobs),
-            threads: Vec::new(),
-        };
-
-        Self {
-            pool: Mutex::new(pool),
-            queue,
-            waiting: AtomicUsize::new(0),
-            fetched: Mutex::default(),
-        }
-    }
-
     /// Whether tasks may be deferred for so many more records.
     pub(super) fn has_room(&self, records: usize) -> bool {
         self.waiting.load(Relaxed) + records <= WAITING_MAX
@@ -57,14 +39,6 @@ impl Prefetcher {
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.load(Relaxed) == 0
-    }
-
-    /// Drops the queued jobs and all later ones. Returns the threads, which end.
-    pub(super) fn stop(&self) -> Vec<JoinHandle<()>> {
-        let mut pool = lock(&self.pool);
-        pool.jobs = None;
-        self.queue.drain().for_each(drop);
-        std::mem::take(&mut pool.threads)
     }
 
     pub(super) fn has_fetched(&self, record: &Prefetch) -> bool {

@@ -8,31 +8,37 @@ use sterna_core::replicate::StreamRead;
 use sterna_core::state::Prefetch;
 use sterna_core::{PartitionId, SegmentId};
 
+use super::Error;
 use super::short_read::{Caching, InMemory};
 use super::state::StoreState;
+use super::worker::Worker;
 
 /// Work for a reader thread.
 #[derive(Debug)]
 pub(super) enum ReadRequest {
     Queries(Vec<(u64, PartitionId, Query)>),
     Segment(SegmentId),
-    Stop,
+}
+
+pub(super) struct ReaderThread(pub(super) Arc<StoreState>);
+
+impl Worker for ReaderThread {
+    const NAME: &str = "sterna-reader";
+    type Request = ReadRequest;
+
+    fn on_request(&mut self, request: ReadRequest) -> Result<(), Error> {
+        let Self(shared) = self;
+        match request {
+            ReadRequest::Queries(queries) => shared.answer(queries)?,
+            ReadRequest::Segment(id) => {
+                shared.send(Input::SegmentRead(id, shared.archive.read(id)));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl StoreState {
-    pub(super) fn run_reader(&self, requests: &flume::Receiver<ReadRequest>) {
-        self.watch_thread();
-        for request in requests {
-            match request {
-                ReadRequest::Stop => return,
-                ReadRequest::Queries(queries) => self.answer(queries),
-                ReadRequest::Segment(id) => {
-                    self.send(Input::SegmentRead(id, self.archive.read(id)));
-                }
-            }
-        }
-    }
-
     /// See [`Store::answer_from_memory`](super::Store::answer_from_memory).
     pub(super) fn answer_from_memory(
         &self,
@@ -74,14 +80,14 @@ impl StoreState {
                 others.push((number, partition, query));
             } else {
                 self.prefetch(&items, move |shared| {
-                    shared.answer(vec![(number, partition, query)]);
+                    shared.answer(vec![(number, partition, query)])
                 });
             }
         }
         others
     }
 
-    fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) {
+    fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) -> Result<(), Error> {
         self.counters
             .queries
             .fetch_add(queries.len() as u64, Relaxed);
@@ -109,8 +115,6 @@ impl StoreState {
             answers.push(Input::Answered(number, partition, answer));
         }
         answers.into_iter().for_each(|answer| self.send(answer));
-        if let Some(error) = failure {
-            self.fail(&error.into());
-        }
+        failure.map_or(Ok(()), |error| Err(error.into()))
     }
 }

@@ -3,17 +3,18 @@
 //! Each step reads a new snapshot, because an old one keeps tables on the disk. The file `scrub` in the store has the position.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sterna_core::state::{AuditCursor, audit_step};
-use sterna_core::{Duration, PartitionId, codec};
+use sterna_core::{Duration, PartitionId, StoreError, codec};
 
 use super::Error;
+use super::engine_snapshot::EngineSnapshot;
 use super::error::file_error;
 use super::file::{self, STORE};
 use super::mutex::lock;
 use super::state::StoreState;
+use super::worker::Worker;
 
 /// Pauses per second, which keep the scrub below its rate limit.
 const PAUSES: u32 = 20;
@@ -22,23 +23,6 @@ const POSITION_VERSION: u8 = 1;
 
 /// Where the next step begins. Partitions are read in the order of their ids.
 type Position = (PartitionId, AuditCursor);
-
-/// Controls the scrub thread and counts its work.
-#[derive(Debug, Default)]
-pub(super) struct Scrub {
-    signals: Mutex<Signals>,
-    changed: Condvar,
-    is_running: AtomicBool,
-    passes: AtomicU64,
-    bytes: AtomicU64,
-    partitions_done: AtomicU64,
-}
-
-#[derive(Debug, Default)]
-struct Signals {
-    is_requested: bool,
-    is_stopped: bool,
-}
 
 /// Progress of the scrub. If it finds damage, the process ends, and the next start replaces the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -53,97 +37,53 @@ pub struct ScrubStats {
     pub partitions_done: u64,
 }
 
-impl Scrub {
-    pub(super) fn start(&self) {
-        self.update(|signals| signals.is_requested = true);
-    }
+/// Makes a pass at regular times, and when it is woken.
+pub(super) struct ScrubThread {
+    /// The database at the start, from which this thread first fills the name filter.
+    pub(super) first_database: Option<Arc<EngineSnapshot>>,
+    /// A step reads about so many bytes.
+    pub(super) step_bytes: u64,
+    pub(super) stats: Arc<Mutex<ScrubStats>>,
+    pub(super) shared: Arc<StoreState>,
+}
 
-    pub(super) fn stop(&self) {
-        self.update(|signals| signals.is_stopped = true);
-    }
+impl Worker for ScrubThread {
+    const NAME: &str = "sterna-scrub";
+    type Request = ();
 
-    fn update(&self, change: impl FnOnce(&mut Signals)) {
-        change(&mut lock(&self.signals));
-        self.changed.notify_all();
-    }
-
-    pub(super) fn stats(&self) -> ScrubStats {
-        ScrubStats {
-            is_running: self.is_running.load(Relaxed),
-            passes: self.passes.load(Relaxed),
-            bytes: self.bytes.load(Relaxed),
-            partitions_done: self.partitions_done.load(Relaxed),
+    fn on_start(&mut self) -> Result<(), Error> {
+        // The snapshot must go afterwards, because it keeps old tables on the disk.
+        if let Some(database) = self.first_database.take() {
+            database.complete_filter(|| self.shared.threads.check_stopped());
         }
+        load_position(&self.shared).map_or(Ok(()), |unfinished| self.pass(Some(&unfinished)))
     }
 
-    /// Breaks if the scrub is stopped.
-    pub(super) fn check_stopped(&self) -> ControlFlow<()> {
-        if lock(&self.signals).is_stopped {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+    fn on_request(&mut self, (): ()) -> Result<(), Error> {
+        self.pass(None)
     }
 
-    /// Waits for a time or until the scrub is stopped.
-    pub(super) fn wait(&self, time: Duration) -> ControlFlow<()> {
-        self.wait_for(time, false)
+    fn timeout(&self) -> Option<Duration> {
+        // The first pass begins at a random time, so that the nodes do not all scrub at once.
+        let is_first = lock(&self.stats).passes == 0;
+        let share = if is_first { fastrand::f64() } else { 1.0 };
+        Some(self.shared.limits.scrub_every.mul_f64(share))
     }
 
-    /// Waits for a time or until the scrub is stopped. Between passes, a request ends the wait too.
-    fn wait_for(&self, time: Duration, is_between_passes: bool) -> ControlFlow<()> {
-        let keeps_waiting = |signals: &mut Signals| {
-            !(signals.is_stopped || is_between_passes && signals.is_requested)
-        };
-        let signals = lock(&self.signals);
-        let (mut signals, _) = self
-            .changed
-            .wait_timeout_while(signals, time, keeps_waiting)
-            .unwrap_or_else(PoisonError::into_inner);
-        if is_between_passes {
-            signals.is_requested = false;
-        }
-        if signals.is_stopped {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        self.pass(None)
     }
+}
 
-    /// Runs until it is stopped. A step reads about `step_bytes`.
-    pub(super) fn run(&self, shared: &StoreState, step_bytes: u64) {
-        shared.watch_thread();
-        let every = shared.limits.scrub_every;
-        let mut unfinished = load_position(shared);
-
-        // A random start, so that the nodes do not all scrub at the same time.
-        let mut pause = every.mul_f64(fastrand::f64());
-        while unfinished.is_some() || self.wait_for(pause, true).is_continue() {
-            self.is_running.store(true, Relaxed);
-            if self
-                .pass(shared, unfinished.take().as_ref(), step_bytes)
-                .is_break()
-            {
-                return;
-            }
-
-            save_position(shared, None);
-            self.is_running.store(false, Relaxed);
-            self.passes.fetch_add(1, Relaxed);
-            pause = every;
-        }
-    }
-
-    fn pass(
-        &self,
-        shared: &StoreState,
-        from: Option<&Position>,
-        step_bytes: u64,
-    ) -> ControlFlow<()> {
-        self.partitions_done.store(0, Relaxed);
-        let mut partitions = shared.own_partitions.load().to_vec();
+impl ScrubThread {
+    /// Reads all partitions, or those from a position on. Ends early if the store is stopped.
+    fn pass(&self, from: Option<&Position>) -> Result<(), Error> {
+        let stats = || lock(&self.stats);
+        stats().partitions_done = 0;
+        stats().is_running = true;
+        let mut partitions = self.shared.own_partitions.load().to_vec();
         partitions.sort_unstable();
-        let mut saved_at = self.bytes.load(Relaxed);
+        let mut saved_at = stats().bytes;
 
         for partition in partitions {
             let mut next = match from {
@@ -154,51 +94,51 @@ impl Scrub {
 
             while let Some(cursor) = next {
                 let position = (partition, cursor);
-                let bytes = self.bytes.load(Relaxed);
-                if bytes >= saved_at + step_bytes {
-                    save_position(shared, Some(&position));
+                let bytes = stats().bytes;
+                if bytes >= saved_at + self.step_bytes {
+                    save_position(&self.shared, Some(&position));
                     saved_at = bytes;
                 }
 
-                next = self.step(shared, &position, step_bytes)?;
+                next = self.step(&position)?;
+                if self.shared.threads.check_stopped().is_break() {
+                    return Ok(());
+                }
             }
-            self.partitions_done.fetch_add(1, Relaxed);
+            stats().partitions_done += 1;
         }
-        ControlFlow::Continue(())
+
+        save_position(&self.shared, None);
+        stats().is_running = false;
+        stats().passes += 1;
+        Ok(())
     }
 
     /// Returns where the next step of the same partition begins.
-    fn step(
-        &self,
-        shared: &StoreState,
-        (partition, cursor): &Position,
-        step_bytes: u64,
-    ) -> ControlFlow<(), Option<AuditCursor>> {
+    fn step(&self, (partition, cursor): &Position) -> Result<Option<AuditCursor>, StoreError> {
+        let shared = &self.shared;
         let bytes_per_pause = (shared.limits.scrub_bytes_per_second / u64::from(PAUSES)).max(1);
         let on_bytes = &mut |bytes| {
-            let before = self.bytes.fetch_add(bytes as u64, Relaxed);
+            let before = lock(&self.stats).bytes;
+            lock(&self.stats).bytes = before + bytes as u64;
             match (before % bytes_per_pause + bytes as u64) / bytes_per_pause {
                 0 => ControlFlow::Continue(()),
-                pauses => self.wait(Duration::from_secs(pauses) / PAUSES),
+                pauses => shared.threads.pause(Duration::from_secs(pauses) / PAUSES),
             }
         };
 
         let snapshot = shared.snapshots.load();
-        match audit_step(
+        audit_step(
             *partition,
             shared.partitions,
             cursor,
-            step_bytes,
+            self.step_bytes,
             &*snapshot,
             on_bytes,
-        ) {
-            Ok(next) => self.check_stopped().map_continue(|()| next),
-            Err(error) => {
-                tracing::error!(%error, %partition, "the scrub cannot verify the data");
-                shared.fail(&error.into());
-                ControlFlow::Break(())
-            }
-        }
+        )
+        .inspect_err(
+            |error| tracing::error!(%error, %partition, "the scrub cannot verify the data"),
+        )
     }
 }
 

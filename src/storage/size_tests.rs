@@ -144,8 +144,7 @@ impl Model {
     fn dispose(&self) {
         self.engine.refresh().unwrap();
         let disposal = self.engine.tables().disposal;
-        disposal.stop();
-        disposal.run();
+        disposal.queue.receiver.drain().for_each(drop);
     }
 
     #[track_caller]

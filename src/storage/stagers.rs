@@ -10,10 +10,12 @@ use sterna_consensus::{Entry, Payload};
 use sterna_core::node::{Applied, Applier, StoreOp};
 use sterna_core::{PartitionId, StoreError};
 
-use super::Error;
+use super::queue::Queue;
 use super::snapshot::Snapshot;
 use super::staged::{Batch, StagedStore};
 use super::state::StoreState;
+use super::worker::Worker;
+use super::{Cores, Error};
 
 /// The operations of some partitions, with their state machines.
 struct Job {
@@ -30,33 +32,26 @@ struct JobResult {
 
 /// The writer's side of the threads that help it.
 pub(super) struct Stagers {
-    threads: Vec<(flume::Sender<Job>, flume::Receiver<JobResult>)>,
+    threads: Vec<(Queue<Job>, flume::Receiver<JobResult>)>,
     /// The minimum of a batch's bytes for each thread that stages it, roughly.
     bytes_min: usize,
 }
 
 impl Stagers {
-    /// Without a thread, the writer stages everything itself.
-    pub(super) fn new(bytes_min: usize) -> Self {
-        Self {
-            threads: Vec::new(),
-            bytes_min,
+    /// Starts the threads. With few cores there are none, and the writer stages everything itself.
+    pub(super) fn start(cores: Cores, shared: &Arc<StoreState>) -> Result<Self, Error> {
+        let mut threads = Vec::new();
+        for _ in 0..cores.stagers() {
+            let (jobs, (done, results)) = (Queue::default(), flume::unbounded());
+            let thread = StagerThread {
+                done,
+                shared: Arc::clone(shared),
+            };
+            shared.threads.start(thread, &jobs)?;
+            threads.push((jobs, results));
         }
-    }
-
-    /// Registers a thread, and returns its main function, which ends when the writer does.
-    pub(super) fn add_thread(&mut self, shared: Arc<StoreState>) -> impl FnOnce() + use<> {
-        let ((jobs, job_receiver), (done, results)) = (flume::unbounded(), flume::unbounded());
-        self.threads.push((jobs, results));
-        move || {
-            shared.watch_thread();
-            for mut job in job_receiver {
-                let staged = stage(&mut job.applier, job.ops, &job.base, &shared);
-                let applier = job.applier;
-                // The writer may have failed.
-                _ = done.send(JobResult { applier, staged });
-            }
-        }
+        let bytes_min = cores.stage_bytes_min;
+        Ok(Self { threads, bytes_min })
     }
 
     /// Stages operations on the newest snapshot. The caller must commit all changes as one batch.
@@ -73,7 +68,7 @@ impl Stagers {
         for ((jobs, _), ops) in helpers.clone().zip(parts) {
             let (applier, base) = (applier.split_off(&ops), Arc::clone(&base));
             // If the thread has ended, so has the channel of its results.
-            _ = jobs.send(Job { applier, ops, base });
+            jobs.send(Job { applier, ops, base });
         }
         let (batch, mut applied) = stage(applier, writer_ops, &base, shared)?;
         let mut batches = vec![batch];
@@ -87,6 +82,24 @@ impl Stagers {
             applied.extend(more);
         }
         Ok((batches, applied))
+    }
+}
+
+struct StagerThread {
+    done: flume::Sender<JobResult>,
+    shared: Arc<StoreState>,
+}
+
+impl Worker for StagerThread {
+    const NAME: &str = "sterna-stage";
+    type Request = Job;
+
+    fn on_request(&mut self, mut job: Job) -> Result<(), Error> {
+        let staged = stage(&mut job.applier, job.ops, &job.base, &self.shared);
+        let applier = job.applier;
+        // The writer may have failed.
+        _ = self.done.send(JobResult { applier, staged });
+        Ok(())
     }
 }
 

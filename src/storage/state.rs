@@ -10,17 +10,15 @@ use sterna_core::{Limits, PartitionId};
 use tokio::sync::mpsc::Sender;
 
 use super::archive::ArchiveFiles;
-use super::damage::{DataState, mark};
 use super::debt::Debt;
 use super::merger::Merger;
 use super::pins::Pins;
 use super::prefetch_pool::Prefetcher;
 use super::snapshot::SnapshotPublisher;
-use super::supervise::watch_thread;
 use super::table_reads::TableReads;
 use super::throttle::Throttle;
 use super::watchdog::Watchdog;
-use super::{Error, OnFailure};
+use super::worker::Threads;
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -54,7 +52,7 @@ pub(super) struct StoreState {
     pub(super) table_reads: Arc<TableReads>,
     pub(super) prefetcher: Prefetcher,
     pub(super) data_dir: PathBuf,
-    pub(super) on_failure: OnFailure,
+    pub(super) threads: Arc<Threads>,
     pub(super) limits: Limits,
 }
 
@@ -68,17 +66,5 @@ impl StoreState {
     pub(super) fn merge_debt(&self) -> Debt {
         let debts = self.mergers.iter().map(|merger| merger.debt());
         debts.fold(Debt::default(), Debt::and)
-    }
-
-    /// Marks the store for the next start, and ends the process.
-    pub(super) fn fail(&self, error: &Error) {
-        let reason = error.to_string();
-        mark(&self.data_dir, error.data_state(), &reason);
-        tracing::error!(reason, "the store has failed, the node stops");
-        (self.on_failure)(&reason);
-    }
-
-    pub(super) fn watch_thread(&self) {
-        watch_thread(&self.data_dir, DataState::Suspect);
     }
 }

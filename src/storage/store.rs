@@ -1,10 +1,10 @@
 //! The threads of the store, and the interface between them and the node's event loop.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -19,7 +19,7 @@ use super::archive::ArchiveFiles;
 use super::checkpoint::{CheckpointThread, Waiters};
 use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
-use super::disposal::Disposal;
+use super::disposal::{Disposal, DisposalThread};
 use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::file::STORE;
@@ -28,24 +28,22 @@ use super::mutex::lock;
 use super::open::StoreFiles;
 use super::pins::Pins;
 use super::prefetch_pool::Prefetcher;
-use super::reader::ReadRequest;
-use super::scrub::{Scrub, ScrubStats};
+use super::queue::Queue;
+use super::reader::{ReadRequest, ReaderThread};
+use super::scrub::{ScrubStats, ScrubThread};
 use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
 use super::state::{Counters, StoreState};
 use super::throttle::Throttle;
-use super::watchdog::{COMPACTION_THREAD, Watchdog};
+use super::watchdog::Watchdog;
+use super::worker::Threads;
 use super::writer::{WriteRequest, WriterThread};
-use super::{
-    CacheSize, Cores, DataDir, DiskSilence, Error, StoreOptions, real_path, recover, release,
-};
+use super::{DataDir, DiskSilence, Error, StoreOptions, real_path, recover, release};
 
 /// Threads that answer queries.
 const READERS: usize = 2;
 /// Short queries that a reader answers together, so that threads wake each other less often.
 const SHORT_QUERIES_MAX: usize = 16;
-/// The stack size of each thread. Lua nests up to 200 calls with large frames. Only the used pages take memory.
-const STACK_BYTES: usize = 32 << 20;
 
 /// Counters of a store since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -81,12 +79,13 @@ pub struct StoreStats {
 /// A running store.
 pub struct Store {
     pub(super) shared: Arc<StoreState>,
-    pub(super) scrub: Arc<Scrub>,
-    work: flume::Sender<WriteRequest>,
-    log: flume::Sender<LogRequest>,
-    requests: flume::Sender<ReadRequest>,
+    writer: Arc<Queue<WriteRequest>>,
+    log: Arc<Queue<LogRequest>>,
+    readers: Queue<ReadRequest>,
     pub(super) evaluators: Evaluators,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    pub(super) compaction: Queue<Infallible>,
+    scrub: Queue<()>,
+    scrub_stats: Arc<Mutex<ScrubStats>>,
     disposal: Disposal,
 }
 
@@ -136,7 +135,7 @@ impl Store {
             mergers: tables.mergers.clone(),
             throttle: Arc::clone(&tables.throttle),
             table_reads: Arc::clone(&files.snapshot.table_reads),
-            prefetcher: Prefetcher::new(),
+            prefetcher: Prefetcher::default(),
             snapshots: SnapshotPublisher::new(files.snapshot),
             partitions: options.partitions,
             own_partitions: ArcSwap::from_pointee(options.own_partitions),
@@ -146,133 +145,98 @@ impl Store {
             archive: ArchiveFiles::new(data.path()),
             pins: Pins::default(),
             data_dir: data.path().to_owned(),
-            on_failure: options.on_failure,
+            threads: Threads::new(data, options.on_failure),
             limits: options.limits,
         });
+        // If a thread cannot be started, dropping this stops the others.
+        let store = Self {
+            shared: Arc::clone(&shared),
+            writer: Arc::default(),
+            log: Arc::default(),
+            readers: Queue::default(),
+            evaluators: Evaluators::new(options.cores, options.cache),
+            compaction: Queue::default(),
+            scrub: Queue::for_wakeups(),
+            scrub_stats: Arc::default(),
+            disposal: tables.disposal.clone(),
+        };
+        let threads = &shared.threads;
         let first_database = Arc::clone(&shared.snapshots.load().database);
-        let (work, work_receiver) = flume::unbounded();
-        let (requests, request_receiver) = flume::unbounded();
-        let (checkpoints, checkpoint_receiver) = flume::unbounded();
+
         let (done, checkpoint_done) = flume::unbounded();
-        let (log, log_receiver) = flume::unbounded();
-        let scrub = Arc::new(Scrub::default());
-        let compaction = CompactionThread {
-            tables: tables.clone(),
-            writer: work.clone(),
-            log: log.clone(),
-            scrub: Arc::clone(&scrub),
-            shared: Arc::clone(&shared),
-        };
-        let (mut stagers, mut threads) = (Stagers::new(options.cores.stage_bytes_min), Vec::new());
-        for _ in 0..options.cores.stagers() {
-            let run = stagers.add_thread(Arc::clone(&shared));
-            threads.push(spawn("sterna-stage", data, run)?);
-        }
-
-        let (eraser, erasures) = flume::unbounded();
-        let eraser_thread = EraserThread {
-            writer: work.clone(),
-            buffer_bytes: options.cache.buffer_bytes(),
-            shared: Arc::clone(&shared),
-        };
-        threads.push(spawn("sterna-erase", data, move || {
-            eraser_thread.run(&erasures);
-        })?);
-
-        let disposal = tables.disposal.clone();
-        threads.push(spawn("sterna-dispose", data, move || disposal.run())?);
-
         let writer = WriterThread {
-            eraser,
+            queue: Arc::clone(&store.writer),
+            eraser: Queue::default(),
             erasing: BTreeMap::new(),
             summary_threshold_bytes: options.cache.scaled_bytes(),
             unpaid_bytes: 0,
             checkpoint_began: Instant::now(),
             buffer_throttle: Throttle::default(),
             applier,
-            stagers,
+            stagers: Stagers::start(options.cores, &shared)?,
             buffer_bytes: options.cache.buffer_bytes(),
-            checkpoints,
+            checkpoints: Queue::default(),
             checkpoint_done,
             checkpoint_at: None,
             convert_at: Instant::now(),
             waiters: Waiters::default(),
             shared: Arc::clone(&shared),
         };
-        let checkpoint_thread = CheckpointThread {
+        let eraser = EraserThread {
+            writer: Arc::clone(&store.writer),
+            buffer_bytes: options.cache.buffer_bytes(),
+            shared: Arc::clone(&shared),
+        };
+        let checkpoint = CheckpointThread {
             engine: files.engine,
             done,
             identity: files.identity,
             disposal: tables.disposal.clone(),
             shared: Arc::clone(&shared),
         };
-        let log_thread = LogThread::new(files.wal, Arc::clone(&shared));
-        threads.push(spawn("sterna-writer", data, move || {
-            writer.run(&work_receiver);
-        })?);
-        threads.push(spawn("sterna-log", data, move || {
-            log_thread.run(&log_receiver);
-        })?);
-        threads.push(spawn("sterna-checkpoint", data, move || {
-            let mergers = checkpoint_thread.shared.mergers.clone();
-            checkpoint_thread.run(&checkpoint_receiver);
+        threads.start(eraser, &writer.eraser)?;
+        threads.start(checkpoint, &writer.checkpoints)?;
+        threads.start(writer, &store.writer)?;
 
-            // Until now, a checkpoint may have waited for them.
-            mergers.iter().for_each(|merger| merger.stop());
-        })?);
+        let log = LogThread::new(files.wal, Arc::clone(&store.log), Arc::clone(&shared));
+        threads.start(log, &store.log)?;
         for _ in 0..READERS {
-            let (shared, receiver) = (Arc::clone(&shared), request_receiver.clone());
-            threads.push(spawn("sterna-reader", data, move || {
-                shared.run_reader(&receiver);
-            })?);
+            threads.start(ReaderThread(Arc::clone(&shared)), &store.readers)?;
         }
-        let mut evaluators = Evaluators::new(options.cores, options.cache);
-        for _ in 0..evaluators.thread_count() {
-            let run = evaluators.add_thread(Arc::clone(&shared));
-            threads.push(spawn("sterna-evaluate", data, run)?);
+        store.evaluators.start(&shared)?;
+
+        threads.start(DisposalThread, &store.disposal.queue)?;
+        for merger in &tables.mergers {
+            threads.start(Arc::clone(merger), &merger.wakeups)?;
         }
+        let compaction = CompactionThread {
+            tables,
+            writer: Arc::clone(&store.writer),
+            log: Arc::clone(&store.log),
+            written_at_check: 0,
+            check_time: Duration::ZERO,
+            shared: Arc::clone(&shared),
+        };
+        threads.start(compaction, &store.compaction)?;
 
-        for merger in tables.mergers {
-            let shared = Arc::clone(&shared);
-            threads.push(spawn(COMPACTION_THREAD, data, move || {
-                shared.watch_thread();
-                if let Err(error) = merger.run() {
-                    shared.fail(&error);
-                }
-            })?);
-        }
-        threads.push(spawn(COMPACTION_THREAD, data, move || compaction.run())?);
-
-        let (scrubber, scrubbed) = (Arc::clone(&scrub), Arc::clone(&shared));
-        threads.push(spawn("sterna-scrub", data, move || {
-            first_database.complete_filter(|| scrubber.check_stopped());
-            // This snapshot would keep old tables on the disk.
-            drop(first_database);
-
-            scrubber.run(&scrubbed, options.cache.table_bytes());
-        })?);
-        Ok(Self {
-            shared,
-            scrub,
-            work,
-            log,
-            requests,
-            evaluators,
-            threads: Mutex::new(threads),
-            disposal: tables.disposal,
-        })
+        let scrub = ScrubThread {
+            first_database: Some(first_database),
+            step_bytes: options.cache.table_bytes(),
+            stats: Arc::clone(&store.scrub_stats),
+            shared: Arc::clone(&shared),
+        };
+        threads.start(scrub, &store.scrub)?;
+        Ok(store)
     }
 
     /// Queues writes to the Raft logs. They are done in order, and share syncs. The queue is bounded by the node's own limits.
     pub fn write_logs(&self, writes: Vec<(PartitionId, Persist)>) {
-        // The thread ends only after a failure, and then the process or the node stops.
-        _ = self.log.send(LogRequest::Append(writes));
+        self.log.send(LogRequest::Append(writes));
     }
 
     /// Queues work for the writer, which does it in order. The queue is bounded by the node's own limits.
     pub fn submit(&self, work: Vec<StoreOp>) {
-        // The writer ends only after a failure, and then the process or the node stops.
-        _ = self.work.send(WriteRequest::Ops(work));
+        self.writer.send(WriteRequest::Ops(work));
     }
 
     /// Answers a short query at once if all its rows are in memory. It waits neither for the disk nor for the writer.
@@ -290,7 +254,7 @@ impl Store {
             let next = queries.iter().take(SHORT_QUERIES_MAX);
             let short = next.take_while(|(_, _, query)| query.is_short()).count();
             let group = queries.drain(..short.max(1)).collect();
-            _ = self.requests.send(ReadRequest::Queries(group));
+            self.readers.send(ReadRequest::Queries(group));
         }
     }
 
@@ -306,7 +270,7 @@ impl Store {
 
     /// Queues a read from the archive of a Raft log.
     pub fn read_segment(&self, id: SegmentId) {
-        _ = self.requests.send(ReadRequest::Segment(id));
+        self.readers.send(ReadRequest::Segment(id));
     }
 
     /// For how long the disk has not answered any of the threads that wait for it. Call this several times a second.
@@ -411,33 +375,32 @@ impl Store {
 
     /// Starts a scrub now unless one is running.
     pub fn start_scrub(&self) {
-        self.scrub.start();
+        self.scrub.send(());
     }
 
     /// Progress of the scrub.
     pub fn scrub_stats(&self) -> ScrubStats {
-        self.scrub.stats()
+        *lock(&self.scrub_stats)
     }
 
     /// Completes the queued work and ends the threads; blocks. Meanwhile the events must be received, or their receiver be dropped.
     pub fn close(&self) {
         self.stop_threads();
-        for thread in lock(&self.threads).drain(..) {
-            // The panic hook has reported a panic.
-            _ = thread.join();
-        }
+        self.shared.threads.join();
     }
 
+    /// Closes the queues that the store owns. The writer's end closes those of the stagers, the eraser and the checkpoint thread, and the
+    /// end of the checkpoint thread stops the mergers.
     fn stop_threads(&self) {
-        self.scrub.stop();
-        _ = self.work.send(WriteRequest::Stop);
-        _ = self.log.send(LogRequest::Stop);
-        self.evaluators.stop();
-        self.disposal.stop();
-        lock(&self.threads).extend(self.shared.prefetcher.stop());
-        for _ in 0..READERS {
-            _ = self.requests.send(ReadRequest::Stop);
-        }
+        self.shared.threads.stop();
+        self.scrub.cancel();
+        self.compaction.close();
+        self.writer.close();
+        self.log.close();
+        self.evaluators.close();
+        self.disposal.queue.close();
+        self.shared.prefetcher.jobs.cancel();
+        self.readers.close();
     }
 }
 
@@ -445,19 +408,4 @@ impl Drop for Store {
     fn drop(&mut self) {
         self.stop_threads();
     }
-}
-
-/// Starts a thread. The data directory stays locked until it ends.
-fn spawn(
-    name: &str,
-    data: &DataDir,
-    run: impl FnOnce() + Send + 'static,
-) -> Result<JoinHandle<()>, Error> {
-    let thread = thread::Builder::new().name(name.to_owned());
-    let (thread, data) = (thread.stack_size(STACK_BYTES), data.clone());
-    let run = move || {
-        run();
-        drop(data);
-    };
-    thread.spawn(run).map_err(Error::Thread)
 }

@@ -264,8 +264,8 @@ fn a_writer_that_gets_on_with_a_long_scan_is_not_slow() {
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let directory = tempfile::tempdir().unwrap();
     let (store, tables, _events) = start(directory.path(), options(WhenDamaged::Refuse));
-    // This also ends the compaction thread. On a slow machine, it could find the store idle, and ask for one more flush.
-    store.scrub.stop();
+    // This ends the compaction thread. On a slow machine, it could find the store idle, and ask for one more flush.
+    store.compaction.close();
     let records = &tables.mergers[0].tree.keyspace;
     let no_flush = records.tree.get_flush_lock();
     // Each value fills a write buffer and a memtable. The first checkpoint waits, and after it the writer.

@@ -32,6 +32,14 @@ impl BusySince {
         *lock(&self.0) = since;
     }
 
+    /// Counts the thread as busy while it does this work.
+    pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.set(Some(Instant::now()));
+        let result = work();
+        self.set(None);
+        result
+    }
+
     fn until(&self, now: Instant) -> Duration {
         let since = lock(&self.0);
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))

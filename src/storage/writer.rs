@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flume::RecvTimeoutError;
 use sterna_core::node::{Applier, Input, StoreOp};
 use sterna_core::state::Erasure;
 use sterna_core::{ColumnFamily, PartitionId, Read as _, Span};
@@ -15,14 +14,14 @@ use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
 use super::lsm;
+use super::queue::Queue;
 use super::staged::{Batch, OrderedName, StagedStore};
 use super::stagers::Stagers;
 use super::state::StoreState;
 use super::throttle::Throttle;
+use super::worker::Worker;
 use super::{Error, free_bytes};
 
-/// Limit of the submissions that share one batch or one sync.
-pub(super) const GROUP_COMMIT_MAX: usize = 1024;
 /// A change stays in the write buffer for this long before a checkpoint is due. After a crash, that much is applied again.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
 /// If a checkpoint is due while the last one runs, the writer checks again after this time.
@@ -46,12 +45,12 @@ pub(super) enum WriteRequest {
     Checkpoint,
     /// Flush all memtables, and then answer.
     Flush(flume::Sender<()>),
-    /// Complete the queued work, and end the thread.
-    Stop,
 }
 
-/// Applies committed log entries to the write buffer, and begins checkpoints.
+/// Applies committed log entries to the write buffer, and begins checkpoints. It owns the queues of the stagers, the eraser and the
+/// checkpoint thread, so these end after it.
 pub(super) struct WriterThread {
+    pub(super) queue: Arc<Queue<WriteRequest>>,
     pub(super) applier: Applier,
     pub(super) stagers: Stagers,
     /// The size of a full write buffer.
@@ -60,7 +59,7 @@ pub(super) struct WriterThread {
     pub(super) summary_threshold_bytes: u64,
     /// What the batches since the last pause will take in memtables.
     pub(super) unpaid_bytes: u64,
-    pub(super) checkpoints: flume::Sender<Checkpoint>,
+    pub(super) checkpoints: Queue<Checkpoint>,
     /// Has a message while no checkpoint runs.
     pub(super) checkpoint_done: flume::Receiver<()>,
     /// When the next checkpoint is due. `None` if there is no need for one.
@@ -72,49 +71,71 @@ pub(super) struct WriterThread {
     /// The earliest time for the next step of the conversion to head rows.
     pub(super) convert_at: Instant,
     pub(super) waiters: Waiters,
-    pub(super) eraser: flume::Sender<Erasure>,
+    pub(super) eraser: Queue<Erasure>,
     /// The partitions that are being erased, each with the operations that must follow that.
     pub(super) erasing: BTreeMap<PartitionId, Vec<StoreOp>>,
     pub(super) shared: Arc<StoreState>,
 }
 
-impl WriterThread {
-    pub(super) fn run(mut self, queue: &flume::Receiver<WriteRequest>) {
-        self.shared.watch_thread();
-        let mut is_stopping = false;
-        while !is_stopping {
-            let (first, mut work) = (self.next(queue), Vec::new());
+impl Worker for WriterThread {
+    const NAME: &str = "sterna-writer";
+    type Request = WriteRequest;
 
-            // Everything that is queued shares one batch.
-            // The count is fixed first, because each step of an erasure brings another request.
-            let more = queue.try_iter().take(queue.len().min(GROUP_COMMIT_MAX));
-            for request in first.into_iter().chain(more) {
-                match request {
-                    WriteRequest::Ops(ops) => work.extend(ops),
-                    WriteRequest::Erase(erasure, rows) => {
-                        // What has waited for the erasure is older than all other work.
-                        work.splice(..0, self.erase(erasure, rows));
-                    }
-                    WriteRequest::Checkpoint => self.checkpoint_within(Duration::ZERO),
-                    WriteRequest::Flush(done) => {
-                        self.waiters.flushes.push(done);
-                        self.checkpoint_within(Duration::ZERO);
-                    }
-                    WriteRequest::Stop => is_stopping = true,
-                }
-            }
-            self.shared.watchdog.writer.set(Some(Instant::now()));
-            let result = self.write_all(work).and_then(|()| self.convert());
-            self.shared.watchdog.writer.set(None);
-            if let Err(error) = result {
-                return self.shared.fail(&error);
-            }
+    fn on_request(&mut self, first: WriteRequest) -> Result<(), Error> {
+        self.step(Some(first))
+    }
 
-            self.slow_down();
-        }
+    /// The time until a checkpoint or the conversion may be due.
+    fn timeout(&self) -> Option<Duration> {
+        let now = Instant::now();
+        let checkpoint = self
+            .checkpoint_at
+            .map(|due| due.max(now + CHECKPOINT_RETRY));
+        let conversion = self.applier.is_converting().then_some(self.convert_at);
+        let due = checkpoint.into_iter().chain(conversion).min()?;
+        Some(due.saturating_duration_since(now))
+    }
+
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        self.step(None)
+    }
+
+    fn on_stop(&mut self) -> Result<(), Error> {
         if self.checkpoint_at.is_some() && self.checkpoint_done.recv().is_ok() {
             self.begin_checkpoint();
         }
+        Ok(())
+    }
+}
+
+impl WriterThread {
+    /// Writes everything that is queued as one batch, and then does what is due.
+    fn step(&mut self, first: Option<WriteRequest>) -> Result<(), Error> {
+        let (queue, shared) = (Arc::clone(&self.queue), Arc::clone(&self.shared));
+        let mut work = Vec::new();
+        for request in first.into_iter().chain(queue.take_waiting()) {
+            match request {
+                WriteRequest::Ops(ops) => work.extend(ops),
+                WriteRequest::Erase(erasure, rows) => {
+                    // What has waited for the erasure is older than all other work.
+                    work.splice(..0, self.erase(erasure, rows));
+                }
+                WriteRequest::Checkpoint => self.checkpoint_within(Duration::ZERO),
+                WriteRequest::Flush(done) => {
+                    self.waiters.flushes.push(done);
+                    self.checkpoint_within(Duration::ZERO);
+                }
+            }
+        }
+        let write = || self.write_all(work).and_then(|()| self.convert());
+        shared.watchdog.writer.during(write)?;
+
+        self.slow_down();
+        let is_due = self.checkpoint_at.is_some_and(|due| due <= Instant::now());
+        if is_due && self.checkpoint_done.try_recv().is_ok() {
+            self.begin_checkpoint();
+        }
+        Ok(())
     }
 
     /// Pauses after a batch while merges or checkpoints are behind.
@@ -142,28 +163,6 @@ impl WriterThread {
         let used = self.shared.snapshots.load().active.bytes() as u64;
         let room = self.buffer_bytes.saturating_sub(used);
         paced_time(bytes, room, self.checkpoint_began.elapsed())
-    }
-
-    /// Begins the checkpoint that is due, and waits for a request. Returns `None` when a checkpoint or the conversion may be due.
-    fn next(&mut self, queue: &flume::Receiver<WriteRequest>) -> Option<WriteRequest> {
-        let now = Instant::now();
-        if self.checkpoint_at.is_some_and(|due| due <= now)
-            && self.checkpoint_done.try_recv().is_ok()
-        {
-            self.begin_checkpoint();
-        }
-        let checkpoint = self
-            .checkpoint_at
-            .map(|due| due.max(now + CHECKPOINT_RETRY));
-        let conversion = self.applier.is_converting().then_some(self.convert_at);
-        let Some(due) = checkpoint.into_iter().chain(conversion).min() else {
-            return Some(queue.recv().unwrap_or(WriteRequest::Stop));
-        };
-        match queue.recv_timeout(due.saturating_duration_since(now)) {
-            Ok(request) => Some(request),
-            Err(RecvTimeoutError::Timeout) => None,
-            Err(RecvTimeoutError::Disconnected) => Some(WriteRequest::Stop),
-        }
     }
 
     /// Converts the next records to head rows, if that is due.
@@ -198,9 +197,7 @@ impl WriterThread {
             } else if let StoreOp::Clear(partition) = op {
                 self.write(std::mem::take(&mut group))?;
                 self.erasing.insert(partition, Vec::new());
-
-                // The eraser ends early only after a failure, and then the process or the node stops.
-                _ = self.eraser.send(self.applier.begin_erasure(partition)?);
+                self.eraser.send(self.applier.begin_erasure(partition)?);
             } else if let StoreOp::Archive(op) = op {
                 self.waiters.archive_ops.push(op);
                 self.checkpoint_within(CHECKPOINT_AFTER);
@@ -253,7 +250,7 @@ impl WriterThread {
             return self.erasing.remove(&erasure.partition).unwrap_or_default();
         }
 
-        _ = self.eraser.send(erasure);
+        self.eraser.send(erasure);
         Vec::new()
     }
 
@@ -312,7 +309,7 @@ impl WriterThread {
 
         self.checkpoint_at = None;
         self.checkpoint_began = Instant::now();
-        _ = self.checkpoints.send(Checkpoint {
+        self.checkpoints.send(Checkpoint {
             snapshot: self.shared.snapshots.seal(),
             waiters: std::mem::take(&mut self.waiters),
         });
