@@ -52,7 +52,7 @@ pub(super) fn start(command: &Command) {
     } else {
         "sterna=info,warn"
     };
-    // The engine takes a merge that a stop interrupts for an error. The store reports those that have really failed.
+    // The engine takes a compaction that a stop interrupts for an error. The store reports those that have really failed.
     let default_filter = format!("{default_filter},lsm_tree::compaction::worker=off");
 
     let filter: Targets = std::env::var("STERNA_LOG")

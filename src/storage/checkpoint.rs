@@ -15,7 +15,7 @@ use super::snapshot::Snapshot;
 use super::state::StoreState;
 use super::worker::Worker;
 
-/// How often readers get the tables that were merged meanwhile.
+/// How often readers get the tables that were compacted meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// How long a checkpoint waits for the readers of an old write buffer.
 const READERS_WAIT: Duration = Duration::from_millis(10);
@@ -79,10 +79,13 @@ impl Worker for CheckpointThread {
     }
 }
 
-/// The mergers stop only now, because the last checkpoint may have waited for them.
+/// The compactors stop only now, because the last checkpoint may have waited for them.
 impl Drop for CheckpointThread {
     fn drop(&mut self) {
-        self.shared.mergers.iter().for_each(|merger| merger.stop());
+        self.shared
+            .compactors
+            .iter()
+            .for_each(|compactor| compactor.stop());
     }
 }
 

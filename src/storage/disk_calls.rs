@@ -4,7 +4,7 @@
 //! changes a number of its thread before and after it. That needs neither a lock nor a clock. [`longest_silence`] samples these
 //! numbers: a thread whose number stays the same is still in the same call.
 //!
-//! A long call need not hang. A scan may pass over millions of tombstones, and a merge of tables takes any time. So a call counts as
+//! A long call need not hang. A scan may pass over millions of tombstones, and a compaction takes any time. So a call counts as
 //! silent only while the system says that its thread neither completes reads or writes, nor computes.
 
 use std::fs;
@@ -164,7 +164,7 @@ impl SampledCall {
         let has_worked = match (self.work, work) {
             (Some(before), Some(work)) => work.has_grown(before, self.silence),
             (None, Some(_)) => true,
-            // Without counters, a long merge cannot be told from one that hangs.
+            // Without counters, a long compaction cannot be told from one that hangs.
             (_, None) => state & CALL_BITS == DiskCall::Background as u64,
         };
         if has_worked {

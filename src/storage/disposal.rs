@@ -1,4 +1,4 @@
-//! The thread that frees memtables and deletes merged tables, one at a time. While the file system deletes a large file, syncs wait.
+//! The thread that frees memtables and deletes compacted tables, one at a time. While the file system deletes a large file, syncs wait.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,6 +14,7 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use sterna_core::ColumnFamily;
 
 use super::buffer::Change;
+use super::compactor::Compactor;
 use super::damage::COMMIT;
 use super::disposal::Disposal;
 use super::engine_snapshot::{EngineSnapshot, of_family};
@@ -21,7 +22,6 @@ use super::error::{engine_error, file_error};
 use super::file::{self, STORE};
 use super::gaps::{self, Gaps};
 use super::lsm::{self, Tree, View};
-use super::merger::Merger;
 use super::mutex::lock;
 use super::name_filter::NameFilter;
 use super::pacing::Pace;
@@ -34,7 +34,7 @@ use super::{CacheSize, Error, journal, release};
 /// Table files that stay open. Reading from another one costs some microseconds more. Several nodes and their clients may share
 /// the process's limit of open files: see `src/cli/serve/file_limit.rs`.
 const OPEN_TABLES_MAX: usize = 32;
-/// The engine's threads. They replace and delete journals. On the way, they may flush a tree, and merge some of its tables.
+/// The engine's threads. They replace and delete journals. On the way, they may flush a tree, and compact some of its tables.
 const WORKERS: usize = 1;
 /// The engine's own limit for a memtable, which ours keeps it from reaching. Beyond it, each commit asks the worker to rotate the memtable.
 /// These requests could fill the worker's queue, and block it forever.
@@ -61,7 +61,7 @@ pub(super) struct Engine {
 pub(super) struct Tables {
     pub(super) database: Database,
     /// One for each column family.
-    pub(super) mergers: [Arc<Merger>; 3],
+    pub(super) compactors: [Arc<Compactor>; 3],
     pub(super) disposal: Disposal,
     pub(super) throttle: Arc<Throttle>,
 }
@@ -81,12 +81,12 @@ impl Engine {
         let had_damaged_journal = journal::check(&path)?;
         let tables = open_and_update(&path, cache)?;
 
-        let view = |merger: &Merger| {
-            View::of(&merger.tree)
+        let view = |compactor: &Compactor| {
+            View::of(&compactor.tree)
                 .map(Arc::new)
                 .map_err(engine_error(COMMIT))
         };
-        let [records, logs, meta] = &tables.mergers;
+        let [records, logs, meta] = &tables.compactors;
         let newest = EngineSnapshot {
             views: [view(records)?, view(logs)?, view(meta)?],
             before: tables.database.seqno(),
@@ -112,7 +112,9 @@ impl Engine {
         tail: Tail,
     ) -> Result<(), Error> {
         let Tables {
-            database, mergers, ..
+            database,
+            compactors,
+            ..
         } = &self.tables;
         let mut newest = lock(&self.newest);
         newest.gaps.begin_version();
@@ -131,20 +133,20 @@ impl Engine {
                 newest.gaps.note_put(&name);
             }
 
-            let keyspace = &of_family(mergers, space).tree.keyspace;
+            let keyspace = &of_family(compactors, space).tree.keyspace;
             match value {
                 Some(value) => batch.insert(keyspace, name, value),
                 None => batch.remove(keyspace, name),
             }
         }
 
-        // The engine deletes a journal when each column family has a later row in a table. Merges may have dropped all such rows.
+        // The engine deletes a journal when each column family has a later row in a table. Compactions may have dropped all such rows.
         let has_old_journal = database.journal_count() > 1;
         for space in ColumnFamily::ALL {
-            // The small tables of a single change log would overlap nothing, so the engine would pile them up without merging them.
+            // The small tables of a single change log would overlap nothing, so the engine would pile them up without compacting them.
             let needs_overlap = space == ColumnFamily::Logs && changes_logs;
             if has_old_journal || needs_overlap {
-                batch.remove(&of_family(mergers, space).tree.keyspace, UNUSED_NAME);
+                batch.remove(&of_family(compactors, space).tree.keyspace, UNUSED_NAME);
             }
         }
         batch.commit().map_err(engine_error(COMMIT))?;
@@ -165,7 +167,7 @@ impl Engine {
     pub(super) fn is_flush_due(&self) -> bool {
         let sizes = self
             .tables
-            .mergers
+            .compactors
             .iter()
             .map(|it| it.tree.memtable_bytes());
         sizes.sum::<u64>() >= self.memtable_bytes
@@ -173,22 +175,22 @@ impl Engine {
 
     /// Writes all memtables to tables, so that no column family needs the journal any more. Must not be called during a commit.
     pub(super) fn flush(&self) -> Result<(), Error> {
-        let mergers = &self.tables.mergers;
-        let mut changed: Vec<_> = mergers
+        let compactors = &self.tables.compactors;
+        let mut changed: Vec<_> = compactors
             .iter()
             .filter(|it| it.tree.memtable_rows() > 0)
             .collect();
 
-        // The engine's worker gets the smallest tree, because the next journal waits while it merges there.
+        // The engine's worker gets the smallest tree, because the next journal waits while it compacts there.
         changed.sort_by_cached_key(|it| it.tree.keyspace.disk_space() + it.tree.memtable_bytes());
         let Some((smallest, others)) = changed.split_first() else {
             return Ok(());
         };
 
-        for merger in others {
-            merger
+        for compactor in others {
+            compactor
                 .tree
-                .flush(merger.pace.pacer())
+                .flush(compactor.pace.pacer())
                 .map_err(engine_error(COMMIT))?;
         }
         smallest
@@ -197,8 +199,8 @@ impl Engine {
             .map_err(engine_error(COMMIT))?;
         self.refresh()?;
 
-        for merger in mergers {
-            merger.on_flush();
+        for compactor in compactors {
+            compactor.on_flush();
         }
         Ok(())
     }
@@ -208,16 +210,16 @@ impl Engine {
         let mut newest = lock(&self.newest);
         let mut has_changed = false;
 
-        for (view, merger) in newest.views.iter_mut().zip(&self.tables.mergers) {
-            if !view.is_current(&merger.tree) {
-                *view = Arc::new(View::of(&merger.tree).map_err(engine_error(COMMIT))?);
+        for (view, compactor) in newest.views.iter_mut().zip(&self.tables.compactors) {
+            if !view.is_current(&compactor.tree) {
+                *view = Arc::new(View::of(&compactor.tree).map_err(engine_error(COMMIT))?);
                 has_changed = true;
             }
         }
         Ok(has_changed)
     }
 
-    /// The tables, for merging.
+    /// The tables, for compactions.
     pub(super) fn tables(&self) -> Tables {
         self.tables.clone()
     }
@@ -301,7 +303,7 @@ fn check_version(path: &Path) -> Result<(), Error> {
 fn open_and_update(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
     let tables = open(path, cache)?;
     if tables
-        .mergers
+        .compactors
         .iter()
         .all(|it| lsm::has_partitioned_indexes(&it.tree.keyspace))
     {
@@ -352,27 +354,27 @@ fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
     }
 
     let disposal = Disposal::default();
-    let merger = |space| -> Result<_, Error> {
+    let compactor = |space| -> Result<_, Error> {
         let tree = Tree {
             keyspace: open_family(&database, space)?,
             disposal: disposal.clone(),
         };
-        Ok(Arc::new(Merger::new(
+        Ok(Arc::new(Compactor::new(
             space,
             tree,
             of_family(&paces, space).clone(),
             cache,
         )))
     };
-    let mergers = [
-        merger(ColumnFamily::Records)?,
-        merger(ColumnFamily::Logs)?,
-        merger(ColumnFamily::Meta)?,
+    let compactors = [
+        compactor(ColumnFamily::Records)?,
+        compactor(ColumnFamily::Logs)?,
+        compactor(ColumnFamily::Meta)?,
     ];
 
     Ok(Tables {
         database,
-        mergers,
+        compactors,
         disposal,
         throttle,
     })

@@ -1,7 +1,7 @@
-//! Keeps flushes and merges out of the way of the write-ahead log.
+//! Keeps flushes and compactions out of the way of the write-ahead log.
 //!
 //! The engine writes a table of 64 MiB into the page cache, and then syncs it. A sync of the log, and with it every client, would wait
-//! until the disk has written all that. So a growing table is synced after each step. For merges, the engine has no option for this, but
+//! until the disk has written all that. So a growing table is synced after each step. For compactions, the engine has no option for this, but
 //! calls a compaction filter for each row.
 
 use std::collections::BTreeMap;
@@ -21,10 +21,10 @@ use super::throttle::Throttle;
 
 /// The rows of a step, before compression. A disk of 125 MB/s takes 17 ms for them.
 const STEP_BYTES: usize = 2 << 20;
-/// A merge that has time pauses after each step for as long as that has taken, up to this limit.
+/// A compaction that has time pauses after each step for as long as that has taken, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Controls the merges of a column family.
+/// Controls the compactions of a column family.
 #[derive(Clone)]
 pub(super) struct Pace {
     /// The directory with its tables.
@@ -53,7 +53,7 @@ impl Pace {
         !self.is_urgent.load(Relaxed) && self.throttle.is_load_light(Instant::now())
     }
 
-    /// Makes our merges fail at their next step. The next start deletes what they have written.
+    /// Makes our compactions fail at their next step. The next start deletes what they have written.
     pub(super) fn stop(&self) {
         self.is_stopped.store(true, Relaxed);
     }
@@ -79,7 +79,7 @@ impl Factory for Pace {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(PacedMerge {
+        Box::new(PacedCompaction {
             pace: self.clone(),
             pacer: self.pacer(),
             step_began: Instant::now(),
@@ -87,7 +87,7 @@ impl Factory for Pace {
     }
 }
 
-/// Syncs growing tables. The engine does not say which of them belongs to which flush or merge.
+/// Syncs growing tables. The engine does not say which of them belongs to which flush or compaction.
 pub(super) struct Pacer {
     tables: PathBuf,
     last_old_table: Option<u64>,
@@ -120,13 +120,13 @@ impl Pacer {
 }
 
 /// A compaction filter that keeps all rows.
-struct PacedMerge {
+struct PacedCompaction {
     pace: Pace,
     pacer: Pacer,
     step_began: Instant,
 }
 
-impl CompactionFilter for PacedMerge {
+impl CompactionFilter for PacedCompaction {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         let has_step_ended = self.pacer.on_row(item.key().len() + item.value()?.len())?;
 

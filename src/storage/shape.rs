@@ -1,4 +1,4 @@
-//! The sizes and ranges of the tables of a column family, from which merges are planned.
+//! The sizes and ranges of the tables of a column family, from which compactions are planned.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -91,8 +91,8 @@ impl Shape {
         share(self.last_level_bytes(), rows, all_rows)
     }
 
-    /// Estimates what a merge of whole levels writes. Their tombstones are taken to hit all rows in and below them alike.
-    pub(super) fn estimate_merge(&self, levels: RangeInclusive<u8>) -> u64 {
+    /// Estimates what a compaction of whole levels writes. Their tombstones are taken to hit all rows in and below them alike.
+    pub(super) fn estimate_compaction(&self, levels: RangeInclusive<u8>) -> u64 {
         let values = self.sum(*levels.start()..=LAST_LEVEL, |table| {
             table.rows - table.tombstones
         });
@@ -102,7 +102,7 @@ impl Shape {
         bytes - share(bytes, tombstones, values)
     }
 
-    /// The size of the smallest merge that takes a table of this level into the next. The engine needs tables there that enclose it.
+    /// The size of the smallest compaction that takes a table of this level into the next. The engine needs tables there that enclose it.
     pub(super) fn cheapest_part(&self, level: u8) -> Option<u64> {
         let upper = self.level(level);
         let lower = self.level(level + 1);

@@ -21,11 +21,11 @@ use sterna_core::{
 use tempfile::TempDir;
 use tokio::sync::mpsc::Receiver;
 
-use super::compaction::unlisted_table_bytes;
-use super::drain::Drain;
+use super::compactor::Compactor;
 use super::engine::{Engine, Tables};
-use super::lsm::Merge;
-use super::merger::Merger;
+use super::full_compaction::FullCompaction;
+use super::lsm::Compaction;
+use super::reclaim::unlisted_table_bytes;
 use super::shape::LAST_LEVEL;
 use super::tail::Tail;
 use super::tests::{append_entry, options, seeded_rng, start, wait_until};
@@ -86,19 +86,19 @@ impl Model {
         Self { engine, ..self }
     }
 
-    fn records(&self) -> Arc<Merger> {
-        Arc::clone(&self.engine.tables().mergers[0])
+    fn records(&self) -> Arc<Compactor> {
+        Arc::clone(&self.engine.tables().compactors[0])
     }
 
-    /// Writes or deletes keys in a random order, and does the merges that become due.
+    /// Writes or deletes keys in a random order, and does the compactions that become due.
     fn write(&mut self, keys: impl Iterator<Item = u32>, is_deletion: bool) {
         let mut names: Vec<_> = keys.map(name_of).collect();
         self.rng.shuffle(&mut names);
 
         for names in names.chunks(if is_deletion { 500 } else { 50 }) {
             self.flush(names, is_deletion);
-            for merger in self.engine.tables().mergers {
-                merger.merge_due(usize::MAX).unwrap();
+            for compactor in self.engine.tables().compactors {
+                compactor.compact_due(usize::MAX).unwrap();
             }
         }
     }
@@ -121,26 +121,28 @@ impl Model {
         self.engine.flush().unwrap();
     }
 
-    /// Drains the records with room for so many tables. Returns the size of the tables in percent of the rows.
-    fn drain(&self, room_tables: u64) -> u64 {
-        let merger = self.records();
+    /// Compacts the records fully, with room for so many tables. Returns the size of the tables in percent of the rows.
+    fn compact_fully(&self, room_tables: u64) -> u64 {
+        let compactor = self.records();
         let may_write = |bytes| {
             self.dispose();
             bytes <= room_tables * TABLE_BYTES
         };
 
-        let drain = Drain {
-            merger: &merger,
+        let compaction = FullCompaction {
+            compactor: &compactor,
             may_write: &may_write,
         };
-        drain.run(merger.tree.shape().all_bytes() / 16).unwrap();
+        compaction
+            .run(compactor.tree.shape().all_bytes() / 16)
+            .unwrap();
 
         self.dispose();
-        let bytes = merger.tree.shape().all_bytes() + unlisted_table_bytes(&merger);
+        let bytes = compactor.tree.shape().all_bytes() + unlisted_table_bytes(&compactor);
         100 * bytes / (self.rows.len() * (NAME_BYTES + VALUE_BYTES)) as u64
     }
 
-    /// Deletes the merged tables that no snapshot has.
+    /// Deletes the compacted tables that no snapshot has.
     fn dispose(&self) {
         self.engine.refresh().unwrap();
         let disposal = self.engine.tables().disposal;
@@ -193,14 +195,14 @@ fn deleted_space_returns_without_room_for_a_copy() {
         assert!(model.records().tree.shape().first_level() < LAST_LEVEL);
 
         model.write((0..keys).step_by(2), true);
-        let percent = model.drain(28);
+        let percent = model.compact_fully(28);
         println!("{keys} keys: {percent} %");
         assert!(percent < 135);
         model.check();
 
         // Now only tombstones lie above the last level, and each of their tables spans all of it.
         model.write((1..keys).step_by(4), true);
-        let percent = model.drain(14);
+        let percent = model.compact_fully(14);
         println!("again: {percent} %");
         assert!(percent < 135);
         model.reopened().check();
@@ -211,20 +213,20 @@ fn deleted_space_returns_without_room_for_a_copy() {
 fn the_space_of_a_deleted_range_returns_while_clients_write_to_another() {
     let mut model = Model::new();
     model.write(0..6_000, false);
-    model.drain(28);
+    model.compact_fully(28);
 
     // With every third row, a table of tombstones spans as many tables as it does with short names.
     let is_old = |key: &u32| !(200..215).contains(&name_of(*key)[0]);
     model.write((0..6_000).filter(is_old).step_by(3), true);
     model.write((0..6_000).filter(|key| !is_old(key)), false);
 
-    let merger = model.records();
+    let compactor = model.records();
     let busy = Vec::from_iter((0..6_000).filter(|key| !is_old(key)).map(name_of));
     let model = RefCell::new(model);
     let last_level_bytes = Cell::new(0);
     let may_write = |_| {
-        // Each merge into the last level takes long enough for new writes.
-        let bytes = merger.tree.shape().last_level_bytes();
+        // Each compaction into the last level takes long enough for new writes.
+        let bytes = compactor.tree.shape().last_level_bytes();
         if last_level_bytes.replace(bytes) != bytes {
             let mut model = model.borrow_mut();
             let names = model.rng.choose_multiple(busy.iter().copied(), 40);
@@ -233,40 +235,42 @@ fn the_space_of_a_deleted_range_returns_while_clients_write_to_another() {
         true
     };
 
-    let drain = Drain {
-        merger: &merger,
+    let compaction = FullCompaction {
+        compactor: &compactor,
         may_write: &may_write,
     };
-    drain.run(merger.tree.shape().all_bytes() / 16).unwrap();
+    compaction
+        .run(compactor.tree.shape().all_bytes() / 16)
+        .unwrap();
 
     let model = model.into_inner();
     let live_bytes = (model.rows.len() * (NAME_BYTES + VALUE_BYTES)) as u64;
-    let percent = 100 * merger.tree.shape().all_bytes() / live_bytes;
+    let percent = 100 * compactor.tree.shape().all_bytes() / live_bytes;
     println!("{percent} %");
     assert!(percent < 125);
     model.check();
 }
 
 #[test]
-fn a_drain_takes_down_many_tables_that_lie_within_one_of_the_last_level() {
+fn a_full_compaction_takes_down_many_tables_that_lie_within_one_of_the_last_level() {
     let mut model = Model::new();
     let is_in_gap = |key: &u32| (100..146).contains(&name_of(*key)[0]);
     model.write((0..6_000).filter(|key| !is_in_gap(key)), false);
-    model.drain(1_000);
+    model.compact_fully(1_000);
 
     let names = Vec::from_iter((0..6_000).filter(is_in_gap).map(name_of));
     for names in names.chunks(600) {
         model.flush(names, false);
     }
 
-    model.drain(1_000);
+    model.compact_fully(1_000);
     let left = model.records().tree.shape().bytes(0..=LAST_LEVEL - 1);
     assert!(left < 12 * TABLE_BYTES, "{} tables", left / TABLE_BYTES);
     model.check();
 }
 
 #[test]
-fn a_drain_does_not_merge_a_top_level_for_which_it_has_no_room() {
+fn a_full_compaction_does_not_compact_a_top_level_for_which_it_has_no_room() {
     let mut model = Model::new();
     let tree = &model.records().tree;
     let mut keys = 0..;
@@ -274,7 +278,7 @@ fn a_drain_does_not_merge_a_top_level_for_which_it_has_no_room() {
         model.write(keys.by_ref().take(50), false);
     }
 
-    // Three runs are too few for a merge to be due.
+    // Three runs are too few for a compaction to be due.
     for _ in 0..3 {
         let names = Vec::from_iter(keys.by_ref().take(500).map(name_of));
         model.flush(&names, false);
@@ -282,14 +286,14 @@ fn a_drain_does_not_merge_a_top_level_for_which_it_has_no_room() {
     let top_bytes = tree.shape().bytes(0..=0);
     assert!(top_bytes > 40 * TABLE_BYTES);
 
-    model.drain(24);
+    model.compact_fully(24);
 
     assert_eq!(tree.shape().bytes(0..=0), top_bytes);
     model.check();
 }
 
 #[test]
-fn merges_go_on_when_a_level_between_two_others_is_empty() {
+fn compactions_go_on_when_a_level_between_two_others_is_empty() {
     let mut model = Model::new();
     let tree = &model.records().tree;
     let mut keys = 0..;
@@ -298,7 +302,8 @@ fn merges_go_on_when_a_level_between_two_others_is_empty() {
     }
 
     let level = LAST_LEVEL - 1;
-    tree.merge(Merge::Whole { level }, &tree.shape()).unwrap();
+    tree.compact(Compaction::Whole { level }, &tree.shape())
+        .unwrap();
     assert_eq!(tree.shape().level_above_gap(), Some(level - 1));
 
     model.write(0..1_000, false);
@@ -307,34 +312,34 @@ fn merges_go_on_when_a_level_between_two_others_is_empty() {
 }
 
 #[test]
-fn a_backlog_of_merges_reaches_the_last_level_and_slows_writes_meanwhile() {
+fn a_compaction_backlog_reaches_the_last_level_and_slows_writes_meanwhile() {
     let mut model = Model::new();
     model.write(0..2_000, false);
-    let merger = model.records();
+    let compactor = model.records();
 
     // Writes ignore their limit, and fill the top level before each step.
     let mut keys = 2_000..;
     for _ in 0..30 {
-        while merger.tree.shape().top_runs < 24 {
+        while compactor.tree.shape().top_runs < 24 {
             let names = Vec::from_iter(keys.by_ref().take(25).map(name_of));
             model.flush(&names, false);
         }
-        assert!(!merger.merge_due(1).unwrap());
-        assert!(merger.debt().write_limit().is_some());
+        assert!(!compactor.compact_due(1).unwrap());
+        assert!(compactor.backlog().write_limit().is_some());
 
         // That is twice its target, and one more top level.
-        assert!(merger.tree.shape().first_level_bytes() < 48 * TABLE_BYTES);
+        assert!(compactor.tree.shape().first_level_bytes() < 48 * TABLE_BYTES);
     }
 
-    assert!(merger.merge_due(usize::MAX).unwrap());
-    assert_eq!(merger.debt().write_limit(), None);
+    assert!(compactor.compact_due(usize::MAX).unwrap());
+    assert_eq!(compactor.backlog().write_limit(), None);
     model.check();
 }
 
 #[test]
 fn a_growing_change_log_does_not_keep_a_table_for_each_flush() {
     let model = Model::new();
-    let [_, logs, _] = model.engine.tables().mergers;
+    let [_, logs, _] = model.engine.tables().compactors;
 
     for number in 1..=50_u32 {
         let row = (number.to_be_bytes().into(), Some("change".into()));
@@ -343,7 +348,7 @@ fn a_growing_change_log_does_not_keep_a_table_for_each_flush() {
             .commit([(ColumnFamily::Logs, row)], Tail::default())
             .unwrap();
         model.engine.flush().unwrap();
-        logs.merge_due(usize::MAX).unwrap();
+        logs.compact_due(usize::MAX).unwrap();
     }
     assert!(logs.tree.shape().sum(0..=LAST_LEVEL, |_| 1) < 20);
 }
@@ -355,8 +360,8 @@ fn tombstones_that_hit_nothing_promise_no_room() {
     model.write(50..500, true);
 
     let tree = &model.records().tree;
-    assert_eq!(tree.shape().estimate_merge(0..=LAST_LEVEL), 0);
-    let measured = tree.measure_merge(0..=LAST_LEVEL).unwrap();
+    assert_eq!(tree.shape().estimate_compaction(0..=LAST_LEVEL), 0);
+    let measured = tree.measure_compaction(0..=LAST_LEVEL).unwrap();
 
     // 50 rows and 450 tombstones stay.
     assert!((80_000..95_000).contains(&measured), "{measured}");
@@ -437,7 +442,7 @@ fn a_store_of_the_first_release_gets_partitioned_indexes() {
     assert!(
         engine
             .tables()
-            .mergers
+            .compactors
             .iter()
             .all(|it| lsm::has_partitioned_indexes(&it.tree.keyspace))
     );
@@ -639,7 +644,7 @@ fn a_scrub_frees_old_tables_on_its_way_and_goes_on_after_a_restart() {
     let database = Arc::downgrade(&running.store.shared.snapshots.load().database);
     running.run(FIRST, vec![puts(FIRST, 0..500, 5_000)]);
     wait_until(|| {
-        database.strong_count() == 0 && unlisted_table_bytes(&running.tables.mergers[0]) == 0
+        database.strong_count() == 0 && unlisted_table_bytes(&running.tables.compactors[0]) == 0
     });
     assert_eq!(running.store.scrub_stats().passes, 0);
     running.store.close();

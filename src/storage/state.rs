@@ -10,8 +10,8 @@ use sterna_core::{Limits, PartitionId};
 use tokio::sync::mpsc::Sender;
 
 use super::archive::ArchiveFiles;
-use super::debt::Debt;
-use super::merger::Merger;
+use super::backlog::Backlog;
+use super::compactor::Compactor;
 use super::pins::Pins;
 use super::prefetch_pool::Prefetcher;
 use super::snapshot::SnapshotPublisher;
@@ -47,7 +47,7 @@ pub(super) struct StoreState {
     pub(super) events: Sender<Input>,
     pub(super) archive: ArchiveFiles,
     pub(super) pins: Pins,
-    pub(super) mergers: [Arc<Merger>; 3],
+    pub(super) compactors: [Arc<Compactor>; 3],
     pub(super) throttle: Arc<Throttle>,
     pub(super) table_reads: Arc<TableReads>,
     pub(super) prefetcher: Prefetcher,
@@ -63,8 +63,8 @@ impl StoreState {
         _ = self.events.blocking_send(event);
     }
 
-    pub(super) fn merge_debt(&self) -> Debt {
-        let debts = self.mergers.iter().map(|merger| merger.debt());
-        debts.fold(Debt::default(), Debt::and)
+    pub(super) fn compaction_backlog(&self) -> Backlog {
+        let backlogs = self.compactors.iter().map(|compactor| compactor.backlog());
+        backlogs.fold(Backlog::default(), Backlog::and)
     }
 }

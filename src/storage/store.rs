@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::archive::ArchiveFiles;
 use super::checkpoint::{CheckpointThread, Waiters};
-use super::compaction::CompactionThread;
 use super::damage::{DataState, mark};
 use super::disposal::{Disposal, DisposalThread};
 use super::eraser::EraserThread;
@@ -30,6 +29,7 @@ use super::pins::Pins;
 use super::prefetch_pool::Prefetcher;
 use super::queue::Queue;
 use super::reader::{ReadRequest, ReaderThread};
+use super::reclaim::ReclaimThread;
 use super::scrub::{ScrubStats, ScrubThread};
 use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
@@ -70,9 +70,9 @@ pub struct StoreStats {
     pub expired_keys: u64,
     /// The size of the database's tables, plus the uncompressed size of the rows that are in no table yet.
     pub bytes: u64,
-    /// What due merges still have to read.
-    pub merge_debt_bytes: u64,
-    /// The bytes a second to which that debt slows the writes, if it does.
+    /// What due compactions still have to read.
+    pub compaction_backlog_bytes: u64,
+    /// The bytes a second to which that backlog slows the writes, if it does.
     pub write_limit: Option<u64>,
 }
 
@@ -83,7 +83,7 @@ pub struct Store {
     log: Arc<Queue<LogRequest>>,
     readers: Queue<ReadRequest>,
     pub(super) evaluators: Evaluators,
-    pub(super) compaction: Queue<Infallible>,
+    pub(super) reclaim: Queue<Infallible>,
     scrub: Queue<()>,
     scrub_stats: Arc<Mutex<ScrubStats>>,
     disposal: Disposal,
@@ -132,7 +132,7 @@ impl Store {
     ) -> Result<Self, Error> {
         let tables = files.engine.tables();
         let shared = Arc::new(StoreState {
-            mergers: tables.mergers.clone(),
+            compactors: tables.compactors.clone(),
             throttle: Arc::clone(&tables.throttle),
             table_reads: Arc::clone(&files.snapshot.table_reads),
             prefetcher: Prefetcher::default(),
@@ -155,7 +155,7 @@ impl Store {
             log: Arc::default(),
             readers: Queue::default(),
             evaluators: Evaluators::new(options.cores, options.cache),
-            compaction: Queue::default(),
+            reclaim: Queue::default(),
             scrub: Queue::for_wakeups(),
             scrub_stats: Arc::default(),
             disposal: tables.disposal.clone(),
@@ -206,10 +206,10 @@ impl Store {
         store.evaluators.start(&shared)?;
 
         threads.start(DisposalThread, &store.disposal.queue)?;
-        for merger in &tables.mergers {
-            threads.start(Arc::clone(merger), &merger.wakeups)?;
+        for compactor in &tables.compactors {
+            threads.start(Arc::clone(compactor), &compactor.wakeups)?;
         }
-        let compaction = CompactionThread {
+        let reclaim = ReclaimThread {
             tables,
             writer: Arc::clone(&store.writer),
             log: Arc::clone(&store.log),
@@ -217,7 +217,7 @@ impl Store {
             check_time: Duration::ZERO,
             shared: Arc::clone(&shared),
         };
-        threads.start(compaction, &store.compaction)?;
+        threads.start(reclaim, &store.reclaim)?;
 
         let scrub = ScrubThread {
             first_database: Some(first_database),
@@ -308,11 +308,11 @@ impl Store {
     /// Counters.
     pub fn stats(&self) -> StoreStats {
         let (counters, snapshot) = (&self.shared.counters, self.shared.snapshots.load());
-        let debt = self.shared.merge_debt();
+        let backlog = self.shared.compaction_backlog();
         let is_slowing = self.shared.throttle.is_slowing(Instant::now());
         StoreStats {
-            merge_debt_bytes: debt.bytes,
-            write_limit: debt.write_limit().filter(|_| is_slowing),
+            compaction_backlog_bytes: backlog.bytes,
+            write_limit: backlog.write_limit().filter(|_| is_slowing),
             commits: counters.commits.load(Relaxed),
             syncs: counters.syncs.load(Relaxed),
             sync_micros: counters.sync_micros.load(Relaxed),
@@ -390,11 +390,11 @@ impl Store {
     }
 
     /// Closes the queues that the store owns. The writer's end closes those of the stagers, the eraser and the checkpoint thread, and the
-    /// end of the checkpoint thread stops the mergers.
+    /// end of the checkpoint thread stops the compactors.
     fn stop_threads(&self) {
         self.shared.threads.stop();
         self.scrub.cancel();
-        self.compaction.close();
+        self.reclaim.close();
         self.writer.close();
         self.log.close();
         self.evaluators.close();

@@ -26,7 +26,7 @@ use super::open::StoreFiles;
 use super::staged::{CHANGES_PER_STEP, StagedStore};
 use super::tail::Tail;
 use super::wal::{FILE_BYTES_FULL, Wal};
-use super::watchdog::{Watchdog, merge_calls};
+use super::watchdog::{Watchdog, compaction_calls};
 use super::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
 
 proptest! {
@@ -264,9 +264,9 @@ fn a_writer_that_gets_on_with_a_long_scan_is_not_slow() {
 fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     let directory = tempfile::tempdir().unwrap();
     let (store, tables, _events) = start(directory.path(), options(WhenDamaged::Refuse));
-    // This ends the compaction thread. On a slow machine, it could find the store idle, and ask for one more flush.
-    store.compaction.close();
-    let records = &tables.mergers[0].tree.keyspace;
+    // This ends the reclaim thread. On a slow machine, it could find the store idle, and ask for one more flush.
+    store.reclaim.close();
+    let records = &tables.compactors[0].tree.keyspace;
     let no_flush = records.tree.get_flush_lock();
     // Each value fills a write buffer and a memtable. The first checkpoint waits, and after it the writer.
     let value = Bytes::from(vec![7; 17 << 20]);
@@ -278,12 +278,12 @@ fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     }
     let later = Instant::now() + Duration::from_hours(1);
     wait_until(|| store.shared.watchdog.busy_for(later) == WRITER_TIME_MAX);
-    let calls = merge_calls();
+    let calls = compaction_calls();
     drop(no_flush);
     wait_until(|| store.shared.watchdog.busy_for(later).is_zero());
 
-    // The records are merged after their flush. Only Linux has these counters.
-    wait_until(|| merge_calls() != calls || !cfg!(target_os = "linux"));
+    // The records are compacted after their flush. Only Linux has these counters.
+    wait_until(|| compaction_calls() != calls || !cfg!(target_os = "linux"));
     store.close();
 }
 
@@ -534,11 +534,11 @@ fn only_the_build_of_a_store_replaces_it() {
 }
 
 #[test]
-fn merges_are_paced_where_the_engine_writes_its_tables() {
+fn compactions_are_paced_where_the_engine_writes_its_tables() {
     let (directory, engine) = new_engine();
-    for (merger, space) in engine.tables().mergers.iter().zip(ColumnFamily::ALL) {
+    for (compactor, space) in engine.tables().compactors.iter().zip(ColumnFamily::ALL) {
         let paced = tables_directory(&directory.path().join("store"), space);
-        assert_eq!(paced, merger.tree.keyspace.path().join("tables"));
+        assert_eq!(paced, compactor.tree.keyspace.path().join("tables"));
         assert!(paced.is_dir());
     }
 }

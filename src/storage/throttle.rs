@@ -1,4 +1,4 @@
-//! Holds the writer to the limit that the [debt of merges](super::debt) sets, and lets short bursts pass.
+//! Holds the writer to the limit that the [compaction backlog](super::backlog) sets, and lets short bursts pass.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::mutex::lock;
 
 /// The load is an average over about this time.
 const WINDOW: Duration = Duration::from_millis(500);
-/// Below this load, merges may pause for half of their time. That halves the limit, and still slows no write.
+/// Below this load, compactions may pause for half of their time. That halves the limit, and still slows no write.
 const LOAD_LIGHT: f64 = 0.25;
 /// The load of a writer that is being slowed stays above this between its batches.
 const LOAD_SLOWED: f64 = 0.9;

@@ -1,7 +1,7 @@
 //! Distinguishes a slow disk from one that hangs.
 //!
-//! A checkpoint waits while merges are very far behind, and then the writer waits for the checkpoint. A merge of
-//! tables may take any time, and the engine does not report its progress. So we ask the system whether the threads that merge still
+//! A checkpoint waits while compactions are very far behind, and then the writer waits for the checkpoint. A compaction
+//! may take any time, and the engine does not report its progress. So we ask the system whether the threads that compact still
 //! read or write.
 
 use std::fs;
@@ -19,7 +19,7 @@ pub(super) const COMPACTION_THREAD: &str = "sterna-compact";
 /// How often progress is sampled during a long checkpoint.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// A shorter read does not count, because it may only have waited behind a merge. On a busy cluster that happens on every node, and
+/// A shorter read does not count, because it may only have waited behind a compaction. On a busy cluster that happens on every node, and
 /// leaders would move back and forth.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -60,7 +60,7 @@ pub(super) struct Watchdog {
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Instant,
-    /// See [`merge_calls`].
+    /// See [`compaction_calls`].
     calls: u64,
     /// When `calls` last changed.
     progress_at: Instant,
@@ -77,7 +77,7 @@ impl Watchdog {
             foreground: write.max(read.unwrap_or_default()),
             background: calls
                 .background
-                .max(self.checkpoint_busy_for(now, merge_calls)),
+                .max(self.checkpoint_busy_for(now, compaction_calls)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Watchdog {
 }
 
 /// The number of read and write system calls of this process's compaction threads. 0 if unknown. Does not touch the disk.
-pub(super) fn merge_calls() -> u64 {
+pub(super) fn compaction_calls() -> u64 {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
     let calls = threads.filter_map(|thread| {
         let thread = thread.ok()?.path();

@@ -138,17 +138,17 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Pauses after a batch while merges or checkpoints are behind.
+    /// Pauses after a batch while compactions or checkpoints are behind.
     fn slow_down(&mut self) {
         let bytes = std::mem::take(&mut self.unpaid_bytes);
         let began = Instant::now();
-        let time = self.shared.merge_debt().time_for(bytes);
-        let for_merges = self.shared.throttle.on_batch(time, began);
+        let time = self.shared.compaction_backlog().time_for(bytes);
+        let for_compactions = self.shared.throttle.on_batch(time, began);
         let for_checkpoint = self
             .buffer_throttle
             .on_batch(self.buffer_time_for(bytes), began);
 
-        let delay = for_merges.max(for_checkpoint);
+        let delay = for_compactions.max(for_checkpoint);
         while began.elapsed() < delay {
             std::thread::park_timeout(delay.saturating_sub(began.elapsed()));
         }

@@ -74,7 +74,7 @@ pub(super) struct Report {
     pub(super) large_partitions: Vec<(KeyspaceId, u64)>,
 }
 
-/// Says that a store slows its writes, because it is behind with merging its tables.
+/// Says that a store slows its writes, because it is behind with its compactions.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Slowdown {
     pub(super) debt_bytes: u64,

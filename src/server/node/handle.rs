@@ -300,7 +300,7 @@ impl Handle {
             (
                 "store_merge_debt_bytes",
                 "Bytes that due merges still have to read.",
-                store.merge_debt_bytes,
+                store.compaction_backlog_bytes,
             ),
             (
                 "store_write_limit_bytes",

@@ -1,6 +1,6 @@
-//! Makes the engine choose a certain merge.
+//! Makes the engine choose a certain compaction.
 //!
-//! No other crate can implement a strategy of lsm-tree, because the types of its arguments are private. But its leveled strategy merges the
+//! No other crate can implement a strategy of lsm-tree, because the types of its arguments are private. But its leveled strategy compacts the
 //! level that exceeds its target the most, and we can choose the targets for each step. The top level has a number of tables as its target,
 //! the first level below it their size, and each further level a multiple of the one above.
 
@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
-use crate::debt::Targets;
+use crate::backlog::Targets;
 use crate::shape::{LAST_LEVEL, Shape};
 
 /// With this ratio, a level stays within its target. With its inverse, it never does.
 const UNREACHABLE: f32 = 1e15;
 
-/// One step of merging. It writes tables of `table_bytes`.
+/// One step of a compactor. It writes tables of `table_bytes`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Merge {
+pub(crate) enum Compaction {
     /// What is most overdue, if anything is.
     Due(Targets),
     /// The top level into the first one below it. If that is the last level, and larger, into a new one.
@@ -29,8 +29,8 @@ pub(crate) enum Merge {
     Whole { level: u8 },
 }
 
-impl Merge {
-    /// Whether the engine would merge the top level when it is asked for a [`Merge::Part`] of this level. It chooses the larger of
+impl Compaction {
+    /// Whether the engine would compact the top level when it is asked for a [`Compaction::Part`] of this level. It chooses the larger of
     /// the two, in tables.
     pub(crate) fn part_yields_to_top(shape: &Shape, level: u8, table_bytes: u64) -> bool {
         let is_compared = level == shape.first_level() && level < LAST_LEVEL - 1;
@@ -40,7 +40,7 @@ impl Merge {
     }
 
     pub(super) fn strategy(self, shape: &Shape) -> Arc<dyn CompactionStrategy> {
-        // The leveled strategy asserts that the next level has tables. So a gap is closed instead of any merge, which writes nothing.
+        // The leveled strategy asserts that the next level has tables. So a gap is closed instead of any compaction, which writes nothing.
         if let Some(level) = shape.level_above_gap() {
             return Arc::new(MoveDown(level, level + 1));
         }

@@ -1,4 +1,4 @@
-//! Flushes and merges the tree of one column family.
+//! Flushes and compacts the tree of one column family.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use fjall::{AbstractTree as _, AnyTree, Keyspace, Result};
 use lsm_tree::compaction::MoveDown;
 use lsm_tree::{InternalValue, SeqNo, Table};
 
-use super::strategy::Merge;
+use super::strategy::Compaction;
 use crate::disposal::Disposal;
 use crate::pacing::Pacer;
 use crate::shape::{LAST_LEVEL, Shape, TableShape, share};
@@ -78,26 +78,26 @@ impl Tree {
         self.keyspace.rotate_memtable().map(drop)
     }
 
-    /// Whether the engine's worker, or anybody else, is merging tables of this tree.
-    pub(crate) fn is_merging(&self) -> bool {
+    /// Whether the engine's worker, or anybody else, is compacting tables of this tree.
+    pub(crate) fn is_compacting(&self) -> bool {
         matches!(&self.keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
     }
 
     /// Returns whether the tables have changed meanwhile.
-    pub(crate) fn merge(&self, merge: Merge, shape: &Shape) -> Result<bool> {
+    pub(crate) fn compact(&self, step: Compaction, shape: &Shape) -> Result<bool> {
         let tree = &self.keyspace.tree;
         let version = tree.current_version().id();
 
-        // The last owner of a merged table deletes it, and the engine would do so while it holds its lock.
+        // The last owner of a compacted table deletes it, and the engine would do so while it holds its lock.
         let tables = tree.current_version().iter_tables().cloned().collect();
-        tree.compact(merge.strategy(shape), NO_READERS)?;
-        dispose_of_merged(tables, &self.disposal);
+        tree.compact(step.strategy(shape), NO_READERS)?;
+        dispose_of_compacted(tables, &self.disposal);
 
         Ok(tree.current_version().id() != version)
     }
 
-    /// Reads whole levels, and returns about how much their merge would write.
-    pub(crate) fn measure_merge(&self, levels: RangeInclusive<u8>) -> Result<u64> {
+    /// Reads whole levels, and returns about how much their compaction would write.
+    pub(crate) fn measure_compaction(&self, levels: RangeInclusive<u8>) -> Result<u64> {
         let version = self.keyspace.tree.current_version();
         let levels = levels.filter_map(|level| version.level(level.into()));
         let tables: Vec<&Table> = levels
@@ -122,7 +122,7 @@ impl Tree {
         Ok(share(file_bytes, kept_bytes, all_bytes))
     }
 
-    /// Moves the level above the last to the top, if nothing lies between. Only from there can a merge cut tables into smaller ones.
+    /// Moves the level above the last to the top, if nothing lies between. Only from there can a compaction cut tables into smaller ones.
     pub(crate) fn lift(&self) -> Result<()> {
         let tree = &self.keyspace.tree;
 
@@ -159,7 +159,7 @@ pub(super) fn shape_of(table: &Table) -> TableShape {
     }
 }
 
-pub(super) fn dispose_of_merged(tables: Vec<Table>, disposal: &Disposal) {
+pub(super) fn dispose_of_compacted(tables: Vec<Table>, disposal: &Disposal) {
     for table in tables {
         if table.is_deleted.load(std::sync::atomic::Ordering::Acquire) {
             disposal.add(table);

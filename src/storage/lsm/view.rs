@@ -1,4 +1,4 @@
-//! Reads a tree without its lock, which flushes and merges hold during several syncs.
+//! Reads a tree without its lock, which flushes and compactions hold during several syncs.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::disk_calls::{DiskCall, WatchedReads, watched};
 use crate::disposal::Disposal;
 use crate::shape::TableShape;
 
-use super::tree::{NO_READERS, Tree, dispose_of_merged, shape_of};
+use super::tree::{NO_READERS, Tree, dispose_of_compacted, shape_of};
 
 type Rows = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 /// A closure, because lsm-tree does not export the type of what it captures.
@@ -124,7 +124,7 @@ impl Drop for View {
         self.disposal.add((scan, memtable));
 
         for run in self.runs.drain(..) {
-            dispose_of_merged(run, &self.disposal);
+            dispose_of_compacted(run, &self.disposal);
         }
     }
 }

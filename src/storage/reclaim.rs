@@ -1,7 +1,7 @@
 //! Reclaims the disk space of deleted and overwritten values.
 //!
-//! Merges remove them when later writes reach the same tables. An idle node or a full disk has no such writes, and tombstones are too
-//! small to make a merge due. So a thread regularly estimates the garbage, and drains a column family if that is worthwhile.
+//! Compactions remove them when later writes reach the same tables. An idle node or a full disk has no such writes, and tombstones are too
+//! small to make a compaction due. So a thread regularly estimates the garbage, and starts a full compaction if that is worthwhile.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -14,12 +14,12 @@ use sterna_core::Duration;
 use tokio::time::Instant;
 
 use super::Error;
+use super::compactor::Compactor;
 use super::disk_calls::{DiskCall, watched};
-use super::drain::{Drain, garbage_bytes};
 use super::engine::Tables;
 use super::file::free_bytes;
+use super::full_compaction::{FullCompaction, garbage_bytes};
 use super::log_thread::LogRequest;
-use super::merger::Merger;
 use super::pacing::table_numbers;
 use super::queue::Queue;
 use super::shape::{LAST_LEVEL, Shape};
@@ -32,22 +32,22 @@ use super::writer::WriteRequest;
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// A node that has written fewer bytes since the last check is idle.
 const IDLE_BYTES: u64 = 1 << 20;
-/// After a drain, the thread pauses for this multiple of its duration, up to a limit.
+/// After a full compaction, the thread pauses for this multiple of its duration, up to a limit.
 const PAUSE_FACTOR: u32 = 5;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A busy node drains a column family only if deletions would free at least so many tables.
+/// A busy node compacts a column family fully only if deletions would free at least so many tables.
 const DELETED_TABLES_MIN: u64 = 4;
-/// Merging must leave this much free space.
+/// A compaction must leave this much free space.
 const FREE_BYTES_MIN: u64 = 32 << 20;
-/// How long a step waits for the space of the tables that the last one has merged.
+/// How long a step waits for the space of the tables that the last one has compacted.
 const DELETIONS_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Held while a node drains its tables.
-static DRAINING: Mutex<()> = Mutex::new(());
+/// Held while a node does a full compaction.
+static FULL_COMPACTION_TURN: Mutex<()> = Mutex::new(());
 /// How often to poll for a turn, a flush or free space.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Why a column family is drained.
+/// Why a column family gets a full compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Occasion {
     LowDisk,
@@ -56,7 +56,7 @@ enum Occasion {
 }
 
 impl Occasion {
-    /// The least garbage that is worth a drain.
+    /// The least garbage that is worth a full compaction.
     fn garbage_min(self, shape: &Shape, table_bytes: u64) -> u64 {
         let share = match self {
             Self::LowDisk => 64,
@@ -66,8 +66,8 @@ impl Occasion {
     }
 }
 
-/// Checks the tables regularly, and drains them.
-pub(super) struct CompactionThread {
+/// Checks the tables regularly, and compacts them fully if that frees enough space.
+pub(super) struct ReclaimThread {
     pub(super) tables: Tables,
     pub(super) writer: Arc<Queue<WriteRequest>>,
     pub(super) log: Arc<Queue<LogRequest>>,
@@ -78,7 +78,7 @@ pub(super) struct CompactionThread {
     pub(super) shared: Arc<StoreState>,
 }
 
-impl Worker for CompactionThread {
+impl Worker for ReclaimThread {
     const NAME: &str = COMPACTION_THREAD;
     type Request = Infallible;
 
@@ -108,14 +108,14 @@ impl Worker for CompactionThread {
     }
 }
 
-impl CompactionThread {
-    /// Drains the column families that are worth it.
+impl ReclaimThread {
+    /// Does a full compaction of each column family that is worth it.
     fn reclaim(&self, is_idle: bool) -> Result<(), Error> {
         // These snapshots would keep old tables.
         self.shared.pins.release(self.written_bytes());
 
-        let mergers = &self.tables.mergers;
-        let occasions = mergers.each_ref().map(|it| self.occasion(it, is_idle));
+        let compactors = &self.tables.compactors;
+        let occasions = compactors.each_ref().map(|it| self.occasion(it, is_idle));
         let has_old_journals =
             (is_idle || self.is_disk_low()) && self.tables.database.journal_count() > 1;
         let is_due = has_old_journals || occasions.iter().any(Option::is_some);
@@ -123,19 +123,19 @@ impl CompactionThread {
             return Ok(());
         }
 
-        for (merger, occasion) in mergers.iter().zip(occasions) {
+        for (compactor, occasion) in compactors.iter().zip(occasions) {
             if let Some(occasion) = occasion
                 && let ControlFlow::Continue(_turn) = self.take_turn()
             {
-                self.drain(merger, occasion)?;
+                self.compact_fully(compactor, occasion)?;
             }
         }
         Ok(())
     }
 
-    fn occasion(&self, merger: &Merger, is_idle: bool) -> Option<Occasion> {
-        let shape = merger.tree.shape();
-        let table_bytes = merger.table_bytes(&shape);
+    fn occasion(&self, compactor: &Compactor, is_idle: bool) -> Option<Occasion> {
+        let shape = compactor.tree.shape();
+        let table_bytes = compactor.table_bytes(&shape);
 
         let tombstones = shape.sum(0..=LAST_LEVEL - 1, |table| table.tombstones);
         let deleted_min = Occasion::Deletions
@@ -151,12 +151,12 @@ impl CompactionThread {
             return None;
         };
 
-        (garbage_bytes(merger) >= occasion.garbage_min(&shape, table_bytes)).then_some(occasion)
+        (garbage_bytes(compactor) >= occasion.garbage_min(&shape, table_bytes)).then_some(occasion)
     }
 
-    fn drain(&self, merger: &Merger, occasion: Occasion) -> Result<(), Error> {
-        let shape = merger.tree.shape();
-        let table_bytes = merger.table_bytes(&shape);
+    fn compact_fully(&self, compactor: &Compactor, occasion: Occasion) -> Result<(), Error> {
+        let shape = compactor.tree.shape();
+        let table_bytes = compactor.table_bytes(&shape);
 
         if occasion == Occasion::LowDisk {
             self.shared.pins.release(u64::MAX);
@@ -166,18 +166,18 @@ impl CompactionThread {
         let is_over = Cell::new(false);
         let may_write = |bytes| {
             let is_busy = occasion == Occasion::Idle && self.written_bytes() > busy_at;
-            is_over.set(is_over.get() || is_busy || !self.await_deletions(merger, table_bytes));
+            is_over.set(is_over.get() || is_busy || !self.await_deletions(compactor, table_bytes));
             !is_over.get() && bytes + FREE_BYTES_MIN <= self.free_bytes()
         };
 
-        let drain = Drain {
-            merger,
+        let compaction = FullCompaction {
+            compactor,
             may_write: &may_write,
         };
-        drain.run(occasion.garbage_min(&shape, table_bytes) / 4)?;
+        compaction.run(occasion.garbage_min(&shape, table_bytes) / 4)?;
 
         // On a nearly full disk, every step may have been refused.
-        let after = merger.tree.shape();
+        let after = compactor.tree.shape();
         if shape.bytes_gone_in(&after) > 0 {
             let bytes_before = shape.all_bytes();
             let bytes = after.all_bytes();
@@ -186,12 +186,12 @@ impl CompactionThread {
         Ok(())
     }
 
-    /// Waits until the merged tables are nearly gone, and returns whether they are. Under an old snapshot, each step would cost space.
-    fn await_deletions(&self, merger: &Merger, table_bytes: u64) -> bool {
+    /// Waits until the compacted tables are nearly gone, and returns whether they are. Under an old snapshot, each step would cost space.
+    fn await_deletions(&self, compactor: &Compactor, table_bytes: u64) -> bool {
         self.shared.pins.release(self.written_bytes());
         let deadline = Instant::now() + DELETIONS_WAIT_MAX;
 
-        while unlisted_table_bytes(merger) > table_bytes / 2 {
+        while unlisted_table_bytes(compactor) > table_bytes / 2 {
             if Instant::now() > deadline || self.shared.threads.pause(POLL_PAUSE).is_break() {
                 return false;
             }
@@ -202,7 +202,7 @@ impl CompactionThread {
     /// The nodes of a development cluster share a disk. They take turns, so that only one needs room for a step.
     fn take_turn(&self) -> ControlFlow<(), MutexGuard<'static, ()>> {
         loop {
-            match DRAINING.try_lock() {
+            match FULL_COMPACTION_TURN.try_lock() {
                 Ok(turn) => return ControlFlow::Continue(turn),
                 Err(TryLockError::Poisoned(turn)) => {
                     return ControlFlow::Continue(turn.into_inner());
@@ -237,11 +237,11 @@ impl CompactionThread {
     }
 }
 
-/// The size of the tables that are merged but not deleted yet, and of those that are being written.
-pub(super) fn unlisted_table_bytes(merger: &Merger) -> u64 {
-    let current = merger.tree.shape().table_numbers();
+/// The size of the tables that are compacted but not deleted yet, and of those that are being written.
+pub(super) fn unlisted_table_bytes(compactor: &Compactor) -> u64 {
+    let current = compactor.tree.shape().table_numbers();
 
-    let tables = merger.tree.keyspace.path().join("tables");
+    let tables = compactor.tree.keyspace.path().join("tables");
     watched(DiskCall::Background, || {
         let others = table_numbers(&tables).filter(|number| !current.contains(number));
         let files = others.flat_map(|number| fs::metadata(tables.join(number.to_string())));
@@ -266,7 +266,7 @@ mod tests {
     const PARTITION: PartitionId = partition(0);
 
     #[test]
-    fn tables_are_drained_if_that_may_free_much() {
+    fn tables_are_compacted_fully_if_that_may_free_much() {
         let table = |mebibytes: u64, rows, tombstones| TableShape {
             number: 0,
             first: "a".into(),
@@ -284,7 +284,7 @@ mod tests {
         };
 
         assert_eq!(shape.bytes_of_old_rows(32), 32 << 20);
-        assert_eq!(shape.estimate_merge(5..=6), 96 << 20);
+        assert_eq!(shape.estimate_compaction(5..=6), 96 << 20);
         assert_eq!(shape.cheapest_part(5), Some(128 << 20));
         assert_eq!(Occasion::Idle.garbage_min(&shape, 64 << 20), 32 << 20);
         assert_eq!(Occasion::LowDisk.garbage_min(&shape, 64 << 20), 2 << 20);
@@ -315,7 +315,7 @@ mod tests {
     fn a_flush_that_the_writer_leaves_undone_ends_with_the_store() {
         let directory = tempfile::tempdir().unwrap();
         let (store, tables) = start_nearly_full(directory.path());
-        let thread = CompactionThread {
+        let thread = ReclaimThread {
             tables,
             writer: Arc::default(),
             log: Arc::default(),

@@ -1,4 +1,4 @@
-//! Merges the tables of a column family until nothing is due. The engine would take one step after each flush, and a deep tree needs more.
+//! Compacts the tables of a column family until nothing is due. The engine would take one step after each flush, and a deep tree needs more.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use sterna_core::ColumnFamily;
 use tokio::time::Instant;
 
-use super::debt::{Debt, MergeSpeed, Targets};
+use super::backlog::{Backlog, CompactionSpeed, Targets};
 use super::disk_calls::{DiskCall, watched};
 use super::error::engine_error;
-use super::lsm::{Merge, Tree};
+use super::lsm::{Compaction, Tree};
 use super::mutex::lock;
 use super::pacing::Pace;
 use super::queue::Queue;
@@ -20,25 +20,25 @@ use super::{CacheSize, Error, free_bytes};
 
 /// Tables grow with a very large store, so that there are about this many. The engine plans each step in cubic time.
 const TABLES_MAX: u64 = 512;
-/// The top level of the records is merged when it has so many tables. With fewer, the level below is rewritten more often.
+/// The top level of the records is compacted when it has so many tables. With fewer, the level below is rewritten more often.
 const TOP_TABLES: u8 = 12;
-/// The same where scans are common, which read each run, where a merge rewrites little, or where the disk has little room for a merge.
+/// The same where scans are common, which read each run, where a compaction rewrites little, or where the disk has little room for a compaction.
 const TOP_TABLES_FEW: u8 = 4;
 /// A disk has little room if fewer tables fit on it.
 const ROOMY_TABLES: u64 = 64;
-/// With so many runs in the top level, merges do not pause.
+/// With so many runs in the top level, compactions do not pause.
 const URGENT_RUNS: usize = 16;
 /// The limits of the ratio between the sizes of two levels. Beyond the upper one, the engine begins another level.
 const RATIO_MIN: f32 = 2.0;
 const RATIO_MAX: f32 = 8.0;
 /// Keeps the last level below its target, which it must reach only with [`RATIO_MAX`].
 const RATIO_MARGIN: f32 = 1.05;
-/// An early merge is left out if it would have to wait for more due ones.
+/// An early compaction is left out if it would have to wait for more due ones.
 const DUE_STEPS_MAX: usize = 32;
-/// How often to poll whether the engine's worker has finished a merge.
+/// How often to poll whether the engine's worker has finished a compaction.
 const WORKER_PAUSE: Duration = Duration::from_millis(10);
 
-pub(super) struct Merger {
+pub(super) struct Compactor {
     pub(super) tree: Tree,
     pub(super) pace: Pace,
     space: ColumnFamily,
@@ -47,17 +47,17 @@ pub(super) struct Merger {
     turn: Mutex<()>,
     progress: Mutex<Progress>,
     /// Follows from the progress and the shape. Those who read it must not wait for the tree's lock.
-    debt: Mutex<Debt>,
+    backlog: Mutex<Backlog>,
     pub(super) wakeups: Queue<()>,
 }
 
 struct Progress {
     /// When the running step has begun. `None` once nothing is due.
     step_began: Option<Instant>,
-    speed: MergeSpeed,
+    speed: CompactionSpeed,
 }
 
-impl Merger {
+impl Compactor {
     pub(super) fn new(space: ColumnFamily, tree: Tree, pace: Pace, cache: CacheSize) -> Self {
         Self {
             tree,
@@ -67,15 +67,15 @@ impl Merger {
             turn: Mutex::default(),
             progress: Mutex::new(Progress {
                 step_began: None,
-                speed: MergeSpeed::UNKNOWN,
+                speed: CompactionSpeed::UNKNOWN,
             }),
-            debt: Mutex::default(),
+            backlog: Mutex::default(),
             wakeups: Queue::for_wakeups(),
         }
     }
 
     pub(super) fn on_flush(&self) {
-        self.update_debt();
+        self.update_backlog();
         self.wakeups.send(());
     }
 
@@ -84,8 +84,8 @@ impl Merger {
         self.wakeups.cancel();
     }
 
-    pub(super) fn debt(&self) -> Debt {
-        *lock(&self.debt)
+    pub(super) fn backlog(&self) -> Backlog {
+        *lock(&self.backlog)
     }
 
     /// The usual size of new tables.
@@ -93,34 +93,34 @@ impl Merger {
         self.cache.table_bytes().max(shape.all_bytes() / TABLES_MAX)
     }
 
-    /// Does the merge that `choose` returns, once nothing is due. Returns whether it has changed anything.
-    pub(super) fn merge_early(
+    /// Does the compaction that `choose` returns, once nothing is due. Returns whether it has changed anything.
+    pub(super) fn compact_early(
         &self,
-        choose: impl FnOnce(&Shape) -> Result<Option<Merge>, Error>,
+        choose: impl FnOnce(&Shape) -> Result<Option<Compaction>, Error>,
     ) -> Result<bool, Error> {
-        if !self.merge_due(DUE_STEPS_MAX)? {
+        if !self.compact_due(DUE_STEPS_MAX)? {
             return Ok(false);
         }
 
         let _turn = self.take_turn();
 
-        // After this step, the thread finds out whether anything is due, and clears the debt if not.
+        // After this step, the thread finds out whether anything is due, and clears the backlog if not.
         self.wakeups.send(());
 
-        let Some(merge) = choose(&self.tree.shape())? else {
+        let Some(step) = choose(&self.tree.shape())? else {
             return Ok(false);
         };
-        self.merge(merge)
+        self.compact(step)
     }
 
     /// Returns whether nothing is due any more.
-    pub(super) fn merge_due(&self, steps_max: usize) -> Result<bool, Error> {
+    pub(super) fn compact_due(&self, steps_max: usize) -> Result<bool, Error> {
         for _ in 0..steps_max {
             let _turn = self.take_turn();
 
-            if !self.merge_next_due()? {
+            if !self.compact_next_due()? {
                 lock(&self.progress).step_began = None;
-                self.update_debt();
+                self.update_backlog();
                 return Ok(true);
             }
         }
@@ -129,21 +129,21 @@ impl Merger {
         Ok(false)
     }
 
-    fn merge_next_due(&self) -> Result<bool, Error> {
+    fn compact_next_due(&self) -> Result<bool, Error> {
         let shape = self.tree.shape();
         let targets = self.targets(&shape);
 
-        // The top level waits for levels that are more overdue. If it went first, they would grow, and with them each of its merges.
-        if self.merge(Merge::Due(targets))? {
+        // The top level waits for levels that are more overdue. If it went first, they would grow, and with them each of its compactions.
+        if self.compact(Compaction::Due(targets))? {
             return Ok(true);
         }
 
-        // The engine does nothing at all if it finds no merge in the level that is most overdue.
+        // The engine does nothing at all if it finds no compaction in the level that is most overdue.
         if shape.top_runs >= usize::from(targets.top_tables) {
-            let has_merged = self.merge(Merge::Top {
+            let has_compacted = self.compact(Compaction::Top {
                 table_bytes: targets.table_bytes,
             })?;
-            return Ok(has_merged || !self.pace.is_stopped() && self.tree.is_merging());
+            return Ok(has_compacted || !self.pace.is_stopped() && self.tree.is_compacting());
         }
         Ok(false)
     }
@@ -173,15 +173,16 @@ impl Merger {
         }
     }
 
-    fn merge(&self, merge: Merge) -> Result<bool, Error> {
+    fn compact(&self, step: Compaction) -> Result<bool, Error> {
         if self.pace.is_stopped() {
             return Ok(false);
         }
 
         let shape = self.tree.shape();
         let began = Instant::now();
-        let has_merged = match watched(DiskCall::Background, || self.tree.merge(merge, &shape)) {
-            // That is how a merge is interrupted.
+        let has_compacted = match watched(DiskCall::Background, || self.tree.compact(step, &shape))
+        {
+            // That is how a compaction is interrupted.
             Err(_) if self.pace.is_stopped() => false,
             result => result.map_err(engine_error("merge tables"))?,
         };
@@ -189,39 +190,39 @@ impl Merger {
         let bytes = shape.bytes_gone_in(&self.tree.shape());
         lock(&self.progress)
             .speed
-            .on_merge(bytes, began.elapsed(), self.table_bytes(&shape));
-        Ok(has_merged)
+            .on_compaction(bytes, began.elapsed(), self.table_bytes(&shape));
+        Ok(has_compacted)
     }
 
     fn take_turn(&self) -> MutexGuard<'_, ()> {
         let turn = lock(&self.turn);
         lock(&self.progress).step_began = Some(Instant::now());
-        self.update_debt();
+        self.update_backlog();
 
-        while self.tree.is_merging() && !self.pace.is_stopped() {
+        while self.tree.is_compacting() && !self.pace.is_stopped() {
             std::thread::park_timeout(WORKER_PAUSE);
         }
         turn
     }
 
-    fn update_debt(&self) {
-        // This lock also keeps an older debt from replacing a newer one.
+    fn update_backlog(&self) {
+        // This lock also keeps an older backlog from replacing a newer one.
         let progress = lock(&self.progress);
         let shape = self.tree.shape();
 
-        let debt = progress.step_began.map(|began| {
-            let bytes = self.targets(&shape).debt_bytes(&shape);
+        let backlog = progress.step_began.map(|began| {
+            let bytes = self.targets(&shape).backlog_bytes(&shape);
 
-            // A step that is late, because it is an early merge or the disk has become slow, may well take as long again.
+            // A step that is late, because it is an early compaction or the disk has become slow, may well take as long again.
             let time = progress.speed.time_for(bytes).max(began.elapsed());
-            Debt::new(bytes, time, shape.top_runs, self.cache.buffer_bytes())
+            Backlog::new(bytes, time, shape.top_runs, self.cache.buffer_bytes())
         });
-        *lock(&self.debt) = debt.unwrap_or_default();
+        *lock(&self.backlog) = backlog.unwrap_or_default();
         self.pace.set_urgent(shape.top_runs >= URGENT_RUNS);
     }
 }
 
-impl Worker for Arc<Merger> {
+impl Worker for Arc<Compactor> {
     const NAME: &str = COMPACTION_THREAD;
     type Request = ();
 
@@ -230,6 +231,6 @@ impl Worker for Arc<Merger> {
     }
 
     fn on_request(&mut self, (): ()) -> Result<(), Error> {
-        self.merge_due(usize::MAX).map(drop)
+        self.compact_due(usize::MAX).map(drop)
     }
 }

@@ -1,7 +1,7 @@
-//! How far the merges of a column family are behind, and which rate of writes they can follow.
+//! The *compaction backlog*: how far the compactions of a column family are behind, and which rate of writes they can follow.
 //!
 //! Each flush adds a run to the top level, and the engine stops all commits at 30 runs. So the room that is left there must last until the
-//! top level has been merged again. Room and debt shrink together, which keeps their quotient steady, whatever the speed of the disk.
+//! top level has been compacted again. Room and backlog shrink together, which keeps their quotient steady, whatever the speed of the disk.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ const RUNS_MAX: f64 = 27.0;
 const SHARE_LEFT: f64 = 0.25;
 /// The engine stops commits at so many runs.
 const HALTING_RUNS: usize = 30;
-/// The bytes a second that merges are taken to read, until some have been measured.
+/// The bytes a second that compactions are taken to read, until some have been measured.
 const FIRST_SPEED: f64 = (64 << 20) as f64;
 /// The speed is that of about so many of the latest tables.
 const REMEMBERED_TABLES: u64 = 16;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Debt {
-    /// What merges have to read until the top level has been merged.
+pub(super) struct Backlog {
+    /// What compactions have to read until the top level has been compacted.
     pub(super) bytes: u64,
     /// The inverse of the limit for writes, or 0 if there is none.
     seconds_per_byte: f64,
 }
 
-impl Debt {
-    /// A debt that takes `time` to pay, while each `run_bytes` of writes add a run to the top level.
+impl Backlog {
+    /// A backlog that takes `time` to clear, while each `run_bytes` of writes add a run to the top level.
     pub(super) fn new(bytes: u64, time: Duration, top_runs: usize, run_bytes: u64) -> Self {
         let free_runs = RUNS_MAX - top_runs.min(HALTING_RUNS) as f64;
         let runs_left = if free_runs > 0.0 {
@@ -43,7 +43,7 @@ impl Debt {
         }
     }
 
-    /// The debt of two column families.
+    /// The backlog of two column families.
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             bytes: self.bytes + other.bytes,
@@ -62,7 +62,7 @@ impl Debt {
     }
 }
 
-/// The sizes beyond which levels are merged.
+/// The sizes beyond which levels are compacted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Targets {
     pub(super) table_bytes: u64,
@@ -73,13 +73,13 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
-    /// Estimates what merges read to bring each lower level down to its target, and then to merge the top level.
-    pub(super) fn debt_bytes(self, shape: &Shape) -> u64 {
+    /// Estimates what compactions read to bring each lower level down to its target, and then to compact the top level.
+    pub(super) fn backlog_bytes(self, shape: &Shape) -> u64 {
         let size = |level| shape.bytes(level..=level) as f64;
         let first = shape.first_level();
 
         let mut target = self.table_bytes as f64 * f64::from(self.top_tables);
-        let mut debt = size(0) + size(first).min(target);
+        let mut backlog = size(0) + size(first).min(target);
 
         // What one level has too much arrives in the next.
         let mut excess = 0.0;
@@ -91,26 +91,26 @@ impl Targets {
             if excess > 0.0 {
                 // A step takes a whole table, those that it covers below, and half of one more at each end.
                 let moved = excess.max(self.table_bytes as f64);
-                debt += moved * (2.0 + size(level + 1) / bytes);
+                backlog += moved * (2.0 + size(level + 1) / bytes);
             }
         }
-        whole(debt)
+        whole(backlog)
     }
 }
 
-/// How fast the latest merges have read their tables.
+/// How fast the latest compactions have read their tables.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MergeSpeed {
+pub(super) struct CompactionSpeed {
     seconds_per_byte: f64,
 }
 
-impl MergeSpeed {
+impl CompactionSpeed {
     pub(super) const UNKNOWN: Self = Self {
         seconds_per_byte: FIRST_SPEED.recip(),
     };
 
-    pub(super) fn on_merge(&mut self, bytes: u64, time: Duration, table_bytes: u64) {
-        // The time of a smaller merge is mostly that of its syncs.
+    pub(super) fn on_compaction(&mut self, bytes: u64, time: Duration, table_bytes: u64) {
+        // The time of a smaller compaction is mostly that of its syncs.
         if bytes < table_bytes {
             return;
         }
@@ -162,29 +162,29 @@ mod tests {
             top_tables: 10,
             ratio: 4.0,
         };
-        let debt = |sizes| targets.debt_bytes(&shape_of(sizes));
+        let backlog = |sizes| targets.backlog_bytes(&shape_of(sizes));
 
-        assert_eq!(debt([50, 0, 0, 0, 100, 400, 1_500]), 150);
-        assert_eq!(debt([50, 0, 0, 0, 200, 200, 1_500]), 150 + 300);
-        assert_eq!(debt([50, 0, 0, 0, 200, 400, 1_500]), 150 + 400 + 500);
+        assert_eq!(backlog([50, 0, 0, 0, 100, 400, 1_500]), 150);
+        assert_eq!(backlog([50, 0, 0, 0, 200, 200, 1_500]), 150 + 300);
+        assert_eq!(backlog([50, 0, 0, 0, 200, 400, 1_500]), 150 + 400 + 500);
     }
 
     #[test]
-    fn the_room_lasts_until_the_debt_is_paid_on_any_disk() {
+    fn the_room_lasts_until_the_backlog_is_cleared_on_any_disk() {
         const TABLE: u64 = 64 << 20;
 
         for table_time in [100, 1_000, 100_000].map(Duration::from_millis) {
-            let mut speed = MergeSpeed::UNKNOWN;
+            let mut speed = CompactionSpeed::UNKNOWN;
             for _ in 0..10 {
-                speed.on_merge(10 * TABLE, 10 * table_time, TABLE);
+                speed.on_compaction(10 * TABLE, 10 * table_time, TABLE);
             }
 
             let mut written = 0.0;
             for tables_left in (1..=300).rev() {
                 let runs = usize::try_from(whole(written) / TABLE).unwrap();
                 let bytes = tables_left * TABLE;
-                let debt = Debt::new(bytes, speed.time_for(bytes), runs, TABLE);
-                written += debt.write_limit().unwrap() as f64 * table_time.as_secs_f64();
+                let backlog = Backlog::new(bytes, speed.time_for(bytes), runs, TABLE);
+                written += backlog.write_limit().unwrap() as f64 * table_time.as_secs_f64();
             }
 
             let runs = whole(written) / TABLE;
