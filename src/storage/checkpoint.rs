@@ -8,7 +8,6 @@ use sterna_core::node::{Input, SyncId};
 use sterna_core::{ArchiveOp, ColumnFamily, Order, Span};
 
 use super::Error;
-use super::disposal::Disposal;
 use super::engine::Engine;
 use super::identity::StoreIdent;
 use super::snapshot::Snapshot;
@@ -41,7 +40,6 @@ pub(super) struct Checkpoint {
 pub(super) struct CheckpointThread {
     pub(super) engine: Engine,
     pub(super) identity: StoreIdent,
-    pub(super) disposal: Disposal,
     /// Gets a message at the start, and after each checkpoint.
     pub(super) done: flume::Sender<()>,
     pub(super) shared: Arc<StoreState>,
@@ -112,11 +110,10 @@ impl CheckpointThread {
         self.engine.commit(changes, self.identity.tail())?;
         self.publish();
 
-        self.shared
-            .archive
-            .change(waiters.archive_ops, &self.disposal);
+        let shared = &self.shared;
+        shared.archive.change(waiters.archive_ops, &shared.disposal);
         if !waiters.syncs.is_empty() {
-            self.shared.send(Input::StoreSynced(waiters.syncs));
+            shared.send(Input::StoreSynced(waiters.syncs));
         }
 
         if self.engine.is_flush_due() || !waiters.flushes.is_empty() {

@@ -16,8 +16,6 @@ const ROOM_PAUSE: Duration = Duration::from_millis(5);
 
 pub(super) struct EraserThread {
     pub(super) writer: Arc<Queue<WriteRequest>>,
-    /// The size of a full write buffer.
-    pub(super) buffer_bytes: u64,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -41,7 +39,7 @@ impl Worker for EraserThread {
 impl EraserThread {
     /// The other half is for clients, who would all wait if the buffer were full.
     fn is_buffer_half_full(&self) -> bool {
-        self.shared.snapshots.load().active.bytes() as u64 > self.buffer_bytes / 2
+        self.shared.snapshots.load().active.bytes() as u64 > self.shared.cache.buffer_bytes() / 2
     }
 
     fn await_next_buffer(&self) {

@@ -83,6 +83,6 @@ pub use memory::CacheSize;
 pub use open::StoreFiles;
 pub use options::{StoreOptions, WhenDamaged};
 pub use real_path::real_path;
-pub use scrub::ScrubStats;
+pub use state::ScrubStats;
 pub use store::{Store, StoreStats};
 pub use worker::{OnFailure, abort};

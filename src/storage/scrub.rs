@@ -3,10 +3,10 @@
 //! Each step reads a new snapshot, because an old one keeps tables on the disk. The file `scrub` in the store has the position.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use sterna_core::state::{AuditCursor, audit_step};
-use sterna_core::{Duration, PartitionId, StoreError, codec};
+use sterna_core::{Duration, PartitionId, codec};
 
 use super::Error;
 use super::engine_snapshot::EngineSnapshot;
@@ -24,26 +24,10 @@ const POSITION_VERSION: u8 = 1;
 /// Where the next step begins. Partitions are read in the order of their ids.
 type Position = (PartitionId, AuditCursor);
 
-/// Progress of the scrub. If it finds damage, the process ends, and the next start replaces the store.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ScrubStats {
-    /// Whether a pass is running.
-    pub is_running: bool,
-    /// Completed passes.
-    pub passes: u64,
-    /// Bytes read since the start.
-    pub bytes: u64,
-    /// Partitions completed in the current pass.
-    pub partitions_done: u64,
-}
-
 /// Makes a pass at regular times, and when it is woken.
 pub(super) struct ScrubThread {
     /// The database at the start, from which this thread first fills the name filter.
     pub(super) first_database: Option<Arc<EngineSnapshot>>,
-    /// A step reads about so many bytes.
-    pub(super) step_bytes: u64,
-    pub(super) stats: Arc<Mutex<ScrubStats>>,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -65,7 +49,7 @@ impl Worker for ScrubThread {
 
     fn timeout(&self) -> Option<Duration> {
         // The first pass begins at a random time, so that the nodes do not all scrub at once.
-        let is_first = lock(&self.stats).passes == 0;
+        let is_first = lock(&self.shared.counters.scrub).passes == 0;
         let share = if is_first { fastrand::f64() } else { 1.0 };
         Some(self.shared.limits.scrub_every.mul_f64(share))
     }
@@ -78,12 +62,12 @@ impl Worker for ScrubThread {
 impl ScrubThread {
     /// Reads all partitions, or those from a position on. Ends early if the store is stopped.
     fn pass(&self, from: Option<&Position>) -> Result<(), Error> {
-        let stats = || lock(&self.stats);
+        let stats = || lock(&self.shared.counters.scrub);
         stats().partitions_done = 0;
         stats().is_running = true;
         let mut partitions = self.shared.own_partitions.load().to_vec();
         partitions.sort_unstable();
-        let mut saved_at = stats().bytes;
+        let (mut saved_at, step_bytes) = (stats().bytes, self.shared.cache.table_bytes());
 
         for partition in partitions {
             let mut next = match from {
@@ -95,12 +79,12 @@ impl ScrubThread {
             while let Some(cursor) = next {
                 let position = (partition, cursor);
                 let bytes = stats().bytes;
-                if bytes >= saved_at + self.step_bytes {
+                if bytes >= saved_at + step_bytes {
                     save_position(&self.shared, Some(&position));
                     saved_at = bytes;
                 }
 
-                next = self.step(&position)?;
+                next = self.step(&position, step_bytes)?;
                 if self.shared.threads.check_stopped().is_break() {
                     return Ok(());
                 }
@@ -114,31 +98,25 @@ impl ScrubThread {
         Ok(())
     }
 
-    /// Returns where the next step of the same partition begins.
-    fn step(&self, (partition, cursor): &Position) -> Result<Option<AuditCursor>, StoreError> {
-        let shared = &self.shared;
+    /// Reads about `bytes_max`. Returns where the next step of the same partition begins.
+    fn step(&self, position: &Position, bytes_max: u64) -> Result<Option<AuditCursor>, Error> {
+        let (shared, (partition, cursor)) = (&self.shared, position);
         let bytes_per_pause = (shared.limits.scrub_bytes_per_second / u64::from(PAUSES)).max(1);
         let on_bytes = &mut |bytes| {
-            let before = lock(&self.stats).bytes;
-            lock(&self.stats).bytes = before + bytes as u64;
+            let before = lock(&shared.counters.scrub).bytes;
+            lock(&shared.counters.scrub).bytes = before + bytes as u64;
             match (before % bytes_per_pause + bytes as u64) / bytes_per_pause {
                 0 => ControlFlow::Continue(()),
                 pauses => shared.threads.pause(Duration::from_secs(pauses) / PAUSES),
             }
         };
 
-        let snapshot = shared.snapshots.load();
-        audit_step(
-            *partition,
-            shared.partitions,
-            cursor,
-            self.step_bytes,
-            &*snapshot,
-            on_bytes,
-        )
-        .inspect_err(
-            |error| tracing::error!(%error, %partition, "the scrub cannot verify the data"),
-        )
+        let (store, partitions) = (shared.snapshots.load(), shared.partitions);
+        let next = audit_step(*partition, partitions, cursor, bytes_max, &*store, on_bytes);
+        next.map_err(|error| {
+            tracing::error!(%error, %partition, "the scrub cannot verify the data");
+            error.into()
+        })
     }
 }
 

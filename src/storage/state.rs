@@ -1,17 +1,19 @@
 //! What the threads of a running store share.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use sterna_core::node::Input;
 use sterna_core::{Limits, PartitionId};
 use tokio::sync::mpsc::Sender;
 
+use super::CacheSize;
 use super::archive::ArchiveFiles;
 use super::backlog::Backlog;
 use super::compactor::Compactor;
+use super::disposal::Disposal;
 use super::pins::Pins;
 use super::prefetch_pool::Prefetcher;
 use super::snapshot::SnapshotPublisher;
@@ -19,6 +21,19 @@ use super::table_reads::TableReads;
 use super::throttle::Throttle;
 use super::watchdog::Watchdog;
 use super::worker::Threads;
+
+/// Progress of the scrub. If it finds damage, the process ends, and the next start replaces the store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ScrubStats {
+    /// Whether a pass is running.
+    pub is_running: bool,
+    /// Completed passes.
+    pub passes: u64,
+    /// Bytes read since the start.
+    pub bytes: u64,
+    /// Partitions completed in the current pass.
+    pub partitions_done: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -34,6 +49,7 @@ pub(super) struct Counters {
     pub(super) expired_keys: AtomicU64,
     /// Tasks that have waited for their rows.
     pub(super) deferred_tasks: AtomicU64,
+    pub(super) scrub: Mutex<ScrubStats>,
 }
 
 /// The state that all threads share.
@@ -53,7 +69,9 @@ pub(super) struct StoreState {
     pub(super) prefetcher: Prefetcher,
     pub(super) data_dir: PathBuf,
     pub(super) threads: Arc<Threads>,
+    pub(super) disposal: Disposal,
     pub(super) limits: Limits,
+    pub(super) cache: CacheSize,
 }
 
 impl StoreState {

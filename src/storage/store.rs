@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::archive::ArchiveFiles;
 use super::checkpoint::{CheckpointThread, Waiters};
 use super::damage::{DataState, mark};
-use super::disposal::{Disposal, DisposalThread};
+use super::disposal::DisposalThread;
 use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::file::STORE;
@@ -30,10 +30,10 @@ use super::prefetch_pool::Prefetcher;
 use super::queue::Queue;
 use super::reader::{ReadRequest, ReaderThread};
 use super::reclaim::ReclaimThread;
-use super::scrub::{ScrubStats, ScrubThread};
+use super::scrub::ScrubThread;
 use super::snapshot::SnapshotPublisher;
 use super::stagers::Stagers;
-use super::state::{Counters, StoreState};
+use super::state::{Counters, ScrubStats, StoreState};
 use super::throttle::Throttle;
 use super::watchdog::Watchdog;
 use super::worker::Threads;
@@ -85,8 +85,6 @@ pub struct Store {
     pub(super) evaluators: Evaluators,
     pub(super) reclaim: Queue<Infallible>,
     scrub: Queue<()>,
-    scrub_stats: Arc<Mutex<ScrubStats>>,
-    disposal: Disposal,
 }
 
 impl std::fmt::Debug for Store {
@@ -146,7 +144,9 @@ impl Store {
             pins: Pins::default(),
             data_dir: data.path().to_owned(),
             threads: Threads::new(data, options.on_failure),
+            disposal: tables.disposal.clone(),
             limits: options.limits,
+            cache: options.cache,
         });
         // If a thread cannot be started, dropping this stops the others.
         let store = Self {
@@ -157,8 +157,6 @@ impl Store {
             evaluators: Evaluators::new(options.cores, options.cache),
             reclaim: Queue::default(),
             scrub: Queue::for_wakeups(),
-            scrub_stats: Arc::default(),
-            disposal: tables.disposal.clone(),
         };
         let threads = &shared.threads;
         let first_database = Arc::clone(&shared.snapshots.load().database);
@@ -168,13 +166,11 @@ impl Store {
             queue: Arc::clone(&store.writer),
             eraser: Queue::default(),
             erasing: BTreeMap::new(),
-            summary_threshold_bytes: options.cache.scaled_bytes(),
             unpaid_bytes: 0,
             checkpoint_began: Instant::now(),
             buffer_throttle: Throttle::default(),
             applier,
             stagers: Stagers::start(options.cores, &shared)?,
-            buffer_bytes: options.cache.buffer_bytes(),
             checkpoints: Queue::default(),
             checkpoint_done,
             checkpoint_at: None,
@@ -184,14 +180,12 @@ impl Store {
         };
         let eraser = EraserThread {
             writer: Arc::clone(&store.writer),
-            buffer_bytes: options.cache.buffer_bytes(),
             shared: Arc::clone(&shared),
         };
         let checkpoint = CheckpointThread {
             engine: files.engine,
             done,
             identity: files.identity,
-            disposal: tables.disposal.clone(),
             shared: Arc::clone(&shared),
         };
         threads.start(eraser, &writer.eraser)?;
@@ -205,7 +199,7 @@ impl Store {
         }
         store.evaluators.start(&shared)?;
 
-        threads.start(DisposalThread, &store.disposal.queue)?;
+        threads.start(DisposalThread, &shared.disposal.queue)?;
         for compactor in &tables.compactors {
             threads.start(Arc::clone(compactor), &compactor.wakeups)?;
         }
@@ -221,8 +215,6 @@ impl Store {
 
         let scrub = ScrubThread {
             first_database: Some(first_database),
-            step_bytes: options.cache.table_bytes(),
-            stats: Arc::clone(&store.scrub_stats),
             shared: Arc::clone(&shared),
         };
         threads.start(scrub, &store.scrub)?;
@@ -380,7 +372,7 @@ impl Store {
 
     /// Progress of the scrub.
     pub fn scrub_stats(&self) -> ScrubStats {
-        *lock(&self.scrub_stats)
+        *lock(&self.shared.counters.scrub)
     }
 
     /// Completes the queued work and ends the threads; blocks. Meanwhile the events must be received, or their receiver be dropped.
@@ -398,7 +390,7 @@ impl Store {
         self.writer.close();
         self.log.close();
         self.evaluators.close();
-        self.disposal.queue.close();
+        self.shared.disposal.queue.close();
         self.shared.prefetcher.jobs.cancel();
         self.readers.close();
     }

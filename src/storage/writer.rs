@@ -53,10 +53,6 @@ pub(super) struct WriterThread {
     pub(super) queue: Arc<Queue<WriteRequest>>,
     pub(super) applier: Applier,
     pub(super) stagers: Stagers,
-    /// The size of a full write buffer.
-    pub(super) buffer_bytes: u64,
-    /// With more bytes of records in tables, large values get summaries.
-    pub(super) summary_threshold_bytes: u64,
     /// What the batches since the last pause will take in memtables.
     pub(super) unpaid_bytes: u64,
     pub(super) checkpoints: Queue<Checkpoint>,
@@ -161,7 +157,7 @@ impl WriterThread {
         }
 
         let used = self.shared.snapshots.load().active.bytes() as u64;
-        let room = self.buffer_bytes.saturating_sub(used);
+        let room = self.shared.cache.buffer_bytes().saturating_sub(used);
         paced_time(bytes, room, self.checkpoint_began.elapsed())
     }
 
@@ -276,7 +272,7 @@ impl WriterThread {
     /// If the write buffer is full, waits for the last checkpoint and begins the next.
     fn checkpoint_if_full(&mut self) {
         let bytes = self.shared.snapshots.load().active.bytes() as u64;
-        if bytes < self.buffer_bytes {
+        if bytes < self.shared.cache.buffer_bytes() {
             return;
         }
         let watchdog = &self.shared.watchdog;
@@ -298,19 +294,17 @@ impl WriterThread {
 
     /// Seals the write buffer and passes it to the checkpoint thread. The last checkpoint must be done.
     fn begin_checkpoint(&mut self) {
-        let stored = self
-            .shared
-            .snapshots
-            .load()
-            .stored_bytes(ColumnFamily::Records, &Span::prefix(&[]));
-        if stored > self.summary_threshold_bytes {
+        // Once the records outgrow the caches, large values get summaries.
+        let (snapshots, all) = (&self.shared.snapshots, Span::prefix(&[]));
+        let stored = snapshots.load().stored_bytes(ColumnFamily::Records, &all);
+        if stored > self.shared.cache.scaled_bytes() {
             self.applier.want_summaries();
         }
 
         self.checkpoint_at = None;
         self.checkpoint_began = Instant::now();
         self.checkpoints.send(Checkpoint {
-            snapshot: self.shared.snapshots.seal(),
+            snapshot: snapshots.seal(),
             waiters: std::mem::take(&mut self.waiters),
         });
     }
