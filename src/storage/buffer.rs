@@ -10,6 +10,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use fjall::Slice;
 use sterna_core::{ColumnFamily, Order, Span};
 
+use super::engine_snapshot::of_family;
 use super::name_map::NameMap;
 use super::staged::{Batch, OrderedName};
 
@@ -70,7 +71,7 @@ impl WriteBuffer {
     /// Adds the batch with this number. No snapshot may be older than the batch `oldest_read`.
     pub(super) fn write(&self, number: u64, batch: Batch, oldest_read: u64) {
         for (space, changes) in batch {
-            let family = self.family(space).write();
+            let family = of_family(&self.0, space).write();
             let mut family = family.unwrap_or_else(PoisonError::into_inner);
             family.free_replaced(oldest_read);
             for (name, value) in changes {
@@ -96,7 +97,9 @@ impl WriteBuffer {
         space: ColumnFamily,
         name: &[u8],
     ) -> Result<Option<Option<Slice>>, Busy> {
-        let family = self.family(space).try_read().map_err(|_locked| Busy)?;
+        let family = of_family(&self.0, space)
+            .try_read()
+            .map_err(|_locked| Busy)?;
         Ok(family.version(batch, name).map(|it| it.value.clone()))
     }
 
@@ -143,17 +146,8 @@ impl WriteBuffer {
     }
 
     fn read(&self, space: ColumnFamily) -> RwLockReadGuard<'_, Family> {
-        let family = self.family(space).read();
+        let family = of_family(&self.0, space).read();
         family.unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn family(&self, space: ColumnFamily) -> &RwLock<Family> {
-        let [records, logs, meta] = &self.0;
-        match space {
-            ColumnFamily::Records => records,
-            ColumnFamily::Logs => logs,
-            ColumnFamily::Meta => meta,
-        }
     }
 }
 

@@ -52,8 +52,9 @@ pub(super) struct Engine {
     newest: Mutex<EngineSnapshot>,
     /// The memtables are flushed when they have this size together.
     memtable_bytes: u64,
-    tail: TailFile,
-    had_damaged_journal: bool,
+    pub(super) tail: TailFile,
+    /// Whether the journal ended with a batch that was incomplete or damaged.
+    pub(super) had_damaged_journal: bool,
 }
 
 /// The engine's tables.
@@ -222,16 +223,6 @@ impl Engine {
     /// The tables, for compactions.
     pub(super) fn tables(&self) -> Tables {
         self.tables.clone()
-    }
-
-    /// The last batch that was synced before the database was opened.
-    pub(super) fn tail(&self) -> Option<Tail> {
-        self.tail.at_open
-    }
-
-    /// Whether the journal ended with a batch that was incomplete or damaged.
-    pub(super) fn had_damaged_journal(&self) -> bool {
-        self.had_damaged_journal
     }
 
     /// The state after the last commit.

@@ -51,6 +51,12 @@ pub fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     })
 }
 
+/// Opens a file for writing, and keeps its content. Creates it if it does not exist.
+pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).open(path)
+}
+
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }

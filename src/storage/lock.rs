@@ -13,7 +13,7 @@ use sterna_core::Duration;
 use super::Error;
 use super::disk_calls::{DiskCall, watched};
 use super::error::file_error;
-use super::file::STORE;
+use super::file::{STORE, open_or_create};
 use super::real_path::OPEN_FILES;
 
 /// The file that is locked. It is empty.
@@ -37,13 +37,7 @@ impl DataDir {
     pub fn lock(path: &Path) -> Result<Self, Error> {
         let failed = file_error("lock the data directory", path);
         fs::create_dir_all(path).map_err(failed)?;
-        let mut options = File::options();
-        let lock = options
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path.join(NAME))
-            .map_err(failed)?;
+        let lock = open_or_create(&path.join(NAME)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),

@@ -61,7 +61,7 @@ impl StoreFiles {
             return Err(Error::Lost { what });
         }
         let wal = Wal::open(&log, FILE_BYTES_FULL)?;
-        let tail = engine.tail().unwrap_or_default();
+        let tail = engine.tail.at_open.unwrap_or_default();
         let identity = match stored {
             Some(stored) => StoreIdent::parse(&stored)?,
             None if tail.position > 0 || !wal.groups().is_empty() => {
@@ -80,7 +80,7 @@ impl StoreFiles {
         // After an earlier store was moved back, the file `tail` still names the disk of its replacement.
         if identity.tail().source == tail.source && identity.number < tail.position {
             // A journal that simply ends too early is the sign of an old copy of the store. Then the log is old, too.
-            if !engine.had_damaged_journal() {
+            if !engine.had_damaged_journal {
                 kept_log::disown(data)?;
             }
 

@@ -54,9 +54,3 @@ pub struct StoreOptions {
     /// Called when the store fails.
     pub on_failure: OnFailure,
 }
-
-impl std::fmt::Debug for StoreOptions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StoreOptions").finish_non_exhaustive()
-    }
-}

@@ -11,10 +11,11 @@ use sterna_core::state::audit;
 use super::damage::{self, DataState};
 use super::file::{self, STORE};
 use super::kept_log::KeptLog;
+use super::lock::check_database;
 use super::open::StoreFiles;
 use super::options::WhenDamaged;
 use super::tail::{self, Tail};
-use super::{Error, StoreOptions, lock, lost, real_path, release, supervise};
+use super::{Error, StoreOptions, lost, real_path, release, supervise};
 
 /// Time limit for opening. It includes reading the journal.
 const OPEN_MAX: Duration = Duration::from_mins(10);
@@ -24,7 +25,7 @@ const VERIFY_MAX: Duration = Duration::from_hours(24);
 
 /// Opens a store. The process may be killed meanwhile: the next start begins again.
 pub(super) fn open(data: &Path, options: &StoreOptions) -> Result<StoreFiles, Error> {
-    lock::check_database(data)?;
+    check_database(data)?;
     tail::restore_from_store(data)?;
     lost::repair(data, &options.own_partitions)?;
     if !options.when_damaged.is_loss_accepted() && is_store_gone(data)? {

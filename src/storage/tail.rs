@@ -3,7 +3,7 @@
 //! It is overwritten after each sync but not synced itself. So after a power failure it may be behind, but never ahead. If it names
 //! a write that does not exist, the end of the journal or log is lost.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -112,9 +112,7 @@ impl TailFile {
     pub(super) fn open(data: &Path) -> Result<Self, Error> {
         let at_open = Tail::read(data)?;
         let path = data.join(NAME);
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(false);
-        let file = options.open(&path).map_err(file_error("open", &path))?;
+        let file = file::open_or_create(&path).map_err(file_error("open", &path))?;
         Ok(Self { file, at_open })
     }
 

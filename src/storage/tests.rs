@@ -444,7 +444,8 @@ fn the_last_batch_is_noted_before_a_memtable_is_flushed() {
     drop(engine);
     let tail = Engine::open(directory.path(), CacheSize::MIN)
         .unwrap()
-        .tail()
+        .tail
+        .at_open
         .unwrap();
     assert!(tail.position > 10, "{tail:?}");
 }

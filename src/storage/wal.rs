@@ -113,10 +113,8 @@ impl Wal {
         let synced = tail.at_open.unwrap_or_default();
         let (mut replay, mut old_files) = (Replay::default(), VecDeque::new());
         for (number, path) in files(directory).map_err(failed)? {
-            let bytes = fs::read(&path).map_err(|cause| Error::Engine {
-                action: "read the write-ahead log",
-                cause: fjall::Error::Io(cause),
-            })?;
+            let bytes = fs::read(&path).map_err(fjall::Error::Io);
+            let bytes = bytes.map_err(engine_error("read the write-ahead log"))?;
             let last_indexes = replay.read(number, &bytes)?;
             if number == synced.source && replay.end < synced {
                 break;
@@ -424,12 +422,7 @@ fn create(directory: &Path, number: u64) -> io::Result<File> {
         fs::rename(spare, &path)?;
     }
 
-    let mut options = File::options();
-    let file = options
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(path)?;
+    let file = file::open_or_create(&path)?;
     file::sync_directory(directory)?;
     Ok(file)
 }

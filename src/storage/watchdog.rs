@@ -11,7 +11,7 @@ use std::time::Duration;
 use sterna_core::evaluation::WRITER_TIME_MAX;
 use tokio::time::Instant;
 
-use super::disk_calls::{self, DiskSilence, Work};
+use super::disk_calls::{DiskSilence, Work, longest_silence};
 use super::mutex::lock;
 use super::supervise::ENGINE_THREAD;
 
@@ -69,7 +69,7 @@ struct Sample {
 impl Watchdog {
     /// See [`Store::disk_silence`](super::Store::disk_silence).
     pub(super) fn silence(&self, now: Instant) -> DiskSilence {
-        let calls = disk_calls::longest_silence(now);
+        let calls = longest_silence(now);
         let read = Some(calls.foreground).filter(|it| *it >= READ_TIME_MAX);
         let write = self.writer.until(now).max(self.log.until(now));
 
