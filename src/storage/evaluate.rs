@@ -19,7 +19,7 @@ use super::mutex::lock;
 use super::queue::Queue;
 use super::state::StoreState;
 use super::worker::Worker;
-use super::{CacheSize, Cores, Error};
+use super::{Cores, Error};
 
 /// Further keyspaces share lanes.
 const LANES: usize = 8;
@@ -39,52 +39,45 @@ pub(super) struct Evaluators {
     queues: Vec<Queue<Request>>,
     /// The thread of each partition that has had a round since the node leads it.
     assigned: Mutex<BTreeMap<PartitionId, usize>>,
-    threads_per_lane: usize,
-    sizes: Sizes,
     pub(super) budget: Arc<CacheBudget>,
 }
 
 impl Evaluators {
-    /// Starts without threads. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/internals/testing.md`.
-    pub(super) fn new(cores: Cores, cache: CacheSize) -> Self {
+    /// Starts the threads. With the variable `STERNA_TEST_LARGE_KEYS`, nearly all keys count as large; see `docs/internals/testing.md`.
+    pub(super) fn start(cores: Cores, shared: &Arc<StoreState>) -> Result<Self, Error> {
         let sizes = match std::env::var_os("STERNA_TEST_LARGE_KEYS") {
             Some(_) => Sizes::TINY,
-            None => Sizes::DEFAULT.with_cache(cache.key_bytes()),
+            None => Sizes::DEFAULT.with_cache(shared.cache.key_bytes()),
         };
-        let threads = 0..LANES * cores.evaluators();
-        Self {
-            queues: threads.map(|_| Queue::default()).collect(),
-            assigned: Mutex::default(),
-            threads_per_lane: cores.evaluators(),
-            sizes,
-            budget: Arc::new(CacheBudget {
-                bytes_max: sizes.cache_bytes(),
-                threads: AtomicUsize::new(1),
-                used: AtomicUsize::new(0),
-            }),
-        }
-    }
+        let budget = Arc::new(CacheBudget {
+            bytes_max: sizes.cache_bytes(),
+            threads: AtomicUsize::new(1),
+            used: AtomicUsize::new(0),
+        });
 
-    /// Starts a thread for each queue.
-    pub(super) fn start(&self, shared: &Arc<StoreState>) -> Result<(), Error> {
-        for queue in &self.queues {
+        let queues = Vec::from_iter((0..LANES * cores.evaluators()).map(|_| Queue::default()));
+        for queue in &queues {
             let thread = EvaluatorThread {
-                evaluator: Evaluator::with_clock(script_clock).with_sizes(self.sizes),
+                evaluator: Evaluator::with_clock(script_clock).with_sizes(sizes),
                 tables: sterna_tables::Evaluator::default(),
-                budget: Arc::clone(&self.budget),
+                budget: Arc::clone(&budget),
                 counted_bytes: 0,
                 shared: Arc::clone(shared),
             };
             shared.threads.start(thread, queue)?;
         }
-        Ok(())
+        Ok(Self {
+            queues,
+            assigned: Mutex::default(),
+            budget,
+        })
     }
 
     /// Queues a round. A partition's first round assigns it to a thread.
     pub(super) fn evaluate(&self, number: u64, partition: PartitionId, round: Box<EvalRound>) {
         let mut assigned = lock(&self.assigned);
         let thread = assigned.get(&partition).copied().unwrap_or_else(|| {
-            let thread = choose_thread(&assigned, partition, self.threads_per_lane);
+            let thread = choose_thread(&assigned, partition, self.queues.len() / LANES);
             assigned.insert(partition, thread);
             self.budget.share_among(&assigned);
             thread

@@ -154,7 +154,7 @@ impl Store {
             writer: Arc::default(),
             log: Arc::default(),
             readers: Queue::default(),
-            evaluators: Evaluators::new(options.cores, options.cache),
+            evaluators: Evaluators::start(options.cores, &shared)?,
             reclaim: Queue::default(),
             scrub: Queue::for_wakeups(),
         };
@@ -197,7 +197,6 @@ impl Store {
         for _ in 0..READERS {
             threads.start(ReaderThread(Arc::clone(&shared)), &store.readers)?;
         }
-        store.evaluators.start(&shared)?;
 
         threads.start(DisposalThread, &shared.disposal.queue)?;
         for compactor in &tables.compactors {

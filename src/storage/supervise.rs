@@ -13,6 +13,7 @@ use sterna_core::Duration;
 
 use super::Error;
 use super::damage::{DataState, mark};
+use super::mutex::lock;
 
 /// The name of the engine's own threads.
 pub(super) const ENGINE_THREAD: &str = "fjall:worker";
@@ -34,9 +35,7 @@ pub(super) fn watch_thread(data: &Path, state: DataState) {
 /// From now on, a panic of one of the engine's own threads marks this data directory as suspect.
 pub(super) fn watch_engine(data: &Path) {
     install_hook();
-    if let Ok(mut open) = OPEN.lock() {
-        open.insert(data.to_owned());
-    }
+    lock(&OPEN).insert(data.to_owned());
 }
 
 fn install_hook() {
@@ -74,31 +73,28 @@ pub(super) fn run<T: Send + 'static>(
     timeout: Duration,
     operation: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (sender, receiver) = mpsc::sync_channel(1);
+    let (ended, end) = mpsc::sync_channel(1);
     let watched = data.to_owned();
     let thread = thread::Builder::new()
         .name("sterna-open".to_owned())
         .spawn(move || {
             watch_thread(&watched, DataState::Damaged);
-            if sender.send(operation()).is_err() {
+            let result = operation();
+            if ended.send(()).is_err() {
                 tracing::warn!(action, "the operation ended after its timeout");
             }
+            result
         })
         .map_err(Error::Thread)?;
-    match receiver.recv_timeout(timeout) {
-        Ok(result) => result,
-        Err(mpsc::RecvTimeoutError::Timeout) => Err(Error::Timeout {
-            action,
-            seconds: timeout.as_secs(),
-        }),
-        Err(mpsc::RecvTimeoutError::Disconnected) => {
-            let reason = match thread.join() {
-                Ok(()) => String::new(),
-                Err(panic) => panic_message(&*panic),
-            };
-            Err(Error::Panicked { action, reason })
-        }
+
+    if end.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let seconds = timeout.as_secs();
+        return Err(Error::Timeout { action, seconds });
     }
+    thread.join().unwrap_or_else(|panic| {
+        let reason = panic_message(&*panic);
+        Err(Error::Panicked { action, reason })
+    })
 }
 
 fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
