@@ -56,10 +56,8 @@ impl Worker for CheckpointThread {
 
     fn on_request(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
         let shared = Arc::clone(&self.shared);
-        shared
-            .watchdog
-            .checkpoint
-            .during(|| self.write(checkpoint))?;
+        let write = || self.write(checkpoint);
+        shared.watchdog.checkpoint.during(write)?;
         // The writer does not wait for its final checkpoint.
         _ = self.done.send(());
         Ok(())
@@ -80,10 +78,7 @@ impl Worker for CheckpointThread {
 /// The compactors stop only now, because the last checkpoint may have waited for them.
 impl Drop for CheckpointThread {
     fn drop(&mut self) {
-        self.shared
-            .compactors
-            .iter()
-            .for_each(|compactor| compactor.stop());
+        self.shared.compactors.iter().for_each(|it| it.stop());
     }
 }
 

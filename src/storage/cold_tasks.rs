@@ -87,12 +87,9 @@ impl ColdTasks {
     /// Reads their rows. The outcome of the round must be sent before, or the leader would hear of rows that nothing waits for yet.
     pub(super) fn prefetch(self, shared: &Arc<StoreState>) {
         let partition = self.partition;
-        for ColdTask {
-            number, records, ..
-        } in self.tasks
-        {
-            shared.prefetch(&records, move |shared| {
-                shared.send(Input::Prefetched(number, partition));
+        for task in self.tasks {
+            shared.prefetch(&task.records, move |shared| {
+                shared.send(Input::Prefetched(task.number, partition));
                 Ok(())
             });
         }

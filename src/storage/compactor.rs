@@ -140,9 +140,8 @@ impl Compactor {
 
         // The engine does nothing at all if it finds no compaction in the level that is most overdue.
         if shape.top_runs >= usize::from(targets.top_tables) {
-            let has_compacted = self.compact(Compaction::Top {
-                table_bytes: targets.table_bytes,
-            })?;
+            let table_bytes = targets.table_bytes;
+            let has_compacted = self.compact(Compaction::Top { table_bytes })?;
             return Ok(has_compacted || !self.pace.is_stopped() && self.tree.is_compacting());
         }
         Ok(false)
@@ -188,9 +187,8 @@ impl Compactor {
         };
 
         let bytes = shape.bytes_gone_in(&self.tree.shape());
-        lock(&self.progress)
-            .speed
-            .on_compaction(bytes, began.elapsed(), self.table_bytes(&shape));
+        let speed = &mut lock(&self.progress).speed;
+        speed.on_compaction(bytes, began.elapsed(), self.table_bytes(&shape));
         Ok(has_compacted)
     }
 

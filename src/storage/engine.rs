@@ -112,11 +112,7 @@ impl Engine {
         changes: impl IntoIterator<Item = (ColumnFamily, Change)>,
         tail: Tail,
     ) -> Result<(), Error> {
-        let Tables {
-            database,
-            compactors,
-            ..
-        } = &self.tables;
+        let (database, compactors) = (&self.tables.database, &self.tables.compactors);
         let mut newest = lock(&self.newest);
         newest.gaps.begin_version();
         newest.rows.begin_version();
@@ -166,12 +162,8 @@ impl Engine {
     }
 
     pub(super) fn is_flush_due(&self) -> bool {
-        let sizes = self
-            .tables
-            .compactors
-            .iter()
-            .map(|it| it.tree.memtable_bytes());
-        sizes.sum::<u64>() >= self.memtable_bytes
+        let trees = self.tables.compactors.iter().map(|it| &it.tree);
+        trees.map(Tree::memtable_bytes).sum::<u64>() >= self.memtable_bytes
     }
 
     /// Writes all memtables to tables, so that no column family needs the journal any more. Must not be called during a commit.
@@ -188,16 +180,11 @@ impl Engine {
             return Ok(());
         };
 
-        for compactor in others {
-            compactor
-                .tree
-                .flush(compactor.pace.pacer())
-                .map_err(engine_error(COMMIT))?;
+        let failed = engine_error(COMMIT);
+        for other in others {
+            other.tree.flush(other.pace.pacer()).map_err(&failed)?;
         }
-        smallest
-            .tree
-            .flush_with_journal()
-            .map_err(engine_error(COMMIT))?;
+        smallest.tree.flush_with_journal().map_err(failed)?;
         self.refresh()?;
 
         for compactor in compactors {
@@ -293,11 +280,8 @@ fn check_version(path: &Path) -> Result<(), Error> {
 /// Opens the database, and gives it the settings of a new one.
 fn open_and_update(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
     let tables = open(path, cache)?;
-    if tables
-        .compactors
-        .iter()
-        .all(|it| lsm::has_partitioned_indexes(&it.tree.keyspace))
-    {
+    let mut keyspaces = tables.compactors.iter().map(|it| &it.tree.keyspace);
+    if keyspaces.all(lsm::has_partitioned_indexes) {
         return Ok(tables);
     }
 
@@ -350,12 +334,8 @@ fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
             keyspace: open_family(&database, space)?,
             disposal: disposal.clone(),
         };
-        Ok(Arc::new(Compactor::new(
-            space,
-            tree,
-            of_family(&paces, space).clone(),
-            cache,
-        )))
+        let pace = of_family(&paces, space).clone();
+        Ok(Arc::new(Compactor::new(space, tree, pace, cache)))
     };
     let compactors = [
         compactor(ColumnFamily::Records)?,

@@ -214,11 +214,9 @@ impl EvaluatorThread {
             evaluator.evaluate(partition, number, round, &*snapshot)?
         };
         let expired = evaluator.expired_keys() + self.tables.expired_items() - before;
-        self.shared
-            .counters
-            .expired_keys
-            .fetch_add(expired, Relaxed);
-        self.shared.counters.rounds.fetch_add(1, Relaxed);
+        let counters = &self.shared.counters;
+        counters.expired_keys.fetch_add(expired, Relaxed);
+        counters.rounds.fetch_add(1, Relaxed);
 
         cold.defer(&mut outcome);
         self.shared

@@ -118,11 +118,8 @@ impl LogThread {
             self.latency.on_sync(0, self.finish_sync(started, 0));
         }
 
-        let latency = micros(self.latency.get());
-        self.shared
-            .counters
-            .sync_latency_micros
-            .store(latency, Relaxed);
+        let latency = &self.shared.counters.sync_latency_micros;
+        latency.store(micros(self.latency.get()), Relaxed);
         Ok(())
     }
 

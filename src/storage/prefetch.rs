@@ -38,14 +38,11 @@ impl StoreState {
     /// Whether reading a record will probably wait for the disk.
     pub(super) fn needs_disk(&self, record: &Prefetch) -> bool {
         let name = record.first_row();
-        let snapshot = self.snapshots.load();
+        let (snapshot, space) = (self.snapshots.load(), ColumnFamily::Records);
 
         !self.prefetcher.has_fetched(record)
-            && snapshot.buffered(ColumnFamily::Records, &name).is_none()
-            && snapshot
-                .database
-                .get_in_memory(ColumnFamily::Records, &name)
-                .is_none()
+            && snapshot.buffered(space, &name).is_none()
+            && snapshot.database.get_in_memory(space, &name).is_none()
     }
 
     /// Reads records side by side, at least one. Then calls `done`, unless the store has stopped.

@@ -88,9 +88,8 @@ impl StoreState {
     }
 
     fn answer(&self, queries: Vec<(u64, PartitionId, Query)>) -> Result<(), Error> {
-        self.counters
-            .queries
-            .fetch_add(queries.len() as u64, Relaxed);
+        let count = queries.len() as u64;
+        self.counters.queries.fetch_add(count, Relaxed);
         let snapshot = self.snapshots.load();
         let (mut answers, mut failure) = (Vec::with_capacity(queries.len()), None);
         for (number, partition, query) in queries {

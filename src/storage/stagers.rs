@@ -144,12 +144,9 @@ fn divide(ops: Vec<StoreOp>, parts_max: usize, bytes_min: usize) -> Vec<Vec<Stor
 
 /// The bytes of an operation's commands.
 fn size(op: &StoreOp) -> usize {
-    let bytes = |entry: &Entry| {
-        if let Payload::Command(command) = &entry.payload {
-            command.len()
-        } else {
-            0
-        }
+    let bytes = |entry: &Entry| match &entry.payload {
+        Payload::Command(command) => command.len(),
+        Payload::Noop | Payload::Membership(_) => 0,
     };
     match op {
         StoreOp::Apply(_, _, entries) => entries.iter().map(bytes).sum(),

@@ -331,13 +331,8 @@ impl Store {
         now: Wall,
     ) -> Result<Size, StoreError> {
         let snapshot = self.shared.snapshots.load();
-        estimate_size(
-            partition,
-            self.shared.partitions,
-            keys_max,
-            now,
-            &Records::open(partition, &*snapshot)?,
-        )
+        let records = Records::open(partition, &*snapshot)?;
+        estimate_size(partition, self.shared.partitions, keys_max, now, &records)
     }
 
     /// Estimates the disk space that a copy of a partition would take, from the sampled size of its records.
@@ -348,20 +343,19 @@ impl Store {
         let snapshot = self.shared.snapshots.load();
         let in_memory = snapshot.database.unflushed_bytes() + snapshot.buffered_bytes();
 
-        let sizes = spans(partition, self.shared.partitions)
-            .into_iter()
-            .map(|(space, span)| {
-                let tables = snapshot.database.table_bytes(space, &span);
-                match space {
-                    ColumnFamily::Records => {
-                        sampled_bytes.min(tables.end + in_memory).max(tables.start)
-                    }
-                    ColumnFamily::Meta => tables.start,
-                    // A copy has no change logs.
-                    ColumnFamily::Logs => 0,
+        let size = |(space, span)| {
+            let tables = snapshot.database.table_bytes(space, &span);
+            match space {
+                ColumnFamily::Records => {
+                    sampled_bytes.min(tables.end + in_memory).max(tables.start)
                 }
-            });
-        sizes.sum()
+                ColumnFamily::Meta => tables.start,
+                // A copy has no change logs.
+                ColumnFamily::Logs => 0,
+            }
+        };
+        let spans = spans(partition, self.shared.partitions);
+        spans.into_iter().map(size).sum()
     }
 
     /// Starts a scrub now unless one is running.

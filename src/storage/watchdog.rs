@@ -72,12 +72,11 @@ impl Watchdog {
         let calls = longest_silence(now);
         let read = Some(calls.foreground).filter(|it| *it >= READ_TIME_MAX);
         let write = self.writer.until(now).max(self.log.until(now));
+        let checkpoint = self.checkpoint_busy_for(now, compaction_calls);
 
         DiskSilence {
             foreground: write.max(read.unwrap_or_default()),
-            background: calls
-                .background
-                .max(self.checkpoint_busy_for(now, compaction_calls)),
+            background: calls.background.max(checkpoint),
         }
     }
 

@@ -84,9 +84,8 @@ impl Worker for WriterThread {
     /// The time until a checkpoint or the conversion may be due.
     fn timeout(&self) -> Option<Duration> {
         let now = Instant::now();
-        let checkpoint = self
-            .checkpoint_at
-            .map(|due| due.max(now + CHECKPOINT_RETRY));
+        let retry_at = now + CHECKPOINT_RETRY;
+        let checkpoint = self.checkpoint_at.map(|due| due.max(retry_at));
         let conversion = self.applier.is_converting().then_some(self.convert_at);
         let due = checkpoint.into_iter().chain(conversion).min()?;
         Some(due.saturating_duration_since(now))
@@ -140,9 +139,8 @@ impl WriterThread {
         let began = Instant::now();
         let time = self.shared.compaction_backlog().time_for(bytes);
         let for_compactions = self.shared.throttle.on_batch(time, began);
-        let for_checkpoint = self
-            .buffer_throttle
-            .on_batch(self.buffer_time_for(bytes), began);
+        let time = self.buffer_time_for(bytes);
+        let for_checkpoint = self.buffer_throttle.on_batch(time, began);
 
         let delay = for_compactions.max(for_checkpoint);
         while began.elapsed() < delay {
@@ -235,10 +233,8 @@ impl WriterThread {
     fn erase(&mut self, erasure: Erasure, rows: Vec<(ColumnFamily, Vec<u8>)>) -> Vec<StoreOp> {
         let mut batch = Batch::new();
         for (space, name) in rows {
-            batch
-                .entry(space)
-                .or_default()
-                .insert(OrderedName::new(name), None);
+            let changes = batch.entry(space).or_default();
+            changes.insert(OrderedName::new(name), None);
         }
         self.commit(vec![batch]);
 
