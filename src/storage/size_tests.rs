@@ -21,16 +21,14 @@ use sterna_core::{
 use tempfile::TempDir;
 use tokio::sync::mpsc::Receiver;
 
-use super::compactor::Compactor;
-use super::engine::{Engine, Tables};
-use super::full_compaction::FullCompaction;
-use super::lsm::Compaction;
-use super::reclaim::unlisted_table_bytes;
-use super::shape::LAST_LEVEL;
-use super::tail::Tail;
 use super::tests::{append_entry, options, seeded_rng, start, wait_until};
 use super::thread_tests::{ORIGIN, increment_round};
-use super::{CacheSize, Store, StoreOptions, WhenDamaged, file, lsm};
+use crate::CacheSize;
+use crate::database::{Engine, Tables};
+use crate::disk::{Tail, file};
+use crate::lsm::{self, Compaction, Compactor, FullCompaction, LAST_LEVEL};
+use crate::open::{StoreOptions, WhenDamaged};
+use crate::workers::{Store, unlisted_table_bytes};
 
 const SCALE: u64 = 2_048;
 const TABLE_BYTES: u64 = (64 << 20) / SCALE;

@@ -21,13 +21,13 @@ use tempfile::TempDir;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::Instant;
 
-use super::engine::{Engine, Tables, tables_directory};
-use super::open::StoreFiles;
-use super::staged::{CHANGES_PER_STEP, StagedStore};
-use super::tail::Tail;
-use super::wal::{FILE_BYTES_FULL, Wal};
-use super::watchdog::{Watchdog, compaction_calls};
-use super::{CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, journal};
+use crate::CacheSize;
+use crate::database::{CHANGES_PER_STEP, Engine, StagedStore, Tables, journal, tables_directory};
+use crate::disk::{DataDir, Error, Tail};
+use crate::open::{StoreFiles, StoreOptions, WhenDamaged};
+use crate::raft_log::{FILE_BYTES_FULL, Wal};
+use crate::threads::{Cores, Watchdog, compaction_calls};
+use crate::workers::Store;
 
 proptest! {
     #[test]

@@ -18,9 +18,10 @@ use sterna_core::{
 };
 use tokio::sync::mpsc::Receiver;
 
-use super::identity::IDENTITY;
 use super::tests::{options, seeded_rng, start, wait_until};
-use super::{Cores, Store, StoreOptions, WhenDamaged};
+use crate::open::{IDENTITY, StoreOptions, WhenDamaged};
+use crate::threads::Cores;
+use crate::workers::Store;
 
 pub(super) const ORIGIN: Origin = Origin {
     region: RegionId(1),

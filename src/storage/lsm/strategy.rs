@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
-use crate::backlog::Targets;
-use crate::shape::{LAST_LEVEL, Shape};
+use super::backlog::Targets;
+use super::shape::{LAST_LEVEL, Shape};
 
 /// With this ratio, a level stays within its target. With its inverse, it never does.
 const UNREACHABLE: f32 = 1e15;

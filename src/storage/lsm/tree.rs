@@ -7,10 +7,10 @@ use fjall::{AbstractTree as _, AnyTree, Keyspace, Result};
 use lsm_tree::compaction::MoveDown;
 use lsm_tree::{InternalValue, SeqNo, Table};
 
+use super::pacing::Pacer;
+use super::shape::{LAST_LEVEL, Shape, TableShape, share};
 use super::strategy::Compaction;
-use crate::disposal::Disposal;
-use crate::pacing::Pacer;
-use crate::shape::{LAST_LEVEL, Shape, TableShape, share};
+use crate::threads::Disposal;
 
 /// What a memtable counts for a row beside its name and its value.
 pub(crate) const MEMTABLE_ROW_BYTES: usize = size_of::<InternalValue>();

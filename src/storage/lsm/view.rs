@@ -7,11 +7,10 @@ use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{InternalValue, Memtable, SeqNo, Table};
 use sterna_core::Span;
 
-use crate::disk_calls::{DiskCall, WatchedReads, watched};
-use crate::disposal::Disposal;
-use crate::shape::TableShape;
-
+use super::shape::TableShape;
 use super::tree::{NO_READERS, Tree, dispose_of_compacted, shape_of};
+use crate::disk::{DiskCall, WatchedReads, watched};
+use crate::threads::Disposal;
 
 type Rows = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 /// A closure, because lsm-tree does not export the type of what it captures.

@@ -1,0 +1,25 @@
+//! The running store. [`Store`] is its only interface: it starts the workers, and passes the requests of the event loop to their queues.
+//!
+//! Each kind of background work has a file here, with a type that implements [`Worker`](crate::threads::Worker). The workers share a
+//! [`StoreState`](state::StoreState), and report to the node through its events. ARCHITECTURE.md says how to add one.
+
+mod checkpoint;
+mod cold_tasks;
+mod eraser;
+mod evaluate;
+mod log_thread;
+mod prefetch;
+mod prefetch_pool;
+mod reader;
+mod reclaim;
+mod scrub;
+mod stagers;
+mod state;
+mod store;
+mod writer;
+
+pub use state::ScrubStats;
+pub use store::{Store, StoreStats};
+
+#[cfg(test)]
+pub(crate) use reclaim::unlisted_table_bytes;

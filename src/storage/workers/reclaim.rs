@@ -1,0 +1,349 @@
+//! Reclaims the disk space of deleted and overwritten values.
+//!
+//! Compactions remove them when later writes reach the same tables. An idle node or a full disk has no such writes, and tombstones are too
+//! small to make a compaction due. So a thread regularly estimates the garbage, and starts a full compaction if that is worthwhile.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::fs;
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+
+use sterna_core::Duration;
+use tokio::time::Instant;
+
+use super::log_thread::LogRequest;
+use super::state::StoreState;
+use super::writer::WriteRequest;
+use crate::database::Tables;
+use crate::disk::{DiskCall, Error, free_bytes, watched};
+use crate::lsm::{Compactor, FullCompaction, LAST_LEVEL, Shape, garbage_bytes, table_numbers};
+use crate::threads::{COMPACTION_THREAD, Queue, Worker};
+
+/// How often the tables are checked.
+const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+/// A node that has written fewer bytes since the last check is idle.
+const IDLE_BYTES: u64 = 1 << 20;
+/// After a full compaction, the thread pauses for this multiple of its duration, up to a limit.
+const PAUSE_FACTOR: u32 = 5;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A busy node compacts a column family fully only if deletions would free at least so many tables.
+const DELETED_TABLES_MIN: u64 = 4;
+/// A compaction must leave this much free space.
+const FREE_BYTES_MIN: u64 = 32 << 20;
+/// How long a step waits for the space of the tables that the last one has compacted.
+const DELETIONS_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Held while a node does a full compaction.
+static FULL_COMPACTION_TURN: Mutex<()> = Mutex::new(());
+/// How often to poll for a turn, a flush or free space.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// Why a column family gets a full compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Occasion {
+    LowDisk,
+    Deletions,
+    Idle,
+}
+
+impl Occasion {
+    /// The least garbage that is worth a full compaction.
+    fn garbage_min(self, shape: &Shape, table_bytes: u64) -> u64 {
+        let share = match self {
+            Self::LowDisk => 64,
+            Self::Deletions | Self::Idle => 4,
+        };
+        shape.all_bytes().max(table_bytes) / share
+    }
+}
+
+/// Checks the tables regularly, and compacts them fully if that frees enough space.
+pub(super) struct ReclaimThread {
+    pub(super) tables: Tables,
+    pub(super) writer: Arc<Queue<WriteRequest>>,
+    pub(super) log: Arc<Queue<LogRequest>>,
+    /// The bytes that had been written at the last check.
+    pub(super) written_at_check: u64,
+    /// How long the last check has taken.
+    pub(super) check_time: Duration,
+    pub(super) shared: Arc<StoreState>,
+}
+
+impl Worker for ReclaimThread {
+    const NAME: &str = COMPACTION_THREAD;
+    type Request = Infallible;
+
+    fn on_request(&mut self, request: Infallible) -> Result<(), Error> {
+        match request {}
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        Some((self.check_time * PAUSE_FACTOR).clamp(CHECK_EVERY, PAUSE_MAX))
+    }
+
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        let written = self.written_bytes();
+        let is_idle = written - self.written_at_check < IDLE_BYTES;
+        self.written_at_check = written;
+        if is_idle || self.is_disk_low() {
+            self.log.send(LogRequest::Trim);
+        }
+
+        let started = Instant::now();
+        let result = self.reclaim(is_idle);
+        self.check_time = started.elapsed();
+
+        // After a stop, the directory may be gone already.
+        let is_stopped = self.shared.threads.check_stopped().is_break();
+        if is_stopped { Ok(()) } else { result }
+    }
+}
+
+impl ReclaimThread {
+    /// Does a full compaction of each column family that is worth it.
+    fn reclaim(&self, is_idle: bool) -> Result<(), Error> {
+        // These snapshots would keep old tables.
+        self.shared.pins.release(self.written_bytes());
+
+        let compactors = &self.tables.compactors;
+        let occasions = compactors.each_ref().map(|it| self.occasion(it, is_idle));
+        let has_old_journals =
+            (is_idle || self.is_disk_low()) && self.tables.database.journal_count() > 1;
+        let is_due = has_old_journals || occasions.iter().any(Option::is_some);
+        if !is_due || self.flush().is_break() {
+            return Ok(());
+        }
+
+        for (compactor, occasion) in compactors.iter().zip(occasions) {
+            if let Some(occasion) = occasion
+                && let ControlFlow::Continue(_turn) = self.take_turn()
+            {
+                self.compact_fully(compactor, occasion)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn occasion(&self, compactor: &Compactor, is_idle: bool) -> Option<Occasion> {
+        let shape = compactor.tree.shape();
+        let table_bytes = compactor.table_bytes(&shape);
+
+        let tombstones = shape.sum(0..=LAST_LEVEL - 1, |table| table.tombstones);
+        let deleted_min = Occasion::Deletions
+            .garbage_min(&shape, table_bytes)
+            .max(DELETED_TABLES_MIN * table_bytes);
+        let occasion = if self.is_disk_low() {
+            Occasion::LowDisk
+        } else if shape.bytes_of_old_rows(tombstones) >= deleted_min {
+            Occasion::Deletions
+        } else if is_idle {
+            Occasion::Idle
+        } else {
+            return None;
+        };
+
+        (garbage_bytes(compactor) >= occasion.garbage_min(&shape, table_bytes)).then_some(occasion)
+    }
+
+    fn compact_fully(&self, compactor: &Compactor, occasion: Occasion) -> Result<(), Error> {
+        let shape = compactor.tree.shape();
+        let table_bytes = compactor.table_bytes(&shape);
+
+        if occasion == Occasion::LowDisk {
+            self.shared.pins.release(u64::MAX);
+        }
+
+        let busy_at = self.written_bytes() + table_bytes;
+        let is_over = Cell::new(false);
+        let may_write = |bytes| {
+            let is_busy = occasion == Occasion::Idle && self.written_bytes() > busy_at;
+            is_over.set(is_over.get() || is_busy || !self.await_deletions(compactor, table_bytes));
+            !is_over.get() && bytes + FREE_BYTES_MIN <= self.free_bytes()
+        };
+
+        let compaction = FullCompaction {
+            compactor,
+            may_write: &may_write,
+        };
+        compaction.run(occasion.garbage_min(&shape, table_bytes) / 4)?;
+
+        // On a nearly full disk, every step may have been refused.
+        let after = compactor.tree.shape();
+        if shape.bytes_gone_in(&after) > 0 {
+            let bytes_before = shape.all_bytes();
+            let bytes = after.all_bytes();
+            tracing::info!(bytes_before, bytes, "merged tables to free disk space");
+        }
+        Ok(())
+    }
+
+    /// Waits until the compacted tables are nearly gone, and returns whether they are. Under an old snapshot, each step would cost space.
+    fn await_deletions(&self, compactor: &Compactor, table_bytes: u64) -> bool {
+        self.shared.pins.release(self.written_bytes());
+        let deadline = Instant::now() + DELETIONS_WAIT_MAX;
+
+        while unlisted_table_bytes(compactor) > table_bytes / 2 {
+            if Instant::now() > deadline || self.shared.threads.pause(POLL_PAUSE).is_break() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The nodes of a development cluster share a disk. They take turns, so that only one needs room for a step.
+    fn take_turn(&self) -> ControlFlow<(), MutexGuard<'static, ()>> {
+        loop {
+            match FULL_COMPACTION_TURN.try_lock() {
+                Ok(turn) => return ControlFlow::Continue(turn),
+                Err(TryLockError::Poisoned(turn)) => {
+                    return ControlFlow::Continue(turn.into_inner());
+                }
+                Err(TryLockError::WouldBlock) => self.shared.threads.pause(POLL_PAUSE)?,
+            }
+        }
+    }
+
+    /// Asks the writer to flush all memtables, and waits for their tables.
+    fn flush(&self) -> ControlFlow<()> {
+        let (done, flushed) = flume::unbounded();
+        self.writer.send(WriteRequest::Flush(done));
+
+        // A writer that has ended leaves the request in its queue.
+        while flushed.try_recv().is_err() {
+            self.shared.threads.pause(POLL_PAUSE)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn written_bytes(&self) -> u64 {
+        self.shared.counters.bytes.load(Relaxed)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        free_bytes(&self.shared.data_dir).unwrap_or(u64::MAX)
+    }
+
+    fn is_disk_low(&self) -> bool {
+        self.free_bytes() < self.shared.limits.disk_low_bytes
+    }
+}
+
+/// The size of the tables that are compacted but not deleted yet, and of those that are being written.
+pub(crate) fn unlisted_table_bytes(compactor: &Compactor) -> u64 {
+    let current = compactor.tree.shape().table_numbers();
+
+    let tables = compactor.tree.keyspace.path().join("tables");
+    watched(DiskCall::Background, || {
+        let others = table_numbers(&tables).filter(|number| !current.contains(number));
+        let files = others.flat_map(|number| fs::metadata(tables.join(number.to_string())));
+        files.map(|file| file.len()).sum()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::path::Path;
+
+    use bytes::Bytes;
+    use sterna_core::node::StoreOp;
+    use sterna_core::{ColumnFamily, PartitionId};
+
+    use super::*;
+    use crate::lsm::TableShape;
+    use crate::open::WhenDamaged;
+    use crate::tests::{options, partition, start, wait_until};
+    use crate::workers::store::Store;
+
+    const PARTITION: PartitionId = partition(0);
+
+    #[test]
+    fn tables_are_compacted_fully_if_that_may_free_much() {
+        let table = |mebibytes: u64, rows, tombstones| TableShape {
+            number: 0,
+            first: "a".into(),
+            last: "z".into(),
+            bytes: mebibytes << 20,
+            rows,
+            tombstones,
+        };
+        let mut levels = vec![Vec::new(); 7];
+        levels[5].push(table(0, 32, 32));
+        levels[6].push(table(128, 128, 0));
+        let shape = Shape {
+            levels,
+            top_runs: 0,
+        };
+
+        assert_eq!(shape.bytes_of_old_rows(32), 32 << 20);
+        assert_eq!(shape.estimate_compaction(5..=6), 96 << 20);
+        assert_eq!(shape.cheapest_part(5), Some(128 << 20));
+        assert_eq!(Occasion::Idle.garbage_min(&shape, 64 << 20), 32 << 20);
+        assert_eq!(Occasion::LowDisk.garbage_min(&shape, 64 << 20), 2 << 20);
+    }
+
+    fn disk_usage(path: &Path) -> io::Result<u64> {
+        use std::os::unix::fs::MetadataExt as _;
+        if !path.is_dir() {
+            return Ok(path.metadata()?.blocks() * 512);
+        }
+        fs::read_dir(path)?
+            .map(|entry| disk_usage(&entry?.path()))
+            .sum()
+    }
+
+    /// Starts a store that regards its disk as nearly full.
+    fn start_nearly_full(directory: &Path) -> (Store, Tables) {
+        let mut options = options(WhenDamaged::Refuse);
+        (options.partitions, options.own_partitions) = (1, vec![PARTITION]);
+        options.limits.disk_low_bytes = u64::MAX;
+        options.on_failure = Arc::new(|reason| panic!("{reason}"));
+        let (store, tables, _) = start(directory, options);
+        (store, tables)
+    }
+
+    /// Otherwise the data directory would stay locked.
+    #[test]
+    fn a_flush_that_the_writer_leaves_undone_ends_with_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, tables) = start_nearly_full(directory.path());
+        let thread = ReclaimThread {
+            tables,
+            writer: Arc::default(),
+            log: Arc::default(),
+            written_at_check: 0,
+            check_time: Duration::ZERO,
+            shared: Arc::clone(&store.shared),
+        };
+        store.shared.threads.stop();
+        assert!(thread.flush().is_break());
+        store.close();
+    }
+
+    /// No writes follow the deletion. As on a full disk, nobody could make any.
+    #[test]
+    fn deleted_data_leaves_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = start_nearly_full(directory.path());
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut total = 0;
+        // More than the memtables hold.
+        for number in 0u32..40 {
+            let mut value = vec![0; 1 << 20];
+            rng.fill(&mut value);
+            total += value.len() as u64;
+            let name = [PARTITION.keyspace.0, number]
+                .map(u32::to_be_bytes)
+                .concat();
+            let item = (ColumnFamily::Records as u8, name.into(), Bytes::from(value));
+            store.submit(vec![StoreOp::Install(PARTITION, vec![item])]);
+        }
+        let usage = || disk_usage(&directory.path().join("store/keyspaces")).unwrap_or(u64::MAX);
+        wait_until(|| usage() >= total / 2);
+        store.submit(vec![StoreOp::Clear(PARTITION)]);
+        wait_until(|| usage() <= total / 20);
+        store.close();
+    }
+}
