@@ -15,9 +15,20 @@ use super::command::Command;
 use super::messages::CleanFields;
 
 /// Modules as earlier releases name them, and as they are named now. Filters may use either name, and the log shows the first.
-const MOVED: [(&str, &str); 21] = [
+const MOVED: [(&str, &str); 29] = [
     ("sterna::net", "sterna_net"),
     ("sterna::storage", "sterna_storage"),
+    ("sterna::storage", "sterna_storage::database"),
+    ("sterna::storage", "sterna_storage::disk"),
+    ("sterna::storage", "sterna_storage::open"),
+    ("sterna::storage", "sterna_storage::raft_log"),
+    ("sterna::storage", "sterna_storage::threads"),
+    ("sterna::storage", "sterna_storage::workers"),
+    (
+        "sterna::storage::compaction",
+        "sterna_storage::workers::reclaim",
+    ),
+    ("sterna::storage::store", "sterna_storage::threads::worker"),
     ("sterna::api", "sterna_server::api"),
     ("sterna::console", "sterna_server::console"),
     ("sterna::http", "sterna_server::http"),
@@ -139,6 +150,26 @@ mod tests {
             "sterna::cli::bench::load"
         );
         assert_eq!(old_name("quinn::endpoint"), "quinn::endpoint");
+    }
+
+    #[test]
+    fn the_folders_of_the_storage_change_neither_the_log_nor_its_filters() {
+        for (old, new) in [
+            ("recover", "open::recover"),
+            ("wal", "raft_log::wal"),
+            ("compaction", "workers::reclaim"),
+            ("store", "threads::worker"),
+        ] {
+            let (old, new) = (
+                format!("sterna::storage::{old}"),
+                format!("sterna_storage::{new}"),
+            );
+            assert_eq!(old_name(&new), old);
+
+            let filter = with_moved_modules(format!("{old}=debug,warn").parse().unwrap());
+            assert!(filter.would_enable(&new, &Level::DEBUG));
+            assert!(!filter.would_enable("sterna_storage::disk::file", &Level::DEBUG));
+        }
     }
 
     #[test]
