@@ -73,6 +73,11 @@ pub(crate) fn wrong_imports_within(package: &str) -> Vec<String> {
             continue;
         }
 
+        // These files test the storage as a whole.
+        if path.starts_with("src/storage/") && path.ends_with("tests.rs") {
+            continue;
+        }
+
         // `Source` counts modules from `src`.
         source.path = path.replacen(package, "src", 1);
         let module = match source.module() {
@@ -87,7 +92,7 @@ pub(crate) fn wrong_imports_within(package: &str) -> Vec<String> {
         }
         for (line, name) in source.imports(&is_of_root) {
             let target = homes.get(&name).unwrap_or(&name);
-            if target != "tests" && !layers.may_import(module, target) {
+            if !target.ends_with("tests") && !layers.may_import(module, target) {
                 wrong.push(format!("{path}:{line}: `{module}` may not import `{name}` of `{target}` (layers in ARCHITECTURE.md)"));
             }
         }

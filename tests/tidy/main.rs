@@ -97,6 +97,26 @@ fn the_folders_of_the_node_keep_their_layers() {
     check(&layers::wrong_imports_in_node());
 }
 
+#[test]
+fn the_storage_keeps_its_own_layers() {
+    check(&layers::wrong_imports_within("src/storage"));
+}
+
+#[test]
+fn the_files_of_the_storage_do_not_import_each_other_in_a_circle() {
+    assert_eq!(circles::find("src/storage"), BTreeSet::new());
+}
+
+/// Any other thread would not mark the store when it panics, and closing would not wait for it.
+#[test]
+fn the_storage_starts_its_threads_in_one_place() {
+    let sources = sources("src/storage");
+    let is_allowed = |path: &str| path.starts_with("src/storage/threads/");
+    let wrong =
+        ["thread::Builder", "thread::spawn"].map(|word| lines_with(&sources, word, is_allowed));
+    check(&wrong.concat());
+}
+
 /// Otherwise each edit of a command would rebuild the server.
 #[test]
 fn only_the_tests_of_the_server_use_commands() {
