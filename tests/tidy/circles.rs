@@ -16,6 +16,11 @@ pub(crate) fn find(folder: &str) -> BTreeSet<String> {
             let imported: BTreeSet<String> = uses(file)
                 .into_iter()
                 .map(|path| resolve(name, path))
+                // The path of a function looks like that of a module.
+                .map(|path| match path.rsplit_once('/') {
+                    Some((module, _)) if !files.contains_key(&path) => module.to_owned(),
+                    _ => path,
+                })
                 .collect();
             // A file may extend a type of the modules that contain it.
             let is_used =
