@@ -26,16 +26,32 @@ use sterna_consensus::HardState;
 use crate::replicate::{RegionMessage, Replicator};
 use crate::{Disk, NodeId, PartitionId, RegionId, StoreError, Time};
 
-pub use cluster::*;
+pub use cluster::{
+    COLOCATION_ENTRIES_MIN, ClockDifferences, ColocationChange, DiskDelay, DiskId, DiskReading,
+    Growth, Inventory, Keyspace, Layout, METADATA, RequestLimits, SettledReport, UTILISATION_EVERY,
+    WitnessRecord, node_of, replica_id,
+};
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
     WINDOW_BYTES_MIN,
 };
 pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
-pub use protocol::*;
+pub use protocol::{
+    Answer, Attempt, Changed, ClientStatus, ClockReading, ConsensusMessages, DiskSpace, Fence,
+    Fenced, Forward, Hello, Input, Inquiry, InquiryBody, Invalidation, LogPosition, Message,
+    MessageNumber, NodeReport, Output, Parcel, ProcessId, Publication, ReadClaim, Report,
+    RequestId, SnapshotChunk, Topic, TopicKind, TrackingMessage, VersionReport,
+};
 pub use pubsub::{Audience, Gateway, GatewayAction, PeerChange, Probe, Subscriptions};
-pub use status::*;
-pub use store::*;
+pub use status::{
+    CatchUpStage, CatchUpView, Contention, ContentionView, FlowView, Handicap, HandicapReport,
+    Harm, MissingState, RecentClaims, RegionView, RestartCause, Stage, StageHistogram, Stages,
+    View, WriteTimes,
+};
+pub use store::{
+    Applied, Applier, ChunkRead, EndedTerm, Query, QueryAnswer, SnapshotCursor, SnapshotItem,
+    SnapshotRest, StoreOp, StoredPartition, SyncId, answer, encode, snapshot_chunk,
+};
 pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 
 use cluster::{GroupTuning, LeaderHints};
