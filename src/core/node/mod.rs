@@ -567,7 +567,7 @@ impl Node {
         self.doubt_silent_nodes(clocks);
         self.count_isolation(clocks.time);
         self.tick_admission(clocks);
-        self.retry(clocks);
+        self.expire_and_reroute(clocks);
     }
 
     fn on_message(&mut self, clocks: ClockReading, from: NodeId, message: Message) {

@@ -1,15 +1,16 @@
 //! The times that depend on each other: how often nodes greet each other, when one is given up, when a leader is elected, and how long a
 //! request waits meanwhile. The assertions at the end fail the build if a change breaks their order.
 //!
-//! This is a failover, counted from the moment at which a leader freezes:
+//! This happens when a leader freezes:
 //!
-//! | after | what happens |
-//! |---|---|
-//! | [`NODE_TIMEOUT`] | the other nodes stop sending it requests, and doubt those that it has |
-//! | [`ELECTION_TIMEOUT`] | a follower campaigns |
-//! | [`RELAY_AFTER`] | a node that still knows no leader sends its requests through one that does |
-//! | [`COMMAND_TIMEOUT`] | Redis commands that have found no leader fail |
+//! | after | counted from | what happens |
+//! |---|---|---|
+//! | [`NODE_TIMEOUT`] | its last message | the other nodes stop sending it requests, and doubt those that it has |
+//! | [`ELECTION_TIMEOUT`] | its last heartbeat | a follower forgets it, and campaigns |
+//! | [`RELAY_AFTER`] | that moment | a node that still knows no leader sends its requests through one that does |
+//! | [`COMMAND_TIMEOUT`] | the arrival of a Redis command | the command fails if it has found no leader |
 //!
+//! The election timeout is set in `sterna_consensus`. When a connection counts as ended is decided in `src/net`.
 //! A time that concerns only one mechanism stands in the file of that mechanism.
 
 use sterna_consensus::ELECTION_TICKS;
@@ -105,6 +106,12 @@ const _: () = {
     assert_shorter(ELECTION_TIMEOUT, SUCCESSOR_WITHIN);
     assert_shorter(far_election, STABLE_AFTER);
     assert_shorter(far_election.saturating_mul(2), QUORUM_LOST_AFTER);
+
+    // A client that waits 0.6 s is still there at the tick that gives a frozen node up.
+    assert_shorter(
+        NODE_TIMEOUT,
+        Duration::from_millis(600).saturating_sub(TICK),
+    );
 
     // A command outlasts a failover with a split vote. If it was sent just when the leader froze, it still ends in time for Jedis.
     assert_shorter(ELECTION_TIMEOUT.saturating_mul(2), FAILOVER_TIME_MIN);

@@ -60,8 +60,8 @@ impl OwnFences {
         *fence
     }
 
-    /// Fences off an attempt that may still be in flight, but that nobody waits for.
-    pub(crate) fn give_up(&mut self, partition: PartitionId) {
+    /// Fences off an attempt that may still be in flight, because it is given up or traced.
+    pub(crate) fn fence_off(&mut self, partition: PartitionId) {
         self.of(partition).generation += 1;
     }
 
@@ -181,7 +181,7 @@ mod tests {
         let first = node.stamp(PARTITION, Some(3));
         assert_eq!(leader.admit(first, None), Ok(()));
         assert!(SeenFences::new(4).admit(first, None).is_err());
-        node.give_up(PARTITION);
+        node.fence_off(PARTITION);
         assert_eq!(leader.admit(node.stamp(PARTITION, None), None), Ok(()));
         assert!(!leader.allows(Some(first)) && leader.admit(first, None).is_err());
     }
@@ -196,7 +196,7 @@ mod tests {
             .unwrap_err();
         new.on_refused(PARTITION, fenced);
         assert_eq!(leader.admit(new.stamp(PARTITION, None), None), Ok(()));
-        old.give_up(PARTITION);
+        old.fence_off(PARTITION);
         assert!(leader.admit(old.stamp(PARTITION, None), None).is_err());
     }
 }

@@ -392,9 +392,15 @@ impl Replica {
         }
     }
 
-    /// Answers an `eventual` read from this replica's applied state.
-    pub(super) fn read_local(&mut self, at: Wall, pending: Pending, step: &mut StepContext<'_>) {
-        self.queries.read(at, pending, step);
+    /// Answers an `eventual` read from this replica's applied state, unless it must [wait for the writer](ApplyDelay::parks_read).
+    pub(super) fn read_local(&mut self, pending: Pending, step: &mut StepContext<'_>) {
+        let applied = self.applied.state.last_applied.index;
+        if self.apply_delay.parks_read(step.context.ticks, applied) {
+            return step.services.requests.park(pending);
+        }
+
+        let now = Wall(step.timestamp().micros);
+        self.queries.read(now, pending, step);
     }
 
     pub(super) fn on_query_answer(
@@ -484,12 +490,6 @@ impl Replica {
     pub(super) fn is_in_fresh_reveal(&self, now: Time) -> bool {
         self.revealing_since
             .is_some_and(|at| now.since(at) < FRESH_REVEAL_MAX)
-    }
-
-    /// See [`ApplyDelay::parks_read`].
-    pub(super) fn parks_read(&mut self, context: &Context) -> bool {
-        let applied = self.applied.state.last_applied.index;
-        self.apply_delay.parks_read(context.ticks, applied)
     }
 
     /// Serves reads, writes new entries to the Raft log, passes committed ones to the applier, and returns the Raft messages to send.

@@ -13,5 +13,5 @@ pub(super) use admission::Admission;
 #[cfg(test)]
 pub(super) use hang_ups::HANG_UPS_MIN;
 pub(super) use pending::{Outlook, Pending, ReplyTo, SEND_AGAIN, Ticket};
-pub(super) use stage::{Doubt, Effect, Forwarded, Reason, RequestStage};
+pub(super) use stage::{Doubt, Effect, Forwarded, Hop, Reason, RequestStage};
 pub(super) use table::Requests;

@@ -13,7 +13,8 @@ use crate::request::{Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::Write;
 use crate::{Duration, NodeId, PartitionId, RegionId, Time, Timestamp, Wall};
 
-/// The answer to a command batch that was woken, has waited long enough, or has done part of its work.
+/// The answer to a command batch that was woken, has waited long enough, or has done part of its work. It is also the verdict of a
+/// trace that has ruled a write out.
 pub(crate) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);
 
 /// The number of a request in the [table](super::table) of its node. A request gets a new one each time that it is routed.
@@ -165,7 +166,7 @@ impl Pending {
 
     /// When the request is given up.
     ///
-    /// Most clients choose their timeout, and its end is the deadline with any outlook. Redis clients cannot choose. Their short timeout
+    /// Clients of HTTP choose their timeout, and its end is the deadline with any outlook. Redis clients cannot choose. Their short timeout
     /// shall end only the search for a leader, because a command may need many seconds, or wait behind one that does. So:
     ///
     /// - While a leader serves the command, it has a long grace period.

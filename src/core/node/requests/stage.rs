@@ -53,10 +53,18 @@ pub(crate) struct Forwarded {
     /// The only process of that node that may accept the request, if one is named.
     pub(crate) process: Option<ProcessId>,
     pub(crate) at: Time,
-    /// Whether that node may pass it on.
-    pub(crate) is_relayed: bool,
+    pub(crate) hop: Hop,
     pub(crate) effect: Effect,
     pub(crate) doubt: Option<Doubt>,
+}
+
+/// What the node to which a request is forwarded does with it, if it cannot serve it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Hop {
+    /// It sends it back.
+    Direct,
+    /// It passes it on to the leader.
+    Relay,
 }
 
 /// What this node knows about the effect of a request.

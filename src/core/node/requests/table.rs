@@ -18,7 +18,7 @@ use crate::node::timing::ANSWER_GRACE;
 use crate::{Feature, NodeId, PartitionId, Time};
 
 use super::pending::{Outlook, Pending, ReplyTo, Ticket};
-use super::stage::{Effect, Forwarded, Reason, RequestStage};
+use super::stage::{Effect, Forwarded, Hop, Reason, RequestStage};
 
 #[derive(Debug)]
 pub(crate) struct Requests {
@@ -94,7 +94,7 @@ impl Requests {
         if let (ReplyTo::Client(_), RequestStage::Forwarded(forwarded)) = (pending.reply_to, &stage)
             && forwarded.effect == Effect::Possible
         {
-            self.fences.give_up(layout.partition_of(&pending.request));
+            self.fences.fence_off(layout.partition_of(&pending.request));
         }
 
         let outcome = stage.outcome(pending.unserved(layout.region));
@@ -204,16 +204,17 @@ impl Requests {
         std::mem::take(&mut self.returned)
     }
 
-    /// Forwards a request to a node, which may forward it once more if `may_forward`. The ticket is its number in the messages.
+    /// Forwards a request to a node. The ticket is its number in the messages.
     pub(crate) fn forward(
         &mut self,
         now: Time,
         to: NodeId,
-        may_forward: bool,
+        hop: Hop,
         pending: Pending,
         context: &Context,
     ) -> Output {
         let (id, request) = (self.last_ticket.0 + 1, pending.request.clone());
+        let may_forward = hop == Hop::Relay;
         let timeout_micros = micros(pending.timeout_at.since(now));
         // The node of the client may know of a new cluster version before this one does.
         let has_fences =
@@ -257,7 +258,7 @@ impl Requests {
             to,
             process,
             at: now,
-            is_relayed: may_forward,
+            hop,
             effect,
             doubt: None,
         };

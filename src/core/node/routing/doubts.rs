@@ -1,7 +1,8 @@
 //! Forwarded requests whose answer is in doubt, because a node is silent or gone. A read is simply repeated.
 //!
-//! A write keeps waiting, since a paused leader still answers. Meanwhile its node *traces* it: it asks whoever leads now whether the
-//! attempt has run, and repeats it if it has not. `protocol/fence.rs` says how a leader can tell. Since cluster version 10.
+//! A write keeps waiting, since a paused leader still answers. Meanwhile its node *traces* it: it fences the attempt off, and asks
+//! whoever leads now to rule it out. If that leader can, the write is repeated. It cannot confirm a write: only the first leader has
+//! the reply. `protocol/fence.rs` says how a leader can tell. Since cluster version 10.
 
 use crate::node::Node;
 use crate::node::protocol::{Attempt, ClockReading};
@@ -70,7 +71,7 @@ impl Node {
             write.region,
         );
 
-        requests.fences.give_up(partition);
+        requests.fences.fence_off(partition);
         requests.route_soon(question);
     }
 

@@ -11,7 +11,7 @@ use crate::node::protocol::{
 };
 use crate::node::replica::Replica;
 use crate::node::requests::{
-    Doubt, Effect, Outlook, Pending, Reason, ReplyTo, RequestStage, Ticket,
+    Doubt, Effect, Hop, Outlook, Pending, Reason, ReplyTo, RequestStage, Ticket,
 };
 use crate::node::services::{Services, StepContext};
 use crate::node::timing::{PAUSED_AFTER, RELAY_AFTER};
@@ -27,7 +27,7 @@ impl Node {
     pub(super) fn on_client_request(&mut self, clocks: ClockReading, pending: Pending) {
         // During a pause, callers give up by themselves. What they have given up must be fenced before their next request is stamped.
         if clocks.time.since(self.retried_at) > PAUSED_AFTER {
-            self.retry(clocks);
+            self.expire_and_reroute(clocks);
         }
         self.on_request(clocks, pending);
     }
@@ -181,7 +181,7 @@ impl Node {
     /// Passes a request to this node's replica if that can serve it. Otherwise forwards it to another node.
     pub(super) fn route(&mut self, clocks: ClockReading, mut pending: Pending) {
         let partition = self.context.config.layout.partition_of(&pending.request);
-        let Layout { me, region, .. } = self.context.config.layout;
+        let region = self.context.config.layout.region;
         if pending.is_abandoned(clocks.time) {
             let outcome = pending.unserved(region);
             return pending.reply(outcome, &mut self.services.outputs);
@@ -210,31 +210,41 @@ impl Node {
             || matches!(pending.request.operation, Operation::StopWaiting(..));
         let consistency = self.context.config.layout.consistency(&pending.request);
         let is_eventual = !needs_leader && consistency == Consistency::Eventual;
-        if let Some(replica) = self.replicas.get_mut(&partition) {
-            let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
-            let request = &pending.request;
-            if is_eventual && replica.can_answer(request, &self.context) {
-                if replica.parks_read(&self.context) {
-                    return self.services.requests.park(pending);
-                }
 
-                let now = Wall(step.timestamp().micros);
-                return replica.read_local(now, pending, step);
-            }
-            // The cluster's metadata is small, and a change of the topology may bring space.
-            let needs_space = request.keyspace != METADATA
-                && (request.operation.write()).is_some_and(|write| !write.op.frees_space());
-            let is_space_low = self.context.disk_space >= DiskSpace::Low;
-            if is_space_low && needs_space && replica.leader() == Some(me) {
-                return pending.fail(Unavailable::DiskFull, &mut step.services.outputs);
-            }
-            if let Some(mut leading) = replica.leading() {
-                let Some(returned) = leading.submit(pending, step) else {
-                    return;
-                };
-                pending = returned;
-            }
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return self.pass_on(clocks, partition, is_eventual, pending);
+        };
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
+        if is_eventual && replica.can_answer(&pending.request, &self.context) {
+            return replica.read_local(pending, step);
         }
+
+        // The cluster's metadata is small, and a change of the topology may bring space.
+        let write = pending.request.operation.write();
+        let needs_space =
+            partition.keyspace != METADATA && write.is_some_and(|it| !it.op.frees_space());
+        if self.context.disk_space >= DiskSpace::Low && needs_space && replica.is_leader() {
+            return pending.fail(Unavailable::DiskFull, &mut step.services.outputs);
+        }
+
+        let unserved = match replica.leading() {
+            Some(mut leading) => leading.submit(pending, step),
+            None => Some(pending),
+        };
+        if let Some(pending) = unserved {
+            self.pass_on(clocks, partition, is_eventual, pending);
+        }
+    }
+
+    /// Forwards a request that this node cannot serve, sends it back to the node that it came from, or parks it.
+    fn pass_on(
+        &mut self,
+        clocks: ClockReading,
+        partition: PartitionId,
+        is_eventual: bool,
+        pending: Pending,
+    ) {
+        let Layout { me, region, .. } = self.context.config.layout;
         let leader = match self.own_replica(partition) {
             Some(replica) => replica.leader(),
             None => self.leaders.get(&(region, partition)).copied(),
@@ -243,14 +253,14 @@ impl Node {
         let is_reachable = |node: &NodeId| self.context.is_reachable(*node, clocks.time);
         if let ReplyTo::Node(..) = pending.reply_to {
             return match leader.filter(|leader| pending.may_forward && is_reachable(leader)) {
-                Some(leader) => self.forward(clocks, leader, false, pending),
+                Some(leader) => self.forward(clocks, leader, Hop::Direct, pending),
                 None => pending.send(Answer::NotLeader(leader), &mut self.services.outputs),
             };
         }
         let near = is_eventual.then(|| self.near_replica(clocks, partition));
         let relay = || self.find_relay(clocks, partition, leader);
         if let Some(relay) = near.flatten().or_else(relay) {
-            return self.forward(clocks, relay, true, pending);
+            return self.forward(clocks, relay, Hop::Relay, pending);
         }
         // A node without a replica asks any replica, and learns from it who leads.
         let any_replica = || {
@@ -263,7 +273,7 @@ impl Node {
             has_none.then(|| self.replica_with_leader(clocks, partition).or_else(any))?
         };
         match leader.filter(is_reachable).or_else(any_replica) {
-            Some(node) => self.forward(clocks, node, false, pending),
+            Some(node) => self.forward(clocks, node, Hop::Direct, pending),
             None => self.services.requests.park(pending),
         }
     }
@@ -319,7 +329,7 @@ impl Node {
         let leader = self.leaders.get(&(pending.region, partition)).copied();
         let leader = leader.filter(is_connected);
         match leader.or_else(|| self.services.requests.alternate(&connected)) {
-            Some(node) => self.forward(clocks, node, false, pending),
+            Some(node) => self.forward(clocks, node, Hop::Direct, pending),
             None => self.services.requests.park(pending),
         }
     }
@@ -372,13 +382,7 @@ impl Node {
         layout.members(partition).iter().copied().find(has_leader)
     }
 
-    fn forward(
-        &mut self,
-        clocks: ClockReading,
-        to: NodeId,
-        may_forward: bool,
-        mut pending: Pending,
-    ) {
+    fn forward(&mut self, clocks: ClockReading, to: NodeId, hop: Hop, mut pending: Pending) {
         if matches!(pending.reply_to, ReplyTo::Client(_))
             && Feature::Traces.is_in(self.context.config.layout.cluster_version)
             && pending.fence.is_some()
@@ -388,7 +392,7 @@ impl Node {
         }
 
         let requests = &mut self.services.requests;
-        let message = requests.forward(clocks.time, to, may_forward, pending, &self.context);
+        let message = requests.forward(clocks.time, to, hop, pending, &self.context);
         self.services.outputs.push(message);
     }
 
@@ -412,7 +416,7 @@ impl Node {
         // must be fenced off, and a trace may show that it has not run. UNKNOWN from the leader itself means that the write is in the
         // log. A fence could not stop it there, and would make the leader refuse all queued requests of this node.
         let is_trace = matches!(pending.reply_to, ReplyTo::Trace(_));
-        if forwarded.is_relayed && answer == Answer::Done(Outcome::Unknown) && !is_trace {
+        if forwarded.hop == Hop::Relay && answer == Answer::Done(Outcome::Unknown) && !is_trace {
             return self.on_doubt(clocks, ticket, Doubt::Gone);
         }
 
@@ -495,13 +499,13 @@ impl Node {
         let next = next.filter(is_reachable);
         self.stamp(partition, &mut pending);
         match next {
-            Some(next) => self.forward(clocks, next, false, pending),
+            Some(next) => self.forward(clocks, next, Hop::Direct, pending),
             None => self.services.requests.park(pending),
         }
     }
 
     /// Gives up the requests whose deadline has passed, and routes those again for which no leader was known.
-    pub(super) fn retry(&mut self, clocks: ClockReading) {
+    pub(super) fn expire_and_reroute(&mut self, clocks: ClockReading) {
         self.retried_at = clocks.time;
 
         let Services {
