@@ -57,7 +57,7 @@ impl ArchiveFiles {
                         tracing::warn!(%error, file = name(id), "cannot keep log entries: a replica that lacks them will copy its partition");
                     }
                 }
-                // There may be thousands, and a checkpoint must not wait for them.
+                // There may be thousands, and a checkpoint must not wait for them. Only the last one, at a stop, does.
                 ArchiveOp::Delete(id) => disposal.add(Deletion(self.path(id))),
             }
         }

@@ -3,8 +3,8 @@
 //!
 //! - **Stopping.** A worker ends when its [`Queue`] is closed and empty. A worker that another one needs until its end has its queue
 //!   closed by that one. Work that takes long calls [`Threads::pause`] or [`Threads::check_stopped`] between its steps.
-//! - **Failing.** A worker returns an error, which marks the store for the next start and stops the node. A panic marks the store as
-//!   suspect.
+//! - **Failing.** A worker returns an error, which ends its thread, marks the store for the next start, and stops the node. A panic
+//!   marks the store as suspect.
 //! - **Being watched.** A worker wraps each call that waits for the disk in [`watched`](crate::disk::watched). If clients wait for
 //!   all of its work, it also has a timer in the [`Watchdog`](super::watchdog::Watchdog).
 

@@ -210,7 +210,7 @@ impl ReclaimThread {
         let (done, flushed) = flume::unbounded();
         self.writer.send(WriteRequest::Flush(done));
 
-        // A writer that has ended leaves the request in its queue.
+        // A writer that has failed or is stopping never answers.
         while flushed.try_recv().is_err() {
             self.shared.threads.pause(POLL_PAUSE)?;
         }
