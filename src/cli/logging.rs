@@ -111,10 +111,15 @@ fn old_name(target: &str) -> String {
 
 /// Gives each module that has moved the level of its old name.
 fn with_moved_modules(filter: Targets) -> Targets {
-    let mut old_targets: Vec<_> = filter
-        .iter()
-        .filter(|(target, _)| target.starts_with("sterna::"))
-        .collect();
+    // The modules of the storage have moved twice: into its package, and there into folders.
+    let old_targets = filter.iter().map(|(target, level)| {
+        (
+            target.replace("sterna_storage::", "sterna::storage::"),
+            level,
+        )
+    });
+    let mut old_targets = Vec::from_iter(old_targets.filter(|it| it.0.starts_with("sterna::")));
+
     // A later level replaces an earlier one, and the most specific name must win.
     old_targets.sort_by_key(|(target, _)| target.len());
 
@@ -123,7 +128,7 @@ fn with_moved_modules(filter: Targets) -> Targets {
         for (old, new) in MOVED {
             if let Some(below) = target.strip_prefix(old) {
                 moved = moved.with_target(format!("{new}{below}"), level);
-            } else if old.starts_with(target) {
+            } else if old.starts_with(&target) {
                 moved = moved.with_target(new, level);
             }
         }
@@ -169,6 +174,10 @@ mod tests {
             let filter = with_moved_modules(format!("{old}=debug,warn").parse().unwrap());
             assert!(filter.would_enable(&new, &Level::DEBUG));
             assert!(!filter.would_enable("sterna_storage::disk::file", &Level::DEBUG));
+
+            let in_package = old.replace("sterna::storage", "sterna_storage");
+            let filter = with_moved_modules(format!("{in_package}=debug,warn").parse().unwrap());
+            assert!(filter.would_enable(&new, &Level::DEBUG));
         }
     }
 
