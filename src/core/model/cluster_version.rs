@@ -197,6 +197,8 @@ pub enum Feature {
     ClientStatuses,
     /// The logs of flushes and of deleted tables. Earlier releases would delete the former in a flush, and count it as a key.
     DeletionLogs,
+    /// [`Self::EarlyRemovals`] for the members and fields of HTTP keyspaces.
+    EarlyHttpRemovals,
 }
 
 impl Feature {
@@ -280,7 +282,7 @@ impl Feature {
             | Self::Summaries
             | Self::CausalOrder
             | Self::StreamTimes => 10,
-            Self::ClientStatuses | Self::DeletionLogs => 11,
+            Self::ClientStatuses | Self::DeletionLogs | Self::EarlyHttpRemovals => 11,
         }
     }
 

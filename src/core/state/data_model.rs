@@ -10,7 +10,7 @@ use crate::model::tables::{Definition, ItemKey};
 use crate::{Coverage, Element, Feature, KeyspaceKind, PartitionId, Read, RecordKey, Wall};
 
 use super::partition::PartitionData;
-use super::record_merge::{Merged, RecordMerge};
+use super::record_merge::{Merged, RecordMerge, for_each_writer};
 use super::redis;
 use super::redis::RedisKeys;
 use super::redis::dependencies::KeyDependencies;
@@ -112,9 +112,19 @@ pub(super) fn merge_record(
     }
 
     match data.id().kind() {
-        KeyspaceKind::Http | KeyspaceKind::Tables => {
+        KeyspaceKind::Http => {
+            // A torn relay may pass on a removal ahead of its change. Values are left out: a client's context may name a version that
+            // has not arrived, and that tears nothing.
+            let cluster_version = data.state().cluster_version;
+            if Feature::EarlyHttpRemovals.is_in(cluster_version)
+                && key.element != Element::Value
+                && let Some(theirs) = theirs
+            {
+                for_each_writer(cluster_version, theirs, |dot| data.show_early([dot]));
+            }
             merging.merge_and_store(data, key, theirs.clone(), store)
         }
+        KeyspaceKind::Tables => merging.merge_and_store(data, key, theirs.clone(), store),
         KeyspaceKind::Redis => RedisKeys::new(data).merge_element(record, is_last, merging, store),
     }
 }

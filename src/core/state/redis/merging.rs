@@ -216,7 +216,7 @@ impl RedisKeys<'_> {
         merging: &mut RecordMerge<'_>,
         store: &mut impl Store,
     ) -> Result<Merged, StoreError> {
-        // An early removal tears the state, too. Not so in HTTP keyspaces, where a client's context may name a version that has not arrived.
+        // An early removal tears the state, too.
         if let Some(theirs) = &theirs {
             let cluster_version = self.data.state().cluster_version;
             for_each_writer(cluster_version, theirs, |dot| self.data.show_early([dot]));

@@ -544,6 +544,18 @@ mod tests {
         }
     }
 
+    /// A torn relay passes on the removal of a member ahead of its change.
+    #[test]
+    fn a_region_reports_an_early_removal() {
+        for seed in [1_213, 3_909] {
+            assert_eq!(
+                run_causal_seed(seed, Output::Nothing),
+                Ok(()),
+                "seed {seed}"
+            );
+        }
+    }
+
     #[test]
     fn fixed_seeds_hold() {
         for seed in 0..200 {
