@@ -8,7 +8,7 @@ use crate::Duration;
 /// delete an expired key only when they have a status that is this much later than its deadline.
 ///
 /// Time limits cannot ensure this. A slow script and a slow writer together exceed it, and an entry may wait for a majority for hours.
-/// So a leader sends no status while a command may be older and is not applied (`Evaluations::is_overdue`).
+/// So a leader sends no status while a command may be older and is not applied (`Rounds::is_overdue`).
 pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
 
 /// Limits and intervals, from `[limits]` in the topology file.
