@@ -32,6 +32,16 @@ impl RedisClient {
         self
     }
 
+    /// Whether a reply has begun to arrive. It does not wait.
+    pub(crate) fn has_reply(&self) -> bool {
+        let stream = self.0.get_ref();
+        stream.set_nonblocking(true).unwrap();
+        let has_bytes = stream.peek(&mut [0]).is_ok();
+        stream.set_nonblocking(false).unwrap();
+
+        has_bytes || !self.0.buffer().is_empty()
+    }
+
     /// Sends commands over a new connection to a node that may be down. Returns the last reply, unless that is an error.
     pub(crate) fn try_call(address: &str, commands: &str) -> io::Result<String> {
         Self::try_connect(address)?.try_last(commands)

@@ -5,7 +5,7 @@ use crate::harness::{ProcessCluster, REDIS_KEYSPACE, topology, until, with_ports
 /// The disk needs 7.5 seconds for their values.
 const CLIENTS: usize = 150;
 /// It needs over a second for the values of so many, so the others have then waited, too.
-const SERVED: usize = 25;
+const SERVED: usize = 40;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overloaded_node_drops_only_the_commands_of_clients_that_have_given_up() {
@@ -30,7 +30,10 @@ async fn an_overloaded_node_drops_only_the_commands_of_clients_that_have_given_u
     let mut patient = cluster.redis("us-1");
     patient.send("SET awaited 1").unwrap();
 
-    for client in &mut clients[..SERVED] {
+    // A node that finds many connections waiting reads them in any order, so the first clients may be served last.
+    let served = || clients.iter().filter(|it| it.has_reply()).count();
+    until("some clients are served", async || served() >= SERVED).await;
+    for client in clients.iter_mut().filter(|it| it.has_reply()) {
         assert_eq!(client.receive(), "OK");
     }
     drop(clients);
