@@ -668,7 +668,9 @@ impl Replica {
 
             match self.leading() {
                 Some(mut leading) => leading.on_applied(position, &reply, &applied.state, step),
-                None => _ = self.rounds.on_applied(position, &applied.state, step),
+                None => self
+                    .rounds
+                    .on_applied(position, &applied.state, step, |_, _| ()),
             }
         }
         if let Some(fetch) = &mut self.snapshot_fetch {

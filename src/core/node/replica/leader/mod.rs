@@ -196,8 +196,8 @@ impl Leading<'_> {
     ) {
         self.invalidate_merged(reply, step);
         self.leader.evaluations.on_applied(reply, step);
-        let ready = self.rounds.on_applied(position, state, step);
-        self.leader.evaluations.wake(ready, step);
+        let wake = |ready, step: &mut StepContext<'_>| self.leader.evaluations.wake(ready, step);
+        self.rounds.on_applied(position, state, step, wake);
         self.on_merged(reply, step);
     }
 

@@ -172,20 +172,20 @@ impl Rounds {
         }
     }
 
-    /// Answers the rounds up to an applied log entry.
+    /// Answers the rounds up to an applied log entry, and tells `wake` what each has added.
     pub(crate) fn on_applied(
         &mut self,
         position: Position,
         state: &State,
         step: &mut StepContext<'_>,
-    ) -> Ready {
-        let mut ready = Ready::new();
+        mut wake: impl FnMut(Ready, &mut StepContext<'_>),
+    ) {
         let is_reached = |running: &OpenRound| {
             let own = running.position;
             own.is_some_and(|own| own.index <= position.index || own.term < position.term)
         };
         let Some(found) = self.running.iter().position(is_reached) else {
-            return ready;
+            return;
         };
 
         // Another leader's entry has taken its place. Then the later entries of its leader are lost, too, and nobody can confirm the
@@ -193,8 +193,7 @@ impl Rounds {
         // have had no effect, and never will.
         if self.running.get(found).and_then(|running| running.position) != Some(position) {
             let tasks = self.running.drain(..).flat_map(|running| running.tasks);
-            step.services.requests.route_again(tasks.flatten());
-            return ready;
+            return step.services.requests.route_again(tasks.flatten());
         }
 
         // Earlier rounds have read the same state, or an earlier one.
@@ -202,9 +201,8 @@ impl Rounds {
         for running in std::mem::replace(&mut self.running, rest) {
             assert!(running.number > self.applied, "rounds are applied in order");
             self.applied = running.number;
-            ready.extend(self.answer(running, state, step));
+            wake(self.answer(running, state, step), step);
         }
-        ready
     }
 
     /// Answers a round that is applied or confirmed.

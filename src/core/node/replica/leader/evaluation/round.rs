@@ -103,9 +103,9 @@ impl Leading<'_> {
             return;
         }
 
-        let mut tasks = Vec::from_iter(evaluations.queue.drain(..count));
-        tasks.retain(|it| keep_unless_fenced(*it, &self.leader.fences, step));
-        for task in &tasks {
+        let mut tasks = Vec::from_iter(evaluations.queue.drain(..count).map(Some));
+        tasks.retain(|it| it.is_some_and(|it| keep_unless_fenced(it, &self.leader.fences, step)));
+        for task in tasks.iter().flatten() {
             let stage = RequestStage::Queued(Reason::Thread);
             step.services.requests.set_stage(*task, stage);
         }
@@ -124,7 +124,7 @@ impl Leading<'_> {
             eviction: options.capacity.map(|it| it.eviction).unwrap_or_default(),
             victims: evictions.take_victims(),
         };
-        let batches = step.services.requests.get_all(&tasks);
+        let batches = step.services.requests.get_all(tasks.iter().flatten());
         let task_bytes = batches.clone().map(Pending::size).sum();
         let batches = batches.filter_map(|it| it.request.operation.task());
         let round = EvalRound {
@@ -158,7 +158,7 @@ impl Leading<'_> {
             now: time.now,
             tick: step.context.ticks,
             task_bytes,
-            tasks: tasks.into_iter().map(Some).collect(),
+            tasks,
             read: None,
             claims: Vec::new(),
             evaluation: None,
