@@ -33,7 +33,8 @@ pub use model::selection::{EntryRun, Filter, ScoreBound, Selection};
 pub use model::session::{Dependency, Observation, Session};
 pub use model::slots::{SLOTS, Slot};
 pub use model::store::{
-    ColumnFamily, Disk, Memory, Order, Pinned, Read, Span, Store, StoreError, Visit, overlay,
+    ColumnFamily, Disk, KeyShape, Memory, Order, Pinned, Read, Span, Store, StoreError, Visit,
+    overlay,
 };
 pub use model::time::{Duration, Time, Timestamp, Wall};
 pub use model::traffic::{Priority, TrafficPolicy};

@@ -184,6 +184,17 @@ pub(crate) fn continue_if(condition: bool) -> ControlFlow<()> {
     }
 }
 
+/// Which records a Redis key may have, as far as a store knows that without a search.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyShape {
+    /// Only its value.
+    Value,
+    /// Only its value and its expiry.
+    ValueAndExpiry,
+    /// Any records.
+    Unknown,
+}
+
 /// Reads stored values.
 pub trait Read {
     /// Returns the value of a key.
@@ -206,6 +217,11 @@ pub trait Read {
     /// Scans the records of one key, but may skip the tombstones of its elements.
     fn scan_live(&self, span: &Span, order: Order, visit: Visit<'_>) -> Result<(), StoreError> {
         self.scan(ColumnFamily::Records, span, order, visit)
+    }
+
+    /// The shape of a Redis key, given the name of its value. That is cheap while a scan is at this key.
+    fn key_shape(&self, _name: &[u8]) -> Result<KeyShape, StoreError> {
+        Ok(KeyShape::Unknown)
     }
 
     /// Keeps the current values for later reads. `None` if this is no store that answers queries.

@@ -15,6 +15,7 @@ use super::redis;
 use super::redis::RedisKeys;
 use super::redis::dependencies::KeyDependencies;
 use super::redis::merging::BeforeMerge;
+use super::redis::plain::PlainKey;
 use super::redis::view::Gaps;
 use super::tables::ItemDependencies;
 
@@ -60,6 +61,18 @@ impl Dependencies {
             Self::None => Ok(Vec::new()),
             Self::Redis(redis) => redis.of(key, store),
             Self::Tables(tables) => tables.of(key, record, store).map(Vec::from_iter),
+        }
+    }
+
+    /// Like [`Self::of`], for the value of a plain key.
+    pub(super) fn of_plain(
+        &mut self,
+        key: &RecordKey,
+        plain: PlainKey,
+    ) -> Option<(RecordKey, Record)> {
+        match self {
+            Self::Redis(redis) => redis.of_plain(key, plain),
+            Self::None | Self::Tables(_) => None,
         }
     }
 }

@@ -13,6 +13,7 @@ use super::index::names_in;
 use super::names;
 use super::read::load_record;
 use super::redis::deadlines::due_at;
+use super::redis::plain::PlainKey;
 use super::redis::view::{Clears, Gaps, KeyTime, KeyView, expiry};
 use super::walk::{Next, walk};
 
@@ -71,11 +72,13 @@ pub fn key_names(
     let gaps = Gaps::load(partition, store)?;
     let from = token_name(partition.records(), query.from);
     walk(partition, partitions, &from, store, |name, stored, _| {
-        let (Some((prefix, _)), Some(RecordKey { key, element })) =
+        let (Some((prefix, _)), Some(record_key)) =
             (split_stored(name), RecordKey::of_stored(name))
         else {
             return Ok(Next::Record);
         };
+        let plain = PlainKey::of_value(partition.records(), &record_key, name, store)?;
+        let RecordKey { key, element } = record_key;
         let token = Token::of(&key);
         if prefix != current {
             let start = Token(token.0 >> UNORDERED_BITS << UNORDERED_BITS);
@@ -94,8 +97,11 @@ pub fn key_names(
             None if budget > 0 => return Ok(Next::Record),
             None => None,
             Some((first, record)) => {
-                let view = KeyView::open(partition.records(), &key, time, store)?;
-                let view = view.without_early(&gaps, store)?;
+                let view = match plain {
+                    Some(plain) => plain.view(partition.records(), &key, &record, time),
+                    None => KeyView::open(partition.records(), &key, time, store)?
+                        .without_early(&gaps, store)?,
+                };
                 expires = view.deadline().is_some();
                 let mut content = view.visible(first, record);
                 view.apply_field_deadlines(&element, &mut content, store)?;

@@ -103,6 +103,7 @@ pub use redis::change::{Deletion, KeyChange};
 pub use redis::deadlines::ExpireIf;
 pub use redis::fields::view::FieldTtl;
 pub use redis::fields::write::FieldTtlChange;
+pub use redis::plain::PlainString;
 pub(crate) use redis::update::whole_update;
 pub use redis::update::{End, Intent, Keep, KeyUpdate, Life, Ttl};
 pub use redis::view::{

@@ -5,6 +5,7 @@ use crate::{PartitionId, Read, Record, RecordKey};
 
 use super::data_model::Dependencies;
 use super::read::{read_record, without_cleared};
+use super::redis::plain::PlainKey;
 
 /// Collects records for another region. Their dependencies may be from changes that have not arrived there.
 #[derive(Debug)]
@@ -58,8 +59,17 @@ impl Outgoing {
             return Ok(());
         };
 
-        self.add_dependencies(&key, Some(&record), store)?;
-        let record = without_cleared(self.partition.records(), &key, Some(record), store)?;
+        let keyspace = self.partition.records();
+        match PlainKey::of_value(keyspace, &key, name, store)? {
+            Some(plain) => {
+                if let Some((other, expiry)) = self.dependencies.of_plain(&key, plain) {
+                    self.push(other, Some(expiry));
+                }
+            }
+            None => self.add_dependencies(&key, Some(&record), store)?,
+        }
+
+        let record = without_cleared(keyspace, &key, Some(record), store)?;
         self.push(key, record);
         Ok(())
     }

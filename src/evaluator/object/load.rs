@@ -8,8 +8,8 @@ use std::ops::{Bound, ControlFlow, RangeBounds as _};
 
 use bytes::Bytes;
 use sterna_core::state::{
-    ElementRange, ElementValue, FieldTtl, Gaps, Keep, KeyTime, KeyType, KeyView, Records,
-    VisibleElement,
+    ElementRange, ElementValue, FieldTtl, Gaps, Keep, KeyTime, KeyType, KeyView, PlainString,
+    Records, VisibleElement,
 };
 use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
@@ -232,6 +232,12 @@ impl Object {
         };
         let view = if let Some(view) = unread.view.take() {
             view
+        } else if let Some(string) =
+            PlainString::read(source.keyspace, key, source.time, source.store)?
+        {
+            *budget = budget.saturating_sub(string.content.cost());
+            self.load_plain(string);
+            return Ok(());
         } else {
             let view = source.view(key)?;
             (self.expires, self.has_stored_expiry) = (view.deadline(), view.has_stored_expiry());
@@ -302,6 +308,19 @@ impl Object {
             self.keep = key_type.map_or(Keep::Nothing, Keep::Only);
         }
         Ok(())
+    }
+
+    /// Loads all of a key of which nothing was read yet.
+    fn load_plain(&mut self, PlainString { view, content }: PlainString) {
+        (self.expires, self.has_stored_expiry) = (view.deadline(), view.has_stored_expiry());
+        self.birth = content.mark;
+
+        self.value = Some(Value::new(KeyType::String));
+        self.load(Element::Value, content);
+
+        if self.keep != Keep::All {
+            self.keep = Keep::Only(KeyType::String);
+        }
     }
 
     /// Reads a member or field of a partial object. One that is absent is read again the next time, unless it is written.

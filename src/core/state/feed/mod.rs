@@ -263,7 +263,7 @@ fn read_page(
         repeated: (0, 0),
         clear: None,
         objects: BTreeMap::new(),
-        plain: BTreeSet::new(),
+        without_hidden: BTreeSet::new(),
         hides_type: BTreeMap::new(),
         has_collected: since.includes(&state.coverage.collected),
         resumed: None,
@@ -361,7 +361,7 @@ struct Page<'a, S> {
     /// Caches the keys of a Redis keyspace. Reading a trimmed key is slow until it is swept.
     objects: BTreeMap<Bytes, Object>,
     /// The keys of a Redis keyspace that are known to have no hidden elements.
-    plain: BTreeSet<Bytes>,
+    without_hidden: BTreeSet<Bytes>,
     /// Caches whether each hash with expiring fields hides another type.
     hides_type: BTreeMap<Bytes, bool>,
     /// Whether the reader has all collected changes. If not, it may hold a sum of which its counter has no trace.
@@ -519,7 +519,7 @@ impl<S: Read> Page<'_, S> {
             return Ok(());
         };
         if self.has_objects() {
-            self.add_object_record(key)
+            self.add_object_record(key, name, stored)
         } else if self.skips_item(&key)? {
             Ok(())
         } else {

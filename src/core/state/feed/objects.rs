@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use crate::model::element::KeyType;
-use crate::model::store::{StoreError, continue_if};
+use crate::model::store::{ColumnFamily, StoreError, continue_if, decode_value};
 use crate::state::FieldTtl;
+use crate::state::redis::plain::{PlainKey, PlainString};
 use crate::state::redis::view::{ElementValue, KeyView, wall};
 use crate::{Element, Read, RecordKey, Wall};
 
@@ -152,12 +153,12 @@ impl<S: Read> Page<'_, S> {
     }
 
     fn has_hidden(&mut self, key: &Bytes, object: &Object) -> Result<bool, StoreError> {
-        if self.plain.contains(key) {
+        if self.without_hidden.contains(key) {
             return Ok(false);
         }
         let has_hidden = object.view.has_hidden(object.key_type, self.store)?;
         if !has_hidden {
-            self.plain.insert(key.clone());
+            self.without_hidden.insert(key.clone());
         }
         Ok(has_hidden)
     }
@@ -259,8 +260,48 @@ impl<S: Read> Page<'_, S> {
         Ok(())
     }
 
+    /// What clients see of a scanned record, if it is the visible value of a plain key.
+    fn plain_value(
+        &self,
+        record: &RecordKey,
+        name: &[u8],
+        stored: &[u8],
+    ) -> Result<Option<VisibleValue>, StoreError> {
+        // The cursor may call this key expired, and only the general path corrects that.
+        if self.cursor.expired.as_ref() == Some(&record.key) {
+            return Ok(None);
+        }
+
+        let keyspace = self.partition.records();
+        let Some(plain) = PlainKey::of_value(keyspace, record, name, self.store)? else {
+            return Ok(None);
+        };
+
+        let value = decode_value(ColumnFamily::Records, name, stored)?;
+        let view = plain.view(keyspace, &record.key, &value, self.time);
+        let Some(PlainString { view, content }) = PlainString::new(view, value) else {
+            return Ok(None);
+        };
+        let Some(ElementValue::Bytes(written)) = content.value else {
+            return Ok(None);
+        };
+
+        let expires = view.deadline().map(wall);
+        Ok(Some(VisibleValue::object(Some(written), None, expires)))
+    }
+
     /// Adds a scanned record, if it is visible.
-    pub(super) fn add_object_record(&mut self, key: RecordKey) -> Result<(), StoreError> {
+    pub(super) fn add_object_record(
+        &mut self,
+        key: RecordKey,
+        name: &[u8],
+        stored: &[u8],
+    ) -> Result<(), StoreError> {
+        if let Some(visible) = self.plain_value(&key, name, stored)? {
+            self.add(key, visible);
+            return Ok(());
+        }
+
         // The deadline of a field has come with its value.
         let is_deadline = matches!(key.element, Element::FieldDeadline(_));
         let Some(key_type) = KeyType::of(&key.element).filter(|_| !is_deadline) else {

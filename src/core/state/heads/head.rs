@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::RecordKey;
 use crate::model::codec::CodingError;
-use crate::model::element::{CLEAR_MAP, CLEAR_SET, LIFE, split_stored};
-use crate::model::store::{ColumnFamily, Span, StoreError, decode_with, encode_version};
+use crate::model::element::{CLEAR_MAP, CLEAR_SET, EXPIRY, LIFE, split_stored};
+use crate::model::store::{ColumnFamily, KeyShape, Span, StoreError, decode_with, encode_version};
 
 use super::census::Presence;
 use super::section::Section;
@@ -125,6 +125,20 @@ impl Head {
         [LIFE, CLEAR_SET, CLEAR_MAP]
             .iter()
             .any(|tag| self.may_have(&[*tag]))
+    }
+
+    pub(super) fn shape(&self) -> KeyShape {
+        let inline = self.inline.iter().map(|(element, _)| Section::of(element));
+
+        let mut shape = KeyShape::Value;
+        for section in inline.chain(self.spilled.keys().copied()) {
+            if section == Section::Tagged(EXPIRY) {
+                shape = KeyShape::ValueAndExpiry;
+            } else if section != Section::Value {
+                return KeyShape::Unknown;
+            }
+        }
+        shape
     }
 
     /// Whether the key exists, unless something hides its records.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::model::element::stored_key;
-use crate::model::store::{ColumnFamily, Order, Read, Span, StoreError, Visit};
+use crate::model::store::{ColumnFamily, KeyShape, Order, Read, Span, StoreError, Visit};
 use crate::state::{KeyType, names};
 use crate::{Element, PartitionId, RecordKey};
 
@@ -82,11 +82,17 @@ impl<'a> Records<'a> {
 
     /// The head of a client's key, unless the key may have plain rows.
     fn head(&self, key: &[u8]) -> Result<Option<Rc<Head>>, StoreError> {
-        let key = stored_key(self.partition.records(), key);
-        let converted = &self.layout.converted;
-        let is_converted = *converted == Converted::All || converted.contains(&end_of(&key));
+        self.head_of_stored(&stored_key(self.partition.records(), key))
+    }
+
+    fn head_of_stored(&self, key: &[u8]) -> Result<Option<Rc<Head>>, StoreError> {
+        let is_converted = match &self.layout.converted {
+            Converted::Nothing => false,
+            partly @ Converted::Before(_) => partly.contains(&end_of(key)),
+            Converted::All => true,
+        };
         is_converted
-            .then(|| self.layout.head(&key, self.rows))
+            .then(|| self.layout.head(key, self.rows))
             .transpose()
     }
 
@@ -142,6 +148,11 @@ impl Read for Records<'_> {
         };
         self.layout
             .scan(ColumnFamily::Records, scan, self.rows, visit)
+    }
+
+    fn key_shape(&self, name: &[u8]) -> Result<KeyShape, StoreError> {
+        let head = self.head_of_stored(name)?;
+        Ok(head.map_or(KeyShape::Unknown, |head| head.shape()))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::state::read::read_record;
 use crate::{Element, Feature, PartitionId, Read, RecordKey};
 
 use super::fields::send::field_companions;
+use super::plain::PlainKey;
 
 /// An element is preceded by the floor, the birth of its collection, the value that a sum adds to, and the expiry.
 #[derive(Debug)]
@@ -45,6 +46,19 @@ impl KeyDependencies {
 
     pub(in crate::state) fn came_with_field(&self, key: &RecordKey) -> bool {
         key.element.field().is_some() && self.sent.contains(key)
+    }
+
+    /// The value of a plain key depends only on its expiry, and no record depends on that value.
+    pub(in crate::state) fn of_plain(
+        &mut self,
+        key: &RecordKey,
+        plain: PlainKey,
+    ) -> Option<(RecordKey, Record)> {
+        let record = plain.expiry?;
+        let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
+
+        let is_needed = self.sent.insert(expiry.clone()) && self.sends_expiries;
+        is_needed.then_some((expiry, record))
     }
 
     pub(in crate::state) fn of(

@@ -12,6 +12,7 @@ pub(super) mod floors;
 pub(super) mod legacy;
 pub(super) mod life;
 pub(super) mod merging;
+pub(super) mod plain;
 #[cfg(test)]
 mod tests;
 pub(super) mod update;

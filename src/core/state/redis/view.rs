@@ -287,16 +287,35 @@ impl KeyView {
         };
         let mut view = Self::with_expiry(keyspace, key, old, time, store)?;
 
-        if let Some(Record::Siblings(siblings)) = stored
-            && siblings
-                .versions
-                .iter()
-                .any(|it| DeadlineChange::of(it).millis.is_some())
-        {
+        if let Some(siblings) = with_deadline(stored) {
             let value = view.value_above_floor(store)?;
             view.set_deadlines(siblings, value.as_ref(), time);
         }
         Ok(view)
+    }
+
+    /// The view of a [plain key](super::plain) with these records.
+    pub(super) fn of_string(
+        keyspace: KeyspaceId,
+        key: &Bytes,
+        value: &Record,
+        expiry: Option<&Record>,
+        time: KeyTime,
+    ) -> Self {
+        let mut view = Self {
+            now: time.now,
+            ..Self::plain(keyspace, key)
+        };
+
+        if let Some(siblings) = with_deadline(expiry) {
+            let value = if let Record::Latest(version) = value {
+                version.value.is_some().then_some(version)
+            } else {
+                None
+            };
+            view.set_deadlines(siblings, value, time);
+        }
+        view
     }
 
     fn set_deadlines(&mut self, siblings: &Siblings, value: Option<&Version>, time: KeyTime) {
@@ -940,6 +959,20 @@ impl KeyView {
     fn name(&self, element: Element) -> Vec<u8> {
         RecordKey::new(self.key.clone(), element).stored(self.keyspace)
     }
+}
+
+/// The siblings of an expiry, if one of them sets a deadline.
+fn with_deadline(expiry: Option<&Record>) -> Option<&Siblings> {
+    let Some(Record::Siblings(siblings)) = expiry else {
+        return None;
+    };
+
+    let sets_deadline = |version| DeadlineChange::of(version).millis.is_some();
+    siblings
+        .versions
+        .iter()
+        .any(sets_deadline)
+        .then_some(siblings)
 }
 
 /// Where the elements of a type begin among the records of a key.

@@ -17,6 +17,7 @@ mod nodes;
 mod nothing_lost;
 mod one_redis;
 mod overwrites;
+mod plain_keys;
 mod pushes;
 mod random;
 mod region;

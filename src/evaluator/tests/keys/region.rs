@@ -152,7 +152,7 @@ impl Region {
         }
     }
 
-    fn records(&self) -> Records<'_> {
+    pub(crate) fn records(&self) -> Records<'_> {
         Records::open(self.partition, &self.store).unwrap()
     }
 
@@ -498,7 +498,8 @@ impl Region {
         collisions.iter().filter_map(harm_of).collect()
     }
 
-    fn merge_next_batch(&mut self, other: &Self) -> Vec<Collision> {
+    /// All changes of another region that this one lacks, as far as they fit into a batch.
+    pub(crate) fn next_batch(&self, other: &Self) -> sterna_core::ReplicationBatch {
         let query = PageQuery {
             origin: other.origin,
             after: self.machine.state().coverage.applied.get(other.origin),
@@ -508,7 +509,11 @@ impl Region {
             .machine
             .state()
             .page(self.partition, query, &other.records());
-        let page = page.unwrap().unwrap();
+        page.unwrap().unwrap()
+    }
+
+    fn merge_next_batch(&mut self, other: &Self) -> Vec<Collision> {
+        let page = self.next_batch(other);
         let merged = self.apply(&Command::Merge { page, rules: RULES });
         let Reply::Merged {
             changed,
