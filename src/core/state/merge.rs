@@ -2,13 +2,14 @@
 
 use crate::model::digest::DIGEST_LEAVES;
 use crate::model::element::stored_leaf;
-use crate::model::record::{Record, merge};
+use crate::model::record::{Record, Version, merge};
 use crate::model::store::{Span, Store, StoreError};
 use crate::{Coverage, Dot, Feature, PartitionId, Read, RecordKey};
 
-use super::partition::PartitionData;
+use super::heads::RecordWriter;
+use super::partition::{PartitionData, large_value_of};
 use super::read::{read_record, without_cleared};
-use super::record_merge::{Arrival, RecordMerge, for_each_writer};
+use super::record_merge::{Arrival, Merged, RecordMerge, for_each_writer, is_conflict};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, data_model};
 
 /// Each record, and whether the next one is of another key.
@@ -50,7 +51,7 @@ impl<'a> Merger<'a> {
         &mut self,
         page: &ReplicationBatch,
         outlined: &[RecordKey],
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         let ReplicationBatch {
             origin,
@@ -97,7 +98,7 @@ impl<'a> Merger<'a> {
         &mut self,
         part: &ReplicationBatch,
         outlined: &[RecordKey],
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<(Reply, Vec<RecordKey>), StoreError> {
         let mut merging = RecordMerge::new(&part.sender, self.rules, Arrival::Log);
         let before = data_model::before_merge(self.data, &part.records, store)?;
@@ -115,7 +116,7 @@ impl<'a> Merger<'a> {
         page: &ReplicationBatch,
         outlined: &[RecordKey],
         merging: &mut RecordMerge<'_>,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Vec<RecordKey>, StoreError> {
         let applied = self.data.state().coverage.applied.get(page.origin);
         let is_of_page =
@@ -129,9 +130,22 @@ impl<'a> Merger<'a> {
         };
 
         let mut keys = Vec::with_capacity(page.records.len());
+        let mut is_first = true;
         for (record, is_last) in with_ends(&page.records) {
             let (key, theirs) = record;
-            let merged = data_model::merge_record(self.data, record, is_last, merging, store)?;
+            let is_alone = is_first && is_last;
+            is_first = is_last;
+
+            let large = large_value_of(std::slice::from_ref(record)).filter(|_| is_alone);
+            let merged = match large {
+                Some(large) if self.can_summarize(key, large) => {
+                    self.merge_large_value(record, large, merging, store)?
+                }
+                Some(_) | None => {
+                    data_model::merge_record(self.data, record, is_last, merging, store)?
+                }
+            };
+
             // Dependencies are repeated with other records. If they were logged again, the feed would send the whole key again.
             let is_repeated =
                 !merged.has_changed && data_model::is_dependency(self.data, record, is_last);
@@ -158,6 +172,40 @@ impl<'a> Merger<'a> {
             merging.changed.extend_from_slice(outlined);
         }
         Ok(keys)
+    }
+
+    /// Whether this replica keeps summaries, and only ranks decide the merge of a version. A version that this region has had before
+    /// may count as deleted instead, and one that all regions have may be collected at once.
+    fn can_summarize(&self, key: &RecordKey, theirs: &Version) -> bool {
+        if !self.data.has_summaries() || self.rules.has_siblings {
+            return false;
+        }
+
+        let coverage = self.data.coverage_of(key);
+        !coverage.applied.covers(theirs.dot) && !coverage.collected.covers(theirs.dot)
+    }
+
+    /// Merges a large value, and stores its summary if it wins. The bytes of the old value are read only if it stays, or if it is
+    /// the loser of a conflict, which is compared with the winner and may be kept.
+    fn merge_large_value(
+        &mut self,
+        record: &(RecordKey, Option<Record>),
+        theirs: &Version,
+        merging: &mut RecordMerge<'_>,
+        store: &mut RecordWriter<'_>,
+    ) -> Result<Merged, StoreError> {
+        let key = &record.0.key;
+        let is_replaced = |data: &PartitionData, ours: &Version| {
+            theirs.rank() > ours.rank() && !is_conflict(data, ours, theirs)
+        };
+        let is_emptied = self.data.begin_overwrite_if(key, is_replaced, store)?;
+
+        let merged = data_model::merge_record(self.data, record, true, merging, store)?;
+
+        if is_emptied || merged.has_changed && merged.is_live {
+            self.data.end_overwrite(key, store)?;
+        }
+        Ok(merged)
     }
 
     /// Merges the records of anti-entropy or of a scan. Returns the contents of [`Reply::Repaired`].

@@ -3,10 +3,11 @@
 use crate::model::element::stored_key;
 use crate::model::store::{ColumnFamily, StoreError};
 use crate::model::tables::Effect;
-use crate::{Element, KeyspaceKind, PartitionId, Read, RecordKey};
+use crate::{Element, KeyspaceKind, PartitionId, Read, Record, RecordKey};
 
 use super::command::Command;
 use super::heads::{Records, Summary, head_name};
+use super::partition::large_value_of;
 use super::staging::Inbound;
 use super::write_op::{Write, WriteOp};
 
@@ -67,6 +68,15 @@ impl Prefetch {
             })
         };
 
+        let of_merged_key = |records: &[(RecordKey, Option<Record>)]| {
+            let is_overwritten = large_value_of(records).is_some();
+            Vec::from_iter(records.iter().map(|(key, _)| Self {
+                partition,
+                key: key.clone(),
+                is_overwritten,
+            }))
+        };
+
         let records = match command {
             Command::Write { writes, .. } => {
                 return writes.into_iter().flat_map(of_write).collect();
@@ -75,7 +85,10 @@ impl Prefetch {
             | Command::Receive {
                 inbound: Inbound::Changes(page, _),
                 ..
-            } => page.records,
+            } => {
+                let keys = page.records.chunk_by(|one, next| one.0.key == next.0.key);
+                return keys.flat_map(of_merged_key).collect();
+            }
             Command::Import(page) => page.records,
             Command::Repair { records, .. } => records,
             _ => Vec::new(),

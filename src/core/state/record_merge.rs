@@ -151,9 +151,7 @@ impl<'a> RecordMerge<'a> {
         theirs: &Version,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let (winner, loser) = (theirs.rank(), ours.rank());
-        let is_own = data.state().origin == Some(ours.dot.origin);
-        if !is_own || ours.value.is_none() || winner <= loser || ours.timestamp <= theirs.replaced {
+        if !is_conflict(data, ours, theirs) {
             return Ok(());
         }
         *self.lost.entry(theirs.dot.origin.region).or_default() += 1;
@@ -173,7 +171,7 @@ impl<'a> RecordMerge<'a> {
         let now = data.state().closed_timestamp.micros;
         let conflict = Conflict {
             dot,
-            winner,
+            winner: theirs.rank(),
             loser: ours.clone(),
             expires: Wall(now.saturating_add(kept_micros)),
         };
@@ -187,6 +185,14 @@ impl<'a> RecordMerge<'a> {
         data.append_change(dot.origin, &entry, dot.number, store);
         Ok(())
     }
+}
+
+/// Whether a value that this region has written loses to a concurrent version.
+pub(super) fn is_conflict(data: &PartitionData, ours: &Version, theirs: &Version) -> bool {
+    let is_own = data.state().origin == Some(ours.dot.origin);
+    let is_concurrent = ours.timestamp > theirs.replaced;
+
+    is_own && ours.value.is_some() && theirs.rank() > ours.rank() && is_concurrent
 }
 
 /// Visits the changes whose entries in the logs name a record.

@@ -137,24 +137,26 @@ impl<'a> RecordWriter<'a> {
         Ok(())
     }
 
-    /// Empties a value without reading it, if it has a summary.
+    /// The summary of a value, if it has one.
+    pub(in crate::state) fn summary(&mut self, name: &[u8]) -> Result<Option<Summary>, StoreError> {
+        // A changed head deletes its summary only when it is written.
+        self.flush()?;
+        Summary::load(self.partition, name, self.rows)
+    }
+
+    /// Empties a value without reading it. Nothing may have been written since its summary was read.
     pub(in crate::state) fn empty_value(
         &mut self,
         name: &[u8],
-    ) -> Result<Option<Summary>, StoreError> {
-        // A changed head deletes its summary only when it is written.
-        self.flush()?;
-        let Some(summary) = Summary::load(self.partition, name, self.rows)? else {
-            return Ok(None);
-        };
-
+        summary: &Summary,
+    ) -> Result<(), StoreError> {
         if let Some(row) = &summary.head {
             let head = Head::decode(name.to_vec(), &head_name(name), row)?;
             self.layout.cached.replace(Some(Rc::new(head)));
         }
         self.rows
             .set(Records, name.to_vec(), Some(summary.emptied.clone()));
-        Ok(Some(summary))
+        Ok(())
     }
 
     /// Finishes the changes of a key, and returns its head row.

@@ -18,6 +18,7 @@ use super::{
     load_digest, names,
 };
 
+pub(super) use overwrite::large_value_of;
 pub(super) use rows::RowChange;
 
 /// What a partition keeps in memory beside its store.

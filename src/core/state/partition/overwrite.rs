@@ -1,4 +1,4 @@
-//! Overwrites a large value without reading its bytes: empties it by its summary, and leaves the rest to the ordinary write.
+//! Overwrites a large value without reading its bytes: empties it by its summary, and leaves the rest to the ordinary write or merge.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::model::element::stored_key;
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, encode_value, save};
 use crate::state::heads::{LARGE_VALUE_BYTES, RecordWriter, Summary};
 use crate::state::{LiveSize, Write, WriteOp, hash, names};
-use crate::{Element, Feature, Read as _, Record, RecordKey, Token};
+use crate::{Element, Feature, Read as _, Record, RecordKey, Token, Version};
 
 use super::PartitionData;
 
@@ -29,6 +29,20 @@ impl Write {
             _ => false,
         }
     }
+}
+
+/// The version in all the records that a batch of another region has of one key, if they are nothing but a large value.
+///
+/// The merge of any other record, such as an expiry, reads the head of the key, and with it the block of the old value.
+pub(in crate::state) fn large_value_of(
+    records: &[(RecordKey, Option<Record>)],
+) -> Option<&Version> {
+    let [(key, Some(Record::Latest(version)))] = records else {
+        return None;
+    };
+
+    let is_large = version.value.as_ref()?.len() >= LARGE_VALUE_BYTES;
+    (key.element == Element::Value && is_large).then_some(version)
 }
 
 impl PartitionData {
@@ -55,20 +69,54 @@ impl PartitionData {
         store: &mut RecordWriter<'_>,
     ) -> Result<bool, StoreError> {
         let name = stored_key(self.partition.records(), key);
-        let Some(summary) = store.empty_value(&name)? else {
+        let Some(summary) = store.summary(&name)? else {
             return Ok(false);
         };
+
+        self.empty_value(key, &name, &summary, store)?;
+        Ok(true)
+    }
+
+    /// Like [`Self::begin_overwrite`], but leaves the value alone unless `may_empty` accepts its version, which lacks its bytes.
+    pub(in crate::state) fn begin_overwrite_if(
+        &mut self,
+        key: &[u8],
+        may_empty: impl FnOnce(&Self, &Version) -> bool,
+        store: &mut RecordWriter<'_>,
+    ) -> Result<bool, StoreError> {
+        let name = stored_key(self.partition.records(), key);
+        let Some(summary) = store.summary(&name)? else {
+            return Ok(false);
+        };
+
+        let emptied = decode_value(ColumnFamily::Records, &name, &summary.emptied)?;
+        if !matches!(&emptied, Record::Latest(version) if may_empty(self, version)) {
+            return Ok(false);
+        }
+
+        self.empty_value(key, &name, &summary, store)?;
+        Ok(true)
+    }
+
+    fn empty_value(
+        &mut self,
+        key: &[u8],
+        name: &[u8],
+        summary: &Summary,
+        store: &mut RecordWriter<'_>,
+    ) -> Result<(), StoreError> {
+        store.empty_value(name, summary)?;
 
         let leaf = Token::of(key).leaf_index(self.partitions, DIGEST_LEAVES);
         self.digest.add(
             leaf,
-            hash(&name, &summary.emptied).wrapping_sub(summary.hash),
+            hash(name, &summary.emptied).wrapping_sub(summary.hash),
         );
 
         if LiveSize::is_kept(self.partition) {
             self.state.live.bytes = self.state.live.bytes.saturating_sub(summary.value_bytes);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Deletes the summary of a record that is being replaced, if it may have one.
@@ -97,7 +145,9 @@ impl PartitionData {
     ) -> Result<(), StoreError> {
         let space = ColumnFamily::Records;
         let name = stored_key(self.partition.records(), key);
-        let stored = store.get(space, &name)?.unwrap_or_default();
+        let Some(stored) = store.get(space, &name)? else {
+            return Ok(());
+        };
         let Record::Latest(mut version) = decode_value(space, &name, &stored)? else {
             return Ok(());
         };

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::store::{Store, StoreError, load, save};
+use crate::state::heads::RecordWriter;
 use crate::state::partition::PartitionData;
 use crate::state::{ChangeLogPosition, Part, ReplicationBatch, Reply, data_model, names};
 use crate::{Origin, PartitionId, Read, Record, RecordKey};
@@ -128,7 +129,7 @@ impl Receiver<'_> {
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
         part: Part,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         if let Some(reply) = self.check_order(page) {
             return Ok(reply);
@@ -182,7 +183,7 @@ impl Receiver<'_> {
         &mut self,
         entry: &DividedEntry,
         revealed: &mut Revealed,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<(), StoreError> {
         let ReplicationBatch { origin, upto, .. } = entry.page;
         let queue = Queue::Log(origin);
@@ -223,7 +224,7 @@ impl Receiver<'_> {
         &mut self,
         page: &ReplicationBatch,
         keys: &[RecordKey],
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         let mut reply = self.merger().merge_page(page, keys, store)?;
 

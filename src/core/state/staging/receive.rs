@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::store::{Store, StoreError};
+use crate::model::store::StoreError;
+use crate::state::heads::RecordWriter;
 use crate::state::merge::has_merged;
 use crate::state::{Part, ReplicationBatch, Reply, ScanBatch, size_of_records};
 use crate::{Dot, Read, Record, RecordKey};
@@ -103,7 +104,7 @@ impl Receiver<'_> {
     pub(in crate::state) fn receive(
         &mut self,
         inbound: &Inbound,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         let before = self.staging().clone();
 
@@ -128,7 +129,7 @@ impl Receiver<'_> {
         &mut self,
         page: &ReplicationBatch,
         outlines: &[(RecordKey, Record)],
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         if let Some(reply) = self.check_order(page) {
             return Ok(reply);

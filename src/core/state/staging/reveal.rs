@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::store::{Store, StoreError};
+use crate::model::store::StoreError;
+use crate::state::heads::RecordWriter;
 use crate::state::merge::adopt;
 use crate::state::record_merge::Arrival;
 use crate::state::{Collision, ReplicationBatch, Reply};
@@ -85,7 +86,11 @@ impl Revealed {
 
 impl Receiver<'_> {
     /// Applies [`Inbound::Step`](super::Inbound::Step).
-    pub(super) fn step(&mut self, step: Step, store: &mut impl Store) -> Result<Reply, StoreError> {
+    pub(super) fn step(
+        &mut self,
+        step: Step,
+        store: &mut RecordWriter<'_>,
+    ) -> Result<Reply, StoreError> {
         let staging = self.data.staging_mut();
         staging.steps += 1;
         staging.delete_discarded(self.partition, self.limits.step_bytes, store)?;
@@ -116,7 +121,7 @@ impl Receiver<'_> {
     pub(super) fn reveal_small_frontiers(
         &mut self,
         revealed: &mut Revealed,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<Option<Frontier>, StoreError> {
         self.data.staging_mut().may_reveal = true;
 
@@ -140,7 +145,7 @@ impl Receiver<'_> {
     fn continue_phase(
         &mut self,
         revealed: &mut Revealed,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<(), StoreError> {
         while let Some(queue) = self.next_in_phase() {
             if revealed.bytes >= self.limits.step_bytes {
@@ -219,7 +224,7 @@ impl Receiver<'_> {
         &mut self,
         queue: Queue,
         revealed: &mut Revealed,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<(), StoreError> {
         let (header, body) = self.data.staging_mut().pop(self.partition, queue, store)?;
         self.data.show_early(header.needs.changes().iter());
@@ -231,7 +236,7 @@ impl Receiver<'_> {
         queue: Queue,
         body: Body,
         revealed: &mut Revealed,
-        store: &mut impl Store,
+        store: &mut RecordWriter<'_>,
     ) -> Result<(), StoreError> {
         if !matches!(body, Body::Divided(_)) {
             revealed.bytes += body.size();

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 use sterna_core::state::{Condition, LARGE_VALUE_BYTES};
 use sterna_core::{
-    CLUSTER_VERSION, Command, Eviction, PartitionId, Reply, Timestamp, Wall, Write, WriteOp,
+    CLUSTER_VERSION, Command, Eviction, PartitionId, Reply, Rules, Timestamp, Wall, Write, WriteOp,
 };
 use sterna_evaluator::Sizes;
 
@@ -177,6 +177,110 @@ fn puts_do_the_same_on_a_replica_without_summaries() {
             );
             assert!(region.machine.digest() == plain.machine.digest());
             region.audited_size();
+        }
+    }
+}
+
+/// Writes a value in the way that fits the partition.
+fn set(region: &mut Region, partition: PartitionId, now: u64, value: &str) {
+    if partition == HTTP {
+        write(region, now, vec![put(value)]);
+    } else {
+        region.run(now, &format!("SET k {value}"));
+    }
+}
+
+#[test]
+fn a_merge_reads_only_a_small_value_or_the_loser_of_a_conflict() {
+    for partition in [HTTP, SIZED] {
+        for (bytes, is_conflict, is_read) in [
+            (LARGE_VALUE_BYTES - 1, false, true),
+            (LARGE_VALUE_BYTES, false, false),
+            (1 << 20, false, false),
+            (1 << 20, true, true),
+        ] {
+            let Regions { mut a, mut b, now } = Regions::of(partition, Sizes::DEFAULT);
+            set(&mut a, partition, now, &"a".repeat(bytes));
+            b.merge(&a);
+            if is_conflict {
+                set(&mut b, partition, now + 1_000, &"b".repeat(bytes));
+            }
+
+            set(&mut a, partition, now + 2_000, &"c".repeat(bytes));
+            b.cost.take();
+            b.merge(&a);
+
+            let has_old = b.cost.take().largest_read >= bytes;
+            assert_eq!(has_old, is_read, "{partition:?}, {bytes}, {is_conflict}");
+            assert!(a.machine.digest() == b.machine.digest());
+            b.audited_size();
+        }
+    }
+}
+
+#[test]
+fn merges_do_the_same_on_a_replica_without_summaries() {
+    const COMMANDS: &[&str] = &[
+        "SET k V",
+        "SET k V",
+        "SET k V",
+        "SET k V",
+        "SET k V PX 3",
+        "SET k V KEEPTTL",
+        "APPEND k V",
+        "DEL k",
+        "HSET k f V",
+        "FLUSHALL",
+    ];
+
+    for seed in 0..60 {
+        println!("seed {seed}");
+        let mut rng = Rng::with_seed(seed);
+        let partition = if rng.bool() { HTTP } else { SIZED };
+        let rules = Rules {
+            conflicts_kept_s: rng.u32(..2),
+            ..RULES
+        };
+        let Regions {
+            mut a,
+            mut b,
+            mut now,
+        } = Regions::of(partition, Sizes::DEFAULT);
+
+        for _ in 0..100 {
+            now += 1_000;
+            let (region, other) = if rng.bool() {
+                (&mut a, &b)
+            } else {
+                (&mut b, &a)
+            };
+
+            // Equal values make another kind of collision.
+            let value = if rng.bool() {
+                value(&mut rng)
+            } else {
+                "v".repeat(LARGE_VALUE_BYTES)
+            };
+            if rng.bool() {
+                let page = region.next_batch(other);
+                let merge = Command::Merge { page, rules };
+                let mut plain = region.replica(Sizes::DEFAULT);
+
+                assert_eq!(region.apply(&merge), plain.apply(&merge));
+                assert!(region.machine.digest() == plain.machine.digest());
+                assert_eq!(region.audited_size(), plain.audited_size());
+                region.restart();
+            } else if partition == HTTP {
+                let mut put = put(&value);
+                match rng.u8(..6) {
+                    0 => put.op = WriteOp::Delete { context: None },
+                    1 => put.expires = Some(Wall(now + 2_000)),
+                    _ => {}
+                }
+                write(region, now, vec![put]);
+            } else {
+                region.run(now, &rng.choice(COMMANDS).unwrap().replace('V', &value));
+            }
         }
     }
 }
