@@ -15,6 +15,7 @@ from harness.servers import ERRORS
 
 CLIENTS = 12
 REQUESTS_PER_S = 300
+WRITE_SHARE = 0.2
 
 
 @dataclass
@@ -25,7 +26,7 @@ class Tally:
 
 @contextmanager
 def steady_load(keys: Keys, nodes: list[Node], tally: Tally) -> Iterator[None]:
-    """Half of the requests read a key, and half write its value again. Latency counts from the time at which a request was due."""
+    """A request reads a key, or writes its value again. Latency counts from the time at which a request was due."""
     stop = threading.Event()
 
     def work(number: int) -> None:
@@ -36,7 +37,7 @@ def steady_load(keys: Keys, nodes: list[Node], tally: Tally) -> Iterator[None]:
             key = random.choice(keys.all)
             try:
                 connection = connection or Connection(nodes[number % len(nodes)].port, keys.keyspace)
-                if random.getrandbits(1):
+                if random.random() < WRITE_SHARE:
                     keys.write_batch(connection, [key], keys.acknowledged[key])
                 else:
                     keys.check_batch(connection, [key])

@@ -21,7 +21,7 @@ FULL_COMPACTION_LINE = "merged tables to free disk space"
 WORKING_CORES = 0.08  # an idle node takes far less
 CALM_S = 1
 CHECKS_APART_S = 9.5
-# The pause between two checks is a minute at most. This limit ends the wait if the checks cannot be seen.
+# Checks are at most a minute apart. This limit ends the wait if the checks cannot be seen, or if the space stays in use.
 SILENCE_MAX_S = 75
 
 
@@ -53,6 +53,7 @@ class Activity:
         self.last = Reading.of(node)
         self.last_work = self.last
         self.active_at = self.last.at
+        self.worked_at = self.last.at  # unlike `active_at`, this leaves out checks
         self.was_compacting = False
         self.checked_at: list[float] = []
         self.idle_cores: list[float] = []
@@ -74,6 +75,8 @@ class Activity:
             self.checked_at.append(now.at)
         self.was_compacting = is_compacting
 
+        if cores > WORKING_CORES:
+            self.worked_at = now.at
         if is_compacting or cores > WORKING_CORES:
             self.active_at = now.at
         else:
@@ -82,10 +85,13 @@ class Activity:
     def is_calm(self) -> bool:
         return self.last.at - self.active_at >= CALM_S
 
+    def is_silent(self) -> bool:
+        return self.last.at - self.worked_at > SILENCE_MAX_S
+
     def is_settled(self) -> bool:
         has_checked = bool(self.checked_at) and self.checked_at[-1] - self.checked_at[0] >= CHECKS_APART_S
         has_compacted = self.last.full_compactions > self.last_work.full_compactions
-        return self.is_calm() and (has_checked or has_compacted or self.last.at - self.active_at > SILENCE_MAX_S)
+        return self.is_calm() and (has_checked or has_compacted)
 
 
 class Meter:
@@ -101,10 +107,11 @@ class Meter:
         self._has_settled = threading.Event()
         self._failure: Exception | None = None
 
-    def follow(self, *, has_written: bool) -> None:
+    def follow(self, *, has_written: bool, frees_bytes: float | None = None) -> None:
+        """A node may delete files some time after its compaction, so the meter also waits until `frees_bytes` are free."""
         self.action_s = time.monotonic() - self.began
         stop = threading.Event()
-        thread = threading.Thread(target=self._sample_until_settled, args=(has_written, stop))
+        thread = threading.Thread(target=self._sample_until_settled, args=(has_written, frees_bytes, stop))
         thread.start()
         self.cluster.cleanup.callback(thread.join)
         self.cluster.cleanup.callback(stop.set)
@@ -123,8 +130,11 @@ class Meter:
         last_above = max((index for index, (_, size) in enumerate(self.space[:-1]) if size > level), default=0)
         return self.space[last_above + 1][0]
 
-    def _sample_until_settled(self, has_written: bool, stop: threading.Event) -> None:
-        is_done = Activity.is_settled if has_written else Activity.is_calm
+    def _sample_until_settled(self, has_written: bool, frees_bytes: float | None, stop: threading.Event) -> None:
+        def is_done(activity: Activity) -> bool:
+            has_freed = frees_bytes is None or self.freed_bytes() >= frees_bytes
+            return activity.is_silent() or has_freed and (activity.is_settled() if has_written else activity.is_calm())
+
         try:
             activities = [Activity(node) for node in self.cluster.members]
             while not all(map(is_done, activities)):

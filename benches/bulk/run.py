@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures what it costs to copy, save and drop a whole keyspace: three nodes, one partition, and random values.
 
-Needs Linux and Python 3.11, and Redis for the step `disk`. The data is in TMPDIR, which needs 10 times its size plus 4 GB for each build.
-The exit code is 1 if a step fails, or if any data is wrong after it. benches/README.md explains the figures.
+Needs Linux and Python 3.11, and Redis for `disk` and `export-rdb`. The data is in TMPDIR, which needs 10 times its size plus 4 GB for each
+build. The exit code is 1 if a step fails, or if any data is wrong after it. benches/README.md explains the figures.
 """
 
 import argparse
@@ -23,6 +23,7 @@ from harness.keys import Keys
 from harness.report import number, print_table
 from harness.workspace import require_space
 
+STEPS = {step.__name__.replace("_", "-"): step for step in steps.ALL}
 # The most processor time that each step should take, as a share of what release 725d2ee0 takes.
 GOALS = {"disk": 0.5, "export": 0.4, "backup": 0.6, "restore": 0.85, "drop": 1 / 6, "region": 0.7, "growth": 0.85}
 VALUE_BYTES_MAX = 1 << 20
@@ -51,7 +52,7 @@ def main() -> bool:
                 cluster = clusters.enter_context(Cluster("bulk", binary, {steps.KEYSPACE: {"merge": "redis"}}))
                 start(cluster)
                 keys = Keys(cluster.members[0].port, total_bytes, given.value_bytes, steps.KEYSPACE)
-                builds.append(Build(name, cluster, keys, has_clients=given.clients))
+                builds.append(Build(name, cluster, keys, given.redis, has_clients=given.clients))
 
             for step in plan:
                 take(step, builds, given.megabytes)
@@ -65,35 +66,35 @@ def main() -> bool:
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = make_parser(__doc__, "steps, which always run in this order", steps.SELECTABLE)
+    parser = make_parser(__doc__, "steps, which always run in this order", STEPS)
     parser.add_argument("binary", metavar="BINARY", type=program, help="a release build of sterna")
-    parser.add_argument("steps", metavar="STEP", nargs="*", default=[], help="default: all")
+    parser.add_argument("steps", metavar="STEP", nargs="*", default=[], help="default: all but those on request")
     parser.add_argument("--old", metavar="OLD_BINARY", type=program, help="another build, which takes each step in turn")
     parser.add_argument("--megabytes", metavar="N", type=positive, default=1000, help="the size of all values (default: 1000)")
     parser.add_argument("--value-bytes", metavar="N", type=int, default=1024, help="the size of each value (default: 1024)")
     parser.add_argument("--clients", action="store_true", help="send 300 requests a second during each step, and report their p99")
-    parser.add_argument("--redis", metavar="PROGRAM", default="redis-server", help="the yardstick for `disk` (default: redis-server)")
+    parser.add_argument("--redis", metavar="PROGRAM", default="redis-server", help="default: redis-server")
     parser.add_argument("--json", metavar="FILE", type=new_file, help="save the figures")
     given = parser.parse_intermixed_args()
 
-    if unknown := [name for name in given.steps if name not in steps.SELECTABLE]:
-        parser.error(f"there is no step {unknown[0]}: choose from {', '.join(steps.SELECTABLE)}")
+    if unknown := [name for name in given.steps if name not in STEPS]:
+        parser.error(f"there is no step {unknown[0]}: choose from {', '.join(STEPS)}")
     if not 1 <= given.value_bytes <= min(VALUE_BYTES_MAX, given.megabytes * 1e6):
         parser.error(f"--value-bytes must be from 1 to {VALUE_BYTES_MAX}, and no more than all values")
 
-    if steps.disk in choose_steps(given.steps):
+    if any(step in steps.WITH_REDIS for step in choose_steps(given.steps)):
         try:
             given.redis = program(given.redis)
         except argparse.ArgumentTypeError as error:
-            parser.error(f"{error}: install Redis, name it with --redis, or leave out the step disk")
+            parser.error(f"{error}: install Redis, name it with --redis, or leave out the steps disk and export-rdb")
     return given
 
 
 def choose_steps(chosen: list[str]) -> list[Step]:
-    names = set(chosen or steps.SELECTABLE)
+    names = set(chosen or (name for name, step in STEPS.items() if step not in steps.ON_REQUEST))
     if names & {"restore", "drop"}:
         names |= {"backup", "restore", "drop"}
-    return [steps.fill, *(step for name, step in steps.SELECTABLE.items() if name in names)]
+    return [steps.fill, *(step for name, step in STEPS.items() if name in names)]
 
 
 def start(cluster: Cluster) -> None:
@@ -105,7 +106,7 @@ def start(cluster: Cluster) -> None:
 
 def take(step: Step, builds: list[Build], megabytes: float) -> None:
     """The builds act in turns. They settle at the same time, because that is mostly a wait for the timers of their nodes."""
-    name = step.__name__
+    name = step.__name__.replace("_", "-")
     runs = [step(build) for build in builds]
     for build, run in zip(builds, runs, strict=True):
         show(f"{name}, {build.name} build")

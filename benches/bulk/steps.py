@@ -17,7 +17,7 @@ from harness.keys import Keys
 from harness.report import percentile
 from harness.resp import Connection
 from harness.servers import Redis
-from harness.waiting import wait
+from harness.waiting import seconds_until, wait
 from harness.workspace import HOST, Workspace
 
 KEYSPACE = "data"
@@ -28,6 +28,7 @@ SAMPLE_KEYS = 2000
 FILL_CLIENTS = 4
 FILL_PIPELINE_BYTES = 500_000
 FILL_PIPELINE_MAX = 1000
+DROP_CLIENTS_S = 25  # and as long again for each GB
 FREED_SHARE = 0.9  # the drop has ended when so much is free of all that it will free
 
 
@@ -47,10 +48,11 @@ class Build:
     meter: Meter
     tally: Tally
 
-    def __init__(self, name: str, cluster: Cluster, keys: Keys, *, has_clients: bool) -> None:
+    def __init__(self, name: str, cluster: Cluster, keys: Keys, redis: Path, *, has_clients: bool) -> None:
         self.name = name
         self.cluster = cluster
         self.keys = keys
+        self.redis = redis
         self.has_clients = has_clients
         self.results: dict[str, Result] = {}
 
@@ -117,14 +119,26 @@ def disk(build: Build) -> Progress:
 
 
 def export(build: Build) -> Progress:
-    """`sterna export --all` writes a file"""
-    file = build.cluster.scratch / "all.ndjson"
+    """`sterna export` writes the values to a file of NDJSON"""
+    return export_ndjson(build, options="")
+
+
+def export_all(build: Build) -> Progress:
+    """the same with --all, which reads the change feed; only on request"""
+    return export_ndjson(build, options="--all")
+
+
+def export_rdb(build: Build) -> Progress:
+    """`sterna export` writes a file from which Redis starts; only on request"""
+    redis = Redis(build.cluster, build.redis, "exported")
     with build.measured(writes=False):
-        build.cluster.run(f"export scratch/{file.name} --all --keyspace {KEYSPACE}")
+        build.cluster.run(f"export {redis.name}/dump.rdb")
     yield None
 
-    check_export(build.keys, file)
-    file.unlink()
+    redis.start()
+    check_keys(build.keys, redis.port, keyspace=None)
+    redis.kill()
+    shutil.rmtree(redis.data)
     yield build.result()
 
 
@@ -158,11 +172,14 @@ def drop(build: Build) -> Progress:
     with build.clients(cluster.members):
         meter = build.meter = Meter(cluster)
         cluster.run(f"keyspace drop {RESTORED} --yes")
-        meter.follow(has_written=True)
 
         # The two keyspaces are of the same size.
         copy_bytes = meter.space[0][1] / 2
-        cluster.wait("half of the space is free", lambda: meter.freed_bytes() > copy_bytes / 2 or meter.has_settled())
+        meter.follow(has_written=True, frees_bytes=copy_bytes / 2)
+
+        # A node that clients keep busy leaves a small keyspace's garbage alone, so the clients must end even if no space is freed.
+        limit_s = DROP_CLIENTS_S * (1 + copy_bytes / len(cluster.members) / 1e9)
+        seconds_until(lambda: meter.freed_bytes() > copy_bytes / 2 or meter.has_settled(), limit_s)
     yield None
 
     build.check(cluster.members[0])
@@ -198,6 +215,17 @@ def growth(build: Build) -> Progress:
     yield None
 
     build.check(build.cluster.members[0])
+    yield build.result()
+
+
+def export_ndjson(build: Build, options: str) -> Progress:
+    file = build.cluster.scratch / "export.ndjson"
+    with build.measured(writes=False):
+        build.cluster.run(f"export scratch/{file.name} --keyspace {KEYSPACE} {options}")
+    yield None
+
+    check_export(build.keys, file)
+    file.unlink()
     yield build.result()
 
 
@@ -271,4 +299,6 @@ def sample_of(keys: Keys) -> list[int]:
 
 
 # The growth is last, because all others are for one partition.
-SELECTABLE: dict[str, Step] = {step.__name__: step for step in (disk, export, backup, restore, drop, region, growth)}
+ALL: list[Step] = [disk, export, export_all, export_rdb, backup, restore, drop, region, growth]
+ON_REQUEST: list[Step] = [export_all, export_rdb]
+WITH_REDIS: list[Step] = [disk, export_rdb]

@@ -1,6 +1,7 @@
 """A cluster of real nodes on loopback, and the commands of `sterna` that act on it."""
 
 import json
+import re
 import shutil
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -22,7 +23,7 @@ class Node(Server):
 
     def __init__(self, workspace: Workspace, binary: Path, name: str, zone: str) -> None:
         super().__init__(workspace, binary, name)
-        self.region = name.partition("-")[0]
+        self.region = name.rpartition("-")[0]
         self.zone = zone
         self.http = workspace.free_port()
         self.peer = workspace.free_port()
@@ -78,6 +79,7 @@ class Cluster(Workspace):
         self.keyspaces = keyspaces
         self.partitions = 1
         self.limits: Settings = {}
+        self.links: list[Settings] = []
         self.node_environment: dict[str, str] = {}
         self.patience_s: float = LIMIT_S
         self.poll_s = POLL_S
@@ -156,6 +158,14 @@ class Cluster(Workspace):
             raise RuntimeError(f"`sterna {command}` has failed: {outcome.output.strip()[-600:]}")
         return outcome.output
 
+    def run_json(self, command: str) -> Any:
+        """Warnings may stand before and after the JSON."""
+        output = self.run(f"{command} --json")
+        start = re.search(r"^\{", output, re.MULTILINE)
+        if not start:
+            raise RuntimeError(f"`sterna {command}` has printed no JSON")
+        return json.JSONDecoder().raw_decode(output, start.start())[0]
+
     def attempt(self, command: str, meanwhile: Callable[[], None] = lambda: None) -> Outcome:
         log = self.folder / "commands.log"
         with log.open("a") as file:
@@ -190,7 +200,7 @@ class Cluster(Workspace):
         has_redis = any(settings["merge"] == "redis" for settings in self.keyspaces.values())
         lines = [*assignments({"cluster": self.name, "partitions": self.partitions})]
 
-        for region in sorted({node.region for node in self.members}):
+        for region in dict.fromkeys(node.region for node in self.members):
             lines += ["[[region]]", *assignments({"name": region})]
             for node in self.region(region):
                 ports = {"http": node.http, "peer": node.peer} | ({"redis": node.port} if has_redis else {})
@@ -199,6 +209,8 @@ class Cluster(Workspace):
 
         for name, settings in self.keyspaces.items():
             lines += ["[[keyspace]]", *assignments({"name": name, **settings})]
+        for link in self.links:
+            lines += ["[[link]]", *assignments(link)]
         lines += ["[limits]", *assignments(self.limits)]
 
         # A node that is starting must not read half a file.

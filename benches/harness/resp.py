@@ -43,7 +43,7 @@ class Connection:
         self.socket.close()
 
     def call(self, commands: Sequence[Command]) -> list[bytes]:
-        """Sends a pipeline in one piece. Each reply must be a single string or number. Nil is returned as an empty string."""
+        """Sends a pipeline in one piece. Nil is returned as an empty string, and an array as its elements in lines."""
         self.socket.sendall(encode(commands))
         return [self._reply() for _ in commands]
 
@@ -61,6 +61,8 @@ class Connection:
             raise ConnectionError("the server has closed the connection")
         if line.startswith(b"-"):
             raise ErrorReply(f"a request has failed: {line.decode().strip()}")
+        if line.startswith(b"*"):
+            return b"\n".join(self._reply() for _ in range(int(line[1:])))
         if not line.startswith(b"$"):
             return line[1:-2]
 
