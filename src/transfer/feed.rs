@@ -16,6 +16,7 @@ use sterna_core::{Consistency, Feature};
 use sterna_placement::MergePolicy;
 use sterna_wire::feed::BulkDeletion;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The position before all data.
@@ -24,9 +25,9 @@ pub const START: &str = "start";
 pub const NOW: &str = "now";
 /// Bounds for the timeout of a request, so that a hung node leaves time for retries at others.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
-/// Records per page during the initial scan: few, so that other clients need not wait. Pages grow if the reader falls behind.
+/// Records in the first page of a scan: few, so that it arrives in time over a slow link, or if a prefix selects few keys.
 const PAGE_RECORDS_MIN: usize = 100;
-/// Records per page after the scan. A page must hold all that clients write between two requests.
+/// Records per page once pages have grown. A page must hold all that clients write between two requests, and hide its round trip.
 const PAGE_RECORDS_MAX: usize = 10_000;
 /// Each page polls all partitions and carries their positions. With so many records for each, that is a small part of its cost.
 const PAGE_RECORDS_PER_PARTITION: usize = 6;
@@ -60,12 +61,44 @@ pub struct Page {
 impl Page {
     /// The records, one in each line.
     pub fn text(&self) -> String {
-        let records = self.items.iter().flat_map(|record| [record.get(), "\n"]);
-        records.collect()
+        let bytes = self.items.iter().map(|record| record.get().len() + 1).sum();
+        let mut text = String::with_capacity(bytes);
+        text.extend(self.items.iter().flat_map(|record| [record.get(), "\n"]));
+        text
+    }
+}
+
+/// A page that is being read while its reader works on the one before. To drop it cancels the request.
+pub struct PageAhead(JoinSet<(Feed, Result<Page, Error>)>);
+
+/// How many records a feed asks for.
+#[derive(Clone, Copy)]
+struct PageLimit {
+    records: usize,
+    records_min: usize,
+    /// Pages grow while each takes less than this, including the reader's work and pauses.
+    quick: Duration,
+}
+
+impl PageLimit {
+    fn on_page(&mut self, page: &Page, elapsed: Duration) {
+        self.records = if page.is_current {
+            PAGE_RECORDS_MAX
+        } else if page.is_behind || elapsed < self.quick {
+            (self.records * 2).min(PAGE_RECORDS_MAX)
+        } else {
+            (self.records / 2).max(self.records_min)
+        };
+    }
+
+    /// The page may have been too large to arrive in time.
+    fn on_failure(&mut self) {
+        self.records = (self.records / 4).max(self.records_min);
     }
 }
 
 /// Reads a keyspace page by page. If a node does not answer, it asks another one.
+#[derive(Clone)]
 pub struct Feed {
     /// The node that is asked next, with its region.
     node: (String, Client),
@@ -77,8 +110,9 @@ pub struct Feed {
     pub parameters: String,
     /// The position after the last page.
     pub position: String,
-    limit: usize,
-    limit_min: usize,
+    limit: PageLimit,
+    /// When the last page arrived, or the feed was created.
+    page_at: Instant,
     barrier: Barrier,
     may_rewind: bool,
     patience: Duration,
@@ -125,12 +159,17 @@ impl Feed {
             options: String::new(),
             parameters: String::new(),
             position: position.to_owned(),
-            limit: if position == START {
-                limit_min
-            } else {
-                PAGE_RECORDS_MAX
+            limit: PageLimit {
+                records: if position == START {
+                    limit_min
+                } else {
+                    PAGE_RECORDS_MAX
+                },
+                records_min: limit_min,
+                // A page of twice the size then still leaves half of the timeout.
+                quick: request_timeout(patience) / 4,
             },
-            limit_min,
+            page_at: Instant::now(),
             barrier: Barrier::None,
             may_rewind: false,
             patience,
@@ -232,6 +271,7 @@ impl Feed {
                     failure.error
                 }
             };
+            self.limit.on_failure();
             if matches!(error, Error::Server { .. }) || error.outcome() == Outcome::Refused {
                 node_error = Some(error.clone());
             }
@@ -246,12 +286,31 @@ impl Feed {
         };
         self.position.clone_from(&page.next);
         self.current_at = page.is_current.then(Instant::now);
-        self.limit = match (page.is_current, page.is_behind) {
-            (true, _) => PAGE_RECORDS_MAX,
-            (false, true) => (self.limit * 2).min(PAGE_RECORDS_MAX),
-            (false, false) => (self.limit / 2).max(self.limit_min),
-        };
+        self.limit.on_page(&page, self.page_at.elapsed());
+        self.page_at = Instant::now();
         Ok(page)
+    }
+
+    /// Begins to read the next page in a task. The feed stays at its position, and must not be changed before [`Self::next_of`].
+    pub fn read_ahead(&self) -> PageAhead {
+        let mut feed = self.clone();
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let page = feed.next().await;
+            (feed, page)
+        });
+        PageAhead(task)
+    }
+
+    /// Like [`Self::next`], but takes the page that was read ahead, if there is one.
+    pub async fn next_of(&mut self, ahead: Option<PageAhead>) -> Result<Page, Error> {
+        if let Some(PageAhead(task)) = ahead
+            && let Some((feed, page)) = task.join_all().await.pop()
+        {
+            *self = feed;
+            return page;
+        }
+        self.next().await
     }
 
     async fn fetch(&mut self) -> Result<Page, Failure> {
@@ -272,7 +331,7 @@ impl Feed {
         };
         let query = format!(
             "{}limit={}{behind}{}",
-            self.options, self.limit, self.parameters
+            self.options, self.limit.records, self.parameters
         );
         let reply = self.request(&query).await?;
         Ok(Page {
@@ -399,4 +458,50 @@ pub fn nodes(
         (node.region.clone(), client)
     });
     Ok(clients.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const QUICK: Duration = Duration::from_secs(1);
+
+    fn limit(records: usize) -> PageLimit {
+        PageLimit {
+            records,
+            records_min: PAGE_RECORDS_MIN,
+            quick: QUICK,
+        }
+    }
+
+    #[test]
+    fn pages_grow_while_they_are_quick_or_the_reader_is_behind() {
+        let just_quick = Duration::from_millis(999);
+        for (before, elapsed, is_behind, is_current, after) in [
+            (400, just_quick, false, false, 800),
+            (400, QUICK, false, false, 200),
+            (400, QUICK, true, false, 800),
+            (400, QUICK, false, true, PAGE_RECORDS_MAX),
+            (6_400, just_quick, false, false, PAGE_RECORDS_MAX),
+            (150, QUICK, false, false, PAGE_RECORDS_MIN),
+        ] {
+            let page =
+                json!({"items": [], "next": "", "is_current": is_current, "is_behind": is_behind});
+            let page: Page = serde_json::from_str(&page.to_string()).unwrap();
+
+            let mut limit = limit(before);
+            limit.on_page(&page, elapsed);
+            assert_eq!(limit.records, after, "{before}, {elapsed:?}");
+        }
+    }
+
+    #[test]
+    fn failures_lead_back_to_the_smallest_page() {
+        let mut limit = limit(PAGE_RECORDS_MAX);
+        let limits = [(); 5].map(|()| {
+            limit.on_failure();
+            limit.records
+        });
+        assert_eq!(limits, [2_500, 625, 156, 100, 100]);
+    }
 }

@@ -348,7 +348,8 @@ impl State {
         if query["after"] != "start" && self.lost_positions.contains(&after) {
             return error("position_lost");
         }
-        let limit = self.page_items_max.unwrap_or(usize::MAX);
+        let limit = query.get("limit").map(|text| text.parse().unwrap());
+        let limit = self.page_items_max.or(limit).unwrap_or(usize::MAX);
         let page = self.changes.iter().skip(after).take(limit);
         let next = after + page.len();
         let prefix = query.get("prefix").unwrap_or(&"").as_bytes();

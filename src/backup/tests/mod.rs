@@ -3,6 +3,7 @@
 pub(crate) mod confined;
 pub(crate) mod encrypted;
 pub(crate) mod erased;
+mod pages;
 
 use std::fs;
 use std::io::Write;
