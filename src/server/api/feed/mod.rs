@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::{
-    Consistency, CursorQuery, Data, Feature, FeedAnswer, FeedCursor, FeedExpiry, FeedPage,
+    Consistency, CursorQuery, Data, Element, Feature, FeedAnswer, FeedCursor, FeedExpiry, FeedPage,
     FeedPosition, FeedQuery, Operation, Outcome, Session,
 };
 use sterna_placement::MergePolicy;
@@ -39,10 +39,10 @@ pub(crate) use write::MissingExpiry;
 
 /// A page ends when its items have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// With more partitions, a scan may take long even if it finds nothing.
-const FEW_PARTITIONS: usize = 64;
 /// Limit of change records in one query of a scan, so that clients do not wait long for a reader thread.
 const SCAN_RECORDS_MAX: usize = 50;
+/// The same limit among plain values, which take a quarter of the time.
+const SCAN_VALUES_MAX: usize = 200;
 /// Limit of bytes in one query of a scan.
 const SCAN_BYTES_MAX: usize = 512 << 10;
 /// Records that one query of a partition reads at most.
@@ -283,14 +283,13 @@ impl<N: NodeHandle> Api<N> {
         };
         // No replica answers from a state before the reader's position, and the leaders have just confirmed that.
         let nearby = is_confirmed_afar(request).then(|| nearby(request));
-        let may_take_long =
-            request.keyspace.is_strong || position.partitions.len() > FEW_PARTITIONS;
         let start = Instant::now();
+        let mut records_max = SCAN_RECORDS_MAX;
         while let Some((index, partition)) = position.unscanned()
             && let Some(left) = page.left(limit)
         {
             let size = PageSize {
-                records: left.records.min(SCAN_RECORDS_MAX),
+                records: left.records.min(records_max),
                 bytes: left.bytes.min(SCAN_BYTES_MAX),
             };
             let scan = query.of_partition(partition.clone(), position.cursor(index), size);
@@ -303,9 +302,10 @@ impl<N: NodeHandle> Api<N> {
                 Err(error) => return Err(error),
             };
             has_all_changes &= answer.page.is_current || answer.page.next.scan.is_some();
+            records_max = next_scan_records(&answer.page);
             self.add_to_page(page, position, index, answer, request)?;
             // A short page is better than one that its client no longer waits for.
-            if may_take_long && start.elapsed() > request.timeout / 2 {
+            if start.elapsed() > request.timeout / 2 {
                 break;
             }
         }
@@ -446,6 +446,16 @@ impl<N: NodeHandle> Api<N> {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
+    }
+}
+
+/// The limit of records for the query after this answer. Keys are scanned in the order of their hashes, so the next ones are alike.
+fn next_scan_records(last: &FeedPage) -> usize {
+    let mut elements = last.items.iter().map(|(key, _)| &key.element);
+    if elements.all(|element| *element == Element::Value) {
+        SCAN_VALUES_MAX
+    } else {
+        SCAN_RECORDS_MAX
     }
 }
 

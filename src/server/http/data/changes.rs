@@ -27,7 +27,7 @@ use crate::http::request::bounded_list::BoundedList;
 use crate::http::request::options::parse_long_duration;
 use crate::http::request::path::{bad_query, parse_limit, query_bytes};
 use crate::http::response::json;
-use crate::node::Permit;
+use crate::node::{Permit, Tasks};
 
 use super::batch::{ITEMS_MAX, check_count, read_batch};
 
@@ -37,6 +37,8 @@ const BODY_BYTES_MAX: usize = 80 << 20;
 const POSITION_BYTES_MAX: usize = 16 << 20;
 /// Default number of records in a page.
 const LIMIT: usize = 1000;
+/// A page with more records is encoded on another thread, so that the requests of other clients do not wait for that.
+const SMALL_PAGE_RECORDS_MAX: usize = 200;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -209,7 +211,19 @@ async fn answer<N: NodeHandle>(
         is_behind: progress == Progress::Behind,
         bulk_deletions,
     };
-    Ok(http.json(&page, &session))
+    if page.items.len() <= SMALL_PAGE_RECORDS_MAX {
+        return Ok(http.json(&page, &session));
+    }
+
+    let encoded = Tasks::blocking(move || json(&page)).await;
+    let mut response = encoded.ok_or_else(|| {
+        Problem::new(
+            ErrorKind::Unavailable,
+            "the node is stopping: ask another one",
+        )
+    })?;
+    http.put_session(response.headers_mut(), &session);
+    Ok(response)
 }
 
 fn remove_number(record: &mut ChangeRecord) {

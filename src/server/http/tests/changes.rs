@@ -377,6 +377,27 @@ async fn a_group_loses_its_generation_while_earlier_releases_take_part() {
     assert!(calls.contains("pending/1-0/7\""), "{}", written.text());
 }
 
+#[tokio::test]
+async fn only_plain_values_are_scanned_in_large_slices() {
+    for (field, queries) in [(None, 10..20), (Some("f"), 40..50)] {
+        let server = Server::start_upgraded().await;
+        let records = (0..1_000).map(|key| match field {
+            Some(field) => json!({"key": key.to_string(), "field": field, "value": "v"}),
+            None => json!({"key": key.to_string(), "value": "v"}),
+        });
+        write(&server, REDIS, records).await;
+        server.fake.calls.lock().unwrap().clear();
+
+        let path = format!("{REDIS}?after=start&limit=10000");
+        let page = server.get_with(&path, AT_LEADERS).await;
+        assert_eq!(page.json()["items"].as_array().unwrap().len(), 1_000);
+        assert!(page.header("sterna-session").is_some());
+
+        let calls = server.fake.calls.lock().unwrap().len();
+        assert!(queries.contains(&calls), "{calls} queries for {field:?}");
+    }
+}
+
 async fn start_with_default(change: impl FnOnce(&mut Keyspace)) -> Server {
     let server = Server::start_for(Fake::with_default(change), Options::default()).await;
     server.upgrade(CLUSTER_VERSION).await;
