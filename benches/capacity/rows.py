@@ -11,8 +11,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from clients import Connection, Keys, Timing
-from servers import Kvrocks, Node, Server, wait
+from capacity.node import UnsyncedWrites, one_kvrocks, one_node, start
+from harness.cluster import Node
+from harness.keys import Keys, Timing
+from harness.preload import replace_disk
+from harness.report import Figure
+from harness.resp import Connection
+from harness.servers import Server
+from harness.waiting import wait
 
 SCALE = 1024
 CRASHES_PER_PASS = 4
@@ -29,22 +35,14 @@ class Options:
         return (self.gigabytes or usual_gigabytes) * 1e9
 
 
-@dataclass
-class Figure:
-    what: str
-    value: float
-    at_most: float | None = None
-    at_least: float | None = None
-
-
 Figures = Iterator[Figure]
 
 
 def full(options: Options) -> Figures:
     """30 GB of values of 1 KiB are loaded and overwritten, then overwritten and read during a scrub; then kill -9"""
     size = options.size(30)
-    with Node(options.binary, size) as node:
-        node.start()
+    with one_node(options.binary, size) as (_, node):
+        start(node)
         keys = Keys(node.port, size)
         yield from load_and_overwrite(node, keys, options, stall_max_s=2)
         yield Figure("memory, GB", node.peak_memory_gb(), at_most=1.5)
@@ -55,7 +53,7 @@ def full(options: Options) -> Figures:
             else:
                 keys.check_batch(connection, batch)
 
-        node.request("POST", "/v1/scrub")
+        node.request("POST /v1/scrub")
         with samples_of(node.disk_gb) as disk:
             yield from timed("during a scrub", keys.run(keys.at_random(options.seconds), write_or_read), stall_max_s=2)
         yield Figure("during a scrub: disk, GB", max(disk))
@@ -68,16 +66,16 @@ def full(options: Options) -> Figures:
 def kvrocks(options: Options) -> Figures:
     """BINARY is Kvrocks, which syncs each write: 3 GB are loaded and overwritten"""
     size = options.size(3)
-    with Kvrocks(options.binary, size) as server:
-        server.start()
+    with one_kvrocks(options.binary, size) as server:
+        start(server)
         yield from load_and_overwrite(server, Keys(server.port, size), options, stall_max_s=None)
 
 
 def bulk(options: Options) -> Figures:
     """5 GB of values of 16 KiB are loaded; then kill -9"""
     size = options.size(5)
-    with Node(options.binary, size) as node:
-        node.start()
+    with one_node(options.binary, size) as (_, node):
+        start(node)
         keys = Keys(node.port, size, 16 << 10)
         with samples_of(lambda: node.disk_gb("store/*.jnl")) as journals:
             yield from timed("load", keys.write(keys.all, 1), stall_max_s=2)
@@ -91,14 +89,14 @@ def bulk(options: Options) -> Figures:
 def cold(options: Options) -> Figures:
     """0.3 GB; each read of the disk takes 20 ms; 32 clients read random keys, and one reads a cached key"""
     size = options.size(0.3)
-    with Node(options.binary, size) as node:
-        node.start()
+    with one_node(options.binary, size) as (_, node):
+        start(node)
         keys = Keys(node.port, size)
         keys.write(keys.all, 1)
 
         node.kill()
-        node.replace_disk("SLOW_READ_MS", 20)
-        node.start()
+        replace_disk([node], "SLOW_READ_MS", 20)
+        start(node)
         keys.run(itertools.chain([0], keys.at_random(3)), keys.check_batch, clients=32, pipeline=1)
 
         with ThreadPoolExecutor() as threads:
@@ -112,8 +110,8 @@ def cold(options: Options) -> Figures:
 def space(options: Options) -> Figures:
     """half of 1.5 GB of values of 16 KiB is deleted"""
     size = options.size(1.5)
-    with Node(options.binary, size) as node:
-        node.start()
+    with one_node(options.binary, size) as (_, node):
+        start(node)
         keys = Keys(node.port, size, 16 << 10)
         keys.write(keys.all, 1)
         keys.write(keys.all[::2], 0)
@@ -130,8 +128,8 @@ def space(options: Options) -> Figures:
 def room(options: Options) -> Figures:
     """0.8 GB are to grow without room, and then with hardly enough, while a client writes. Nothing else may use the disk"""
     size = options.size(0.8)
-    with Node(options.binary, size) as node:
-        node.start()
+    with one_node(options.binary, size) as (cluster, node):
+        start(node)
         keys = Keys(node.port, size, 4000)
         keys.write(keys.all, 1)
 
@@ -140,23 +138,21 @@ def room(options: Options) -> Figures:
             time.sleep(0.05)
 
         keys.run(keys.at_random(30), write_slowly, clients=1, pipeline=1)
-        topology = (node.folder / "topology.toml").read_text()
 
         for share in (0.5625, 1.1):
-            low = int(shutil.disk_usage(node.folder).free - share * size)
-            limits = f"[limits]\ndisk_low_bytes = {low}\ndisk_full_bytes = {low - DISK_RESERVE_BYTES}\n"
-            (node.folder / "topology.toml").write_text(topology + limits)
-            node.command("topology apply --yes topology.toml").check_returncode()
+            low = int(shutil.disk_usage(cluster.folder).free - share * size)
+            cluster.limits = {"disk_low_bytes": low, "disk_full_bytes": low - DISK_RESERVE_BYTES}
+            cluster.apply()
 
             # The store reads its limits at the start.
             node.kill()
-            node.start()
+            start(node)
 
-            with ThreadPoolExecutor() as threads, samples_of(lambda: shutil.disk_usage(node.folder).free) as free:
-                growth = threads.submit(node.command, "keyspace grow redis --partitions 16 --yes")
+            with ThreadPoolExecutor() as threads, samples_of(lambda: shutil.disk_usage(cluster.folder).free) as free:
+                growth = threads.submit(cluster.attempt, "keyspace grow redis --partitions 16 --yes")
                 keys.run(keys.at_random(options.seconds), write_slowly, clients=1, pipeline=1)
 
-            ending = growth.result().stdout.strip().splitlines()[-1]
+            ending = growth.result().output.strip().splitlines()[-1]
             print(f"  with {share * size / 1e6:.0f} MB above disk_low_bytes: {ending}")
             yield Figure("least space above the limit, MB", (min(free) - low) / 1e6)
             yield Figure("space above it in the end, MB", (free[-1] - low) / 1e6, at_least=0)
@@ -167,10 +163,10 @@ def room(options: Options) -> Figures:
 def scaled(options: Options) -> Figures:
     """with all sizes divided by 1,024, the equivalent of 1,000 GB is loaded and overwritten, with kills and power failures"""
     size = options.size(1000) / SCALE
-    with Node(options.binary, size) as node:
+    with one_node(options.binary, size) as (_, node):
         node.environment["STERNA_TEST_STORE_SCALE"] = str(SCALE)
-        node.replace_disk("UNSYNCED", node.unsynced)
-        node.start()
+        unsynced = UnsyncedWrites(node)
+        start(node)
         keys = Keys(node.port, size)
 
         harmed_files = 0
@@ -178,15 +174,15 @@ def scaled(options: Options) -> Figures:
             for crash in range(CRASHES_PER_PASS):
                 write_until_killed(node, keys, version, count=len(keys.all) // (CRASHES_PER_PASS + 1))
                 if crash > 0:
-                    harmed_files += node.lose_unsynced()
-                node.keep_unsynced()
-                node.start()
+                    harmed_files += unsynced.lose()
+                unsynced.keep()
+                start(node)
 
             # No acknowledged write is repeated, so the check finds what any crash has lost.
             yield from timed(f"end of pass {version}", keys.write(lacking(keys, version), version), stall_max_s=None)
             keys.run(keys.all, keys.check_batch)
 
-        node.request("POST", "/v1/scrub")
+        node.request("POST /v1/scrub")
         wait("the scrub has ended", lambda: node.metric("scrub_passes_total"), limit_s=300 + size / 1e6)
         yield Figure("files that have lost unsynced writes", harmed_files)
         yield Figure("bytes in tables per byte", node.metric("store_bytes") / size)
@@ -218,10 +214,10 @@ def load_and_overwrite(server: Server, keys: Keys, options: Options, stall_max_s
     shuffled = (key * 2_654_435_761 % len(keys.all) for key in keys.all)
     yield from timed("load", keys.write(shuffled, 1), stall_max_s)
 
-    written_before = server.counter("io", "write_bytes")
+    written_before = server.process.counter("io", "write_bytes")
     with samples_of(server.disk_gb) as disk:
         timing = keys.write(keys.at_random(options.seconds), 2)
-    written = server.counter("io", "write_bytes") - written_before
+    written = server.process.counter("io", "write_bytes") - written_before
 
     yield from timed("overwrite", timing, stall_max_s)
     yield Figure("overwrite: bytes written per byte", written / (timing.keys_per_s * options.seconds * keys.value_bytes))
@@ -230,11 +226,11 @@ def load_and_overwrite(server: Server, keys: Keys, options: Options, stall_max_s
 
 def restart(node: Node) -> Figures:
     node.kill()
-    yield Figure("serves after kill -9, s", node.start(), at_most=15)
+    yield Figure("serves after kill -9, s", start(node), at_most=15)
 
     # The start does not wait for these threads, and they read the more the longer it takes.
-    in_background = node.read_by_threads({"fjall:worker", "sterna-compact", "sterna-scrub"})
-    yield Figure("read by the start, GB", (node.counter("io", "rchar") - in_background) / 1e9, at_most=1)
+    in_background = node.process.bytes_read_by_threads({"fjall:worker", "sterna-compact", "sterna-scrub"})
+    yield Figure("read by the start, GB", (node.process.counter("io", "rchar") - in_background) / 1e9, at_most=1)
     yield Figure("read by merges and the scrub meanwhile, GB", in_background / 1e9)
 
 

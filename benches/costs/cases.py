@@ -1,12 +1,12 @@
 """The requests whose costs are counted. Each is sent in one piece, and only when the last is answered."""
 
-import json
 import random
-import socket
 from collections.abc import Callable
-from http.client import HTTPResponse
 
-from region import HOST, WAIT_MAX_S, Node
+from costs.region import WAIT_MAX_S
+from harness.cluster import Node
+from harness.http import HttpConnection
+from harness.resp import Connection
 
 PIPELINE = 16
 # A cluster without tokens takes the name of a keyspace as the access key, and checks no signature.
@@ -16,36 +16,20 @@ VALUES = random.Random(1)
 
 class Client:
     def __init__(self, node: Node) -> None:
-        self.http_socket = socket.create_connection((HOST, node.http), timeout=WAIT_MAX_S)
-        self.redis_stream = socket.create_connection((HOST, node.redis), timeout=WAIT_MAX_S).makefile("rwb")
+        self.http_connection = HttpConnection(node.http, WAIT_MAX_S)
+        self.redis_connection = Connection(node.port, timeout_s=WAIT_MAX_S)
 
-    def http(self, request: str, body: str = "", *headers: str) -> None:
-        lines = [f"{request} HTTP/1.1", f"Host: {HOST}", f"Content-Length: {len(body)}", *headers, "", body]
-        self.http_socket.sendall("\r\n".join(lines).encode())
-
-        response = HTTPResponse(self.http_socket)
-        response.begin()
-        answer = response.read()
-        if response.status >= 300:
-            raise RuntimeError(f"{request} got {response.status}: {answer!r}")
+    def http(self, request: str, body: str = "") -> None:
+        self.http_connection.call(request, body)
 
     def table(self, operation: str, **arguments: object) -> None:
-        body = json.dumps({"TableName": "items", **arguments})
-        target = f"X-Amz-Target: DynamoDB_20120810.{operation}"
-        self.http("POST /", body, target, "Content-Type: application/x-amz-json-1.0", f"Authorization: {AUTHORIZATION}")
+        self.http_connection.dynamodb("/", operation, {"TableName": "items", **arguments}, f"Authorization: {AUTHORIZATION}")
 
     def redis(self, *commands: str) -> None:
-        for words in map(str.split, commands):
-            self.redis_stream.write(f"*{len(words)}\r\n".encode())
-            self.redis_stream.writelines(f"${len(word)}\r\n{word}\r\n".encode() for word in words)
-        self.redis_stream.flush()
-
-        for command in commands:
-            reply = self.redis_stream.readline()
-            if not reply or reply.startswith((b"-", b"$-")):
-                raise RuntimeError(f"{command} got {reply!r}")
-            if reply.startswith(b"$"):
-                self.redis_stream.readline()
+        replies = self.redis_connection.call([command.encode().split() for command in commands])
+        for command, reply in zip(commands, replies, strict=True):
+            if not reply:
+                raise RuntimeError(f"{command} has found nothing")
 
     def create_table(self) -> None:
         self.table(

@@ -6,15 +6,16 @@ Counts do not depend on the speed of the machine, so they show changes of a few 
 
 import argparse
 import csv
-import subprocess
 import sys
 import time
 from collections import Counter
-from contextlib import ExitStack
 from pathlib import Path
 
-from cases import CASES, Client, store_old_keys
-from region import Region
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from costs.cases import CASES, Client, store_old_keys
+from costs.region import Region
+from harness.cli import program, run_main
 
 Figures = dict[str, dict[str, float]]
 
@@ -31,13 +32,11 @@ TOLERANCES = {"allocations": 0.01, "instructions": 0.04, "bytes": 0.08}
 
 def count_work(binary: Path) -> Figures:
     """The mean work for a request on a single node."""
-    with ExitStack() as cleanup:
-        region = Region(binary, 1, cleanup)
+    with Region(binary, size=1) as region:
         region.start()
         prepare(Client(region.nodes[0]))
-        region.stop()
 
-        region.start(in_callgrind=True)
+        region.restart_in_callgrind()
         client = Client(region.nodes[0])
         await_service(client)
         region.slow_clocks()
@@ -61,8 +60,7 @@ def count_work(binary: Path) -> Figures:
 
 def count_traffic(binary: Path) -> Figures:
     """What three nodes send each other for a request, as the mean over the nodes that a client may ask."""
-    with ExitStack() as cleanup:
-        region = Region(binary, 3, cleanup)
+    with Region(binary, size=3) as region:
         region.start()
         clients = [Client(node) for node in region.nodes]
         prepare(clients[0])
@@ -137,9 +135,9 @@ def compare(figures: Figures, columns: list[str], path: Path) -> bool:
     return holds
 
 
-def main() -> int:
+def main() -> bool:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the `sterna` that `cargo test-all` has built")
+    parser.add_argument("binary", type=program, help="the `sterna` that `cargo test-all` has built")
     parser.add_argument("--instructions", action="store_true", help="count instructions instead, of a build with the profile `dist`")
     parser.add_argument("--update", action="store_true", help="replace the committed figures by those of this run")
     options = parser.parse_args()
@@ -147,9 +145,9 @@ def main() -> int:
     columns = ["instructions"] if options.instructions else COUNTS
     path = Path(__file__).with_name("instructions.csv" if options.instructions else "counts.csv")
 
-    figures = count_work(options.binary.resolve())
+    figures = count_work(options.binary)
     if not options.instructions:
-        for name, traffic in count_traffic(options.binary.resolve()).items():
+        for name, traffic in count_traffic(options.binary).items():
             figures[name] |= traffic
 
     table = [["request", *columns]]
@@ -159,11 +157,8 @@ def main() -> int:
 
     if options.update:
         path.write_text("".join(",".join(line) + "\n" for line in table))
-    return 0 if compare(figures, columns, path) else 1
+    return compare(figures, columns, path)
 
 
 if __name__ == "__main__":
-    try:
-        sys.exit(main())
-    except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-        sys.exit(f"error: {error}")
+    run_main(main)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from nodes import Cluster
+from day.nodes import DayCluster
 
 SAMPLE_EVERY_S = 1
 MEMORY_MAX_GB = 2 * 2**30 / 1e9  # from docs/sizing.md
@@ -54,11 +54,9 @@ class Figures:
 
 
 @contextmanager
-def measure_totals(cluster: Cluster, figures: Figures) -> Iterator[None]:
+def measure_totals(cluster: DayCluster, figures: Figures) -> Iterator[None]:
     def totals() -> tuple[float, float]:
-        for node in cluster.nodes:
-            node.sample()
-        return sum(node.cpu_s for node in cluster.nodes), sum(node.received_bytes for node in cluster.nodes)
+        return sum(node.cpu_s() for node in cluster.nodes), sum(usage.received_bytes for usage in cluster.sample_usage())
 
     cpu_before, bytes_before = totals()
     began = time.monotonic()
@@ -72,14 +70,13 @@ def measure_totals(cluster: Cluster, figures: Figures) -> Iterator[None]:
 
 
 @contextmanager
-def watch_nodes(cluster: Cluster, figures: Figures) -> Iterator[None]:
+def watch_nodes(cluster: DayCluster, figures: Figures) -> Iterator[None]:
     """Notes the copies, and the peaks of memory and disk."""
     stop = threading.Event()
 
     def sample() -> None:
-        for node in cluster.nodes:
-            node.sample()
-            figures.memory_gb = max(figures.memory_gb, node.memory_gb)
+        for usage in cluster.sample_usage():
+            figures.memory_gb = max(figures.memory_gb, usage.memory_gb)
 
         # A step may be deleting a data directory.
         with suppress(FileNotFoundError):
@@ -89,9 +86,12 @@ def watch_nodes(cluster: Cluster, figures: Figures) -> Iterator[None]:
         while not stop.wait(SAMPLE_EVERY_S):
             sample()
 
-    copies_before = sum(node.copies_begun() for node in cluster.nodes)
-    for node in cluster.nodes:
-        node.memory_gb = 0
+    def copies_begun() -> int:
+        return sum(node.count_in_log("fetches a snapshot") for node in cluster.nodes)
+
+    copies_before = copies_begun()
+    for usage in cluster.usage.values():
+        usage.memory_gb = 0
 
     sampler = threading.Thread(target=keep_sampling, daemon=True)
     sampler.start()
@@ -101,7 +101,7 @@ def watch_nodes(cluster: Cluster, figures: Figures) -> Iterator[None]:
         stop.set()
         sampler.join()
         sample()
-        figures.copies = sum(node.copies_begun() for node in cluster.nodes) - copies_before
+        figures.copies = copies_begun() - copies_before
 
 
 def compare(small: list[Figures], large: list[Figures], size_ratio: float) -> bool:

@@ -5,7 +5,7 @@ import threading
 from array import array
 from dataclasses import dataclass, field
 
-from clients import NOISE
+from harness.keys import NOISE
 
 VALUE_BYTES = 1024
 HEADER = struct.Struct("II")  # the key and its version

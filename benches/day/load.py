@@ -9,9 +9,10 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-from ledger import Ledger, value_of, version_of
-from nodes import Node
-from protocols import ERRORS, KEYSPACE, Client, RedisClient, TableClient
+from day.ledger import Ledger, value_of, version_of
+from day.protocols import KEYSPACE, Client, RedisClient, TableClient
+from harness.cluster import Node
+from harness.servers import ERRORS
 
 WRITERS = 30  # enough for 1,000 writes a second that take 30 ms each
 BULK_CLIENTS = 9
@@ -88,7 +89,7 @@ class Load:
 
     def fill(self) -> None:
         if self.is_table:
-            with closing(TableClient(self.targets[0].http, KEYSPACE)) as client:
+            with TableClient(self.targets[0].http, KEYSPACE) as client:
                 client.create_table()
 
         self._in_batches(self.targets, KEYSPACE, range(self.key_count), self._write)
@@ -127,7 +128,7 @@ class Load:
         found = self._check(nodes, keyspace, ledger, ledger.all_keys())
 
         if self.is_table:
-            with closing(TableClient(nodes[0].http, keyspace)) as client:
+            with TableClient(nodes[0].http, keyspace) as client:
                 if (indexed := client.count_index()) != found:
                     raise RuntimeError(f"the table in {keyspace} has {found} items at {nodes[0].name}, but its index has {indexed}")
 

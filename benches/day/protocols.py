@@ -1,41 +1,19 @@
 """Lean clients for Redis and for tables, which read and write numbered keys in the same way."""
 
-import json
-import socket
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
-from subprocess import TimeoutExpired
 from typing import Any
 
-from clients import HOST, Connection
+from harness.http import HttpConnection
+from harness.resp import Connection
 
 KEYSPACE = "data"
 TABLE = "items"
 INDEX = "by-shop"
 SHOPS = 1000
-TIMEOUT_S = 120
-# What a failing cluster can cause, unlike a mistake in this script.
-ERRORS = (OSError, RuntimeError, HTTPException, TimeoutExpired)
-
-
-def request(port: int, method: str, path: str) -> str:
-    with closing(HTTPConnection(HOST, port, timeout=30)) as connection:
-        connection.request(method, path)
-        response = connection.getresponse()
-        body = response.read().decode()
-
-    if response.status >= 300:
-        raise RuntimeError(f"{method} {path}: {body}")
-    return body
 
 
 class RedisClient(Connection):
-    def __init__(self, port: int, keyspace: str) -> None:
-        super().__init__(port)
-        self.call([(b"AUTH", keyspace.encode(), b"any")])
-
     def write(self, values: dict[int, bytes]) -> None:
         self.call([(b"SET", b"%d" % key, value) for key, value in values.items()])
 
@@ -43,20 +21,12 @@ class RedisClient(Connection):
         return self.call([(b"GET", b"%d" % key) for key in keys])
 
 
-class TableClient:
-    """Speaks HTTP itself, because http.client would take too much of the processors that the nodes need."""
-
+class TableClient(HttpConnection):
     WRITES_MAX = 25
 
     def __init__(self, port: int, keyspace: str) -> None:
-        self.head = f"POST /v1/dynamodb/{keyspace} HTTP/1.1\r\nhost: {HOST}\r\ncontent-type: application/x-amz-json-1.0\r\n"
-        self.socket = socket.create_connection((HOST, port), timeout=TIMEOUT_S)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.responses = self.socket.makefile("rb")
-
-    def close(self) -> None:
-        self.responses.close()
-        self.socket.close()
+        super().__init__(port)
+        self.path = f"/v1/dynamodb/{keyspace}"
 
     def create_table(self) -> None:
         index = {
@@ -109,21 +79,7 @@ class TableClient:
             position = {"ExclusiveStartKey": page["LastEvaluatedKey"]}
 
     def _call(self, operation: str, **parameters: object) -> Any:
-        body = json.dumps(parameters)
-        self.socket.sendall(f"{self.head}x-amz-target: DynamoDB_20120810.{operation}\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
-
-        status = self.responses.readline()
-        length = 0
-        while (line := self.responses.readline()).strip():
-            if line.startswith(b"content-length:"):
-                length = int(line.partition(b":")[2])
-
-        response = self.responses.read(length)
-        if not line or len(response) < length:
-            raise ConnectionError("the server has closed the connection")
-        if not status.startswith(b"HTTP/1.1 200"):
-            raise RuntimeError(f"{operation} has failed: {response.decode()}")
-        return json.loads(response)
+        return self.dynamodb(self.path, operation, parameters)
 
 
 def shop_of(value: bytes) -> int:

@@ -8,24 +8,20 @@ a node takes more than 2 GiB of memory, or a goal of --compare is missed. benche
 
 import argparse
 import json
-import os
-import shutil
-import signal
 import sys
-import tempfile
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 
-# For its modules `clients` and `servers`.
-sys.path.append(str(Path(__file__).resolve().parent.parent / "capacity"))
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-import steps
-from figures import HEADING, Figures, compare
-from ledger import VALUE_BYTES
-from load import Load
-from nodes import Cluster
-from protocols import ERRORS
+from day import steps
+from day.figures import HEADING, Figures, compare
+from day.ledger import VALUE_BYTES
+from day.load import Load
+from day.nodes import DayCluster
+from harness.cli import make_parser, new_file, program, run_main
+from harness.workspace import require_space
 
 Step = Callable[[steps.Day], None]
 
@@ -34,34 +30,28 @@ GIGABYTES_MIN = 0.001
 SETTINGS = ("table", "rate", "absence")
 
 
-def main() -> int:
+def main() -> bool:
     given = parse_arguments()
     plan = choose_steps(given)
     earlier = read_earlier_run(given) if given.compare else None
     check_space(given, plan)
 
-    # An exception stops the nodes, which the signal alone would leave running.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
-
     merge = "tables" if given.table else "redis"
-    cluster = Cluster(given.upgrade_from or given.binary, merge, given.patience)
-    has_passed = False
-    try:
+    with DayCluster(given.upgrade_from or given.binary, merge, given.patience) as cluster:
         results = take_steps(cluster, given, plan)
         has_passed = not any(figures.faults for figures in results)
 
         if earlier:
             (small_gb, small), (large_gb, large) = sorted([earlier, (given.gigabytes, results)], key=lambda run: run[0])
             has_passed &= compare(small, large, large_gb / small_gb)
-    finally:
-        cluster.close(keeps_logs=given.keep_logs or not has_passed)
-    return 0 if has_passed else 1
+
+        cluster.keeps_logs = given.keep_logs or not has_passed
+    return has_passed
 
 
-def take_steps(cluster: Cluster, given: argparse.Namespace, plan: list[Step]) -> list[Figures]:
+def take_steps(cluster: DayCluster, given: argparse.Namespace, plan: list[Step]) -> list[Figures]:
     print(f"{given.gigabytes:g} GB, {given.rate:g} writes a second, in {cluster.folder}", HEADING, sep="\n", flush=True)
+    cluster.add_region("a")
     cluster.start()
     load = Load(cluster.members, int(given.gigabytes * 1e9 / VALUE_BYTES), given.rate, is_table=given.table)
     day = steps.Day(cluster, load, given.binary, given.absence)
@@ -83,8 +73,7 @@ def take_steps(cluster: Cluster, given: argparse.Namespace, plan: list[Step]) ->
 
 
 def parse_arguments() -> argparse.Namespace:
-    epilog = "steps, which always run in this order:\n" + "\n".join(f"  {name:9}{step.__doc__}" for name, step in steps.SELECTABLE.items())
-    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = make_parser(__doc__, "steps, which always run in this order", steps.SELECTABLE)
     parser.add_argument("binary", metavar="BINARY", type=program, help="a release build of sterna")
     parser.add_argument("steps", metavar="STEP", nargs="*", default=[], help="default: all")
     parser.add_argument("--gigabytes", type=float, help="the size of all values (default: 5, or 1 with --upgrade-from)")
@@ -93,7 +82,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--absence", type=float, default=120, help="the seconds for which each restarted node is down (default: 120)")
     parser.add_argument("--patience", type=float, default=1800, help="the seconds after which a wait or command fails (default: 1800)")
     parser.add_argument("--upgrade-from", metavar="OLD_BINARY", type=program, help="instead of the steps, upgrade from this release")
-    parser.add_argument("--json", metavar="FILE", type=Path, help="save the figures")
+    parser.add_argument("--json", metavar="FILE", type=new_file, help="save the figures")
     parser.add_argument("--compare", metavar="FILE", type=Path, help="compare with the saved figures of another size")
     parser.add_argument("--keep-logs", action="store_true", help="keep the logs even if nothing fails")
     given = parser.parse_intermixed_args()
@@ -107,15 +96,7 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--upgrade-from takes no steps")
     if not (given.gigabytes >= GIGABYTES_MIN and given.rate > 0 and given.patience > 0 and given.absence >= 0):
         parser.error(f"--gigabytes must be at least {GIGABYTES_MIN}, --rate and --patience above 0, and --absence at least 0")
-    if given.json and not given.json.parent.is_dir():
-        parser.error(f"there is no folder {given.json.parent}")
     return given
-
-
-def program(text: str) -> Path:
-    if path := shutil.which(text):
-        return Path(path).resolve()
-    raise argparse.ArgumentTypeError(f"there is no program {text}")
 
 
 def choose_steps(given: argparse.Namespace) -> list[Step]:
@@ -143,22 +124,11 @@ def read_earlier_run(given: argparse.Namespace) -> tuple[float, list[Figures]]:
 
 
 def check_space(given: argparse.Namespace, plan: list[Step]) -> None:
-    # Python would silently take another folder, and so fill another disk.
-    if (folder := os.environ.get("TMPDIR")) and os.path.abspath(folder) != tempfile.gettempdir():
-        raise RuntimeError(f"TMPDIR is {folder}, which is no writable folder")
-
     # At the peak, there are two copies on three nodes each, a backup, and overwritten values. A stream keeps about 1 GB.
     copies = 8 if steps.DOUBLING.intersection(plan) else 4
     stream_gb = min(given.gigabytes, 1) if given.table else 0
-    needed_gb = copies * (given.gigabytes + stream_gb) + 5
-    if shutil.disk_usage(tempfile.gettempdir()).free < needed_gb * 1e9:
-        raise RuntimeError(f"{tempfile.gettempdir()} needs {needed_gb:.0f} GB of free space: set TMPDIR")
+    require_space((copies * (given.gigabytes + stream_gb) + 5) * 1e9)
 
 
 if __name__ == "__main__":
-    try:
-        sys.exit(main())
-    except ERRORS as failure:
-        sys.exit(f"FAILED: {failure}")
-    except KeyboardInterrupt:
-        sys.exit("interrupted")
+    run_main(main)

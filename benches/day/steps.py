@@ -9,11 +9,13 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from figures import Figures, measure_totals, watch_nodes
-from ledger import VALUE_BYTES, Ledger
-from load import Failure, Load, Tally
-from nodes import DELETE_AFTER_S, Cluster, Node
-from protocols import ERRORS, KEYSPACE, request
+from day.figures import Figures, measure_totals, watch_nodes
+from day.ledger import VALUE_BYTES, Ledger
+from day.load import Failure, Load, Tally
+from day.nodes import DELETE_AFTER_S, DayCluster
+from day.protocols import KEYSPACE
+from harness.cluster import Node
+from harness.servers import ERRORS
 
 RESTORED = "restored"
 GROWN_PARTITIONS = 16  # what docs/sizing.md advises for three nodes
@@ -30,7 +32,7 @@ VERIFY = "verify --wait 5m"
 
 @dataclass
 class Day:
-    cluster: Cluster
+    cluster: DayCluster
     load: Load
     new_binary: Path
     absence_s: float
@@ -115,19 +117,19 @@ def node(day: Day) -> None:
     third = cluster.members[2]
     # Each zone has one replica, and the weight draws it to the new node.
     fourth = cluster.add_node("a-4", third.zone)
-    fourth.weight = WEIGHT_MAX
+    fourth.settings["weight"] = WEIGHT_MAX
 
     with day.measured():
         with deletion(day, [third]), day.timed("move"):
             cluster.launch_new([fourth])
             cluster.apply()
             cluster.await_ready([fourth])
-            if not fourth.has_replica():
+            if not fourth.has_replica(KEYSPACE):
                 raise RuntimeError("the partition has not moved to the fourth node")
             day.load.admit(fourth)
 
         day.load.withdraw(third)
-        fourth.weight = third.weight
+        del fourth.settings["weight"]
         cluster.remove([third])
 
 
@@ -156,7 +158,7 @@ def scrub(day: Day) -> None:
     day.cluster.wait("no scrub runs", lambda: not any(node.metric("scrub_running") for node in nodes))
 
     with day.measured():
-        passes = {node: json.loads(request(node.http, "POST", "/v1/scrub"))["passes"] for node in nodes}
+        passes = {node: json.loads(node.request("POST /v1/scrub"))["passes"] for node in nodes}
         day.cluster.wait("the scrubs end", lambda: all(node.metric("scrub_passes_total") > passes[node] for node in nodes))
 
 
@@ -177,7 +179,7 @@ def growth(day: Day) -> None:
     def watch_switch() -> None:
         nonlocal last_poll_at, last_state
         polled_at = time.monotonic()
-        state = json.loads(request(cluster.members[0].http, "GET", "/v1/topology")).get("growth")
+        state = cluster.members[0].get_json("/v1/topology").get("growth")
 
         # A short switch may lie between two polls.
         if last_state and (last_state["is_closed"] or not state or state["closings"] > last_state["closings"]):
@@ -217,22 +219,25 @@ def check(day: Day) -> None:
 def restart_each(day: Day) -> None:
     day.figures.returning_bytes = 0
     for node in day.cluster.members:
+        usage = day.cluster.usage[node]
         with stopped(day, node):
-            bytes_before = node.received_bytes
+            bytes_before = usage.received_bytes
             node.binary = day.cluster.binary
             time.sleep(day.absence_s)
 
         await_level(day, node)
-        day.figures.returning_bytes += node.received_bytes - bytes_before
+        day.figures.returning_bytes += usage.received_bytes - bytes_before
 
 
 def await_level(day: Day, node: Node) -> None:
+    usage = day.cluster.usage[node]
+
     def is_level() -> bool:
-        node.sample()
-        before = node.received_bytes
+        usage.sample()
+        before = usage.received_bytes
         time.sleep(LEVEL_WINDOW_S)
-        node.sample()
-        return (node.received_bytes - before) / LEVEL_WINDOW_S < day.load.rate * LEVEL_BYTES_PER_WRITE + IDLE_BYTES_PER_S
+        usage.sample()
+        return (usage.received_bytes - before) / LEVEL_WINDOW_S < day.load.rate * LEVEL_BYTES_PER_WRITE + IDLE_BYTES_PER_S
 
     day.cluster.wait(f"{node.name} has caught up", is_level)
 
@@ -241,6 +246,7 @@ def await_level(day: Day, node: Node) -> None:
 def stopped(day: Day, node: Node) -> Iterator[None]:
     """The node is down during the block, and gets its clients back when it is ready."""
     day.load.withdraw(node)
+    day.cluster.usage[node].sample()
     node.stop()
     yield
 
@@ -253,7 +259,7 @@ def stopped(day: Day, node: Node) -> Iterator[None]:
 @contextmanager
 def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
     """The block makes one copy of the data obsolete on each node. Waits until they have erased it, and returned half of its space."""
-    cpu_before = [node.eraser_cpu_ns() for node in nodes]
+    cpu_before = [eraser_cpu_s(node) for node in nodes]
     yield
 
     data_bytes = day.load.key_count * VALUE_BYTES
@@ -265,7 +271,7 @@ def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
 
     def is_erased() -> bool:
         nonlocal last_cpu, worked_at
-        cpu = [node.eraser_cpu_ns() for node in nodes]
+        cpu = [eraser_cpu_s(node) for node in nodes]
         if cpu != last_cpu:
             last_cpu, worked_at = cpu, time.monotonic()
 
@@ -284,6 +290,11 @@ def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
     if data_bytes >= DRAINED_BYTES_MIN:
         with day.timed("return of space"):
             day.cluster.wait("half of the obsolete copy's space is free", is_freed)
+
+
+def eraser_cpu_s(node: Node) -> float:
+    """Neither the log nor the metrics say when a replica is deleted, but one thread does nothing else."""
+    return node.process.cpu_s_of_threads(["sterna-erase"])
 
 
 SELECTABLE = {step.__name__: step for step in (restart, disk, node, region, scrub, backup, growth, restore, drop)}

@@ -4,19 +4,20 @@
 Needs Linux, Python 3.11, a C compiler, and for slow syncs strace with the right to attach. The exit code is 1 if Sterna misses a goal.
 """
 
-import argparse
 import asyncio
 import resource
 import sys
 from collections.abc import Awaitable
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parent.parent / folder) for folder in ("capacity", "day")]
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from nodes import Node
-from protocols import ERRORS
-from systems import FOR_SCRIPTS, Group, etcd_group, leader_of, pause, redis_group, slow_syncs, sterna
-from traffic import Clients, bulk_load, fire_and_forget, http, key, read_number, redis, value
+from harness.cli import make_parser, program, run_main
+from harness.cluster import Node
+from harness.http import encode_request
+from harness.resp import Connection
+from stress.systems import FOR_SCRIPTS, Group, etcd_group, leader_of, pause, redis_group, slow_syncs, sterna
+from stress.traffic import Clients, bulk_load, fire_and_forget, key, redis, value
 
 VALUE_BYTES = 100_000
 LONG_SCRIPT = "local text = string.rep(1, 1e5) for i = 1, 3000 do redis.sha1hex(text) end return 1"
@@ -64,7 +65,7 @@ async def disks(group: Group) -> bool:
 
 
 def large_writers(nodes: list[Node], tries: int = 1) -> Clients:
-    return Clients([node.http for node in nodes], lambda: http("PUT", f"/v1/kv/values/{key()}", value(VALUE_BYTES)), tries=tries)
+    return Clients([node.http for node in nodes], lambda: encode_request(f"PUT /v1/kv/values/{key()}", value(VALUE_BYTES)), tries=tries)
 
 
 async def overload(binary: Path) -> bool:
@@ -116,7 +117,8 @@ async def hangups(binary: Path) -> bool:
             load_later(),
             fire_and_forget(ports[1], redis("INCR", "forgotten"), side_writes),
         )
-        forgotten = await read_number(ports[1], "forgotten")
+        with Connection(ports[1]) as connection:
+            forgotten = int(connection.ask("INCRBY forgotten 0"))
 
     share = heavy.served_in_time / patient.served_in_time
     print(f"  SETs: {share:.0%} of the capacity, {heavy}\n  5 s later: {later}\n  clients that wait for 30 s: {pooled}")
@@ -168,18 +170,17 @@ async def run_row(name: str, binary: Path, etcd: Path | None) -> bool:
 
     if etcd:
         print(f"{name}: etcd", flush=True)
-        with etcd_group(etcd.resolve()) as group:
+        with etcd_group(etcd) as group:
             await COMPARED[name](group)
     return is_met
 
 
-def main() -> None:
-    rows = {name: row.__doc__ for name, row in [*COMPARED.items(), *OWN.items()]}
-    epilog = "rows:\n" + "\n".join(f"  {name:10}{text}" for name, text in rows.items())
-    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary", metavar="BINARY", type=Path, help="a release build of sterna")
+def main() -> bool:
+    rows = {**COMPARED, **OWN}
+    parser = make_parser(__doc__, "rows", rows)
+    parser.add_argument("binary", metavar="BINARY", type=program, help="a release build of sterna")
     parser.add_argument("rows", metavar="ROW", nargs="*", default=[], help="default: all")
-    parser.add_argument("--etcd", metavar="BINARY", type=Path, help="also run `pauses` and `disks` with this etcd")
+    parser.add_argument("--etcd", metavar="BINARY", type=program, help="also run `pauses` and `disks` with this etcd")
     given = parser.parse_intermixed_args()
 
     if unknown := [name for name in given.rows if name not in rows]:
@@ -189,14 +190,10 @@ def main() -> None:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
-    if missed := [name for name in given.rows or rows if not asyncio.run(run_row(name, given.binary.resolve(), given.etcd))]:
-        sys.exit(f"MISSED: {', '.join(missed)}")
+    if missed := [name for name in given.rows or rows if not asyncio.run(run_row(name, given.binary, given.etcd))]:
+        print(f"MISSED: {', '.join(missed)}")
+    return not missed
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except ERRORS as failure:
-        sys.exit(f"FAILED: {failure}")
-    except KeyboardInterrupt:
-        sys.exit("interrupted")
+    run_main(main)

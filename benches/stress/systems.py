@@ -1,20 +1,20 @@
 """Three nodes of Sterna or of etcd, and the faults of their machines."""
 
 import asyncio
-import json
 import signal
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from clients import HOST
-from nodes import Cluster
-from protocols import ERRORS, KEYSPACE, request
-from servers import Server, wait
-from traffic import Clients, etcd, key, redis
+from harness.cluster import Cluster, Settings
+from harness.preload import replace_disk
+from harness.servers import Etcd, Server
+from harness.workspace import HOST, Workspace
+from stress.traffic import Clients, etcd, key, redis
 
+KEYSPACE = "data"
 # One of these keyspaces has the same leader as the quiet one.
 FOR_SCRIPTS = [f"scripts-{number}" for number in range(5)]
 
@@ -32,29 +32,21 @@ class Group:
 @contextmanager
 def sterna(binary: Path, regions: str = "a", mb_per_s: int | None = None) -> Iterator[Cluster]:
     """The rate is that of each disk in the first region."""
-    cluster = Cluster(binary, "redis", patience_s=120)
-    cluster.partitions = 16
-    cluster.keyspaces |= dict.fromkeys(FOR_SCRIPTS, "redis") | {"values": "lww"}
-    try:
+    keyspaces: dict[str, Settings] = {name: {"merge": "redis"} for name in (KEYSPACE, *FOR_SCRIPTS)}
+    with Cluster("stress", binary, keyspaces | {"values": {"merge": "lww"}}) as cluster:
+        cluster.partitions = 16
         first, *_ = [cluster.add_region(name) for name in regions]
         if mb_per_s:
-            library = cluster.folder / "disk.so"
-            subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).parent / "../capacity/disk.c"], check=True)
-            for node in first:
-                node.environment |= {"LD_PRELOAD": str(library), "WRITE_MB_PER_S": str(mb_per_s)}
+            replace_disk(first, "WRITE_MB_PER_S", mb_per_s)
 
-        cluster.run("cert init --certs certs --cluster day")
-        cluster.launch_new(cluster.members)
-        cluster.await_ready(cluster.members)
+        cluster.start()
         yield cluster
-    finally:
-        cluster.close(keeps_logs=False)
 
 
 def leader_of(cluster: Cluster, keyspace: str) -> Server:
     """The first node, if there is no leader."""
     first = cluster.members[0]
-    [address] = json.loads(request(first.http, "GET", f"/v1/leaders/{keyspace}"))["leaders"]
+    [address] = first.get_json(f"/v1/leaders/{keyspace}")["leaders"]
     return next((node for node in cluster.members if address == f"{HOST}:{node.http}"), first)
 
 
@@ -68,36 +60,20 @@ def redis_group(cluster: Cluster) -> Group:
 
 @contextmanager
 def etcd_group(binary: Path) -> Iterator[Group]:
-    with ExitStack() as stack:
-        nodes = [stack.enter_context(Server(binary, data_bytes=0)) for _ in range(3)]
-        peers = {node: f"http://{HOST}:{node.free_port()}" for node in nodes}
-        members = ",".join(f"{node.port}={url}" for node, url in peers.items())
-
-        for node, peer in peers.items():
-            client = f"http://{HOST}:{node.port}"
-            arguments = f"""--name {node.port} --logger zap --log-outputs log --initial-cluster {members} --listen-peer-urls {peer}
-                --initial-advertise-peer-urls {peer} --listen-client-urls {client} --advertise-client-urls {client}"""
-            node.process = subprocess.Popen([binary, *arguments.split()], cwd=node.folder)
-            node.cleanup.callback(node.kill)
-
-        def leads(node: Server) -> bool:
-            with suppress(*ERRORS):
-                return "\netcd_server_is_leader 1" in request(node.port, "GET", "/metrics")
-            return False
-
-        wait("etcd has a leader", lambda: any(map(leads, nodes)), 60)
+    with Workspace("stress") as workspace:
+        nodes = Etcd.start_cluster(workspace, binary)
         ports = [node.port for node in nodes]
         readers = Clients(ports, lambda: etcd("range", key=key()))
         writers = Clients(ports, lambda: etcd("put", key=key(), value="v"))
-        yield Group(nodes, lambda: next(filter(leads, nodes), nodes[0]), readers, writers)
+        yield Group(nodes, lambda: next(filter(Etcd.is_leader, nodes), nodes[0]), readers, writers)
 
 
 async def pause(nodes: Sequence[Server], seconds: float) -> None:
     for node in nodes:
-        node.process.send_signal(signal.SIGSTOP)
+        node.process.send(signal.SIGSTOP)
     await asyncio.sleep(seconds)
     for node in nodes:
-        node.process.send_signal(signal.SIGCONT)
+        node.process.send(signal.SIGCONT)
 
 
 @contextmanager

@@ -10,7 +10,10 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from clients import HOST, NOISE
+from harness.http import encode_request
+from harness.keys import NOISE
+from harness.resp import encode
+from harness.workspace import HOST
 
 TIMEOUT_S = 30
 KEYS = 1000
@@ -27,18 +30,13 @@ def value(size: int) -> bytes:
     return NOISE[start : start + size]
 
 
-def http(method: str, path: str, body: bytes = b"") -> bytes:
-    return f"{method} {path} HTTP/1.1\r\nhost: {HOST}\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body
-
-
 def redis(*words: str | bytes) -> bytes:
-    encoded = [word.encode() if isinstance(word, str) else word for word in words]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in encoded)
+    return encode([[word.encode() if isinstance(word, str) else word for word in words]])
 
 
 def etcd(call: str, **fields: str) -> bytes:
     encoded = {name: b64encode(text.encode()).decode() for name, text in fields.items()}
-    return http("POST", f"/v3/kv/{call}", json.dumps(encoded).encode())
+    return encode_request(f"POST /v3/kv/{call}", json.dumps(encoded).encode())
 
 
 async def exchange(stream: Stream, request: bytes) -> str | None:
@@ -84,16 +82,6 @@ async def fire_and_forget(port: int, command: bytes, count: int) -> None:
         await asyncio.sleep(1)
 
 
-async def read_number(port: int, name: str) -> int | None:
-    """None if the reply is an error."""
-    reader, writer = await asyncio.open_connection(HOST, port)
-    writer.write(redis("INCRBY", name, "0"))
-
-    reply = await reader.readline()
-    writer.close()
-    return int(reply[1:]) if reply.startswith(b":") else None
-
-
 @dataclass
 class Tally:
     waits_s: list[float] = field(default_factory=list)
@@ -112,7 +100,9 @@ class Tally:
 class Clients:
     """They use the ports in turns, and open as many connections as they need. After a timeout, they close that connection."""
 
-    def __init__(self, ports: list[int], request: Callable[[], bytes], login: bytes = b"", tries: int = 1, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(
+        self, ports: list[int], request: Callable[[], bytes], login: bytes = b"", tries: int = 1, timeout_s: float = TIMEOUT_S
+    ) -> None:
         self.ports = itertools.cycle(ports)
         self.idle: dict[int, list[Stream]] = {port: [] for port in ports}
         self.request = request

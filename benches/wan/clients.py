@@ -1,21 +1,21 @@
 """Redis clients that write random values in one region, and look for them in another."""
 
 import itertools
-import json
 import math
 import random
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from io import BufferedRWPair
+from http import HTTPStatus
 
-from cluster import Cluster, require, wait
-from relay import HOST
-
-Command = Sequence[bytes]
+from harness import resp
+from harness.http import ErrorStatus
+from harness.resp import Command
+from harness.servers import ERRORS
+from harness.waiting import seconds_until, wait
+from wan.cluster import WanCluster
 
 VALUE_BYTES = 25_000
 PIPELINE_MAX = 500
@@ -39,22 +39,20 @@ class Write:
 class Connection:
     """Goes to the next node of its region after an error."""
 
-    def __init__(self, cluster: Cluster, region: str, keyspace: str) -> None:
+    def __init__(self, cluster: WanCluster, region: str, keyspace: str) -> None:
         self.nodes = itertools.cycle(cluster.region(region))
         self.keyspace = keyspace
-        self.stream: BufferedRWPair | None = None
+        self.current: resp.Connection | None = None
 
     def call(self, commands: Sequence[Command]) -> list[bytes] | None:
         """The replies of a pipeline, or None after any error."""
         try:
-            if not self.stream:
-                with socket.create_connection((HOST, next(self.nodes).redis), timeout=30) as connection:
-                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    self.stream = connection.makefile("rwb")
-                exchange(self.stream, [(b"AUTH", self.keyspace.encode(), b"any")])
-            return exchange(self.stream, commands)
-        except OSError:
-            self.stream = None
+            self.current = self.current or resp.Connection(next(self.nodes).port, self.keyspace, timeout_s=30)
+            return self.current.call(commands)
+        except ERRORS:
+            if self.current:
+                self.current.close()
+            self.current = None
             return None
 
     def shows(self, writes: Sequence[Write]) -> list[bool]:
@@ -65,26 +63,10 @@ class Connection:
         return all(self.shows(writes))
 
 
-def exchange(stream: BufferedRWPair, commands: Sequence[Command]) -> list[bytes]:
-    for command in commands:
-        stream.write(b"*%d\r\n" % len(command))
-        stream.writelines(b"$%d\r\n%b\r\n" % (len(word), word) for word in command)
-    stream.flush()
-
-    replies = []
-    for _ in commands:
-        line = stream.readline()
-        if not line or line.startswith(b"-"):
-            raise ConnectionError(line)
-        has_value = line.startswith(b"$") and int(line[1:]) >= 0
-        replies.append(stream.read(int(line[1:]) + 2)[:-2] if has_value else b"")
-    return replies
-
-
 class Writer:
     """Remembers each acknowledged write. With `hash_key`, it writes the fields of that hash instead of keys."""
 
-    def __init__(self, cluster: Cluster, region: str = "a", keyspace: str = "data", hash_key: bytes = b"") -> None:
+    def __init__(self, cluster: WanCluster, region: str = "a", keyspace: str = "data", hash_key: bytes = b"") -> None:
         self.cluster = cluster
         self.keyspace = keyspace
         self.hash_key = hash_key
@@ -141,7 +123,7 @@ class Writer:
         version = next(VERSIONS).to_bytes(VERSION_BYTES)
         verb = (b"HSET", self.hash_key) if self.hash_key else (b"SET",)
         commands = [(*verb, name, version + self.make_value(size - VERSION_BYTES)) for name in names]
-        require("a write is acknowledged", lambda: self.cluster.closed.is_set() or self.connection.call(commands))
+        wait("a write is acknowledged", lambda: self.cluster.closed.is_set() or self.connection.call(commands))
 
         for name in names:
             read = (b"HGET", self.hash_key, name) if self.hash_key else (b"GETRANGE", name, b"0", b"%d" % (VERSION_BYTES - 1))
@@ -189,10 +171,10 @@ class Watcher:
                 time.sleep(POLL_S)
 
 
-def outlast_log(cluster: Cluster) -> None:
+def outlast_log(cluster: WanCluster) -> None:
     """Overwrites a few keys in a until its short logs have lost all earlier changes, which the change feed tells."""
     node = cluster.region("a")[0]
-    position = json.loads(node.get("/v1/changes/data?after=now")[1])["next"]
+    position = node.get_json("/v1/changes/data?after=now")["next"]
     connection = Connection(cluster, "a", "data")
     # A log holds keys, not values. These fill it quickly, reach all partitions, and compress to nearly nothing.
     commands = [(b"SET", b"%08000d" % number, b"") for number in range(cluster.partitions**2)]
@@ -200,12 +182,17 @@ def outlast_log(cluster: Cluster) -> None:
     def overwrite() -> bool:
         for _ in range(200):
             connection.call(commands)
-        return node.get(f"/v1/changes/data?limit=1&after={position}")[0] == 410
 
-    require("the change log is truncated", overwrite)
+        try:
+            node.request(f"GET /v1/changes/data?limit=1&after={position}")
+        except ErrorStatus as error:
+            return error.status == HTTPStatus.GONE
+        return False
+
+    wait("the change log is truncated", overwrite)
 
 
-def quiet_bytes(cluster: Cluster, limit_s: float) -> int:
+def quiet_bytes(cluster: WanCluster, limit_s: float) -> int:
     """The bytes on all links once they are nearly idle, because copies may still travel after the first has arrived."""
     total = 0
 
@@ -215,5 +202,5 @@ def quiet_bytes(cluster: Cluster, limit_s: float) -> int:
         time.sleep(2)
         return cluster.relay.sent_bytes() - total < 20_000 * cluster.nodes_per_region**2
 
-    wait(is_quiet, limit_s)
+    seconds_until(is_quiet, limit_s)
     return total

@@ -14,7 +14,8 @@ import socket
 import time
 from dataclasses import dataclass, field
 
-HOST = "127.0.0.1"
+from harness.workspace import HOST
+
 HEADER_BYTES = 28  # of IP and UDP
 QUEUE_S = 0.2
 TICK_S = 0.0005  # datagrams are handled in batches, which costs far less than waking up for each

@@ -5,16 +5,17 @@ import itertools
 import json
 import math
 import random
-import signal
 import statistics
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from clients import POLL_S, Connection, Watcher, Writer, outlast_log, quiet_bytes
-from cluster import RTT_MS, Cluster, require, wait
-from relay import ENDS
+from harness.report import Figure
+from harness.waiting import seconds_until, wait
+from wan.clients import POLL_S, Connection, Watcher, Writer, outlast_log, quiet_bytes
+from wan.cluster import RTT_MS, WanCluster
+from wan.relay import ENDS
 
 
 @dataclass
@@ -27,22 +28,12 @@ class Options:
     gigabytes: float
 
 
-@dataclass
-class Figure:
-    """The value is infinite if the time limit came first."""
-
-    what: str
-    value: float
-    at_most: float | None = None
-    at_least: float | None = None
-
-
 Figures = Iterator[Figure]
 
 
 def collapse(options: Options) -> Figures:
     """5 Mbit/s; 16 partitions write twice that for 30 s, then half of it"""
-    with Cluster(options.binary, options.nodes, partitions=16) as cluster:
+    with WanCluster(options.binary, options.nodes, partitions=16) as cluster:
         cluster.relay.shape(mbit=5)
         writer = Writer(cluster)
         watcher = Watcher(writer)
@@ -53,7 +44,7 @@ def collapse(options: Options) -> Figures:
         memory = peak_memory_mb(cluster, "a")
 
         with writer.steady(mbit=2.5):
-            yield Figure("level at second", burst_s + wait(watcher.is_level, options.limit_s), at_most=110)
+            yield Figure("level at second", burst_s + seconds_until(watcher.is_level, options.limit_s), at_most=110)
         sent = cluster.relay.sent_bytes() - before
         yield Figure("longest lag, s", watcher.peak_lag_s())
         yield Figure("bytes sent for one", sent / max(1, writer.written_bytes() - writer.missing_bytes("b")), at_most=1.3)
@@ -63,20 +54,20 @@ def collapse(options: Options) -> Figures:
 
 def large_value(options: Options) -> Figures:
     """5 Mbit/s; one SET of 4 MB"""
-    with Cluster(options.binary, options.nodes) as cluster:
+    with WanCluster(options.binary, options.nodes) as cluster:
         cluster.relay.shape(mbit=5)
         writer = Writer(cluster)
         watcher = Watcher(writer)
         before = cluster.relay.sent_bytes()
         writer.write([0], int(4e6 * options.scale))
 
-        yield Figure("visible after, s", wait(watcher.has_all, options.limit_s))
+        yield Figure("visible after, s", seconds_until(watcher.has_all, options.limit_s))
         yield Figure("bytes sent for one", (quiet_bytes(cluster, options.limit_s) - before) / writer.written_bytes(), at_most=1.3)
 
 
 def stuck_repair(options: Options) -> Figures:
     """5 Mbit/s; the log is gone, and a region lacks one value of 8 MB"""
-    with Cluster(options.binary, options.nodes, has_short_log=True) as cluster:
+    with WanCluster(options.binary, options.nodes, has_short_log=True) as cluster:
         cluster.relay.shape(mbit=5)
         writer = Writer(cluster)
         watcher = Watcher(writer)
@@ -86,13 +77,13 @@ def stuck_repair(options: Options) -> Figures:
 
         before = cluster.relay.sent_bytes()
         cluster.heal()
-        yield Figure("repaired after, s", wait(watcher.has_all, options.limit_s), at_most=20)
+        yield Figure("repaired after, s", seconds_until(watcher.has_all, options.limit_s), at_most=20)
         yield Figure("sent, MB", (cluster.relay.sent_bytes() - before) / 1e6)
 
 
 def slow_region(options: Options) -> Figures:
     """8 Mbit/s of writes for a minute; the links to one of three regions have 6"""
-    with Cluster(options.binary, options.nodes, regions="abc") as cluster:
+    with WanCluster(options.binary, options.nodes, regions="abc") as cluster:
         cluster.relay.shape(mbit=100)
         writer = Writer(cluster)
         healthy_region = Watcher(writer)
@@ -109,7 +100,7 @@ def slow_region(options: Options) -> Figures:
 
 def noisy_keyspace(options: Options) -> Figures:
     """20 Mbit/s; one keyspace imports 30 MB"""
-    with Cluster(options.binary, options.nodes, partitions=16, keyspaces=("data", "other")) as cluster:
+    with WanCluster(options.binary, options.nodes, partitions=16, keyspaces=("data", "other")) as cluster:
         cluster.relay.shape(mbit=20)
         importer = Writer(cluster)
         imported = Watcher(importer)
@@ -118,8 +109,8 @@ def noisy_keyspace(options: Options) -> Figures:
         with neighbour.steady(mbit=0.016, size=100):
             usual = usual_lag_s(watcher)
             importer.fill(30e6 * options.scale)
-            yield Figure("import visible after, s", wait(imported.has_all, options.limit_s))
-        wait(watcher.has_all, options.limit_s)
+            yield Figure("import visible after, s", seconds_until(imported.has_all, options.limit_s))
+        seconds_until(watcher.has_all, options.limit_s)
 
         yield Figure("longest lag before, s", usual)
         yield Figure("longest lag of the other keyspace, s", watcher.peak_lag_s(), at_most=usual + 0.5)
@@ -127,7 +118,7 @@ def noisy_keyspace(options: Options) -> Figures:
 
 def same_record(options: Options) -> Figures:
     """100 Mbit/s; a value of 300 KB changes 300 times in a cut"""
-    with Cluster(options.binary, options.nodes) as cluster:
+    with WanCluster(options.binary, options.nodes) as cluster:
         cluster.relay.shape(mbit=100)
         writer = Writer(cluster)
         watcher = Watcher(writer)
@@ -137,14 +128,14 @@ def same_record(options: Options) -> Figures:
 
         before = cluster.relay.sent_bytes()
         cluster.heal()
-        yield Figure("visible after, s", wait(watcher.has_all, options.limit_s))
+        yield Figure("visible after, s", seconds_until(watcher.has_all, options.limit_s))
         yield Figure("sent, MB", (quiet_bytes(cluster, options.limit_s) - before) / 1e6, at_most=1)
 
 
 def rewritten(options: Options) -> Figures:
     """1,000 Mbit/s; 60,000 values of 500 bytes are each written four times in a cut; then a million"""
     for count in (60_000, 1_000_000):
-        with Cluster(options.binary, options.nodes) as cluster:
+        with WanCluster(options.binary, options.nodes) as cluster:
             cluster.relay.shape(rtt_ms=20, mbit=1000)
             writer = Writer(cluster)
             cluster.cut()
@@ -154,7 +145,8 @@ def rewritten(options: Options) -> Figures:
 
             before = reconnect(cluster)
             reader = Connection(cluster, "b", "data")
-            yield Figure(f"{count} keys: visible after, s", wait(functools.partial(reader.shows_all, writer.writes[-1:]), options.limit_s))
+            shows_last = functools.partial(reader.shows_all, writer.writes[-1:])
+            yield Figure(f"{count} keys: visible after, s", seconds_until(shows_last, options.limit_s))
 
             sent = quiet_bytes(cluster, options.limit_s) - before
             yield Figure(f"{count} keys: bytes sent for one", sent / writer.written_bytes(), at_most=1.2)
@@ -163,11 +155,11 @@ def rewritten(options: Options) -> Figures:
 def busy_value(options: Options) -> Figures:
     """10 Mbit/s; twice a second, one byte changes in a string of 6 MB; then in one of four, which do not fit into one batch"""
     for count in (1, 4):
-        with Cluster(options.binary, options.nodes) as cluster:
+        with WanCluster(options.binary, options.nodes) as cluster:
             connection = Connection(cluster, "a", "data")
             keys = [b"busy:%d" % number for number in range(count)]
             for key in keys:
-                require("a write is acknowledged", functools.partial(connection.call, [(b"SET", key, random.randbytes(6_000_000))]))
+                wait("a write is acknowledged", functools.partial(connection.call, [(b"SET", key, random.randbytes(6_000_000))]))
             cluster.run("verify --wait 10m")
 
             cluster.relay.shape(mbit=10)
@@ -176,7 +168,7 @@ def busy_value(options: Options) -> Figures:
             copy_s = count * 6 * 8 / 10
             with writer.steady(mbit=0.016, size=100):
                 for key in itertools.islice(itertools.cycle(keys), math.ceil(20 * copy_s * options.scale)):
-                    require("a write is acknowledged", functools.partial(connection.call, [(b"SETRANGE", key, b"7", random.randbytes(1))]))
+                    wait("a write is acknowledged", functools.partial(connection.call, [(b"SETRANGE", key, b"7", random.randbytes(1))]))
                     time.sleep(0.5)
 
             yield Figure(f"{count} busy: longest lag of other keys, s", watcher.peak_lag_s(), at_most=5 * copy_s)
@@ -185,7 +177,7 @@ def busy_value(options: Options) -> Figures:
 def new_region(options: Options) -> Figures:
     """100 Mbit/s; a new region copies a partition of 250 MB from sources 20 and 200 ms away, then from the far one alone"""
     for name, regions in {"both sources": "abc", "far source": "ac"}.items():
-        with Cluster(options.binary, options.nodes, regions=regions, absent="c", has_short_log=True) as cluster:
+        with WanCluster(options.binary, options.nodes, regions=regions, absent="c", has_short_log=True) as cluster:
             cluster.relay.shape("a", "b", rtt_ms=0)  # only to fill b quickly
             writer = Writer(cluster)
             writer.fill(250e6 * options.scale)
@@ -197,9 +189,9 @@ def new_region(options: Options) -> Figures:
             began = time.monotonic()
             cluster.join()
             # The copy has begun when more has been sent than handshakes and the topology need.
-            wait(lambda: cluster.relay.sent_bytes("c") > 200_000, options.limit_s)
+            seconds_until(lambda: cluster.relay.sent_bytes("c") > 200_000, options.limit_s)
             start_s = time.monotonic() - began
-            copy_s = wait(lambda: is_ready(cluster, "c"), options.limit_s)
+            copy_s = seconds_until(lambda: is_ready(cluster, "c"), options.limit_s)
             sent = cluster.relay.sent_bytes("c")
 
             yield Figure(f"{name}: ready after, s", start_s + copy_s)
@@ -213,7 +205,7 @@ def new_region(options: Options) -> Figures:
 
 def busy_repair(options: Options) -> Figures:
     """100 Mbit/s; 13 Mbit/s of overwrites in 50 MB; a cut outlasts the log"""
-    with Cluster(options.binary, options.nodes, has_short_log=True) as cluster:
+    with WanCluster(options.binary, options.nodes, has_short_log=True) as cluster:
         cluster.relay.shape(mbit=100)
         writer = Writer(cluster)
         watcher = Watcher(writer)
@@ -224,7 +216,7 @@ def busy_repair(options: Options) -> Figures:
         before = cluster.relay.sent_bytes()
         with writer.steady(mbit=13, size=500, keys=len(writer.writes)):
             cluster.heal()
-            yield Figure("level after, s", wait(lambda: watcher.oldest_missing and watcher.is_level(), options.limit_s))
+            yield Figure("level after, s", seconds_until(lambda: watcher.oldest_missing and watcher.is_level(), options.limit_s))
             yield Figure("sent, MB", (cluster.relay.sent_bytes() - before) / 1e6)
             yield Figure("longest lag afterwards, s", usual_lag_s(watcher), at_most=1)
 
@@ -232,11 +224,11 @@ def busy_repair(options: Options) -> Figures:
 def reveal(options: Options) -> Figures:
     """1,000 Mbit/s; the first key of a backlog is also its last, so all must be shown at once; no limit on the wait"""
     for count, size in [(10_000, 25_000), (200_000, 1_000), (1_000_000, 100)]:
-        with Cluster(options.binary, options.nodes, limits="reveal_wait_ms = 600000") as cluster:
+        with WanCluster(options.binary, options.nodes, limits={"reveal_wait_ms": 600_000}) as cluster:
             cluster.relay.shape(rtt_ms=20, mbit=1000)
             writer = Writer(cluster)
             cluster.cut()
-            require("the link is down", lambda: cluster.run("topology lost b", check=False).returncode == 0)
+            wait("the link is down", lambda: cluster.attempt("topology lost b").code == 0)
             writer.write([*range(math.ceil(count * options.scale)), 0], size)
 
             reader = Connection(cluster, "b", "data")
@@ -261,7 +253,7 @@ def reveal(options: Options) -> Figures:
 def digests(options: Options) -> Figures:
     """100 Mbit/s; the log is gone, and 10,000 keys of a million differ, or one field of 100,000; values have 100 bytes"""
     for name, hash_key, count, step in [("keys", b"", 1_000_000, 100), ("field", b"hash", 100_000, 100_000)]:
-        with Cluster(options.binary, options.nodes, has_short_log=True) as cluster:
+        with WanCluster(options.binary, options.nodes, has_short_log=True) as cluster:
             cluster.relay.shape(rtt_ms=0)  # only to fill b quickly
             writer = Writer(cluster, hash_key=hash_key)
             keys = range(math.ceil(count * options.scale))
@@ -275,7 +267,7 @@ def digests(options: Options) -> Figures:
             outlast_log(cluster)
 
             before = reconnect(cluster)
-            seconds = wait(watcher.has_all, options.limit_s)
+            seconds = seconds_until(watcher.has_all, options.limit_s)
             yield Figure(f"{name}: time in round trips", 1000 * seconds / RTT_MS, at_most=20)
             sent = quiet_bytes(cluster, options.limit_s) - before
             yield Figure(f"{name}: sent, KB", sent / 1e3, at_most=30 + 0.4 * len(keys[::step]))
@@ -283,7 +275,7 @@ def digests(options: Options) -> Figures:
 
 def loss(options: Options) -> Figures:
     """50 Mbit/s; 80 MB at 5 % loss; then 8 Mbit/s of writes for a minute at 15 %, beside a healthy way through a third region"""
-    with Cluster(options.binary, options.nodes, partitions=16) as cluster:
+    with WanCluster(options.binary, options.nodes, partitions=16) as cluster:
         writer = Writer(cluster)
         watcher = Watcher(writer)
         cluster.cut()
@@ -291,11 +283,11 @@ def loss(options: Options) -> Figures:
         writer.fill(80e6 * options.scale)
 
         reconnect(cluster)
-        seconds = min(wait(watcher.has_all, options.limit_s), options.limit_s)
+        seconds = min(seconds_until(watcher.has_all, options.limit_s), options.limit_s)
         cluster.relay.shape(is_cut=True)  # nothing more may arrive while the keys are read
         yield Figure("5 %: useful, Mbit/s", 8e-6 * (writer.written_bytes() - writer.missing_bytes("b")) / seconds, at_least=25)
 
-    with Cluster(options.binary, options.nodes, regions="abc", partitions=16) as cluster:
+    with WanCluster(options.binary, options.nodes, regions="abc", partitions=16) as cluster:
         cluster.relay.shape(mbit=50)
         cluster.relay.shape("a", "b", loss=0.15)
         writer = Writer(cluster)
@@ -307,7 +299,7 @@ def loss(options: Options) -> Figures:
 
 def path_change(options: Options) -> Figures:
     """100 Mbit/s; 16 MB wait for the end of each of eight cuts; then a NAT gives new ports, three times"""
-    with Cluster(options.binary, options.nodes, partitions=16) as cluster:
+    with WanCluster(options.binary, options.nodes, partitions=16) as cluster:
         cluster.relay.shape(mbit=100)
         writer = Writer(cluster)
         watcher = Watcher(writer)
@@ -317,7 +309,7 @@ def path_change(options: Options) -> Figures:
             writer.fill(16e6)
             time.sleep(0.4 * number)  # each cut ends at another point of an attempt to connect
             reconnect(cluster)
-            times.append(wait(watcher.has_all, options.limit_s))
+            times.append(seconds_until(watcher.has_all, options.limit_s))
         yield Figure("fastest after a cut, s", min(times))
         # The link needs 1.4 s, and slow start about ten round trips.
         yield Figure("slowest after a cut, s", max(times), at_most=4)
@@ -327,13 +319,13 @@ def path_change(options: Options) -> Figures:
             for number in range(1, 4):
                 cluster.relay.rebind()
                 time.sleep(3)
-                wait(watcher.is_level, options.limit_s)
+                seconds_until(watcher.is_level, options.limit_s)
                 yield Figure(f"longest lag with new port {number}, s", watcher.peak_lag_s(), at_most=1.5)
 
 
 def true_lag(options: Options) -> Figures:
     """5 Mbit/s; the lag in the metrics beside the real one, while the backlog of a burst of 20 s drains"""
-    with Cluster(options.binary, options.nodes) as cluster:
+    with WanCluster(options.binary, options.nodes) as cluster:
         cluster.relay.shape(mbit=5)
         writer = Writer(cluster)
         watcher = Watcher(writer)
@@ -344,7 +336,7 @@ def true_lag(options: Options) -> Figures:
         with writer.steady(mbit=2):
             # The ratio of shorter lags would show only when each was sampled.
             while (real := watcher.lag_s()) > 3 and len(samples) < options.limit_s:
-                shown = max([0.001, *cluster.metric("b", 'sterna_replication_lag_seconds{from="a"')])
+                shown = max([0.001, *cluster.metric("b", 'replication_lag_seconds{from="a"')])
                 samples.append((max(shown / real, real / shown), shown, real))
                 time.sleep(1)
         if not samples:
@@ -373,7 +365,7 @@ def reordering(options: Options) -> Figures:
     """50 Mbit/s and round trips of 40 ms; 5 MB in order, then with up to 5 ms more or less for each datagram"""
     times = []
     for jitter_ms in (0, 5):
-        with Cluster(options.binary, options.nodes) as cluster:
+        with WanCluster(options.binary, options.nodes) as cluster:
             writer = Writer(cluster)
             watcher = Watcher(writer)
             cluster.cut()
@@ -381,7 +373,7 @@ def reordering(options: Options) -> Figures:
             writer.fill(5e6 * options.scale)
 
             reconnect(cluster)
-            times.append(wait(watcher.has_all, options.limit_s))
+            times.append(seconds_until(watcher.has_all, options.limit_s))
 
     yield Figure("in order: visible after, s", times[0])
     yield Figure("reordered: visible after, s", times[1], at_most=2 * times[0])
@@ -389,7 +381,7 @@ def reordering(options: Options) -> Figures:
 
 def nat(options: Options) -> Figures:
     """both regions write; a NAT gives the dialing end of each connection a new port, then the accepting end, three times"""
-    with Cluster(options.binary, options.nodes) as cluster:
+    with WanCluster(options.binary, options.nodes) as cluster:
         writers = [Writer(cluster, region) for region in "ab"]
         watchers = [Watcher(writers[0], "b"), Watcher(writers[1], "a")]
         with writers[0].steady(mbit=0.016, size=100), writers[1].steady(mbit=0.016, size=100):
@@ -398,13 +390,13 @@ def nat(options: Options) -> Figures:
             for end in ENDS * math.ceil(3 * options.scale):
                 cluster.relay.rebind(end)
                 time.sleep(3)
-                wait(lambda: all(watcher.is_level() for watcher in watchers), options.limit_s)
+                seconds_until(lambda: all(watcher.is_level() for watcher in watchers), options.limit_s)
                 yield Figure(f"{end} end: longest lag, s", max(watcher.peak_lag_s() for watcher in watchers), at_most=1.5)
 
 
 def large(options: Options) -> Figures:
     """--gigabytes reach a new region on an unshaped link while clients write; a sender and a receiver are killed on the way"""
-    with Cluster(options.binary, options.nodes, absent="b", partitions=4, has_short_log=True) as cluster:
+    with WanCluster(options.binary, options.nodes, absent="b", partitions=4, has_short_log=True) as cluster:
         cluster.relay.shape(rtt_ms=0)
         total = options.gigabytes * 1e9
         writer = Writer(cluster)
@@ -421,11 +413,11 @@ def large(options: Options) -> Figures:
                 for region in "ab":
                     yield Figure(f"{tenth}0 %, {time.monotonic() - began:.0f} s: memory of {region}, MB", peak_memory_mb(cluster, region))
                 if node := victims.get(tenth):
-                    node.stop(signal.SIGKILL)
-                    cluster.start(node)
+                    node.kill()
+                    node.launch()
                     yield Figure(f"killed and started {node.name} at, GB", cluster.relay.sent_bytes() / 1e9)
             elapsed = time.monotonic() - began
-            yield Figure("ready after, s", elapsed + wait(lambda: is_ready(cluster, "b"), options.limit_s))
+            yield Figure("ready after, s", elapsed + seconds_until(lambda: is_ready(cluster, "b"), options.limit_s))
 
         for region in "ab":
             yield Figure(f"the rest: memory of {region}, MB", peak_memory_mb(cluster, region))
@@ -436,7 +428,7 @@ def large(options: Options) -> Figures:
 
 def upgrade(options: Options) -> Figures:
     """10 Mbit/s; a cluster of --old is upgraded node by node while it repairs 100 MB, and both regions write"""
-    with Cluster(options.old, options.nodes, partitions=4, has_short_log=True) as cluster:
+    with WanCluster(options.old, options.nodes, partitions=4, has_short_log=True) as cluster:
         cluster.relay.shape(mbit=10)
         writers = [Writer(cluster, region) for region in "ab"]
         watcher = Watcher(writers[0])
@@ -447,17 +439,18 @@ def upgrade(options: Options) -> Figures:
 
         with writers[0].steady(mbit=0.2, size=1000), writers[1].steady(mbit=0.2, size=1000):
             reconnect(cluster)
-            cluster.binary = options.binary
             for node in cluster.nodes:
                 # Each mix of releases has to carry a part of the repair.
                 wait_for_bytes(cluster, cluster.relay.sent_bytes() + total / 5 / len(cluster.nodes), options.limit_s)
                 node.stop()
-                cluster.start(node)
-                require(f"{node.name} is ready", node.is_ready)
-            require("the upgrade is finished", lambda: cluster.run("upgrade finish", check=False).returncode == 0)
+                node.binary = options.binary
+                node.start()
+
+            cluster.binary = options.binary
+            wait("the upgrade is finished", lambda: cluster.attempt("upgrade finish").code == 0)
 
             yield Figure("lag at `upgrade finish`, s", watcher.lag_s(), at_least=1)
-            yield Figure("level after it, s", wait(watcher.is_level, options.limit_s))
+            yield Figure("level after it, s", seconds_until(watcher.is_level, options.limit_s))
         yield from verify(cluster, writers, options)
 
 
@@ -466,10 +459,10 @@ def healthy(options: Options) -> Figures:
     turns: dict[str, list[tuple[float, float, float]]] = {"old": [], "new": []}
     for _ in range(math.ceil(5 * options.scale)):
         for name, binary in {"old": options.old, "new": options.binary}.items():
-            with Cluster(binary, options.nodes, partitions=16, keyspaces=("default",)) as cluster:
-                bench = "bench --json --regions a --warmup 2s"
-                lag = json.loads(cluster.run(f"{bench} --duration 8s --rate 100 --lag").stdout)["lags"][0]["since_acked_micros"]
-                load = json.loads(cluster.run(f"{bench} --duration 4s --concurrency 64 --value-bytes 100").stdout)["lines"][0]
+            with WanCluster(binary, options.nodes, partitions=16, keyspaces=("default",)) as cluster:
+                bench = "bench --regions a --warmup 2s"
+                lag = cluster.run_json(f"{bench} --duration 8s --rate 100 --lag")["lags"][0]["since_acked_micros"]
+                load = cluster.run_json(f"{bench} --duration 4s --concurrency 64 --value-bytes 100")["lines"][0]
                 turns[name].append((lag["p50"] / 1e3, lag["p90"] / 1e3, load["ops_per_second"]))
 
     for column, what in enumerate(["lag p50, ms", "lag p90, ms", "writes a second"]):
@@ -486,7 +479,7 @@ def healthy(options: Options) -> Figures:
 
 def bill(options: Options) -> Figures:
     """the bytes between zones for JSON, between regions for small writes, and of 256 idle partitions"""
-    with Cluster(options.binary, 3, regions="a") as cluster:
+    with WanCluster(options.binary, 3, regions="a") as cluster:
         connections = [Connection(cluster, "a", "data") for _ in cluster.nodes]
         for connection, node in zip(connections, cluster.nodes, strict=True):
             connection.nodes = itertools.cycle([node])
@@ -500,7 +493,7 @@ def bill(options: Options) -> Figures:
 
     seconds = 10 * options.scale
     for regions in ("abc", "abcdefghij"):
-        with Cluster(options.binary, 1, regions=regions) as cluster:
+        with WanCluster(options.binary, 1, regions=regions) as cluster:
             idle = bytes_during(cluster.relay.sent_bytes, seconds)
             with Writer(cluster).steady(mbit=10 * 94 * 8 / 1e6, size=94):
                 busy = bytes_during(cluster.relay.sent_bytes, seconds)
@@ -508,14 +501,14 @@ def bill(options: Options) -> Figures:
             receivers = len(regions) - 1
             yield Figure(f"to each of {receivers} regions, for 94 B at 10 a second", (busy - idle) / seconds / 10 / receivers, at_most=350)
 
-    with Cluster(options.binary, 3, regions="abc", partitions=256, keyspaces=("default",)) as cluster:
+    with WanCluster(options.binary, 3, regions="abc", partitions=256, keyspaces=("default",)) as cluster:
         idle = bytes_during(lambda: udp_bytes(cluster), seconds)
         yield Figure("nine idle nodes, 256 partitions, GB a month", idle / seconds * 30 * 86_400 / 1e9, at_most=127)
 
 
 def small_change(options: Options) -> Figures:
     """the bytes between two regions for APPEND and SETBIT on a random value of 1 MB"""
-    with Cluster(options.binary, 1) as cluster:
+    with WanCluster(options.binary, 1) as cluster:
         connection = Connection(cluster, "a", "data")
         reader = Connection(cluster, "b", "data")
 
@@ -525,7 +518,7 @@ def small_change(options: Options) -> Figures:
                 raise RuntimeError(f"{command[0].decode()} has failed")
 
             value = connection.call([(b"GET", b"k")])
-            require("b has the value", lambda: reader.call([(b"GET", b"k")]) == value)
+            wait("b has the value", lambda: reader.call([(b"GET", b"k")]) == value)
             return cluster.relay.sent_bytes() - before
 
         bytes_of(b"SET", b"k", random.randbytes(1_000_000))
@@ -535,19 +528,19 @@ def small_change(options: Options) -> Figures:
 
 def strong_pipeline(options: Options) -> Figures:
     """a pipeline of 500 SET of 10 kB in a strong keyspace, from the leader's region"""
-    with Cluster(options.binary, 1, regions="abc", keyspaces=("strong",)) as cluster:
+    with WanCluster(options.binary, 1, regions="abc", keyspaces=("strong",)) as cluster:
         connection = Connection(cluster, "a", "strong")
 
         # The first pipelines open the congestion windows.
         times, rounds = [], []
         for _ in range(9):
             commands = [(b"SET", b"k%d" % key, random.randbytes(10_000)) for key in range(500)]
-            before = sum(cluster.metric("a", "sterna_fsyncs_total"))
+            before = sum(cluster.metric("a", "fsyncs_total"))
             began = time.monotonic()
             if not connection.call(commands):
                 raise RuntimeError("the pipeline has failed")
             times.append(time.monotonic() - began)
-            rounds.append(sum(cluster.metric("a", "sterna_fsyncs_total")) - before)
+            rounds.append(sum(cluster.metric("a", "fsyncs_total")) - before)
 
         yield Figure("commits, each of which takes a round trip", statistics.median(rounds[4:]), at_most=5)
         yield Figure("its time in round trips", statistics.median(times[4:]) * 1000 / RTT_MS, at_most=5)
@@ -555,12 +548,12 @@ def strong_pipeline(options: Options) -> Figures:
 
 def strong_outage_s(options: Options, backlog_bytes: float) -> float:
     """The seconds without a strong write, from when b returns with a stale replica and c fails."""
-    with Cluster(options.binary, 1, regions="abc", keyspaces=("data", "strong")) as cluster:
+    with WanCluster(options.binary, 1, regions="abc", keyspaces=("data", "strong")) as cluster:
         cluster.run("keyspace set data --priority low")
         cluster.relay.shape("a", "c", rtt_ms=0)  # only to fill c quickly
         writer = Writer(cluster, keyspace="strong")
         writer.write([0], 100)
-        require("a leads", lambda: any(cluster.metric("a", 'sterna_raft_groups_led{scope="cluster"')))
+        wait("a leads", lambda: any(cluster.metric("a", 'raft_groups_led{scope="cluster"')))
         cluster.run("verify --wait 1m")
 
         cluster.cut()
@@ -570,22 +563,22 @@ def strong_outage_s(options: Options, backlog_bytes: float) -> float:
         writer.make_value = bytes
         for _ in range(80):
             writer.write([0], 1_000_000)
-        require("a gives up its archive", lambda: not any(cluster.metric("a", "sterna_raft_archive_bytes")))
+        wait("a gives up its archive", lambda: not any(cluster.metric("a", "raft_archive_bytes")))
         Writer(cluster).fill(backlog_bytes)
 
         cluster.relay.shape("b", mbit=10)
         reconnect(cluster)
-        cluster.region("c")[0].stop(signal.SIGKILL)
-        seconds = wait(lambda: writer.connection.call([(b"SET", b"k", b"v")]), options.limit_s)
+        cluster.region("c")[0].kill()
+        seconds = seconds_until(lambda: writer.connection.call([(b"SET", b"k", b"v")]), options.limit_s)
 
-        if "fetches a snapshot" not in (cluster.folder / "b-1.log").read_text():
+        if not cluster.region("b")[0].count_in_log("fetches a snapshot"):
             raise RuntimeError("the replica has not fetched a snapshot")
         return seconds
 
 
 def urgent_lag_s(options: Options, zero_bytes: float) -> float:
     """The longest lag at high priority, while another keyspace catches up with zeros and then with random values."""
-    with Cluster(options.binary, options.nodes, keyspaces=("data", "other")) as cluster:
+    with WanCluster(options.binary, options.nodes, keyspaces=("data", "other")) as cluster:
         cluster.run("keyspace set data --priority low")
         cluster.run("keyspace set other --priority high")
         cluster.relay.shape(mbit=10)
@@ -602,8 +595,8 @@ def urgent_lag_s(options: Options, zero_bytes: float) -> float:
         watcher = Watcher(urgent)
         reconnect(cluster)
         with urgent.steady(mbit=0.016, size=100):
-            seconds = wait(imported.has_all, options.limit_s)
-        wait(watcher.has_all, options.limit_s)
+            seconds = seconds_until(imported.has_all, options.limit_s)
+        seconds_until(watcher.has_all, options.limit_s)
         return watcher.peak_lag_s() if math.isfinite(seconds) else math.inf
 
 
@@ -616,9 +609,9 @@ def order() -> bytes:
     return json.dumps({"id": random.randbytes(16).hex(), "customer": random.randbytes(16).hex(), "status": "paid", "items": items}).encode()
 
 
-def udp_bytes(cluster: Cluster) -> float:
+def udp_bytes(cluster: WanCluster) -> float:
     """What all nodes have sent, without the headers of IP and UDP."""
-    return sum(sum(cluster.metric(region, "sterna_net_udp_sent_bytes_total")) for region in cluster.regions)
+    return sum(sum(cluster.metric(region, "net_udp_sent_bytes_total")) for region in cluster.regions)
 
 
 def bytes_during(total: Callable[[], float], seconds: float) -> float:
@@ -637,33 +630,35 @@ def usual_lag_s(watcher: Watcher) -> float:
     return watcher.peak_lag_s()
 
 
-def reconnect(cluster: Cluster) -> int:
+def reconnect(cluster: WanCluster) -> int:
     """Ends a cut, and waits for a connection. Returns the bytes that were sent before the cut ended."""
     before = cluster.relay.sent_bytes()
     cluster.heal()
-    require("the regions are connected", cluster.is_connected)
+    wait("the regions are connected", cluster.is_connected)
     return before
 
 
-def wait_for_bytes(cluster: Cluster, total: float, limit_s: float) -> None:
-    if math.isinf(wait(lambda: cluster.relay.sent_bytes() >= total, limit_s)):
+def wait_for_bytes(cluster: WanCluster, total: float, limit_s: float) -> None:
+    if math.isinf(seconds_until(lambda: cluster.relay.sent_bytes() >= total, limit_s)):
         raise RuntimeError(f"the catch-up has stalled after {cluster.relay.sent_bytes() / 1e6:.0f} MB")
 
 
-def is_ready(cluster: Cluster, region: str) -> bool:
+def is_ready(cluster: WanCluster, region: str) -> bool:
+    for node in cluster.region(region):
+        node.require_alive()
     return all(node.is_ready() for node in cluster.region(region))
 
 
-def peak_memory_mb(cluster: Cluster, region: str) -> float:
-    return max(node.peak_memory_mb() for node in cluster.region(region))
+def peak_memory_mb(cluster: WanCluster, region: str) -> float:
+    return max(1000 * node.peak_memory_gb() for node in cluster.region(region))
 
 
-def verify(cluster: Cluster, writers: list[Writer], options: Options) -> Figures:
-    result = cluster.run(f"verify --wait {math.ceil(options.limit_s)}s", check=False)
-    print(result.stdout + result.stderr, end="")
-    yield Figure("exit code of `sterna verify`", result.returncode, at_most=0)
+def verify(cluster: WanCluster, writers: list[Writer], options: Options) -> Figures:
+    result = cluster.attempt(f"verify --wait {math.ceil(options.limit_s)}s")
+    print(result.output, end="")
+    yield Figure("exit code of `sterna verify`", result.code, at_most=0)
 
-    if result.returncode == 0:
+    if result.code == 0:
         missing = sum(writer.missing_bytes(region) for writer in writers for region in cluster.regions)
         yield Figure(f"bytes missing of {sum(len(writer.writes) for writer in writers)} acknowledged writes", missing, at_most=0)
 
