@@ -200,6 +200,18 @@ impl Fake {
         Self::of(topology)
     }
 
+    /// Like [`Self::strong`], but its endpoints believe that another region has replicas, too.
+    pub(crate) fn strong_in_two_regions() -> Arc<Self> {
+        let mut topology = topology(Limits::default());
+        for keyspace in &mut topology.keyspaces {
+            keyspace.is_strong = true;
+        }
+
+        let fake = Self::of(topology);
+        *fake.node.lock().unwrap() = MemoryNode::new(&Self::strong().topology, 1);
+        fake
+    }
+
     /// A node that also has the keyspaces `tables` and `wide` for tables, with 1 and 4 partitions.
     pub(crate) fn with_tables() -> Arc<Self> {
         let mut topology = topology(Limits::default());

@@ -58,19 +58,9 @@ pub(crate) async fn serve<N: NodeHandle>(
     stop: CancellationToken,
 ) {
     let metrics = Arc::clone(&api.metrics);
-    api.metrics.redis.set_commands(commands::command_names());
-    let (node, clients) = (api.node.clone(), Arc::new(Clients::new(api.node.node())));
-    let slow_log = Arc::new(SlowLog::default());
-    api.slow_log
-        .get_or_init(|| Arc::<SlowLog>::clone(&slow_log));
-    let server = Arc::new(RedisServer {
-        current: ArcSwap::from_pointee(api),
-        clients: Arc::clone(&clients),
-        settings: Settings::default(),
-        slow_log,
-        started: Instant::now(),
-        blocked: AtomicUsize::new(0),
-    });
+    let node = api.node.clone();
+    let server = Arc::new(RedisServer::new(api));
+    let clients = Arc::clone(&server.clients);
     server.apply_settings(&node);
     let for_nodes = stop.run_until_cancelled(peers::serve(&clients, &node));
     let for_clients = listeners.into_iter().map(|(port, listener)| {
@@ -109,6 +99,23 @@ struct RedisServer<N> {
 }
 
 impl<N: NodeHandle> RedisServer<N> {
+    fn new(api: Api<N>) -> Self {
+        api.metrics.redis.set_commands(commands::command_names());
+
+        let slow_log = Arc::new(SlowLog::default());
+        api.slow_log
+            .get_or_init(|| Arc::<SlowLog>::clone(&slow_log));
+
+        Self {
+            clients: Arc::new(Clients::new(api.node.node())),
+            current: ArcSwap::from_pointee(api),
+            settings: Settings::default(),
+            slow_log,
+            started: Instant::now(),
+            blocked: AtomicUsize::new(0),
+        }
+    }
+
     /// The API with the node's current topology.
     fn api(&self) -> Arc<Api<N>> {
         let current = self.current.load_full();

@@ -59,6 +59,10 @@ impl HangUpWatch {
         self.waiting_at.map(|_| &self.status)
     }
 
+    pub(super) fn has_pipelined(&self) -> bool {
+        self.has_pipelined
+    }
+
     pub(crate) fn has_given_up(&self) -> bool {
         self.status()
             .is_some_and(|it| it.get() == ClientStatus::HungUp)

@@ -3,6 +3,7 @@
 //! [`parser`] takes commands from the [`input`] buffer, and [`client_state`] collects them in a [`pipeline`], whose statements go to the
 //! leaders as one batch. [`output`] writes the replies, and [`invalidations`] follow them.
 //! The connection reads ahead only while a command waits, or while the client reads no replies. [`hang_up`] notices if it gives up.
+//! For a strong keyspace, [`top_up`] reads until the pipeline is full.
 
 pub(super) mod client_state;
 mod hang_up;
@@ -11,6 +12,7 @@ mod invalidations;
 mod output;
 pub(super) mod parser;
 pub(super) mod pipeline;
+mod top_up;
 
 use std::future::pending;
 use std::io;
@@ -194,6 +196,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
     async fn next_pipeline(&mut self, api: &Api<N>) -> Pipeline {
         let mut pipeline = Pipeline::new(self.state.reply_mode != ReplyMode::On);
         let mut last = Bytes::new();
+        let mut waited = Duration::ZERO;
         while !pipeline.is_full() {
             let needs_auth = self.state.needs_auth();
             let next = match self.next_command.take() {
@@ -201,6 +204,7 @@ impl<'a, N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'a,
                 None => self.parser.next(&mut self.input.buffer, needs_auth),
             };
             let command = match next {
+                Ok(None) if self.top_up(&pipeline, &mut waited, api).await => continue,
                 Ok(None) => break,
                 Ok(Some(command)) => without_alias(command),
                 Err(why) => {

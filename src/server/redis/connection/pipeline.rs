@@ -88,6 +88,11 @@ impl Pipeline {
         self.statements.is_empty() && self.replies.is_empty() && self.next != NextAction::Close
     }
 
+    /// The memory that its commands and local replies take.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether no other command may be added.
     pub(super) fn is_full(&self) -> bool {
         self.statements.len() + self.replies.len() >= BATCH_COMMANDS_MAX

@@ -10,4 +10,5 @@ mod manual;
 mod pipelines;
 mod protocol;
 mod repetition;
+mod round_trips;
 mod stats;
