@@ -32,6 +32,7 @@ mod revision;
 mod revocations;
 mod scope;
 mod score;
+mod sizing;
 mod strong;
 #[cfg(test)]
 mod tests;

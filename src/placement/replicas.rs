@@ -112,9 +112,8 @@ impl Placement {
 
     /// The nodes of a region that store the cluster's topology.
     pub(super) fn metadata_nodes(topology: &Topology, region: &Region, index: u16) -> Vec<NodeId> {
-        let weighted = region.nodes.iter().filter(|node| node.weight > 0).count();
         let mut nodes = rank(topology, region, index);
-        nodes.truncate(metadata_replicas(weighted));
+        nodes.truncate(metadata_replicas(region.storing_nodes()));
         nodes
     }
 

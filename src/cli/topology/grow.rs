@@ -1,5 +1,6 @@
 //! `sterna keyspace grow`: says what will change, starts the growth, and shows its progress.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write};
 
 use clap::Args;
@@ -20,8 +21,8 @@ use super::plan::ask;
 pub(super) struct GrowArgs {
     /// Its name
     name: String,
-    /// The new number: a power of two, such as four for each node of a region. It can never fall
-    #[arg(long, value_name = "N", required_unless_present = "abort")]
+    /// The new number: a power of two. It can never fall [default: enough for the nodes of its largest region]
+    #[arg(long, value_name = "N")]
     partitions: Option<u16>,
     /// Only say what would change
     #[arg(long)]
@@ -42,20 +43,29 @@ impl GrowArgs {
         out: &mut dyn Write,
     ) -> Result<Exit> {
         let (name, path) = (&self.name, path(&self.name) + "/growth");
-        let Some(partitions) = self.partitions else {
+        if self.abort {
             client.delete_json::<CurrentTopology>(&path).await?;
             writeln!(
                 out,
                 "aborted: keyspace {name} stays as it was. The copy is deleted after an hour"
             )?;
             return Ok(Exit::Success);
-        };
+        }
+
         let (keyspace, count) = self.keyspace(&now)?;
+        let partitions = self.wanted_partitions(&now, &keyspace)?;
+        if self.partitions.is_none() && partitions <= count {
+            writeln!(
+                out,
+                "nothing to change: keyspace {name} has {count} partitions, and {partitions} are advised for it. For more, add --partitions"
+            )?;
+            return Ok(Exit::Success);
+        }
         if count == partitions {
             writeln!(out, "nothing to change")?;
             return Ok(Exit::Success);
         }
-        if self.growth(&now).is_none() || self.dry_run {
+        if self.growth(&now, partitions).is_none() || self.dry_run {
             let plan: GrowthPlan = post(
                 client,
                 &path,
@@ -69,12 +79,8 @@ impl GrowArgs {
             for note in notes(&plan, &keyspace, count, partitions) {
                 writeln!(out, "note: {note}")?;
             }
-            if !plan.cross_slot_commands.is_empty() {
-                let commands = Vec::from_iter(plan.cross_slot_commands).join(", ");
-                writeln!(
-                    out,
-                    "WARNING: these commands of the last hour would have failed with CROSSSLOT: {commands}"
-                )?;
+            if let Some(warning) = cross_slot_warning(&plan.cross_slot_commands) {
+                writeln!(out, "WARNING: {warning}")?;
             }
             if self.dry_run {
                 return Ok(Exit::Success);
@@ -93,7 +99,7 @@ impl GrowArgs {
             out,
             "if you stop this command, the cluster goes on without it. Repeat it to see the progress; `sterna keyspace grow {name} --abort` cancels"
         )?;
-        let end = self.follow(client, now, out).await?;
+        let end = self.follow(client, now, partitions, out).await?;
         if self.keyspace(&end)?.1 < partitions {
             let mut changes = end.history.iter().flat_map(|it| &it.changes);
             let why = changes
@@ -125,11 +131,22 @@ impl GrowArgs {
         })
     }
 
+    /// The number that the user has given, or else that of the keyspace's running growth, or else the advised one.
+    fn wanted_partitions(&self, now: &CurrentTopology, keyspace: &Keyspace) -> Result<u16> {
+        let running = now.growth.as_ref().filter(|it| it.keyspace == self.name);
+        if let Some(partitions) = self.partitions.or(running.map(|it| it.partitions)) {
+            return Ok(partitions);
+        }
+
+        let topology = Topology::parse("the cluster's topology", &now.text)?;
+        Ok(topology.advised_partitions(keyspace))
+    }
+
     /// The growth that is under way, if it is the one that this command asks for.
-    fn growth<'a>(&self, now: &'a CurrentTopology) -> Option<&'a GrowthState> {
+    fn growth<'a>(&self, now: &'a CurrentTopology, partitions: u16) -> Option<&'a GrowthState> {
         now.growth
             .as_ref()
-            .filter(|it| it.keyspace == self.name && Some(it.partitions) == self.partitions)
+            .filter(|it| it.keyspace == self.name && it.partitions == partitions)
     }
 
     /// Shows the progress. Returns the topology after the growth.
@@ -137,12 +154,13 @@ impl GrowArgs {
         &self,
         client: &Client,
         mut now: CurrentTopology,
+        partitions: u16,
         out: &mut dyn Write,
     ) -> Result<CurrentTopology> {
         let style = ProgressStyle::with_template("{bar:30} {msg}")
             .unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = ProgressBar::new(100).with_style(style);
-        while let Some(growth) = self.growth(&now) {
+        while let Some(growth) = self.growth(&now, partitions) {
             let text = progress(growth);
             if bar.is_hidden() && text != bar.message() {
                 writeln!(out, "{text}")?;
@@ -193,6 +211,32 @@ fn notes(plan: &GrowthPlan, keyspace: &Keyspace, count: u16, new_count: u16) -> 
         format!("until an hour after the switch, the keyspace takes twice its disk space{}", size.unwrap_or_default()),
         "positions in the change feed become invalid: the next backup copies the whole keyspace, and `backup --follow` has a gap".to_owned(),
     ];
+    notes.extend(program_notes(keyspace, count, new_count));
+
+    if keyspace.merge == MergePolicy::Redis && count == 1 {
+        if plan.cross_slot_commands.is_empty() {
+            notes.push("by the keys that they name, no commands of the last hour would have failed with CROSSSLOT. Scripts may use other keys".to_owned());
+        }
+        notes.extend(
+            plan.silent_nodes
+                .iter()
+                .map(|node| format!("{node} has not reported its commands")),
+        );
+    }
+    notes
+}
+
+/// Names the recent commands that several partitions would refuse, if there are any.
+pub(super) fn cross_slot_warning(commands: &BTreeSet<String>) -> Option<String> {
+    let names = Vec::from_iter(commands.iter().map(String::as_str)).join(", ");
+    (!commands.is_empty()).then(|| {
+        format!("these commands of the last hour would have failed with CROSSSLOT: {names}")
+    })
+}
+
+/// What the programs that use a keyspace notice after its growth from `count` partitions.
+pub(super) fn program_notes(keyspace: &Keyspace, count: u16, new_count: u16) -> Vec<String> {
+    let mut notes = Vec::new();
     notes.push(if keyspace.merge == MergePolicy::Tables {
         format!("tokens stay valid. Transactions will lock their items, so programs must retry after TransactionConflict. A query on a global index asks all {new_count} partitions: see docs/sizing.md")
     } else {
@@ -210,14 +254,6 @@ fn notes(plan: &GrowthPlan, keyspace: &Keyspace, count: u16, new_count: u16) -> 
     }
     if keyspace.merge == MergePolicy::Redis && count == 1 {
         notes.push("the keys of a transaction, a script, or a command such as RENAME will need a common {tag}. That breaks most job queues: see docs/partitions.md".to_owned());
-        if plan.cross_slot_commands.is_empty() {
-            notes.push("by the keys that they name, no commands of the last hour would have failed with CROSSSLOT. Scripts may use other keys".to_owned());
-        }
-        notes.extend(
-            plan.silent_nodes
-                .iter()
-                .map(|node| format!("{node} has not reported its commands")),
-        );
     }
     notes
 }

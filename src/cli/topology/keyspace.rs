@@ -38,7 +38,7 @@ const PATH: &str = "/v1/keyspaces";
   sterna keyspace create patients --regions eu-west --confined
   sterna keyspace set sessions --max-size 20GB --ttl 1d
   sterna keyspace set imports --priority low
-  sterna keyspace grow shop --partitions 16
+  sterna keyspace grow shop
   sterna keyspace drop sessions")]
 pub(crate) struct KeyspaceCommandArgs {
     #[command(flatten)]

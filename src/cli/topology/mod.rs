@@ -5,6 +5,7 @@ mod change;
 mod disk_limits;
 mod force;
 mod grow;
+mod idle_nodes;
 pub(super) mod keyspace;
 mod lost;
 mod outdated;

@@ -14,6 +14,7 @@ use sterna_core::{Duration, NodeId};
 use sterna_placement::{Placement, Topology, keep_addresses, keep_keyspaces};
 
 use super::disk_limits::check_disk_limits;
+use super::idle_nodes::idle_node_notes;
 use super::outdated::undone;
 use super::spread::spreads;
 use crate::cli::admin::token::name_warnings;
@@ -100,6 +101,7 @@ impl Plan {
         warnings.extend(check_disk_limits(client, &before, &next).await?);
         warnings.extend(name_warnings(client, &before, &next).await);
         warnings.extend(partition_notes(&before, &next, &placement));
+        warnings.extend(idle_node_notes(client, &before, &next).await);
         warnings.extend(kept.into_iter().map(|node| {
             format!(
                 "{node} works, and keeps its present addresses. To move it, start it with a file that has the new ones"

@@ -55,6 +55,7 @@ impl Answer for Vec<KeyspaceReport> {
                 leading: _,
                 size: _,
                 cache: _,
+                requests_per_second: _,
                 cross_slot_commands: _,
             } = report;
             busiest.clear();

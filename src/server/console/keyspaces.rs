@@ -51,6 +51,8 @@ struct KeyspaceEntry<'a> {
     partitions: u16,
     keys: Option<u64>,
     bytes: Option<u64>,
+    /// Each key of a request counts. `None` unless the caller may read all keys.
+    requests_per_second: Option<f64>,
     max_bytes: Option<u64>,
     eviction: Option<String>,
     ttl_ms: Option<u64>,
@@ -60,6 +62,8 @@ struct KeyspaceEntry<'a> {
     busiest: Vec<BusyKey>,
     /// By node. Empty unless the caller is an administrator.
     slow_commands: BTreeMap<&'a str, Vec<SlowCommand>>,
+    /// The commands of the last hour that named keys of several slots. Empty unless the caller is an administrator.
+    cross_slot_commands: BTreeSet<String>,
 }
 
 /// The figures of a Redis keyspace with `partitions` in a region. The counters are sums over the nodes that answer.
@@ -113,19 +117,15 @@ pub(crate) async fn growth_plan<N: NodeHandle>(
     keyspace: &Keyspace,
 ) -> GrowthPlan {
     let survey = current(console).await;
-    let mut plan = GrowthPlan {
-        bytes: survey.entry(console, keyspace, &Caller::Anybody).bytes,
-        ..GrowthPlan::default()
-    };
-    for node in console.api.topology.nodes() {
-        match survey.report(node.id, keyspace) {
-            Some(report) => plan
-                .cross_slot_commands
-                .extend(report.cross_slot_commands.iter().cloned()),
-            None => plan.silent_nodes.push(node.name.clone()),
-        }
+    let entry = survey.entry(console, keyspace, &Caller::Anybody);
+
+    let nodes = console.api.topology.nodes();
+    let silent = nodes.filter(|node| survey.report(node.id, keyspace).is_none());
+    GrowthPlan {
+        bytes: entry.bytes,
+        cross_slot_commands: entry.cross_slot_commands,
+        silent_nodes: silent.map(|node| node.name.clone()).collect(),
     }
-    plan
 }
 
 /// Returns the cached survey, or asks all nodes again if it is stale.
@@ -198,7 +198,8 @@ impl KeyspaceSurvey {
             .reports
             .keys()
             .filter_map(|node| self.report(*node, keyspace));
-        for busy in reports.flat_map(|report| &report.busiest) {
+        let request_rate = reports.clone().map(|it| it.requests_per_second).sum();
+        for busy in reports.clone().flat_map(|report| &report.busiest) {
             let (database, key) = if keyspace.merge == MergePolicy::Redis {
                 client_key(&busy.key.0)
             } else {
@@ -227,6 +228,9 @@ impl KeyspaceSurvey {
             let slow = &self.report(node.id, keyspace)?.slow_commands;
             (is_admin && !slow.is_empty()).then(|| (node.name.as_str(), slow.clone()))
         });
+        let cross_slot_commands = reports
+            .filter(|_| is_admin)
+            .flat_map(|report| report.cross_slot_commands.iter().cloned());
         KeyspaceEntry {
             name: &keyspace.name,
             merge: keyspace.merge.to_string(),
@@ -237,6 +241,7 @@ impl KeyspaceSurvey {
             partitions: keyspace.partition_count(console.api.topology.partitions),
             keys: regions.iter().filter_map(|region| region.keys).max(),
             bytes: regions.iter().filter_map(|region| region.bytes).max(),
+            requests_per_second: may_read(b"").then(|| rounded(request_rate)),
             max_bytes: keyspace.capacity.map(|it| it.bytes_max),
             eviction: keyspace.capacity.map(|it| it.eviction.to_string()),
             ttl_ms: keyspace.ttl.map(millis),
@@ -244,6 +249,7 @@ impl KeyspaceSurvey {
             strong_regions: Vec::new(),
             busiest: busiest.collect(),
             slow_commands: slow_commands.collect(),
+            cross_slot_commands: cross_slot_commands.collect(),
         }
     }
 

@@ -146,6 +146,9 @@ pub(super) struct KeyspaceReport {
     pub(super) size: Option<(u64, u64)>,
     /// The keys that the node's own clients request most.
     pub(super) busiest: Vec<BusyKey>,
+    /// The requests of the node's own clients for all keys.
+    #[serde(default)]
+    pub(super) requests_per_second: f64,
     #[serde(default)]
     pub(super) cache: Option<CacheStats>,
     #[serde(default)]
@@ -342,6 +345,7 @@ pub(super) async fn keyspace_reports<N: NodeHandle>(api: &Api<N>) -> Vec<Keyspac
             leading: led.map(|(partition, _)| partition.index).collect(),
             size: sizes.get(&id).map(|size| (size.keys, size.bytes)),
             busiest: busiest.collect(),
+            requests_per_second: api.metrics.busiest.rate(id, Instant::now()),
             cache: CacheStats::of(keyspace, me, &view, &api.metrics.redis),
             cross_slot_commands: api.metrics.redis.cross_slot_commands(id),
             slow_commands: slow.map(|(_, command)| command.clone()).collect(),

@@ -33,7 +33,7 @@ struct Window {
     began: Instant,
     samples: u32,
     /// The requests that the samples stand for.
-    requests: u64,
+    requests: BTreeMap<KeyspaceId, u64>,
     counts: BTreeMap<KeyspaceId, BTreeMap<Vec<u8>, u64>>,
 }
 
@@ -42,7 +42,7 @@ impl Window {
         Self {
             began,
             samples: 0,
-            requests: 0,
+            requests: BTreeMap::new(),
             counts: BTreeMap::new(),
         }
     }
@@ -72,7 +72,7 @@ impl BusiestKeys {
 
     fn add(&self, keyspace: KeyspaceId, key: &[u8], requests: u64) {
         let [_, window] = &mut *self.lock();
-        window.requests += requests;
+        *window.requests.entry(keyspace).or_default() += requests;
         window.samples += 1;
         if window.samples.is_multiple_of(SAMPLES_PER_STEP) {
             self.interval
@@ -95,7 +95,8 @@ impl BusiestKeys {
     pub(crate) fn on_tick(&self, now: Instant) {
         let [last, current] = &mut *self.lock();
         if now >= current.began + WINDOW {
-            let interval = u32::try_from(current.requests / u64::from(SAMPLES_PER_STEP));
+            let requests: u64 = current.requests.values().sum();
+            let interval = u32::try_from(requests / u64::from(SAMPLES_PER_STEP));
             self.interval
                 .store(interval.unwrap_or(u32::MAX).max(1), Relaxed);
             *last = std::mem::replace(current, Window::new(now));
@@ -120,16 +121,27 @@ impl BusiestKeys {
         }
         let mut sums: Vec<_> = sums.into_iter().collect();
         sums.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        let [last, _] = &*windows;
-        let seconds = (now - last.began).as_secs_f64().max(1.0);
+        let seconds = seconds_of(&windows, now);
         let top = sums.into_iter().take(limit);
         top.map(|(key, count)| (key.to_vec(), float(count) / seconds))
             .collect()
     }
 
+    /// The requests per second for all keys of a keyspace.
+    pub(crate) fn rate(&self, keyspace: KeyspaceId, now: Instant) -> f64 {
+        let windows = self.lock();
+        let requests = windows.iter().filter_map(|it| it.requests.get(&keyspace));
+        float(requests.sum()) / seconds_of(&windows, now)
+    }
+
     fn lock(&self) -> MutexGuard<'_, [Window; 2]> {
         self.windows.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The time that both windows cover.
+fn seconds_of([last, _]: &[Window; 2], now: Instant) -> f64 {
+    (now - last.began).as_secs_f64().max(1.0)
 }
 
 #[cfg(test)]
@@ -154,6 +166,9 @@ mod tests {
         let top = busiest.top(keyspace, 1, began + WINDOW);
         assert_eq!(top[0].0, b"hot");
         assert!((8_000.0..12_000.0).contains(&top[0].1), "{top:?}");
+        let rate = busiest.rate(keyspace, began + WINDOW);
+        assert!((90_000.0..110_000.0).contains(&rate), "{rate}");
+        assert!(busiest.rate(KeyspaceId(2), began + WINDOW) < 1.0);
         assert!(busiest.lock()[1].samples < 20_000);
         assert!(busiest.lock()[1].counts[&keyspace].len() <= KEYS_MAX);
         busiest.on_tick(began + WINDOW);

@@ -1,5 +1,6 @@
 //! `sterna keyspace grow` on real nodes.
 
+mod advice;
 mod load;
 mod preconditions;
 mod redis;

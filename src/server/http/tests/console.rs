@@ -97,6 +97,12 @@ async fn a_token_sees_its_rights_and_only_its_own_keys() {
     assert_eq!(seen("shop").await, json!([1, ["cart:1"]]));
     assert_eq!(seen("writer").await, json!([5, []]));
 
+    for (name, sees_rate) in [("admin", true), ("shop", false), ("writer", false)] {
+        let all = by(name, "/v1/cluster/keyspaces").await.json();
+        let rate = all["keyspaces"][0]["requests_per_second"].as_f64();
+        assert_eq!(rate.map(|it| it > 0.0), sees_rate.then_some(true), "{name}");
+    }
+
     let rights = |access: Value| {
         json!(["authenticated", "read", "write", "admin", "prefix"].map(|name| &access[name]))
     };
