@@ -609,7 +609,9 @@ impl Cluster {
 impl Machine {
     fn write(&mut self, mut ops: Vec<StoreOp>) -> Vec<Applied> {
         if let Some(unapplied) = &mut self.unapplied {
-            unapplied.extend(ops.extract_if(.., |op| matches!(op, StoreOp::Apply(..))));
+            let is_paused =
+                |op: &mut StoreOp| matches!(op, StoreOp::Apply(..) | StoreOp::Install(..));
+            unapplied.extend(ops.extract_if(.., is_paused));
         }
         self.applier.stage(ops, &mut self.store).unwrap()
     }

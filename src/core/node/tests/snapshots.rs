@@ -63,6 +63,23 @@ fn a_write_below_an_installed_snapshot_is_unknown() {
     assert!(cluster.is_equal());
 }
 
+#[test]
+fn the_next_chunk_is_requested_while_one_is_written_but_not_while_two_are() {
+    let mut cluster = with_late_node();
+    cluster.pause_writer(C);
+
+    deliver(&mut cluster);
+    assert_eq!(cluster.held.len(), 1);
+    deliver(&mut cluster);
+    cluster.advance(500 * MILLISECOND);
+    assert_eq!(cluster.held.len(), 0);
+
+    cluster.apply(C);
+    cluster.deliver_messages();
+    deliver_all(&mut cluster);
+    assert!(cluster.is_equal());
+}
+
 /// The replica has started again, and a chunk of the first snapshot arrives late.
 #[test]
 fn chunks_of_two_snapshots_are_not_mixed() {

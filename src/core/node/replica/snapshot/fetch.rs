@@ -9,6 +9,8 @@ use crate::node::status::{CatchUpStage, CatchUpView};
 use crate::node::store::SnapshotItem;
 use crate::{Duration, NodeId, Time};
 
+/// The next chunk is requested while fewer are being written, so that the sender and the link work beside this node's writer.
+const UNWRITTEN_CHUNKS_MAX: u8 = 2;
 /// The longest time until a chunk is requested again.
 const RETRY_MAX: Duration = Duration::from_mins(1);
 /// While another node could send a new snapshot, a silent sender gets as long as the copy has taken, within these limits. Without the
@@ -26,6 +28,8 @@ pub(crate) struct SnapshotFetch {
     /// The last log entry in the snapshot; known with the first chunk.
     applied: LogIndex,
     step: Step,
+    /// The chunks that have arrived since the writer last reported.
+    unwritten_chunks: u8,
     bytes: u64,
     /// When the first chunk was requested.
     began_at: Time,
@@ -47,7 +51,7 @@ enum Step {
     Requested(Time),
     /// The connection has closed before the chunk arrived.
     Lost,
-    /// The previous chunk is being written.
+    /// [`UNWRITTEN_CHUNKS_MAX`] chunks are being written.
     Writing,
     /// The last chunk has arrived, and the whole snapshot is being synced.
     Complete,
@@ -71,6 +75,7 @@ impl SnapshotFetch {
             chunk: 0,
             applied: 0,
             step: Step::Clearing,
+            unwritten_chunks: 0,
             bytes: 0,
             began_at: Time(0),
             awaited_since: Time(0),
@@ -89,8 +94,9 @@ impl SnapshotFetch {
         self.step = Step::Ready;
     }
 
-    /// The state has changed: the previous chunk is written.
+    /// The writer has written a batch. That has all chunks which were waiting for it.
     pub(crate) fn on_applied(&mut self) {
+        self.unwritten_chunks = 0;
         if self.step == Step::Writing {
             self.step = Step::Ready;
         }
@@ -194,9 +200,12 @@ impl SnapshotFetch {
         self.applied = arrived.applied;
         self.bytes += arrived.bytes() as u64;
         self.last_wait = now.since(self.awaited_since);
+        self.unwritten_chunks += 1;
 
         self.step = if arrived.end.is_some() {
             Step::Complete
+        } else if self.unwritten_chunks < UNWRITTEN_CHUNKS_MAX {
+            Step::Ready
         } else {
             Step::Writing
         };

@@ -199,6 +199,8 @@ impl Replica {
             Some(end) if lacks_state => fetch.hold_chunk(chunk.items, end),
             end => self.write_chunk(chunk.items, end, step),
         }
+
+        self.continue_snapshot(step);
     }
 
     fn write_chunk(
