@@ -221,6 +221,8 @@ pub enum Feature {
     RefuseAfter,
     /// A trim of a stream by id spares the entries that a group has passed without getting them; `Filter::Entries`.
     LateEntries,
+    /// A snapshot has the rows as its sender stores them, with their heads, so that its receiver need not convert them.
+    HeadsInSnapshots,
 }
 
 impl Feature {
@@ -317,7 +319,8 @@ impl Feature {
             | Self::MultiAttributeKeys
             | Self::OrderedLists
             | Self::RefuseAfter
-            | Self::LateEntries => 11,
+            | Self::LateEntries
+            | Self::HeadsInSnapshots => 11,
         }
     }
 

@@ -80,6 +80,7 @@ pub use feed::{
 };
 pub(crate) use garbage::SWEEP_BUDGET;
 pub use garbage::{ExpiredPage, ExpiredQuery, StaleEntries, SweepProgress, expired_values};
+pub(crate) use heads::with_narrow_bounds;
 pub use heads::{
     BoundedKeys, Census, HEAD_BYTES_MAX, KeyCount, LARGE_VALUE_BYTES, Presence, Records,
     bounded_keys,
@@ -253,6 +254,19 @@ pub fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span
     ];
     spans.extend(names::all_meta(partition).map(|span| (ColumnFamily::Meta, span)));
     spans
+}
+
+/// The rows that say how a replica stores its records, and count their heads.
+pub(crate) fn layout_spans(partition: PartitionId) -> [(ColumnFamily, Span); 2] {
+    [names::heads(partition), names::census(partition)].map(|name| {
+        let end = [&name[..], &[0]].concat();
+        (ColumnFamily::Meta, Span::prefix(&name).before(&end))
+    })
+}
+
+/// Whether this row is the state of a partition, with which its snapshot ends.
+pub fn is_state_row(partition: PartitionId, space: ColumnFamily, name: &[u8]) -> bool {
+    space == ColumnFamily::Meta && name == names::state(partition)
 }
 
 /// The hash of a stored record, for the digest.

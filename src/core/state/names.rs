@@ -94,7 +94,7 @@ pub(super) fn all_staged(partition: PartitionId) -> Span {
     Span::prefix(&tagged(STAGED, partition))
 }
 
-/// How far this replica has converted its records to [head rows](super::heads). It is not part of a snapshot.
+/// How far this replica has converted its records to [head rows](super::heads). Only a snapshot with heads has it.
 pub(super) fn heads(partition: PartitionId) -> Vec<u8> {
     tagged(HEADS, partition)
 }

@@ -2,11 +2,12 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use sterna_consensus::LogIndex;
 
 use super::applier::SnapshotItem;
-use crate::state::{Records, State, estimate_size, spans};
-use crate::{ColumnFamily, PartitionId, Pinned, Read, StoreError, Wall};
+use crate::state::{Records, State, estimate_size, layout_spans, spans, with_narrow_bounds};
+use crate::{ColumnFamily, Feature, PartitionId, Pinned, Read, StoreError, Wall};
 
 /// The keys of a keyspace from which the sizes of its snapshots are estimated, and the least for one partition.
 const SAMPLE_KEYS: usize = 512;
@@ -38,8 +39,12 @@ pub(super) fn read_chunk(
     bytes_max: usize,
     rows: &dyn Read,
 ) -> Result<ChunkRead, StoreError> {
+    let state = State::load(partition, &Records::open(partition, rows)?)?;
     let (store, cursor) = match rest {
         Some(rest) => (Some(rest.store), rest.cursor),
+        None if Feature::HeadsInSnapshots.is_in(state.cluster_version) => {
+            (rows.pin(), SnapshotCursor::WITH_HEADS)
+        }
         None => (rows.pin(), SnapshotCursor::default()),
     };
     let store = store.ok_or_else(|| StoreError::Unreadable("it has no snapshots".to_owned()))?;
@@ -47,9 +52,7 @@ pub(super) fn read_chunk(
     let (items, next) = snapshot_chunk(partition, partitions, cursor, bytes_max, rows)?;
     Ok(ChunkRead {
         items,
-        applied: State::load(partition, &Records::open(partition, rows)?)?
-            .last_applied
-            .index,
+        applied: state.last_applied.index,
         rest: next.map(|cursor| SnapshotRest { store, cursor }),
     })
 }
@@ -75,13 +78,23 @@ pub(crate) fn snapshot_bytes(
     Ok(sizes.fold(0, u64::saturating_add))
 }
 
-/// The position in a snapshot. The default is its beginning.
+/// The position in a snapshot. The default is the beginning of one that has a plain row for each record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotCursor {
     /// The number of spans that were read completely.
     spans: usize,
     /// The last name that was read in the next span.
     after: Option<Vec<u8>>,
+    has_heads: bool,
+}
+
+impl SnapshotCursor {
+    /// The beginning of a snapshot that has the rows as they are stored.
+    pub const WITH_HEADS: Self = Self {
+        spans: 0,
+        after: None,
+        has_heads: true,
+    };
 }
 
 /// Reads the next chunk of a snapshot: everything that a replica stores, except its Raft log. Returns no cursor with the last chunk.
@@ -92,41 +105,61 @@ pub fn snapshot_chunk(
     bytes_max: usize,
     rows: &dyn Read,
 ) -> Result<(Vec<SnapshotItem>, Option<SnapshotCursor>), StoreError> {
-    let store = Records::open(partition, rows)?;
-    let SnapshotCursor { spans, mut after } = cursor;
-    let (mut items, mut bytes) = (Vec::new(), 0);
-    for (number, (space, span)) in crate::state::spans(partition, partitions)
-        .into_iter()
-        .enumerate()
-        .skip(spans)
-    {
+    let SnapshotCursor {
+        spans: spans_done,
+        mut after,
+        has_heads,
+    } = cursor;
+
+    let plain = Records::open(partition, rows)?;
+    let source = if has_heads { rows } else { &plain };
+
+    // The layout comes first, because the scrub and estimates of size read incomplete copies, too.
+    let layout = layout_spans(partition).into_iter().filter(|_| has_heads);
+    let all_spans = layout.chain(spans(partition, partitions));
+
+    let mut items: Vec<SnapshotItem> = Vec::new();
+    let mut bytes = 0;
+    let mut next = None;
+
+    for (number, (space, span)) in all_spans.enumerate().skip(spans_done) {
         let span = match after.take() {
             Some(after) => span.after(&after),
             None => span,
         };
+
         // End a chunk only when another item follows. So the last chunk is never empty: it contains the state, which comes last, and
         // arrives together with the start of the log.
-        let (mut last, mut is_full) = (None, false);
-        store.range(space, &span, &mut |name, value| {
+        let items_before = items.len();
+        let mut is_full = false;
+        source.range(space, &span, &mut |name, value| {
             is_full = bytes >= bytes_max;
             if is_full {
                 return ControlFlow::Break(());
             }
+
             bytes += name.len() + value.len();
-            let copy = bytes::Bytes::copy_from_slice(name);
-            items.push((space as u8, copy, value.clone()));
-            last = Some(name.to_vec());
+            items.push((space as u8, Bytes::copy_from_slice(name), value.clone()));
             ControlFlow::Continue(())
         })?;
+
+        if has_heads && space == ColumnFamily::Records {
+            for (_, name, value) in items.iter_mut().skip(items_before) {
+                *value = with_narrow_bounds(name, value, rows)?;
+            }
+        }
+
         if is_full {
-            let next = SnapshotCursor {
+            let last = items.last().filter(|_| items.len() > items_before);
+            next = Some(SnapshotCursor {
                 spans: number,
-                after: last,
-            };
-            return Ok((items, Some(next)));
+                after: last.map(|(_, name, _)| name.to_vec()),
+                has_heads,
+            });
+            break;
         }
     }
-    Ok((items, None))
+    Ok((items, next))
 }
 
 #[cfg(test)]

@@ -1,14 +1,17 @@
-//! Finds the heads that may show the name of a deleted member or field.
+//! Narrows the bounds in heads, which may show the name of a deleted member or field.
 //!
-//! The bounds of a spilled section are the beginnings of names, and are narrowed only after many removals. So a purge narrows them all.
+//! The bounds of a spilled section are the beginnings of names, and are narrowed only after many removals. So a purge narrows them all,
+//! and so does a snapshot: its receiver may have done its part of a purge before its sender.
+
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::model::store::{ColumnFamily, StoreError, continue_if};
+use crate::model::store::{ColumnFamily, Order, StoreError, continue_if};
 use crate::state::merge::partition_span;
 use crate::{KeyspaceKind, PartitionId, Read};
 
-use super::head::{Head, end_of, key_of_head};
+use super::head::{Head, Spilled, bound, end_of, key_of_head};
 use super::section::Section;
 
 /// A page ends after this many rows, of which each counts once more for each KiB.
@@ -54,9 +57,81 @@ pub fn bounded_keys(
 
     for (key, name, row) in heads {
         let head = Head::decode(key, &name, &row)?;
-        if head.spilled.keys().any(|it| *it != Section::Value) {
+        if has_bounds(&head) {
             page.keys.push(head.key);
         }
     }
     Ok(page)
+}
+
+/// A stored row as a snapshot sends it: a head with narrow bounds, or any other row as it is.
+pub(crate) fn with_narrow_bounds(
+    name: &[u8],
+    row: &Bytes,
+    rows: &dyn Read,
+) -> Result<Bytes, StoreError> {
+    let Some(key) = key_of_head(name) else {
+        return Ok(row.clone());
+    };
+    let mut head = Head::decode(key, name, row)?;
+    if !has_bounds(&head) {
+        return Ok(row.clone());
+    }
+
+    for (section, spilled) in &mut head.spilled {
+        spilled.forget_deleted_names(&head.key, *section, rows)?;
+    }
+
+    let (_, narrowed) = head.encode();
+    Ok(narrowed.unwrap_or_else(|| row.clone()))
+}
+
+fn has_bounds(head: &Head) -> bool {
+    head.spilled.keys().any(|it| *it != Section::Value)
+}
+
+impl Spilled {
+    /// Moves both bounds to rows that exist.
+    pub(super) fn forget_deleted_names(
+        &mut self,
+        key: &[u8],
+        section: Section,
+        rows: &dyn Read,
+    ) -> Result<(), StoreError> {
+        if self.live == 0 {
+            (self.first, self.last) = Default::default();
+        }
+
+        self.removals = self.removals.max(1);
+        self.narrow(key, section, rows)
+    }
+
+    /// Moves the bounds of live records past the tombstones at both ends. It reads at most two rows at each end for each removal.
+    pub(super) fn narrow(
+        &mut self,
+        key: &[u8],
+        section: Section,
+        rows: &dyn Read,
+    ) -> Result<(), StoreError> {
+        let removals = std::mem::take(&mut self.removals);
+        let Some(span) = self.live_span(key) else {
+            return Ok(());
+        };
+
+        for (order, end) in [
+            (Order::Ascending, &mut self.first),
+            (Order::Descending, &mut self.last),
+        ] {
+            let mut left = 2 * removals;
+            rows.scan(ColumnFamily::Records, &span, order, &mut |name, record| {
+                left -= 1;
+                if left > 0 && !section.is_live(record) {
+                    return ControlFlow::Continue(());
+                }
+                *end = Bytes::copy_from_slice(bound(name.get(key.len()..).unwrap_or_default()));
+                ControlFlow::Break(())
+            })?;
+        }
+        Ok(())
+    }
 }

@@ -1,11 +1,11 @@
 //! Head rows: a replica stores the records of a small key in one row, so that one lookup finds them all. Since cluster version 8.
 //!
 //! What does not fit into its key's head is *spilled*: each such record has a row under its own name, and the head counts them. Earlier
-//! releases, snapshots and HTTP keyspaces have only *plain* rows, one for each record. Redis partitions convert these in the
+//! releases, snapshots below cluster version 11 and HTTP keyspaces have only *plain* rows, one for each record. Redis partitions convert these in the
 //! background.
 //!
-//! The layout is local to a replica. [`Records`] and [`RecordWriter`] show the same names and bytes whatever it is, so digests, snapshots
-//! and messages do not depend on it. Nothing else may read the rows of records.
+//! The layout is local to a replica. [`Records`] and [`RecordWriter`] show the same names and bytes whatever it is, so digests
+//! and messages do not depend on it. Nothing else may read the rows of records, except a snapshot that also copies the layout.
 
 mod bounds;
 mod census;
@@ -18,6 +18,7 @@ mod summary;
 mod tests;
 mod writer;
 
+pub(crate) use bounds::with_narrow_bounds;
 pub use bounds::{BoundedKeys, bounded_keys};
 pub use census::{Census, KeyCount, Presence};
 pub(super) use head::head_name;

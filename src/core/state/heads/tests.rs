@@ -7,6 +7,7 @@ use super::section::Section;
 use super::{Converted, HEAD_BYTES_MAX, RecordWriter, Records, Recount};
 use crate::model::element::{split_stored, stored_key};
 use crate::model::store::{continue_if, decode_value, encode_value};
+use crate::node::{SnapshotCursor, snapshot_chunk};
 use crate::state::KeyType;
 use crate::{
     ColumnFamily, Dot, Element, KeyspaceId, Memory, Order, PartitionId, Read, Record, RecordKey,
@@ -189,4 +190,38 @@ fn a_head_that_is_damaged_or_missing_is_found() {
     }
     rows.set(SPACE, head, None);
     assert_eq!(recount(&rows), damaged);
+}
+
+#[test]
+fn a_snapshot_with_heads_does_not_show_the_name_of_a_deleted_field() {
+    let fields = ["alice", "bob", "carol"].map(|it| name_of(b"k", Element::Field(it.into())));
+    let mut rows = Memory::default();
+    writer(&mut rows, HEAD_BYTES_MAX).convert(0).unwrap();
+
+    let mut changes = writer(&mut rows, HEAD_BYTES_MAX);
+    for name in &fields {
+        changes.set(SPACE, name.clone(), Some(record(name, Some(2_000))));
+    }
+    changes.set(SPACE, fields[0].clone(), None);
+    changes.finish().unwrap();
+
+    let shows_name = |row: &[u8]| row.windows(5).any(|it| it == b"alice");
+    let stored = found(9, |visit| rows.range(SPACE, &Span::prefix(&[]), visit));
+    assert!(stored.iter().any(|(_, row)| shows_name(row)));
+
+    let (items, _) =
+        snapshot_chunk(PARTITION, 1, SnapshotCursor::WITH_HEADS, 1 << 20, &rows).unwrap();
+    let mut copy = Memory::default();
+    for (space, name, row) in items {
+        assert!(!shows_name(&row));
+        copy.set(ColumnFamily::of(space).unwrap(), name.to_vec(), Some(row));
+    }
+
+    assert_eq!(Converted::load(PARTITION, &copy), Ok(Converted::All));
+    assert_eq!(recount(&copy), Ok(()));
+    let records = Records::open(PARTITION, &copy).unwrap();
+    assert_eq!(
+        fields.map(|it| records.get(SPACE, &it).unwrap().is_some()),
+        [false, true, true]
+    );
 }

@@ -15,7 +15,7 @@ use crate::state::redis::view::{KeyTime, KeyView};
 use crate::{Element, PartitionId, Record, RecordKey, Timestamp};
 
 use super::census::{Census, Presence};
-use super::head::{Head, Spilled, bound, head_name};
+use super::head::{Head, head_name};
 use super::layout::{Converted, RowLayout, Scan};
 use super::reader;
 use super::section::Section;
@@ -125,11 +125,7 @@ impl<'a> RecordWriter<'a> {
 
         let mut sections = self.edit(key)?.spilled.clone();
         for (section, spilled) in &mut sections {
-            if spilled.live == 0 {
-                (spilled.first, spilled.last) = Default::default();
-            }
-            spilled.removals = spilled.removals.max(1);
-            self.narrow(key, *section, spilled)?;
+            spilled.forget_deleted_names(key, *section, self.rows)?;
         }
 
         let before = std::mem::replace(&mut self.edit(key)?.spilled, sections.clone());
@@ -223,7 +219,7 @@ impl<'a> RecordWriter<'a> {
         let Head { key, spilled, .. } = Rc::make_mut(&mut edited);
         for (section, spilled) in spilled {
             if spilled.removals > removals_max as u64 {
-                self.narrow(key, *section, spilled)?;
+                spilled.narrow(key, *section, self.rows)?;
             }
         }
         self.count_key(&mut edited)?;
@@ -258,34 +254,6 @@ impl<'a> RecordWriter<'a> {
             census.replace(&head.client_key(), head.presence, presence);
             Rc::make_mut(head).presence = presence;
             self.is_dirty = true;
-        }
-        Ok(())
-    }
-
-    /// Moves the bounds of live records past the tombstones at both ends. It reads at most two rows at each end for each removal.
-    fn narrow(
-        &self,
-        key: &[u8],
-        section: Section,
-        spilled: &mut Spilled,
-    ) -> Result<(), StoreError> {
-        let removals = std::mem::take(&mut spilled.removals);
-        let Some(span) = spilled.live_span(key) else {
-            return Ok(());
-        };
-        for (order, end) in [
-            (Order::Ascending, &mut spilled.first),
-            (Order::Descending, &mut spilled.last),
-        ] {
-            let mut left = 2 * removals;
-            self.rows.scan(Records, &span, order, &mut |name, record| {
-                left -= 1;
-                if left > 0 && !section.is_live(record) {
-                    return ControlFlow::Continue(());
-                }
-                *end = Bytes::copy_from_slice(bound(name.get(key.len()..).unwrap_or_default()));
-                ControlFlow::Break(())
-            })?;
         }
         Ok(())
     }
