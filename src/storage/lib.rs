@@ -6,6 +6,8 @@
 //!
 //! Invariant: what was reported as synced survives a power failure. Readers see all committed data, synced or not.
 
+#[cfg(test)]
+mod bulk_tests;
 mod database;
 mod disk;
 mod lsm;

@@ -57,6 +57,11 @@ impl CacheSize {
         self.unscaled_buffer_bytes() / self.scale
     }
 
+    /// Beyond this size, a copy or a span that is erased is worth two flushes, after which it bypasses the write buffer.
+    pub(super) fn bulk_bytes_min(self) -> u64 {
+        self.buffer_bytes() / 8
+    }
+
     /// The size of all caches, in proportion to the write buffers.
     pub(super) fn scaled_bytes(self) -> u64 {
         self.bytes() / self.scale

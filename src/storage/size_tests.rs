@@ -30,16 +30,16 @@ use crate::lsm::{self, Compaction, Compactor, FullCompaction, LAST_LEVEL, TreePu
 use crate::open::{StoreOptions, WhenDamaged};
 use crate::workers::{Store, unlisted_table_bytes};
 
-const SCALE: u64 = 2_048;
-const TABLE_BYTES: u64 = (64 << 20) / SCALE;
+pub(super) const SCALE: u64 = 2_048;
+pub(super) const TABLE_BYTES: u64 = (64 << 20) / SCALE;
 /// Blocks keep their size at a small scale. With shorter names, one block of tombstones would span many tables.
 const NAME_BYTES: usize = 80;
 const VALUE_BYTES: usize = 920;
-const FIRST: PartitionId = PartitionId {
+pub(super) const FIRST: PartitionId = PartitionId {
     keyspace: KeyspaceId(7),
     index: PartitionId::ONLY,
 };
-const SECOND: PartitionId = PartitionId {
+pub(super) const SECOND: PartitionId = PartitionId {
     keyspace: KeyspaceId(9),
     ..FIRST
 };
@@ -59,7 +59,7 @@ impl Disk {
 }
 
 /// An engine without threads, beside what it should have.
-struct Model {
+pub(super) struct Model {
     engine: Engine,
     rows: BTreeMap<Vec<u8>, Bytes>,
     rng: fastrand::Rng,
@@ -67,7 +67,7 @@ struct Model {
 }
 
 impl Model {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         Self {
             engine: Engine::open(directory.path(), CacheSize::DEFAULT.scaled_down(SCALE)).unwrap(),
@@ -84,7 +84,7 @@ impl Model {
         Self { engine, ..self }
     }
 
-    fn records(&self) -> Arc<Compactor> {
+    pub(super) fn records(&self) -> Arc<Compactor> {
         Arc::clone(&self.engine.tables().compactors[0])
     }
 
@@ -99,6 +99,11 @@ impl Model {
                 compactor.compact_due(usize::MAX).unwrap();
             }
         }
+    }
+
+    /// Writes or deletes keys with one flush.
+    pub(super) fn write_once(&mut self, keys: Range<u32>, is_deletion: bool) {
+        self.flush(&Vec::from_iter(keys.map(name_of)), is_deletion);
     }
 
     fn flush(&mut self, names: &[[u8; NAME_BYTES]], is_deletion: bool) {
@@ -166,7 +171,7 @@ fn name_of(key: u32) -> [u8; NAME_BYTES] {
     name
 }
 
-fn random_value(rng: &mut fastrand::Rng, bytes: usize) -> Bytes {
+pub(super) fn random_value(rng: &mut fastrand::Rng, bytes: usize) -> Bytes {
     let mut value = vec![0; bytes];
     rng.fill(&mut value);
     value.into()
@@ -529,14 +534,14 @@ fn a_store_of_the_first_release_gets_partitioned_indexes() {
 }
 
 /// A store with its threads, and two Redis partitions.
-struct Running {
-    store: Store,
-    tables: Tables,
-    events: Receiver<Input>,
+pub(super) struct Running {
+    pub(super) store: Store,
+    pub(super) tables: Tables,
+    pub(super) events: Receiver<Input>,
 }
 
 impl Running {
-    fn start(directory: &Path, scrub_bytes_per_second: u64) -> Self {
+    pub(super) fn start(directory: &Path, scrub_bytes_per_second: u64) -> Self {
         let mut options = StoreOptions {
             own_partitions: vec![FIRST, SECOND],
             cache: CacheSize::DEFAULT.scaled_down(SCALE),
@@ -554,14 +559,14 @@ impl Running {
     }
 
     /// Does operations, and waits for their checkpoint.
-    fn run(&mut self, partition: PartitionId, mut ops: Vec<StoreOp>) {
+    pub(super) fn run(&mut self, partition: PartitionId, mut ops: Vec<StoreOp>) {
         ops.push(sync(partition));
         self.store.submit(ops);
         while !matches!(self.events.blocking_recv().unwrap(), Input::StoreSynced(_)) {}
     }
 
     /// Fills the first partition, and waits until only tables have its rows.
-    fn fill(&mut self, keys: Range<u32>, value_bytes: usize) {
+    pub(super) fn fill(&mut self, keys: Range<u32>, value_bytes: usize) {
         // A log that is shorter than what was applied would be damage.
         for after in 0..3 {
             let logs = [FIRST, SECOND].map(|partition| (partition, append_entry(after, 0)));
@@ -582,7 +587,7 @@ fn sync(partition: PartitionId) -> StoreOp {
 }
 
 /// Begins a partition, unless that is done, and writes keys.
-fn puts(partition: PartitionId, keys: Range<u32>, value_bytes: usize) -> StoreOp {
+pub(super) fn puts(partition: PartitionId, keys: Range<u32>, value_bytes: usize) -> StoreOp {
     let rng = &mut fastrand::Rng::with_seed(1);
     let put = |key: u32| {
         let value = random_value(rng, value_bytes);
@@ -623,7 +628,7 @@ fn puts(partition: PartitionId, keys: Range<u32>, value_bytes: usize) -> StoreOp
 }
 
 /// The first partition with these keys, in memory.
-fn in_memory(keys: Range<u32>, value_bytes: usize) -> (Applier, Memory) {
+pub(super) fn in_memory(keys: Range<u32>, value_bytes: usize) -> (Applier, Memory) {
     let mut store = Memory::default();
     let (mut applier, _) = Applier::open(16, &[FIRST], &store).unwrap();
     applier
@@ -670,10 +675,9 @@ fn other_partitions_overtake_an_erasure_and_its_own_writes_do_not() {
     }
 
     assert_eq!(order, [SECOND, FIRST]);
-    assert_eq!(
-        records_of(&*running.store.shared.snapshots.load()).len(),
-        3 + 2
-    );
+    let records = records_of(&*running.store.shared.snapshots.load());
+    let is_marker = |value: &&Bytes| value.is_empty();
+    assert_eq!(records.values().filter(|it| !is_marker(it)).count(), 3 + 2);
     running.store.close();
 }
 

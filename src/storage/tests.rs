@@ -273,7 +273,9 @@ fn a_writer_that_waits_for_the_engine_is_slow_and_does_not_hang() {
     for number in 0..2 {
         let name = [OWN[0].keyspace.0, number].map(u32::to_be_bytes).concat();
         let item = (ColumnFamily::Records as u8, name.into(), value.clone());
-        store.submit(vec![StoreOp::Install(OWN[0], vec![item])]);
+        // Only the first chunk of a partition goes through the write buffer.
+        let partition = partition(u16::try_from(number).unwrap());
+        store.submit(vec![StoreOp::Install(partition, vec![item])]);
         wait_until(|| store.stats().commits > u64::from(number));
     }
     let later = Instant::now() + Duration::from_hours(1);

@@ -12,6 +12,8 @@ use super::{names, spans};
 const STEP_ROWS: usize = 2_048;
 /// It also ends when it has read this many bytes.
 const STEP_BYTES: usize = 8 << 20;
+/// What the deletion of a row costs beside reading it, in bytes.
+const ROW_BYTES: u64 = 200;
 
 /// What is left to delete of a replica. Nothing else may write to its partition meanwhile.
 #[derive(Debug)]
@@ -19,6 +21,10 @@ pub struct Erasure {
     /// The partition.
     pub partition: PartitionId,
     left: VecDeque<(ColumnFamily, Span)>,
+    /// The last name that was found in the first of those spans.
+    after: Option<Vec<u8>>,
+    /// The size of the rows up to that name.
+    span_bytes: u64,
 }
 
 impl Erasure {
@@ -29,7 +35,12 @@ impl Erasure {
         left.rotate_right(1);
         left.push_back((ColumnFamily::Meta, Span::prefix(&names::heads(partition))));
 
-        Self { partition, left }
+        Self {
+            partition,
+            left,
+            after: None,
+            span_bytes: 0,
+        }
     }
 
     /// Call it with each chunk of a snapshot. The metadata comes last, so nothing else would show that half a copy has rows.
@@ -39,10 +50,10 @@ impl Erasure {
 
     /// Whether a replica has metadata left. That is deleted after the records, so it shows an unfinished erasure.
     pub(crate) fn is_needed(partition: PartitionId, store: &impl Read) -> Result<bool, StoreError> {
-        let copy = store.get(ColumnFamily::Meta, &names::was_copied(partition))?;
-        let mut has_row = copy.is_some();
+        let local = Span::prefix(&names::heads(partition));
+        let mut has_row = false;
 
-        for span in names::all_meta(partition) {
+        for span in names::all_meta(partition).chain([local]) {
             store.range(ColumnFamily::Meta, &span, &mut |_, _| {
                 has_row = true;
                 ControlFlow::Break(())
@@ -60,6 +71,19 @@ impl Erasure {
         self.left.is_empty()
     }
 
+    /// The span that the last step has left unfinished, if the steps have found at least so many bytes in it.
+    pub fn large_span(&self, bytes_min: u64) -> Option<&(ColumnFamily, Span)> {
+        let is_large = self.after.is_some() && self.span_bytes >= bytes_min;
+        self.left.front().filter(|_| is_large)
+    }
+
+    /// Goes on with the next span. The caller has deleted all rows of this one.
+    pub fn end_span(&mut self) {
+        self.left.pop_front();
+        self.after = None;
+        self.span_bytes = 0;
+    }
+
     /// The names of the next rows.
     pub fn next_rows(
         &mut self,
@@ -69,16 +93,26 @@ impl Erasure {
         let mut bytes = 0;
         let mut is_full = false;
 
-        while !is_full && let Some((space, span)) = self.left.pop_front() {
-            store.range(space, &span, &mut |name, value| {
+        while !is_full && let Some((space, span)) = self.left.front().cloned() {
+            let rest = match &self.after {
+                Some(last) => span.after(last),
+                None => span,
+            };
+
+            store.range(space, &rest, &mut |name, value| {
+                let size = name.len() + value.len();
                 rows.push((space, name.to_vec()));
-                bytes += name.len() + value.len();
+                bytes += size;
+                self.span_bytes += size as u64 + ROW_BYTES;
+
                 is_full = rows.len() >= STEP_ROWS || bytes >= STEP_BYTES;
                 continue_if(!is_full)
             })?;
 
-            if is_full && let Some((_, last)) = rows.last() {
-                self.left.push_front((space, span.after(last)));
+            if is_full {
+                self.after = rows.last().map(|(_, name)| name.clone());
+            } else {
+                self.end_span();
             }
         }
         Ok(rows)

@@ -5,12 +5,13 @@
 //! - After a failed sync the process aborts, and nothing is dropped.
 //! - A new database is created in a temporary directory and then renamed: fjall cannot open a half-created one.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use fjall::config::PartitioningPolicy;
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Slice};
 use sterna_core::ColumnFamily;
 
 use super::buffer::Change;
@@ -36,6 +37,8 @@ const WORKERS: usize = 1;
 const ENGINE_MEMTABLE_BYTES: u64 = 256 << 20;
 /// No value has this name.
 const UNUSED_NAME: &[u8] = &[0];
+/// The name of the [`marker`]. It lies before all rows of partitions.
+const MARKER_NAME: &[u8] = &[0, 0];
 /// The version of the engine's files.
 const ENGINE_VERSION: u8 = 3;
 /// The names of the column families.
@@ -60,6 +63,12 @@ pub(crate) struct Tables {
     pub(crate) compactors: [Arc<Compactor>; 3],
     pub(crate) disposal: Disposal,
     pub(crate) throttle: Arc<Throttle>,
+}
+
+impl Tables {
+    pub(crate) fn compactor(&self, space: ColumnFamily) -> &Compactor {
+        of_family(&self.compactors, space).as_ref()
+    }
 }
 
 impl Engine {
@@ -114,9 +123,9 @@ impl Engine {
 
         // fdatasync also syncs the metadata that is needed to read the data, such as the length.
         let mut batch = database.batch().durability(Some(PersistMode::SyncData));
-        let mut changes_logs = false;
+        let mut changed = BTreeSet::new();
         for (space, (name, value)) in changes {
-            changes_logs |= space == ColumnFamily::Logs;
+            changed.insert(space);
             newest.rows.forget(space, &name);
             if space == ColumnFamily::Records && value.is_some() {
                 newest.names.add(&name);
@@ -133,11 +142,13 @@ impl Engine {
         }
 
         // The engine deletes a journal when each column family has a later row in a table. Compactions may have dropped all such rows.
+        // A family that has changes needs no further one, which would keep its next table from lying within one keyspace.
         let has_old_journal = database.journal_count() > 1;
         for space in ColumnFamily::ALL {
             // The small tables of a single change log would overlap nothing, so the engine would pile them up without compacting them.
-            let needs_overlap = space == ColumnFamily::Logs && changes_logs;
-            if has_old_journal || needs_overlap {
+            let needs_overlap = space == ColumnFamily::Logs && changed.contains(&space);
+            let needs_later_row = has_old_journal && !changed.contains(&space);
+            if needs_later_row || needs_overlap {
                 batch.remove(&of_family(compactors, space).tree.keyspace, UNUSED_NAME);
             }
         }
@@ -202,6 +213,16 @@ impl Engine {
         Ok(has_changed)
     }
 
+    /// Lets the next snapshot read rows that were replaced beside the commits. Its caches would show the old ones.
+    pub(crate) fn reset_caches(&self) {
+        let mut newest = lock(&self.newest);
+        newest.gaps = Gaps::default();
+
+        newest.rows.begin_version();
+        newest.rows.clear();
+        newest.rows = newest.rows.newest();
+    }
+
     /// The tables, for compactions.
     pub(crate) fn tables(&self) -> Tables {
         self.tables.clone()
@@ -211,6 +232,16 @@ impl Engine {
     pub(crate) fn snapshot(&self) -> EngineSnapshot {
         lock(&self.newest).clone()
     }
+}
+
+/// A row for each column family that is never deleted. The metadata has the identity of the store instead.
+///
+/// At a start, the engine replays what its journal has beyond the newest row in a family's tables. Dropping tables may remove the newest
+/// rows, and the journal would then bring all of them back. A flushed marker prevents that. A tombstone would not do, because a
+/// compaction may drop it.
+pub(crate) fn marker() -> [(ColumnFamily, Change); 2] {
+    let row = || (MARKER_NAME.into(), Some(Slice::empty()));
+    [(ColumnFamily::Records, row()), (ColumnFamily::Logs, row())]
 }
 
 /// Checks that all column families are there, with intact lists of their tables. The engine would create a missing one anew, and delete what it does not know.
@@ -348,8 +379,9 @@ fn open(path: &Path, cache: CacheSize) -> Result<Tables, Error> {
 
 fn open_family(database: &Database, space: ColumnFamily) -> Result<Keyspace, Error> {
     let options = || {
-        // Otherwise a read that misses the cache loads the whole index and filter of a table. Those of level 0 stay in memory.
-        let in_parts = PartitioningPolicy::new([false, true]);
+        // Otherwise a read that misses the cache loads the whole index and filter of a table. The top level needs it, too,
+        // because sorted tables are moved down from there as they are.
+        let in_parts = PartitioningPolicy::new([true, true]);
         KeyspaceCreateOptions::default()
             .max_memtable_size(ENGINE_MEMTABLE_BYTES)
             .index_block_partitioning_policy(in_parts.clone())

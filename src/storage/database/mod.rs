@@ -18,7 +18,7 @@ mod staged;
 mod table_reads;
 
 pub(crate) use buffer::Change;
-pub(crate) use engine::{Engine, Tables};
+pub(crate) use engine::{Engine, Tables, marker};
 pub(crate) use engine_snapshot::EngineSnapshot;
 pub(crate) use pins::Pins;
 pub(crate) use short_read::{Caching, InMemory};

@@ -32,7 +32,7 @@ impl NameFilter {
     }
 
     /// Call it before any snapshot has the name. Publishing that snapshot also publishes the bits.
-    pub(super) fn add(&self, name: &[u8]) {
+    pub(crate) fn add(&self, name: &[u8]) {
         if let Some((word, bits)) = self.place(name) {
             word.fetch_or(bits, Relaxed);
         }

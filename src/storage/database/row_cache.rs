@@ -75,6 +75,10 @@ impl RowCache {
         self.shared.rows.remove(&KeyRef(space, name));
     }
 
+    pub(super) fn clear(&self) {
+        self.shared.rows.clear();
+    }
+
     /// The cache for a snapshot of the newest version.
     pub(super) fn newest(&self) -> Self {
         let version = self.shared.version.read();

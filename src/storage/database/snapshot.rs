@@ -133,9 +133,9 @@ impl SnapshotPublisher {
 
     /// Makes the parts of a batch visible, all at once.
     pub(crate) fn commit(&self, parts: Vec<Batch>) {
+        let mut read = lock(&self.read_batches);
         let last = self.load();
         let batch = *last.batch + 1;
-        let mut read = lock(&self.read_batches);
         read.retain(|batch| batch.strong_count() > 0);
         read.push(Arc::downgrade(&last.batch));
         let oldest_read = read
@@ -175,6 +175,17 @@ impl SnapshotPublisher {
         let database = Arc::new(database);
         self.newest.rcu(|last| Snapshot {
             database: Arc::clone(&database),
+            ..Snapshot::clone(last)
+        });
+    }
+
+    /// Forgets all gaps, after rows have reached the database without a batch.
+    pub(crate) fn reset_gaps(&self) {
+        // A batch must note its puts in the same gaps with which it is published.
+        let _no_commit = lock(&self.read_batches);
+
+        self.newest.rcu(|last| Snapshot {
+            gaps: Gaps::default(),
             ..Snapshot::clone(last)
         });
     }

@@ -147,6 +147,7 @@ mod tests {
             bytes,
             rows: 1,
             tombstones: 0,
+            has_whole_index: false,
         };
         let levels = sizes.map(|bytes| Vec::from_iter((bytes > 0).then(|| table(bytes))));
         Shape {

@@ -86,6 +86,11 @@ impl Compactor {
         *lock(&self.backlog)
     }
 
+    /// Whether the top level is well beyond its target, so that only clients should add to it.
+    pub(crate) fn is_top_crowded(&self) -> bool {
+        self.tree.shape().level(0).len() >= URGENT_RUNS
+    }
+
     /// The usual size of new tables.
     pub(crate) fn table_bytes(&self, shape: &Shape) -> u64 {
         self.cache.table_bytes().max(shape.all_bytes() / TABLES_MAX)
@@ -170,7 +175,7 @@ impl Compactor {
         }
     }
 
-    fn compact(&self, step: Compaction) -> Result<bool, Error> {
+    pub(super) fn compact(&self, step: Compaction) -> Result<bool, Error> {
         if self.pace.is_stopped() {
             return Ok(false);
         }
@@ -190,7 +195,7 @@ impl Compactor {
         Ok(has_compacted)
     }
 
-    fn take_turn(&self) -> MutexGuard<'_, ()> {
+    pub(super) fn take_turn(&self) -> MutexGuard<'_, ()> {
         let turn = lock(&self.turn);
         lock(&self.progress).step_began = Some(Instant::now());
         self.update_backlog();

@@ -189,10 +189,16 @@ pub(crate) fn garbage_bytes(compactor: &Compactor) -> u64 {
     let shape = compactor.tree.shape();
     let upper = 0..=LAST_LEVEL - 1;
 
-    let mut rows = shape.sum(upper.clone(), |it| it.rows) + compactor.tree.memtable_rows();
-    if shape.last_level_bytes() <= WHOLE_TABLES_MAX * compactor.table_bytes(&shape) {
-        rows += shape.sum(LAST_LEVEL..=LAST_LEVEL, |it| it.tombstones);
-    }
+    let newer_rows = shape.sum(upper.clone(), |it| it.rows) + compactor.tree.memtable_rows();
+    let rows = newer_rows + droppable_tombstones(compactor, &shape);
 
     shape.bytes(upper) + compactor.tree.memtable_bytes() + shape.bytes_of_old_rows(rows)
+}
+
+/// The tombstones that were moved into the last level, if that is small enough for a full compaction to rewrite it.
+pub(super) fn droppable_tombstones(compactor: &Compactor, shape: &Shape) -> u64 {
+    if shape.last_level_bytes() > WHOLE_TABLES_MAX * compactor.table_bytes(shape) {
+        return 0;
+    }
+    shape.sum(LAST_LEVEL..=LAST_LEVEL, |it| it.tombstones)
 }

@@ -4,9 +4,12 @@
 //! at that moment must go down. The age of a row does not tell: on its way, a newer one may take its place. So whatever descends
 //! from the tables of that moment is *tainted*, until none of it is left. Then the tables of the last level are read, to be sure: the engine also moves
 //! tables there as they are, and its own compactions keep old versions.
+//!
+//! The same steps rewrite the tables to which earlier releases have given a whole index.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use fjall::{AbstractTree as _, Slice};
 use lsm_tree::{SeqNo, Table};
@@ -21,11 +24,22 @@ use crate::disk::{DiskCall, Error, engine_error, watched};
 /// The filler beyond an end fills so many pieces. At least one of them then has nothing else.
 const PIECES_BEYOND: u64 = 3;
 
+/// A whole index does little harm in a table that is smaller than this fraction of the usual size.
+const SMALL_TABLE_DIVISOR: u64 = 16;
+
+/// What must leave the tables.
+#[derive(Clone, Copy)]
+enum Unwanted {
+    /// Garbage with a lower sequence number, which is from before the moment.
+    GarbageBefore(SeqNo),
+    /// The indexes that are not partitioned, in tables of at least this size. Each lookup that misses the cache reads one whole.
+    WholeIndexes { table_bytes_min: u64 },
+}
+
 /// The purge of one column family.
 pub(crate) struct TreePurge<'a> {
     compactor: &'a Compactor,
-    /// Rows with lower sequence numbers are from before the moment.
-    before: SeqNo,
+    unwanted: Unwanted,
     lineage: RefCell<Lineage>,
     /// The tables of the last level that were read, and whether each is clean.
     verdicts: RefCell<BTreeMap<u64, bool>>,
@@ -77,15 +91,40 @@ impl<'a> TreePurge<'a> {
         let shape = compactor.tree.shape();
         let upper = (0..LAST_LEVEL).flat_map(|level| shape.level(level));
 
+        let tainted = upper.cloned().collect();
+        Self::of(compactor, Unwanted::GarbageBefore(before), &shape, tainted)
+    }
+
+    /// The purge of whole indexes, if any table below the top level has one. In the top level, the engine keeps them in memory.
+    pub(crate) fn of_whole_indexes(compactor: &'a Compactor) -> Option<Self> {
+        let shape = compactor.tree.shape();
+        let table_bytes_min = compactor.table_bytes(&shape) / SMALL_TABLE_DIVISOR;
+        let unwanted_in = |levels: Range<u8>| {
+            let tables = levels.flat_map(|level| shape.level(level));
+            tables.filter(|it| it.has_whole_index && it.bytes >= table_bytes_min)
+        };
+        unwanted_in(1..LAST_LEVEL + 1).next()?;
+
+        let tainted = unwanted_in(1..LAST_LEVEL).cloned().collect();
+        let unwanted = Unwanted::WholeIndexes { table_bytes_min };
+        Some(Self::of(compactor, unwanted, &shape, tainted))
+    }
+
+    fn of(
+        compactor: &'a Compactor,
+        unwanted: Unwanted,
+        shape: &Shape,
+        tainted: Vec<TableShape>,
+    ) -> Self {
         let lineage = Lineage {
             known: shape.table_numbers(),
-            tainted: upper.cloned().collect(),
+            tainted,
         };
 
         let tables = shape.levels.iter().flatten();
         Self {
             compactor,
-            before,
+            unwanted,
             lineage: RefCell::new(lineage),
             verdicts: RefCell::default(),
             first_tables: tables.map(|it| (it.number, it.bytes)).collect(),
@@ -176,17 +215,24 @@ impl<'a> TreePurge<'a> {
         }
     }
 
-    /// Whether a table has neither an old tombstone, nor an old row below a newer one.
+    /// Whether a table is free of what is unwanted. Garbage is an old tombstone, or an old row below a newer one.
     fn is_clean(&self, table: &Table) -> fjall::Result<bool> {
-        let mut last_name = None;
+        let before = match self.unwanted {
+            Unwanted::GarbageBefore(before) => before,
+            Unwanted::WholeIndexes { table_bytes_min } => {
+                let shape = shape_of(table);
+                return Ok(!shape.has_whole_index || shape.bytes < table_bytes_min);
+            }
+        };
 
+        let mut last_name = None;
         for row in table.scan()? {
             let row = row?;
             let name = &row.key.user_key;
             let is_replaced = last_name.replace(name.clone()).as_ref() == Some(name);
 
             let is_garbage = is_replaced || row.is_tombstone();
-            if is_garbage && row.key.seqno < self.before && !filler::is_beyond_ends(name) {
+            if is_garbage && row.key.seqno < before && !filler::is_beyond_ends(name) {
                 return Ok(false);
             }
         }

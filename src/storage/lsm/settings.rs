@@ -1,4 +1,4 @@
-//! Updates the settings with which the first release has created its column families. fjall keeps them as rows of its keyspace 0.
+//! Updates the settings with which earlier releases have created its column families. fjall keeps them as rows of its keyspace 0.
 
 use std::path::Path;
 
@@ -9,15 +9,15 @@ const SETTINGS: [&str; 2] = [
     "index_block_partitioning_policy",
     "filter_block_partitioning_policy",
 ];
-/// A list of two flags: not in the top level, but in all others.
-const BELOW_TOP: [u8; 3] = [2, 0, 1];
+/// A list of two flags: in the top level, and in all others.
+const IN_ALL_LEVELS: [u8; 3] = [2, 1, 1];
 
 pub(crate) fn has_partitioned_indexes(keyspace: &Keyspace) -> bool {
     keyspace
         .config
         .index_block_partitioning_policy
         .iter()
-        .eq(&[false, true])
+        .eq(&[true, true])
 }
 
 /// Gives new tables partitioned indexes and filters, which all releases can read. The database must be closed.
@@ -30,7 +30,7 @@ pub(crate) fn partition_indexes(store: &Path, families: u64) -> Result<()> {
     for family in 1..=families {
         for setting in SETTINGS {
             let name = [b"c", &family.to_be_bytes()[..], setting.as_bytes()].concat();
-            tree.insert(name, BELOW_TOP, numbers.next());
+            tree.insert(name, IN_ALL_LEVELS, numbers.next());
         }
     }
 

@@ -20,6 +20,8 @@ pub(crate) struct TableShape {
     /// These include the tombstones.
     pub(crate) rows: u64,
     pub(crate) tombstones: u64,
+    /// Whether its index is one block. Earlier releases wrote such tables into the top level.
+    pub(crate) has_whole_index: bool,
 }
 
 impl TableShape {

@@ -156,6 +156,7 @@ pub(super) fn shape_of(table: &Table) -> TableShape {
         bytes: found.file_size,
         rows: found.item_count,
         tombstones: found.tombstone_count,
+        has_whole_index: table.regions.index.is_none(),
     }
 }
 

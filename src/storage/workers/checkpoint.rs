@@ -8,7 +8,7 @@ use sterna_core::node::{Input, SyncId};
 use sterna_core::{ArchiveOp, ColumnFamily, Order, Span};
 
 use super::state::StoreState;
-use crate::database::{Engine, Snapshot, journal};
+use crate::database::{Engine, Snapshot, journal, marker};
 use crate::disk::Error;
 use crate::open::StoreIdent;
 use crate::threads::Worker;
@@ -28,6 +28,10 @@ pub(super) struct Waiters {
     pub(super) flushes: Vec<flume::Sender<()>>,
     /// A purge that fills the journal. It is answered with the flushes.
     pub(super) padding: Option<flume::Sender<()>>,
+    /// Whether the checkpoint also writes the [`marker`].
+    pub(super) has_marker: bool,
+    /// Requests to show readers the rows that were replaced in the tables. They are answered with the flushes.
+    pub(super) reveals: Vec<flume::Sender<()>>,
 }
 
 /// Work for the [`CheckpointThread`].
@@ -104,9 +108,17 @@ impl CheckpointThread {
         self.identity.number += 1;
         let padding = waiters.padding.is_some().then(journal::padding);
         let changes = changes.chain(padding.into_iter().flatten());
+        let changes = changes.chain(waiters.has_marker.then(marker).into_iter().flatten());
         let changes = changes.chain([self.identity.change()]);
         self.engine.commit(changes, self.identity.tail())?;
-        self.publish();
+
+        if waiters.reveals.is_empty() {
+            self.publish();
+        } else {
+            self.engine.reset_caches();
+            self.publish();
+            self.shared.snapshots.reset_gaps();
+        }
 
         let shared = &self.shared;
         shared.archive.change(waiters.archive_ops, &shared.disposal);
@@ -118,7 +130,9 @@ impl CheckpointThread {
             self.engine.flush()?;
             self.publish();
         }
-        for done in waiters.flushes.into_iter().chain(waiters.padding) {
+
+        let answers = waiters.flushes.into_iter().chain(waiters.padding);
+        for done in answers.chain(waiters.reveals) {
             // Its receiver waits, unless the store is being closed.
             _ = done.send(());
         }

@@ -1,4 +1,5 @@
-//! What the workers share that compact whole column families: to [reclaim space](super::reclaim), and to [purge](super::purge).
+//! What the workers share that work on whole tables: to [reclaim space](super::reclaim), [purge](super::purge), [erase](super::eraser) and
+//! [ingest](super::ingester).
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -66,6 +67,28 @@ impl Maintenance {
     /// Asks the writer to flush all memtables, and waits for their tables.
     pub(super) fn flush(&self) -> ControlFlow<()> {
         self.ask(|done| self.writer.send(WriteRequest::Flush(done)))
+    }
+
+    /// Prepares the [replacement](crate::lsm::Replacement) of spans to which nothing is written any more.
+    ///
+    /// The first flush takes all their rows into tables. The second writes a newer [marker](crate::database::marker). It also seals
+    /// another write buffer: readers keep the last one as a cache, where the old rows would hide what replaces them.
+    pub(super) fn freeze(&self) -> ControlFlow<()> {
+        self.flush()?;
+        self.ask(|done| self.writer.send(WriteRequest::Mark(done)))
+    }
+
+    /// Waits until readers see what has been replaced.
+    pub(super) fn reveal(&self) -> ControlFlow<()> {
+        self.ask(|done| self.writer.send(WriteRequest::Reveal(done)))
+    }
+
+    /// Waits until the top level of a column family has room for another table. Clients' writes go on filling it meanwhile.
+    pub(super) fn await_top_level(&self, compactor: &Compactor) -> ControlFlow<()> {
+        while compactor.is_top_crowded() {
+            self.shared.threads.pause(POLL_PAUSE)?;
+        }
+        self.shared.threads.check_stopped()
     }
 
     /// Sends a request to another worker, and waits for its answer.

@@ -5,8 +5,10 @@
 
 mod checkpoint;
 mod cold_tasks;
+mod copies;
 mod eraser;
 mod evaluate;
+mod ingester;
 mod log_thread;
 mod maintenance;
 mod prefetch;

@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use sterna_core::state::bounded_keys;
@@ -38,7 +39,7 @@ const NARROWED_KEYS: usize = 128;
 
 /// Why a purge has not reached its end.
 enum Interruption {
-    /// The store is being closed, or the purge is no longer wanted.
+    /// The store is being closed, the purge is no longer wanted, or it must begin again.
     Stopped,
     /// The node can go on, and so can a later attempt.
     File(io::Error),
@@ -114,6 +115,7 @@ impl Purge<'_> {
         }
 
         self.report(PurgeStep::Logs);
+        let erasures = self.await_erasures()?;
         for partition in shared.own_partitions.load_full().iter() {
             self.narrow_bounds(*partition)?;
         }
@@ -143,10 +145,29 @@ impl Purge<'_> {
         }
         shared.archive.sync()?;
 
+        // An erasure may drop the table with a tombstone, and hide the deleted row again with a newer one. That row would have passed
+        // for a live one, so the next order begins again.
+        if shared.counters.erasures_begun.load(Relaxed) != erasures {
+            return Err(Interruption::Stopped);
+        }
+
         self.delete_unused_stores()?;
         // The position of a scrub may be the name of a row. Without the file, only a restart makes the scrub begin again.
         file::remove(&directory, POSITION_FILE)?;
         Ok(file::replace(&directory, DONE_FILE, &done_mark)?)
+    }
+
+    /// Waits until no replica is being erased. Returns how many have been.
+    fn await_erasures(&self) -> Step<u64> {
+        let counters = &self.store.shared.counters;
+
+        loop {
+            let ended = counters.erasures_ended.load(Relaxed);
+            if counters.erasures_begun.load(Relaxed) == ended {
+                return Ok(ended);
+            }
+            self.pause(POLL_PAUSE)?;
+        }
     }
 
     fn narrow_bounds(&self, partition: PartitionId) -> Step {

@@ -2,6 +2,7 @@
 //!
 //! Compactions remove them when later writes reach the same tables. An idle node or a full disk has no such writes, and tombstones are too
 //! small to make a compaction due. So a thread regularly estimates the garbage, and starts a full compaction if that is worthwhile.
+//! It also rewrites the tables to which an earlier release has given a whole index.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -13,7 +14,9 @@ use tokio::time::Instant;
 use super::log_thread::LogRequest;
 use super::maintenance::Maintenance;
 use crate::disk::Error;
-use crate::lsm::{Compactor, FullCompaction, LAST_LEVEL, Shape, garbage_bytes};
+use crate::lsm::{
+    Compactor, FullCompaction, GarbageMeter, LAST_LEVEL, Shape, TreePurge, garbage_bytes,
+};
 use crate::threads::{COMPACTION_THREAD, Worker};
 
 /// How often the tables are checked.
@@ -52,6 +55,8 @@ pub(super) struct ReclaimThread {
     pub(super) written_at_check: u64,
     /// How long the last check has taken.
     pub(super) check_time: Duration,
+    /// One for each column family.
+    pub(super) meters: [GarbageMeter; 3],
 }
 
 impl Worker for ReclaimThread {
@@ -86,48 +91,65 @@ impl Worker for ReclaimThread {
 
 impl ReclaimThread {
     /// Does a full compaction of each column family that is worth it.
-    fn reclaim(&self, is_idle: bool) -> Result<(), Error> {
+    fn reclaim(&mut self, is_idle: bool) -> Result<(), Error> {
         // These snapshots would keep old tables.
         self.store.shared.pins.release(self.store.written_bytes());
 
-        let compactors = &self.store.tables.compactors;
-        let occasions = compactors.each_ref().map(|it| self.occasion(it, is_idle));
         let has_old_journals =
             (is_idle || self.store.is_disk_low()) && self.store.tables.database.journal_count() > 1;
-        let is_due = has_old_journals || occasions.iter().any(Option::is_some);
-        if !is_due || self.store.flush().is_break() {
+        let may_be_due = self.occasions(is_idle)?.iter().any(Option::is_some);
+        if (has_old_journals || may_be_due) && self.store.flush().is_break() {
             return Ok(());
         }
 
-        for (compactor, occasion) in compactors.iter().zip(occasions) {
+        // Only now can the rows of the memtables be measured.
+        let occasions = if may_be_due {
+            self.occasions(is_idle)?
+        } else {
+            Vec::new()
+        };
+        for (compactor, occasion) in self.store.tables.compactors.iter().zip(occasions) {
             if let Some(occasion) = occasion
                 && let ControlFlow::Continue(_turn) = self.store.take_turn()
             {
                 self.compact_fully(compactor, occasion)?;
             }
         }
-        Ok(())
+
+        let mut compactors = self.store.tables.compactors.iter();
+        compactors.try_for_each(|it| self.partition_indexes(it))
     }
 
-    fn occasion(&self, compactor: &Compactor, is_idle: bool) -> Option<Occasion> {
-        let shape = compactor.tree.shape();
-        let table_bytes = compactor.table_bytes(&shape);
+    fn occasions(&mut self, is_idle: bool) -> Result<Vec<Option<Occasion>>, Error> {
+        let families = self.store.tables.compactors.iter().zip(&mut self.meters);
+        families
+            .map(|(compactor, meter)| occasion(&self.store, compactor, meter, is_idle))
+            .collect()
+    }
 
-        let tombstones = shape.sum(0..=LAST_LEVEL - 1, |table| table.tombstones);
-        let deleted_min = Occasion::Deletions
-            .garbage_min(&shape, table_bytes)
-            .max(DELETED_TABLES_MIN * table_bytes);
-        let occasion = if self.store.is_disk_low() {
-            Occasion::LowDisk
-        } else if shape.bytes_of_old_rows(tombstones) >= deleted_min {
-            Occasion::Deletions
-        } else if is_idle {
-            Occasion::Idle
-        } else {
-            return None;
+    fn partition_indexes(&self, compactor: &Compactor) -> Result<(), Error> {
+        if self.store.is_disk_low() {
+            return Ok(());
+        }
+        let Some(purge) = TreePurge::of_whole_indexes(compactor) else {
+            return Ok(());
+        };
+        let ControlFlow::Continue(_turn) = self.store.take_turn() else {
+            return Ok(());
         };
 
-        (garbage_bytes(compactor) >= occasion.garbage_min(&shape, table_bytes)).then_some(occasion)
+        let table_bytes = compactor.table_bytes(&compactor.tree.shape());
+        let is_over = Cell::new(false);
+        let may_write = |bytes| {
+            is_over.set(is_over.get() || !self.store.await_deletions(compactor, table_bytes));
+            !is_over.get() && self.store.has_room(bytes)
+        };
+
+        // Otherwise the next check goes on.
+        if purge.run(&may_write)? {
+            tracing::info!("rewrote the tables of an earlier release whose indexes slowed reads");
+        }
+        Ok(())
     }
 
     fn compact_fully(&self, compactor: &Compactor, occasion: Occasion) -> Result<(), Error> {
@@ -165,6 +187,43 @@ impl ReclaimThread {
     }
 }
 
+/// Why a column family is worth a full compaction, if it is.
+fn occasion(
+    store: &Maintenance,
+    compactor: &Compactor,
+    meter: &mut GarbageMeter,
+    is_idle: bool,
+) -> Result<Option<Occasion>, Error> {
+    let shape = compactor.tree.shape();
+    let table_bytes = compactor.table_bytes(&shape);
+
+    let tombstones = shape.sum(0..=LAST_LEVEL - 1, |table| table.tombstones);
+    let deleted_min = Occasion::Deletions
+        .garbage_min(&shape, table_bytes)
+        .max(DELETED_TABLES_MIN * table_bytes);
+    let occasion = if store.is_disk_low() {
+        Occasion::LowDisk
+    } else if shape.bytes_of_old_rows(tombstones) >= deleted_min {
+        Occasion::Deletions
+    } else if is_idle {
+        Occasion::Idle
+    } else {
+        return Ok(None);
+    };
+
+    let garbage_min = occasion.garbage_min(&shape, table_bytes);
+    if garbage_bytes(compactor) < garbage_min {
+        return Ok(None);
+    }
+
+    // Tombstones are evidence enough, and a full disk needs more than a sample can find.
+    let is_running = || store.shared.threads.check_stopped().is_continue();
+    if occasion == Occasion::Idle && meter.measure(compactor, &is_running)? < garbage_min {
+        return Ok(None);
+    }
+    Ok(Some(occasion))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -181,6 +240,7 @@ mod tests {
     use super::*;
     use crate::lsm::TableShape;
     use crate::open::WhenDamaged;
+    use crate::size_tests::Running;
     use crate::tests::{options, partition, start, wait_until};
     use crate::workers::store::Store;
 
@@ -195,6 +255,7 @@ mod tests {
             bytes: mebibytes << 20,
             rows,
             tombstones,
+            has_whole_index: false,
         };
         let mut levels = vec![Vec::new(); 7];
         levels[5].push(table(0, 32, 32));
@@ -245,6 +306,31 @@ mod tests {
         store.shared.threads.stop();
         assert!(maintenance.flush().is_break());
         store.close();
+    }
+
+    #[test]
+    fn an_idle_node_leaves_new_keys_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut running = Running::start(directory.path(), u64::MAX);
+        running.store.reclaim.close();
+        let maintenance = Maintenance {
+            tables: running.tables.clone(),
+            writer: Arc::default(),
+            log: Arc::default(),
+            shared: Arc::clone(&running.store.shared),
+        };
+        let when_idle = || {
+            let records = maintenance.tables.compactor(ColumnFamily::Records);
+            occasion(&maintenance, records, &mut GarbageMeter::default(), true).unwrap()
+        };
+
+        running.fill(0..500, 500);
+        running.fill(500..1_000, 500);
+        assert_eq!(when_idle(), None);
+
+        running.fill(0..1_000, 500);
+        assert_eq!(when_idle(), Some(Occasion::Idle));
+        running.store.close();
     }
 
     /// No writes follow the deletion. As on a full disk, nobody could make any.

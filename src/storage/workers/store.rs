@@ -1,6 +1,6 @@
 //! The threads of the store, and the interface between them and the node's event loop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,8 +16,10 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
 use super::checkpoint::{CheckpointThread, Waiters};
+use super::copies::Copies;
 use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
+use super::ingester::IngesterThread;
 use super::log_thread::{LogRequest, LogThread};
 use super::maintenance::Maintenance;
 use super::prefetch_pool::Prefetcher;
@@ -165,7 +167,8 @@ impl Store {
         let writer = WriterThread {
             queue: Arc::clone(&store.writer),
             eraser: Queue::default(),
-            erasing: BTreeMap::new(),
+            copies: Copies::new(shared.cache),
+            held: BTreeMap::new(),
             unpaid_bytes: 0,
             checkpoint_began: Instant::now(),
             buffer_throttle: Throttle::default(),
@@ -178,9 +181,19 @@ impl Store {
             waiters: Waiters::default(),
             shared: Arc::clone(&shared),
         };
-        let eraser = EraserThread {
+        let maintenance = Maintenance {
+            tables: tables.clone(),
             writer: Arc::clone(&store.writer),
+            log: Arc::clone(&store.log),
             shared: Arc::clone(&shared),
+        };
+        let eraser = EraserThread {
+            store: maintenance.clone(),
+            large: Vec::new(),
+        };
+        let ingester = IngesterThread {
+            store: maintenance.clone(),
+            frozen: BTreeSet::new(),
         };
         let checkpoint = CheckpointThread {
             engine: files.engine,
@@ -189,6 +202,7 @@ impl Store {
             shared: Arc::clone(&shared),
         };
         threads.start(eraser, &writer.eraser)?;
+        threads.start(ingester, &writer.copies.ingester)?;
         threads.start(checkpoint, &writer.checkpoints)?;
         threads.start(writer, &store.writer)?;
 
@@ -202,16 +216,11 @@ impl Store {
         for compactor in &tables.compactors {
             threads.start(Arc::clone(compactor), &compactor.wakeups)?;
         }
-        let maintenance = Maintenance {
-            tables,
-            writer: Arc::clone(&store.writer),
-            log: Arc::clone(&store.log),
-            shared: Arc::clone(&shared),
-        };
         let reclaim = ReclaimThread {
             store: maintenance.clone(),
             written_at_check: 0,
             check_time: Duration::ZERO,
+            meters: Default::default(),
         };
         threads.start(reclaim, &store.reclaim)?;
         threads.start(PurgeThread(maintenance), &store.purge)?;
@@ -386,8 +395,8 @@ impl Store {
         self.shared.threads.join();
     }
 
-    /// Closes the queues that the store owns. The writer's end closes those of the stagers, the eraser and the checkpoint thread, and the
-    /// end of the checkpoint thread stops the compactors.
+    /// Closes the queues that the store owns. The writer's end closes those of the stagers, the eraser, the ingester and the checkpoint thread,
+    /// and the end of the checkpoint thread stops the compactors.
     fn stop_threads(&self) {
         self.shared.threads.stop();
         self.scrub.cancel();

@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::node::{Applier, Input, StoreOp};
+use sterna_core::node::{Applied, Applier, Input, StoreOp};
 use sterna_core::state::Erasure;
 use sterna_core::{ColumnFamily, PartitionId, Read as _, Span};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, Waiters};
+use super::copies::{Copies, Route};
 use super::stagers::Stagers;
 use super::state::StoreState;
 use crate::database::{Batch, OrderedName, StagedStore};
@@ -39,18 +40,26 @@ pub(super) enum WriteRequest {
     Ops(Vec<StoreOp>),
     /// Delete these rows, which are the next of an erasure.
     Erase(Erasure, Vec<(ColumnFamily, Vec<u8>)>),
+    /// The ingester has written a piece of a copy.
+    Ingested,
+    /// The ingester has finished with this partition.
+    Resume(PartitionId),
     /// Begin a checkpoint soon.
     Checkpoint,
     /// Flush all memtables, and then answer.
     Flush(flume::Sender<()>),
+    /// The same, with a new [marker](crate::database::marker).
+    Mark(flume::Sender<()>),
+    /// Show readers the rows that were replaced in the tables, and then answer.
+    Reveal(flume::Sender<()>),
     /// Add [padding](crate::database::journal::padding) to a checkpoint, and then answer.
     Pad(flume::Sender<()>),
     /// Narrow the bounds in the heads of these keys, and then answer.
     Narrow(PartitionId, Vec<Vec<u8>>, flume::Sender<()>),
 }
 
-/// Applies committed log entries to the write buffer, and begins checkpoints. It owns the queues of the stagers, the eraser and the
-/// checkpoint thread, so these end after it.
+/// Applies committed log entries to the write buffer, and begins checkpoints. It owns the queues of the stagers, the eraser, the
+/// ingester and the checkpoint thread, so these end after it.
 pub(super) struct WriterThread {
     pub(super) queue: Arc<Queue<WriteRequest>>,
     pub(super) applier: Applier,
@@ -70,8 +79,9 @@ pub(super) struct WriterThread {
     pub(super) convert_at: Instant,
     pub(super) waiters: Waiters,
     pub(super) eraser: Queue<Erasure>,
-    /// The partitions that are being erased, each with the operations that must follow that.
-    pub(super) erasing: BTreeMap<PartitionId, Vec<StoreOp>>,
+    pub(super) copies: Copies,
+    /// The partitions that wait for the eraser or the ingester, each with the operations that must follow.
+    pub(super) held: BTreeMap<PartitionId, Vec<StoreOp>>,
     pub(super) shared: Arc<StoreState>,
 }
 
@@ -116,6 +126,19 @@ impl WriterThread {
                 WriteRequest::Erase(erasure, rows) => {
                     // What has waited for the erasure is older than all other work.
                     work.splice(..0, self.erase(erasure, rows));
+                }
+                WriteRequest::Ingested => self.copies.on_ingested(),
+                WriteRequest::Resume(partition) => {
+                    work.splice(..0, self.held.remove(&partition).unwrap_or_default());
+                }
+                WriteRequest::Mark(done) => {
+                    self.waiters.has_marker = true;
+                    self.waiters.flushes.push(done);
+                    self.checkpoint_within(Duration::ZERO);
+                }
+                WriteRequest::Reveal(done) => {
+                    self.waiters.reveals.push(done);
+                    self.checkpoint_within(Duration::ZERO);
                 }
                 WriteRequest::Pad(done) => {
                     self.waiters.padding = Some(done);
@@ -195,7 +218,8 @@ impl WriterThread {
     }
 
     fn narrow(&mut self, partition: PartitionId, keys: &[Vec<u8>]) -> Result<(), Error> {
-        if self.erasing.contains_key(&partition) {
+        // The heads of a copy are narrow, and nothing may be written between its rows.
+        if self.held.contains_key(&partition) || self.copies.is_large(partition) {
             return Ok(());
         }
 
@@ -213,21 +237,39 @@ impl WriterThread {
         let mut group = Vec::with_capacity(work.len());
 
         for op in work {
-            if let Some(waiting) = self.erasing.get_mut(&op.partition()) {
+            let partition = op.partition();
+            if let Some(waiting) = self.held.get_mut(&partition) {
                 waiting.push(op);
-            } else if let StoreOp::Clear(partition) = op {
-                self.write(std::mem::take(&mut group))?;
-                self.erasing.insert(partition, Vec::new());
-                self.eraser.send(self.applier.begin_erasure(partition)?);
-            } else if let StoreOp::Archive(op) = op {
+                continue;
+            }
+            if let StoreOp::Archive(op) = op {
                 self.waiters.archive_ops.push(op);
                 self.checkpoint_within(CHECKPOINT_AFTER);
-            } else {
-                syncs.extend(op.sync());
-                group.push(op);
+                continue;
+            }
+
+            match self.copies.route(op) {
+                Route::Gathered(bytes) => _ = self.shared.counters.bytes.fetch_add(bytes, Relaxed),
+                Route::Wait(op) => _ = self.held.insert(partition, vec![op]),
+                Route::Buffer(StoreOp::Clear(_)) => {
+                    self.write(std::mem::take(&mut group))?;
+                    self.held.insert(partition, Vec::new());
+                    self.shared.counters.erasures_begun.fetch_add(1, Relaxed);
+                    self.eraser.send(self.applier.begin_erasure(partition)?);
+                }
+                Route::Buffer(op) => {
+                    syncs.extend(op.sync());
+                    group.push(op);
+                }
             }
         }
         self.write(group)?;
+
+        let confirmed = self.copies.advance();
+        if !confirmed.is_empty() {
+            let applied = confirmed.into_iter().map(Applied::empty);
+            self.shared.send(Input::Applied(applied.collect()));
+        }
 
         // Register the syncs only now: a checkpoint that began in between lacks some of the writes before them.
         for sync in syncs {
@@ -266,7 +308,8 @@ impl WriterThread {
         self.commit(vec![batch]);
 
         if erasure.is_done() {
-            return self.erasing.remove(&erasure.partition).unwrap_or_default();
+            self.shared.counters.erasures_ended.fetch_add(1, Relaxed);
+            return self.held.remove(&erasure.partition).unwrap_or_default();
         }
 
         self.eraser.send(erasure);

@@ -145,7 +145,7 @@ impl Applied {
     }
 
     /// A partition without data.
-    pub(crate) fn empty(partition: PartitionId) -> Self {
+    pub fn empty(partition: PartitionId) -> Self {
         Self {
             partition,
             state: Arc::new(State::empty()),
