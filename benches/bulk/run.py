@@ -28,6 +28,7 @@ STEPS = {step.__name__.replace("_", "-"): step for step in steps.ALL}
 GOALS = {"disk": 0.5, "export": 0.4, "backup": 0.6, "restore": 0.85, "drop": 1 / 6, "region": 0.7, "growth": 0.85}
 VALUE_BYTES_MAX = 1 << 20
 DELETE_AFTER_S = 1  # instead of an hour
+SHORT_LOG_MS = 1000  # instead of ten minutes
 PATIENCE_S = 1800
 STARTED_AT = time.monotonic()
 
@@ -50,6 +51,8 @@ def main() -> bool:
             for name, binary in binaries.items():
                 show(f"starting the {name} build")
                 cluster = clusters.enter_context(Cluster("bulk", binary, {steps.KEYSPACE: {"merge": "redis"}}))
+                if given.short_log:
+                    cluster.limits["changes_kept_ms"] = SHORT_LOG_MS
                 start(cluster)
                 keys = Keys(cluster.members[0].port, total_bytes, given.value_bytes, steps.KEYSPACE)
                 builds.append(Build(name, cluster, keys, given.redis, has_clients=given.clients))
@@ -73,6 +76,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--megabytes", metavar="N", type=positive, default=1000, help="the size of all values (default: 1000)")
     parser.add_argument("--value-bytes", metavar="N", type=int, default=1024, help="the size of each value (default: 1024)")
     parser.add_argument("--clients", action="store_true", help="send 300 requests a second during each step, and report their p99")
+    parser.add_argument("--short-log", action="store_true", help="keep changes for a second, so that a new region is filled by a scan")
     parser.add_argument("--redis", metavar="PROGRAM", default="redis-server", help="default: redis-server")
     parser.add_argument("--json", metavar="FILE", type=new_file, help="save the figures")
     given = parser.parse_intermixed_args()
