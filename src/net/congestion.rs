@@ -437,7 +437,10 @@ impl Controller for RemoteController {
             self.round.overtaken += packets(bytes);
         }
 
-        if !app_limited && self.may_grow() {
+        // quinn spreads each window over 0.8 round trips, so a burst that just fits takes that much longer, and has ended before its first
+        // acknowledgement. So until the path has been congested, the window also grows while the sender has nothing more to send.
+        let is_wanted = !app_limited || self.plateau.is_none();
+        if is_wanted && self.may_grow() {
             self.window += self.growth() * packets(bytes) / self.window;
         }
     }

@@ -1,7 +1,7 @@
 //! Bursts of data over simulated links between regions. The tests print what they measure.
 
 use sterna_core::Duration;
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
 
 use crate::lane::Lane;
 
@@ -50,6 +50,28 @@ async fn a_burst_after_small_messages_does_not_flood_a_narrow_link() {
     let (_, lost) = burst(&first, &mut second).await;
     // The burst has about 6,000 packets.
     assert!(lost < 2_500, "{lost}");
+}
+
+/// So a leader sends the pipelines of one client to another region.
+#[tokio::test(start_paused = true)]
+async fn a_sender_that_waits_after_each_mebibyte_soon_needs_little_more_than_the_delay() {
+    let one_way = Duration::from_millis(70);
+    let (_cluster, [first, mut second]) = pair(140, 1_000, 0.0).await;
+
+    let mut took = Duration::MAX;
+    for bytes in random(10 << 20).chunks(1 << 20) {
+        let began = Instant::now();
+        let message = large(0, bytes.to_vec());
+        first.network.send(second.id, Lane::Changes, &message);
+        second.messages(1).await;
+
+        took = began.elapsed();
+        println!("1 MiB in {took:.2?}");
+        sleep(one_way).await;
+    }
+
+    // A window that only just holds the message adds 110 ms.
+    assert!(took < one_way + Duration::from_millis(50), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
