@@ -215,6 +215,8 @@ pub enum Feature {
     Purges,
     /// Global secondary indexes with several attributes in their partition key or sort key.
     MultiAttributeKeys,
+    /// [`Self::Colocation`] for partitions that other regions hold, too.
+    ColocationWithRegions,
     /// The keyspace option `ordered_lists`.
     OrderedLists,
     /// The keyspace option `refuse_after_s`.
@@ -317,6 +319,7 @@ impl Feature {
             | Self::Revocations
             | Self::Purges
             | Self::MultiAttributeKeys
+            | Self::ColocationWithRegions
             | Self::OrderedLists
             | Self::RefuseAfter
             | Self::LateEntries

@@ -211,13 +211,32 @@ fn a_keyspace_with_its_own_partitions_keeps_its_leaders() {
     assert_eq!(load(cluster, ENTRIES, 10), [A, A, C]);
 }
 
+/// Lets another region hold the third keyspace, too.
+fn add_region(layout: &mut Layout) {
+    layout.nodes.insert(D, EU);
+    let keyspace = layout.keyspaces.get_mut(&KeyspaceId(3)).unwrap();
+    keyspace.replicas.get_mut(&0).unwrap().insert(EU, vec![D]);
+}
+
 #[test]
-fn a_keyspace_with_other_regions_keeps_its_leaders() {
-    let cluster = &mut start(|layout| {
-        layout.nodes.insert(D, EU);
-        let keyspace = layout.keyspaces.get_mut(&KeyspaceId(3)).unwrap();
-        keyspace.replicas.get_mut(&0).unwrap().insert(EU, vec![D]);
-    });
+fn the_leaders_of_a_keyspace_with_other_regions_gather_once_the_upgrade_is_finished() {
+    for (version, expected) in [(10, [A, A, C]), (11, COLOCATED)] {
+        let cluster = &mut start(|layout| {
+            add_region(layout);
+            layout.cluster_version = version;
+        });
+        assert_eq!(load(cluster, ENTRIES, 10), expected);
+    }
+}
+
+#[test]
+fn a_leader_whose_writes_wait_for_other_regions_stays() {
+    let cluster = &mut start(add_region);
+    cluster.keyspace = KeyspaceId(3);
+    let usual = cluster.consistency.replace(Consistency::AllRegions);
+    cluster.must_put(B, "key", "everywhere");
+
+    cluster.consistency = usual;
     assert_eq!(load(cluster, ENTRIES, 10), [A, A, C]);
 }
 

@@ -109,10 +109,13 @@ impl Replica {
                     .all(|(failed, _)| Some(*failed) != region_of(*node))
         };
 
+        // Larger batches are not worth a transfer that fails writes.
+        let may_join = self.as_leader().is_some_and(|it| !it.has_waiting_writers());
         let host = step
             .services
             .colocation
-            .host_of(self.partition, now, layout);
+            .host_of(self.partition, now, layout)
+            .filter(|host| may_join || *host == layout.me);
         let members = layout.members(self.partition).iter().copied();
         let preferred =
             host.into_iter()

@@ -73,6 +73,8 @@ pub(crate) struct Leader {
     proposed_version: Option<u16>,
     /// Whether a proposal was rejected since the last tick, for example during a transfer of the leadership.
     has_rejected: bool,
+    /// Whether it has got a write that waits for other regions. A transfer would leave such writes without an outcome.
+    has_waiting_writers: bool,
 }
 
 /// A leader at work, with the parts of its replica that outlive it. It exists for one event, and only if Raft leads in the leader's term.
@@ -128,6 +130,10 @@ impl Leader {
 
     pub(super) fn term(&self) -> Term {
         self.term
+    }
+
+    pub(crate) fn has_waiting_writers(&self) -> bool {
+        self.has_waiting_writers
     }
 
     pub(crate) fn replicator(&self) -> Option<&Replicator> {

@@ -50,12 +50,13 @@ impl Leading<'_> {
         }
 
         let may_be_reachable = |region| replicator.may_be_reachable(step.clocks.time, region);
-        if pending.is_write()
+        let awaits_regions = pending.is_write()
             && step.layout().consistency(&pending.request) == Consistency::AllRegions
-            && !replicator.regions().copied().all(may_be_reachable)
-        {
+            && replicator.regions().next().is_some();
+        if awaits_regions && !replicator.regions().copied().all(may_be_reachable) {
             return refuse(pending, Outcome::Unavailable(Unavailable::Region), step);
         }
+        self.leader.has_waiting_writers |= awaits_regions;
 
         let watermarks = &self.leader.watermarks.known;
         let knowledge = Knowledge::new(self.applied, replicator, watermarks, step);
