@@ -78,6 +78,11 @@ impl StateMachine {
 
     /// Keeps the heads of these [keys](super::bounded_keys) from showing deleted names. Like a conversion, this changes no result.
     pub fn narrow_bounds(&self, keys: &[Vec<u8>], rows: &mut impl Store) -> Result<(), StoreError> {
+        // An incomplete copy may have a head without all of its rows. The bounds must still cover those, and have arrived narrow.
+        if self.state().last_applied.index == 0 {
+            return Ok(());
+        }
+
         let mut writer = self.writer(rows);
         for key in keys {
             writer.narrow_bounds(key)?;

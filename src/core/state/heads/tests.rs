@@ -8,7 +8,7 @@ use super::{Converted, HEAD_BYTES_MAX, RecordWriter, Records, Recount};
 use crate::model::element::{split_stored, stored_key};
 use crate::model::store::{continue_if, decode_value, encode_value};
 use crate::node::{SnapshotCursor, snapshot_chunk};
-use crate::state::KeyType;
+use crate::state::{KeyType, StateMachine, bounded_keys};
 use crate::{
     ColumnFamily, Dot, Element, KeyspaceId, Memory, Order, PartitionId, Read, Record, RecordKey,
     Siblings, Span, Store, StoreError, Timestamp, Version, Visit,
@@ -190,6 +190,30 @@ fn a_head_that_is_damaged_or_missing_is_found() {
     }
     rows.set(SPACE, head, None);
     assert_eq!(recount(&rows), damaged);
+}
+
+#[test]
+fn a_purge_leaves_the_heads_of_an_incomplete_copy_alone() {
+    let fields = ["a", "b", "c"].map(|it| name_of(b"k", Element::Field(it.into())));
+    let mut rows = Memory::default();
+    writer(&mut rows, HEAD_BYTES_MAX).convert(0).unwrap();
+
+    let mut changes = writer(&mut rows, HEAD_BYTES_MAX);
+    for name in &fields {
+        changes.set(SPACE, name.clone(), Some(record(name, Some(2_000))));
+    }
+    changes.finish().unwrap();
+
+    // The last field has not arrived yet.
+    let mut copy = rows.clone();
+    copy.set(SPACE, fields[2].clone(), None);
+    let before = copy.clone();
+
+    let keys = bounded_keys(PARTITION, &[], &copy).unwrap().keys;
+    assert_eq!(keys.len(), 1);
+    let machine = StateMachine::open(PARTITION, 1, &copy).unwrap();
+    machine.narrow_bounds(&keys, &mut copy).unwrap();
+    assert_eq!(copy, before);
 }
 
 #[test]

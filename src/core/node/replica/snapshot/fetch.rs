@@ -94,7 +94,7 @@ impl SnapshotFetch {
         self.step = Step::Ready;
     }
 
-    /// The writer has written a batch. That has all chunks which were waiting for it.
+    /// The writer has written a batch. That has all chunks which were waiting when it began, and the next one takes the others.
     pub(crate) fn on_applied(&mut self) {
         self.unwritten_chunks = 0;
         if self.step == Step::Writing {
