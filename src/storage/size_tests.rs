@@ -24,7 +24,7 @@ use tokio::sync::mpsc::Receiver;
 use super::tests::{append_entry, options, seeded_rng, start, wait_until};
 use super::thread_tests::{ORIGIN, increment_round};
 use crate::CacheSize;
-use crate::database::{Engine, Tables};
+use crate::database::{Engine, Tables, UNUSED_NAME, marker};
 use crate::disk::{Tail, file};
 use crate::lsm::{self, Compaction, Compactor, FullCompaction, LAST_LEVEL, TreePurge};
 use crate::open::{StoreOptions, WhenDamaged};
@@ -186,6 +186,8 @@ fn records_of(store: &impl Read) -> BTreeMap<Vec<u8>, Bytes> {
     store
         .range(ColumnFamily::Records, &Span::prefix(&[]), &mut visit)
         .unwrap();
+
+    found.remove(lsm::MARKER_NAME);
     found
 }
 
@@ -287,11 +289,23 @@ fn count_in_tables(model: &Model, traces: &BTreeSet<Trace>) -> usize {
 #[test]
 fn a_purge_leaves_no_old_name_or_value_in_tables_and_needs_no_room_for_a_copy() {
     // The largest has the shape of 12 GB. At this scale, the filler alone takes a quarter of the data, and not an 8,000th.
-    for (keys, is_busy) in [(20, false), (2_000, false), (6_000, true)] {
+    for (keys, is_busy, has_marker) in [
+        (20, false, true),
+        (2_000, false, false),
+        (2_000, false, true),
+        (6_000, true, false),
+    ] {
         let room_tables = 12 + u64::from(keys) / 100;
         let mut model = Model::new();
+        if has_marker {
+            model.engine.commit(marker(), Tail::default()).unwrap();
+        }
         model.write(0..keys, false);
         let before = traces(&model.rows);
+
+        // An old journal brings this into the next table.
+        let unused = (ColumnFamily::Records, (UNUSED_NAME.into(), None));
+        model.engine.commit([unused], Tail::default()).unwrap();
 
         // A few tombstones span all data, and many lie in every level.
         let step = if model.rng.bool() {
@@ -676,8 +690,7 @@ fn other_partitions_overtake_an_erasure_and_its_own_writes_do_not() {
 
     assert_eq!(order, [SECOND, FIRST]);
     let records = records_of(&*running.store.shared.snapshots.load());
-    let is_marker = |value: &&Bytes| value.is_empty();
-    assert_eq!(records.values().filter(|it| !is_marker(it)).count(), 3 + 2);
+    assert_eq!(records.len(), 3 + 2);
     running.store.close();
 }
 

@@ -23,7 +23,7 @@ use super::row_cache::RowCache;
 use super::table_reads::TableReads;
 use crate::CacheSize;
 use crate::disk::{COMMIT, Error, STORE, Tail, TailFile, engine_error, file, file_error, release};
-use crate::lsm::{self, Compactor, Pace, Throttle, Tree, View};
+use crate::lsm::{self, Compactor, MARKER_NAME, Pace, Throttle, Tree, View};
 use crate::mutex::lock;
 use crate::threads::Disposal;
 
@@ -35,10 +35,9 @@ const WORKERS: usize = 1;
 /// The engine's own limit for a memtable, which ours keeps it from reaching. Beyond it, each commit asks the worker to rotate the memtable.
 /// These requests could fill the worker's queue, and block it forever.
 const ENGINE_MEMTABLE_BYTES: u64 = 256 << 20;
-/// No value has this name.
-const UNUSED_NAME: &[u8] = &[0];
-/// The name of the [`marker`]. It lies before all rows of partitions.
-const MARKER_NAME: &[u8] = &[0, 0];
+/// No value has this name. It lies before all rows of partitions, but after the [`marker`]. That stays at the start of the last level,
+/// and the engine takes a table down in a small step only if the last level encloses it.
+pub(crate) const UNUSED_NAME: &[u8] = &[0, 0, 0];
 /// The version of the engine's files.
 const ENGINE_VERSION: u8 = 3;
 /// The names of the column families.

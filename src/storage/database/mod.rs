@@ -27,6 +27,6 @@ pub(crate) use staged::{Batch, OrderedName, StagedStore};
 pub(crate) use table_reads::TableReads;
 
 #[cfg(test)]
-pub(crate) use engine::tables_directory;
+pub(crate) use engine::{UNUSED_NAME, tables_directory};
 #[cfg(test)]
 pub(crate) use staged::CHANGES_PER_STEP;

@@ -26,6 +26,8 @@ const TOP_TABLES_FEW: u8 = 4;
 const ROOMY_TABLES: u64 = 64;
 /// With so many runs in the top level, compactions do not pause.
 const URGENT_RUNS: usize = 16;
+/// With so many tables there, only clients may add more. Sorted tables can be many, and yet form a single run.
+const CROWDED_TABLES: usize = 16;
 /// The limits of the ratio between the sizes of two levels. Beyond the upper one, the engine begins another level.
 const RATIO_MIN: f32 = 2.0;
 const RATIO_MAX: f32 = 8.0;
@@ -88,7 +90,7 @@ impl Compactor {
 
     /// Whether the top level is well beyond its target, so that only clients should add to it.
     pub(crate) fn is_top_crowded(&self) -> bool {
-        self.tree.shape().level(0).len() >= URGENT_RUNS
+        self.tree.shape().level(0).len() >= CROWDED_TABLES
     }
 
     /// The usual size of new tables.
@@ -142,7 +144,7 @@ impl Compactor {
         }
 
         // The engine does nothing at all if it finds no compaction in the level that is most overdue.
-        if shape.top_runs >= usize::from(targets.top_tables) {
+        if shape.top_runs >= usize::from(targets.top_tables) || self.is_top_crowded() {
             let table_bytes = targets.table_bytes;
             let has_compacted = self.compact(Compaction::Top { table_bytes })?;
             return Ok(has_compacted || !self.pace.is_stopped() && self.tree.is_compacting());

@@ -12,21 +12,22 @@ use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{InternalValue, Table};
 
 use super::shape::TableShape;
-use super::tree::{NO_READERS, Tree, shape_of};
+use super::tree::{MARKER_NAME, NO_READERS, Tree, shape_of};
 
 /// The random end of each name. It is too long to meet a real name, and cannot be compressed.
 const RANDOM_BYTES: usize = 120;
 /// The filler within a table takes two blocks.
 pub(super) const BYTES_WITHIN: u64 = 8 << 10;
 
-/// Filler with this prefix sorts before all real names.
+/// Filler with this prefix sorts before all rows of partitions.
 pub(super) const LOW: [u8; 16] = [0; 16];
 /// Filler with this prefix sorts after them.
 pub(super) const HIGH: [u8; 16] = [0xff; 16];
 
 /// Whether a name lies beyond all real ones, and so shows nothing. Other filler begins with a real name, which may be a deleted one.
 pub(super) fn is_beyond_ends(name: &[u8]) -> bool {
-    LOW.starts_with(name) || name.starts_with(&LOW) || name.starts_with(&HIGH)
+    let is_unused = LOW.starts_with(name) && name != MARKER_NAME;
+    is_unused || name.starts_with(&LOW) || name.starts_with(&HIGH)
 }
 
 /// All filler after a prefix sorts before this name.

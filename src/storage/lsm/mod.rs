@@ -37,7 +37,7 @@ pub(crate) use replacement::Replacement;
 pub(crate) use settings::{has_partitioned_indexes, partition_indexes};
 pub(crate) use shape::{LAST_LEVEL, Shape};
 pub(crate) use throttle::Throttle;
-pub(crate) use tree::{MEMTABLE_ROW_BYTES, Tree};
+pub(crate) use tree::{MARKER_NAME, MEMTABLE_ROW_BYTES, Tree};
 pub(crate) use view::View;
 
 #[cfg(test)]

@@ -33,6 +33,9 @@ impl Replacement<'_> {
         let _turn = compactor.take_turn();
 
         let drop_range = || -> fjall::Result<()> {
+            // A purge holds this lock while it copies a row to the top level. A copy that came later would get no tombstone.
+            let _no_copy = tree.get_flush_lock();
+
             let tables = tree.current_version().iter_tables().cloned().collect();
             tree.drop_range::<&[u8], _>(span.bounds())?;
 

@@ -1,4 +1,4 @@
-//! Updates the settings with which earlier releases have created its column families. fjall keeps them as rows of its keyspace 0.
+//! Updates the settings with which earlier releases have created their column families. fjall keeps them as rows of its keyspace 0.
 
 use std::path::Path;
 

@@ -14,6 +14,9 @@ use crate::threads::Disposal;
 
 /// What a memtable counts for a row beside its name and its value.
 pub(crate) const MEMTABLE_ROW_BYTES: usize = size_of::<InternalValue>();
+/// The name of the [marker](crate::database::marker). It lies before all rows of partitions, so that it keeps no sorted table from being
+/// moved down. It is not `[0]`, which earlier releases delete.
+pub(crate) const MARKER_NAME: &[u8] = &[0, 0];
 /// Tells the engine that no reader needs an older version of anything.
 pub(super) const NO_READERS: SeqNo = SeqNo::MAX;
 

@@ -108,11 +108,6 @@ impl Copies {
         Route::Buffer(StoreOp::Install(partition, items))
     }
 
-    /// Whether the ingester gets the rows of this partition.
-    pub(super) fn is_large(&self, partition: PartitionId) -> bool {
-        self.large.contains_key(&partition)
-    }
-
     pub(super) fn on_ingested(&mut self) {
         self.unwritten_pieces = self.unwritten_pieces.saturating_sub(1);
     }

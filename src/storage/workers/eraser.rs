@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use sterna_core::state::Erasure;
@@ -75,6 +76,8 @@ impl EraserThread {
         if self.store.freeze().is_break() {
             return Ok(ControlFlow::Break(()));
         }
+
+        self.store.shared.counters.table_drops.fetch_add(1, SeqCst);
 
         let is_running = || self.store.shared.threads.check_stopped().is_continue();
         for (space, span) in joined(spans) {

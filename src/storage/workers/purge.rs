@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use sterna_core::state::bounded_keys;
@@ -115,7 +115,7 @@ impl Purge<'_> {
         }
 
         self.report(PurgeStep::Logs);
-        let erasures = self.await_erasures()?;
+        let table_drops = self.await_erasures()?;
         for partition in shared.own_partitions.load_full().iter() {
             self.narrow_bounds(*partition)?;
         }
@@ -147,7 +147,8 @@ impl Purge<'_> {
 
         // An erasure may drop the table with a tombstone, and hide the deleted row again with a newer one. That row would have passed
         // for a live one, so the next order begins again.
-        if shared.counters.erasures_begun.load(Relaxed) != erasures {
+        if shared.counters.table_drops.load(SeqCst) != table_drops {
+            tracing::info!("the purge begins again, because a large replica was erased meanwhile");
             return Err(Interruption::Stopped);
         }
 
@@ -157,14 +158,14 @@ impl Purge<'_> {
         Ok(file::replace(&directory, DONE_FILE, &done_mark)?)
     }
 
-    /// Waits until no replica is being erased. Returns how many have been.
+    /// Waits until no replica is being erased. Returns how often tables have been dropped until then.
     fn await_erasures(&self) -> Step<u64> {
         let counters = &self.store.shared.counters;
 
         loop {
-            let ended = counters.erasures_ended.load(Relaxed);
-            if counters.erasures_begun.load(Relaxed) == ended {
-                return Ok(ended);
+            let table_drops = counters.table_drops.load(SeqCst);
+            if counters.running_erasures.load(SeqCst) == 0 {
+                return Ok(table_drops);
             }
             self.pause(POLL_PAUSE)?;
         }

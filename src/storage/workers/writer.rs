@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -218,11 +218,6 @@ impl WriterThread {
     }
 
     fn narrow(&mut self, partition: PartitionId, keys: &[Vec<u8>]) -> Result<(), Error> {
-        // The heads of a copy are narrow, and nothing may be written between its rows.
-        if self.held.contains_key(&partition) || self.copies.is_large(partition) {
-            return Ok(());
-        }
-
         let committed = self.shared.snapshots.load();
         let mut staged = StagedStore::new(&*committed, &self.shared.watchdog.writer);
         self.applier.narrow_bounds(partition, keys, &mut staged)?;
@@ -254,7 +249,7 @@ impl WriterThread {
                 Route::Buffer(StoreOp::Clear(_)) => {
                     self.write(std::mem::take(&mut group))?;
                     self.held.insert(partition, Vec::new());
-                    self.shared.counters.erasures_begun.fetch_add(1, Relaxed);
+                    self.shared.counters.running_erasures.fetch_add(1, SeqCst);
                     self.eraser.send(self.applier.begin_erasure(partition)?);
                 }
                 Route::Buffer(op) => {
@@ -308,7 +303,7 @@ impl WriterThread {
         self.commit(vec![batch]);
 
         if erasure.is_done() {
-            self.shared.counters.erasures_ended.fetch_add(1, Relaxed);
+            self.shared.counters.running_erasures.fetch_sub(1, SeqCst);
             return self.held.remove(&erasure.partition).unwrap_or_default();
         }
 
