@@ -25,7 +25,7 @@ from harness.workspace import require_space
 
 STEPS = {step.__name__.replace("_", "-"): step for step in steps.ALL}
 # The most processor time that each step should take, as a share of what release 725d2ee0 takes.
-GOALS = {"disk": 0.5, "export": 0.4, "backup": 0.6, "restore": 0.85, "drop": 1 / 6, "region": 0.7, "growth": 0.85}
+GOALS = {"disk": 0.5, "export": 0.4, "export-all": 0.4, "backup": 0.6, "restore": 0.85, "drop": 1 / 6, "region": 0.7, "growth": 0.85}
 VALUE_BYTES_MAX = 1 << 20
 DELETE_AFTER_S = 1  # instead of an hour
 SHORT_LOG_MS = 1000  # instead of ten minutes

@@ -124,7 +124,7 @@ def export(build: Build) -> Progress:
 
 
 def export_all(build: Build) -> Progress:
-    """the same with --all, which reads the change feed; only on request"""
+    """the same with --all, which reads the change feed"""
     return export_ndjson(build, options="--all")
 
 
@@ -300,5 +300,5 @@ def sample_of(keys: Keys) -> list[int]:
 
 # The growth is last, because all others are for one partition.
 ALL: list[Step] = [disk, export, export_all, export_rdb, backup, restore, drop, region, growth]
-ON_REQUEST: list[Step] = [export_all, export_rdb]
+ON_REQUEST: list[Step] = [export_rdb]
 WITH_REDIS: list[Step] = [disk, export_rdb]
