@@ -57,7 +57,7 @@ impl GrowArgs {
         if self.partitions.is_none() && partitions <= count {
             writeln!(
                 out,
-                "nothing to change: keyspace {name} has {count} partitions, and {partitions} are advised for it. For more, add --partitions"
+                "nothing to change: keyspace {name} has {count} partitions, which is enough for its nodes. For more, add --partitions"
             )?;
             return Ok(Exit::Success);
         }

@@ -69,6 +69,8 @@ enum Action {
     ///
     /// Each region copies the keyspace while clients go on. Then requests pause for a few seconds, and the copy takes its place. All nodes
     /// must be up, and have room for the copy. The command first says what will change. See docs/sizing.md.
+    ///
+    /// Without --partitions, it chooses the number from the nodes that the cluster has now. So add nodes first.
     Grow(GrowArgs),
     /// Drop a keyspace in all regions. Its data is deleted after an hour
     Drop {
