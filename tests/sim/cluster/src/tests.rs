@@ -36,7 +36,6 @@ const EVENTS: &[&str] = &[
     "full disks",
     "hanging disks",
     "inspected transactions",
-    "interrupted conversions",
     "kept items",
     "links with a rate",
     "locks",
@@ -109,6 +108,21 @@ fn fixed_seeds_hold() {
             "{what}: {all:?}"
         );
     }
+}
+
+/// From cluster version 11 on, a snapshot has heads. So only an older cluster has conversions that last, and the fixed seeds have too few.
+#[test]
+fn nodes_crash_while_they_convert_a_snapshot() {
+    let seeds = (1_000..1_400).map(|number| Seed {
+        is_strong: false,
+        has_connections: true,
+        has_short_logs: true,
+        lowest_version: 10,
+        ..plain(number)
+    });
+
+    let is_interrupted = |counts: &Counts| counts.contains_key("interrupted conversions");
+    assert_eq!(seeds.map(run).filter(is_interrupted).take(2).count(), 2);
 }
 
 /// Such a leader once repeated writes.
