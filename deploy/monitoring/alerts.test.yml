@@ -15,7 +15,22 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: Prometheus cannot scrape n1.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-node-is-down
+
+  - name: an external label sets the base of the links
+    interval: 1m
+    external_labels: {sterna_manual: "https://wiki.example.com/sterna"}
+    input_series:
+      - {series: 'up{instance="n1",job="sterna",region="us"}', values: 1x4 0x9}
+    alert_rule_test:
+      - {alertname: SternaNodeDown, eval_time: 6m}
+      - alertname: SternaNodeDown
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
+            exp_annotations:
+              summary: Prometheus cannot scrape n1.
+              runbook_url: https://wiki.example.com/sterna/docs/troubleshooting.md#a-node-is-down
 
   - name: one restart is normal, three are not
     interval: 1m
@@ -29,7 +44,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: n1 has restarted at least three times in 30 minutes.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-node-is-down
 
   - name: a node stays not ready
     interval: 1m
@@ -43,7 +58,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: n1 refuses some or all writes.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-not-ready
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-node-is-not-ready
 
   - name: partitions stay without a spare replica while their leader moves, unlike during a restart
     interval: 1m
@@ -58,7 +73,7 @@ tests:
           - exp_labels: {region: us, severity: warning}
             exp_annotations:
               summary: Partitions that are led in us would stop at the next failure.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#spare-replicas
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#spare-replicas
 
   - name: a node that stays out makes one alert
     interval: 1m
@@ -73,7 +88,7 @@ tests:
           - exp_labels: {region: us, severity: warning}
             exp_annotations:
               summary: A node of us has been out for an hour.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#spare-replicas
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#spare-replicas
 
   - name: failing polls of the change feed are no failing requests
     interval: 1m
@@ -96,7 +111,7 @@ tests:
           - exp_labels: {region: us, peer: eu-1, severity: warning}
             exp_annotations:
               summary: Nodes of us have no connection to eu-1.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-node-is-down
 
   - name: only one node stores the partition that has no leader
     interval: 1m
@@ -113,7 +128,7 @@ tests:
           - exp_labels: {region: us, severity: critical}
             exp_annotations:
               summary: Partitions of us have no leader.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-partition-has-no-leader
 
   - name: a strong partition without a leader is no fault of the region
     interval: 1m
@@ -130,7 +145,7 @@ tests:
           - exp_labels: {region: us, severity: critical}
             exp_annotations:
               summary: Nodes of us reach no leader of a strong keyspace.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-strong-keyspace-has-lost-its-majority
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-strong-keyspace-has-lost-its-majority
 
   - name: refused requests are no failures, unavailable ones are
     interval: 1m
@@ -146,7 +161,7 @@ tests:
           - exp_labels: {region: us, severity: critical}
             exp_annotations:
               summary: More than 5 % of the requests in us fail.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#errors-of-clients
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#errors-of-clients
 
   - name: one node is behind, then the whole region
     interval: 1m
@@ -161,7 +176,7 @@ tests:
           - exp_labels: {from: eu, to: us, severity: critical}
             exp_annotations:
               summary: us is more than 30 seconds behind eu.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-region-is-cut-off
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-region-is-cut-off
 
   - name: a cut is not reported as lag too
     interval: 1m
@@ -175,7 +190,7 @@ tests:
           - exp_labels: {from: eu, to: us, severity: warning}
             exp_annotations:
               summary: us is more than 5 seconds behind eu.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-lags
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#replication-lags
 
   - name: old repairs do not count, new ones do
     interval: 1m
@@ -189,7 +204,7 @@ tests:
           - exp_labels: {region: us, from: eu, severity: warning}
             exp_annotations:
               summary: Records of us differed from those of eu, and were repaired.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replicas-differ
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#replicas-differ
 
   - name: requests are refused for long
     interval: 1m
@@ -204,7 +219,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: n1 refuses requests or connections.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-node-is-overloaded
 
   - name: connections are refused for long
     interval: 1m
@@ -219,7 +234,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: n1 refuses requests or connections.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-node-is-overloaded
 
   - name: syncs take 1 ms, then 200 ms
     interval: 1m
@@ -234,7 +249,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: A sync takes more than 100 ms on n1.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-disk-is-slow
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-disk-is-slow
 
   - name: a disk loses 3 GB an hour; a young node has no trend yet
     interval: 5m
@@ -249,7 +264,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: At this rate, the disk of n1 is full within a day.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#the-disk-is-nearly-full
 
   - name: free space falls below 2 GiB
     interval: 1m
@@ -263,7 +278,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: critical}
             exp_annotations:
               summary: n1 has less than 2 GiB of free disk space.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#the-disk-is-nearly-full
 
   - name: a certificate has 21 days and 5 minutes left
     interval: 1m
@@ -277,7 +292,7 @@ tests:
           - exp_labels: {instance: n1, job: sterna, region: us, severity: warning}
             exp_annotations:
               summary: The certificate of n1 expires within 21 days.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-certificate-expires-or-is-refused
 
   - name: two nodes report a token, until it is revoked
     interval: 1m
@@ -292,7 +307,7 @@ tests:
           - exp_labels: {token: shop, severity: warning}
             exp_annotations:
               summary: Clients still use the access token shop, which expires soon or has expired.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/access.md#an-access-token-expires
+              runbook_url: file:///usr/share/doc/sterna/docs/access.md#an-access-token-expires
       - {alertname: SternaTokenExpires, eval_time: 5m}
 
   - name: a regular purge does not end, and a node that is cut off does not hear of the next one
@@ -309,7 +324,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The last complete purge began 2h 20m 0s ago, so deleted data stays in files for longer than planned.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/privacy.md#purge-regularly
+              runbook_url: file:///usr/share/doc/sterna/docs/privacy.md#purge-regularly
       - {alertname: SternaPurgeOverdue, eval_time: 45m}
 
   - name: the audit log loses lines between two scrapes, and later cannot be opened
@@ -325,7 +340,7 @@ tests:
           - exp_labels: {instance: n1, severity: warning}
             exp_annotations:
               summary: n1 cannot write its audit log, or has lost lines of it.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/access.md#audit-log
+              runbook_url: file:///usr/share/doc/sterna/docs/access.md#audit-log
       - {alertname: SternaAuditLogFails, eval_time: 15m}
       - alertname: SternaAuditLogFails
         eval_time: 21m
@@ -333,7 +348,7 @@ tests:
           - exp_labels: {instance: n1, severity: warning}
             exp_annotations:
               summary: n1 cannot write its audit log, or has lost lines of it.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/access.md#audit-log
+              runbook_url: file:///usr/share/doc/sterna/docs/access.md#audit-log
 
   - name: one node that meets another cluster is enough
     interval: 1m
@@ -348,7 +363,7 @@ tests:
           - exp_labels: {region: us, severity: critical}
             exp_annotations:
               summary: Nodes of us have met nodes with the data of another cluster.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/recovery.md#two-clusters-have-met
+              runbook_url: file:///usr/share/doc/sterna/docs/recovery.md#two-clusters-have-met
       - {alertname: SternaClusterSplit, eval_time: 4m}
 
   - name: an upgrade may take a day
@@ -363,7 +378,7 @@ tests:
           - exp_labels: {region: us, severity: info}
             exp_annotations:
               summary: Nodes of us support a higher cluster version than the cluster has.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#an-upgrade-is-not-finished
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#an-upgrade-is-not-finished
 
   - name: a healthy cluster does not hide the cut of another
     interval: 1m
@@ -378,7 +393,7 @@ tests:
           - exp_labels: {sterna_cluster: b, from: eu, to: us, severity: critical}
             exp_annotations:
               summary: us is more than 30 seconds behind eu.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-region-is-cut-off
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-region-is-cut-off
 
   - name: one target vanishes, then the other
     interval: 1m
@@ -394,7 +409,7 @@ tests:
           - exp_labels: {region: us, severity: warning}
             exp_annotations:
               summary: Prometheus has no target for some nodes of us.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#targets
       - {alertname: SternaTargetsMissing, eval_time: 1500m}
       - alertname: SternaTargetsMissing
         eval_time: 60m
@@ -402,7 +417,7 @@ tests:
           - exp_labels: {region: us, severity: warning}
             exp_annotations:
               summary: Prometheus has no target for some nodes of us.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#targets
       - {alertname: SternaNoTargets, eval_time: 11m}
       - alertname: SternaNoTargets
         eval_time: 12m
@@ -410,7 +425,7 @@ tests:
           - exp_labels: {job: sterna, severity: critical}
             exp_annotations:
               summary: Prometheus has no target in the job sterna.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#targets
 
   - name: a second cluster is scraped without its label
     interval: 1m
@@ -426,7 +441,7 @@ tests:
           - exp_labels: {region: us, severity: warning}
             exp_annotations:
               summary: Nodes of different clusters or regions have the same labels sterna_cluster and region.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#targets
 
   - name: Redis clients are redirected, then denied, then get OOM
     interval: 1m
@@ -443,7 +458,7 @@ tests:
           - exp_labels: {region: us, kind: denied, severity: warning}
             exp_annotations:
               summary: More than 25 % of the Redis commands in us get an error of the kind denied.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#errors-of-clients
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#errors-of-clients
       - {alertname: SternaRequestsFail, eval_time: 25m}
       - alertname: SternaRequestsFail
         eval_time: 35m
@@ -451,7 +466,7 @@ tests:
           - exp_labels: {region: us, severity: critical}
             exp_annotations:
               summary: More than 5 % of the requests in us fail.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#errors-of-clients
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#errors-of-clients
 
   - name: Redis requests become slow
     interval: 1m
@@ -467,7 +482,7 @@ tests:
           - exp_labels: {region: us, severity: warning}
             exp_annotations:
               summary: More than 1 % of the Redis requests in us take over a second.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#stages-of-a-write
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#stages-of-a-write
 
   - name: a keyspace fills up
     interval: 1m
@@ -481,7 +496,7 @@ tests:
           - exp_labels: {region: us, keyspace: k, severity: warning}
             exp_annotations:
               summary: Keyspace k is 90 % full in us. Use `sterna keyspace set k` with --max-size or --evict.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#full-keyspaces
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#full-keyspaces
       - {alertname: SternaKeyspaceFull, eval_time: 9m}
       - alertname: SternaKeyspaceFull
         eval_time: 10m
@@ -489,7 +504,7 @@ tests:
           - exp_labels: {region: us, keyspace: k, severity: critical}
             exp_annotations:
               summary: Keyspace k is full in us, and refuses writes. Use `sterna keyspace set k` with --max-size or --evict.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#full-keyspaces
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#full-keyspaces
 
   - name: misses are normal until a cache evicts
     interval: 1m
@@ -505,7 +520,7 @@ tests:
           - exp_labels: {region: us, keyspace: k, severity: info}
             exp_annotations:
               summary: Keyspace k evicts keys, and most reads in us miss. Use `sterna keyspace set k` with --max-size.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#full-keyspaces
+              runbook_url: file:///usr/share/doc/sterna/docs/monitoring.md#full-keyspaces
 
   - name: the public certificate and the CA near their ends
     interval: 1m
@@ -520,7 +535,7 @@ tests:
           - exp_labels: {instance: n1, severity: warning}
             exp_annotations:
               summary: The certificate in http.pem of n1 expires within 7 days.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-certificate-expires-or-is-refused
       - {alertname: SternaCaExpires, eval_time: 4m}
       - alertname: SternaCaExpires
         eval_time: 6m
@@ -528,7 +543,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: A CA in ca.pem expires within 21 days.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-certificate-expires-or-is-refused
   - name: one follower is stuck, and then the other vanishes
     interval: 1m
     input_series:
@@ -542,7 +557,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The continuous backup is more than five minutes behind.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/backup.md#a-follower-is-behind
+              runbook_url: file:///usr/share/doc/sterna/docs/backup.md#a-follower-is-behind
 
   - name: a partition is stalled, and then goes on
     interval: 1m
@@ -556,7 +571,7 @@ tests:
           - exp_labels: {from: us, to: eu, partition: redis/0, cause: clock, severity: critical}
             exp_annotations:
               summary: "Replication from us to eu makes no progress in redis/0. Cause: clock."
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-is-stalled
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#replication-is-stalled
 
   - name: a partition has no leader, while the replica of another is behind but available
     interval: 1m
@@ -573,7 +588,7 @@ tests:
           - exp_labels: {region: us, severity: critical}
             exp_annotations:
               summary: Partitions of us have no leader.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-partition-has-no-leader
 
   - name: a replica stays stuck, unlike one that goes on after a break
     interval: 1m
@@ -592,7 +607,7 @@ tests:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations:
               summary: A replica on a cannot finish catching up.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-replica-does-not-catch-up
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#a-replica-does-not-catch-up
 
   - name: writes outrun a link, unlike one that is cut, drains a burst, or has more in flight
     interval: 1m
@@ -613,4 +628,4 @@ tests:
           - exp_labels: {from: us, to: eu, severity: warning}
             exp_annotations:
               summary: Writes in us outrun the link to eu.
-              runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#writes-outrun-a-link
+              runbook_url: file:///usr/share/doc/sterna/docs/troubleshooting.md#writes-outrun-a-link

@@ -1,4 +1,5 @@
 # Alerts for Sterna. Targets need the job name `sterna`, the label `region` and, with several clusters, `sterna_cluster`: see prometheus.yml.
+# Links lead to the installed manual, unless the external label `sterna_manual` gives the address of a copy.
 groups:
   - name: sterna
     rules:
@@ -8,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-node-is-down'
 
       - alert: SternaTargetsMissing
         # A target that service discovery has dropped has no `up`. A region that vanishes as a whole is missed for a day.
@@ -19,7 +20,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus has no target for some nodes of {{ $labels.region }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#targets'
 
       - alert: SternaNoTargets
         expr: absent(up{job="sterna"})
@@ -27,7 +28,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus has no target in the job sterna."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#targets'
 
       - alert: SternaTargetsMixed
         expr: count by (sterna_cluster, region) (count by (sterna_cluster, region, cluster_name, region_name) (sterna_node_info)) > 1
@@ -35,14 +36,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nodes of different clusters or regions have the same labels sterna_cluster and region."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#targets
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#targets'
 
       - alert: SternaNodeRestarts
         expr: resets(sterna_uptime_seconds[30m]) >= 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has restarted at least three times in 30 minutes."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-node-is-down'
 
       - alert: SternaNodeNotReady
         expr: sterna_ready == 0
@@ -50,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses some or all writes."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-not-ready
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-node-is-not-ready'
 
       - alert: SternaClusterSplit
         expr: max by (sterna_cluster, region) (sterna_cluster_split) == 1
@@ -58,7 +59,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Nodes of {{ $labels.region }} have met nodes with the data of another cluster."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/recovery.md#two-clusters-have-met
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/recovery.md#two-clusters-have-met'
 
       - alert: SternaPeerUnreachable
         # Also if only a link is broken, and replication takes a detour through another region.
@@ -67,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nodes of {{ $labels.region }} have no connection to {{ $labels.peer }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-down
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-node-is-down'
 
       - alert: SternaNoSpareReplica
         # It waits longer than a restart takes, and than the ten minutes after which a new cluster replaces a dead node by itself.
@@ -77,7 +78,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Partitions that are led in {{ $labels.region }} would stop at the next failure."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#spare-replicas
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#spare-replicas'
 
       - alert: SternaNodeOut
         # Other nodes have its replicas, so this can wait until the morning.
@@ -86,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A node of {{ $labels.region }} has been out for an hour."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#spare-replicas
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#spare-replicas'
 
       - alert: SternaPartitionWithoutLeader
         # A node counts only the partitions that it stores, so one is enough. A node that is cut off from its region fires this, too.
@@ -99,7 +100,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Partitions of {{ $labels.region }} have no leader."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-partition-has-no-leader
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-partition-has-no-leader'
 
       - alert: SternaStrongKeyspaceUnavailable
         # If only a region that is cut off fires this, the others go on.
@@ -108,7 +109,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Nodes of {{ $labels.region }} reach no leader of a strong keyspace."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-strong-keyspace-has-lost-its-majority
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-strong-keyspace-has-lost-its-majority'
 
       - alert: SternaRequestsFail
         # For HTTP, then for Redis clients. Their replies count, and not the attempts, which a node repeats.
@@ -122,7 +123,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "More than 5 % of the requests in {{ $labels.region }} fail."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#errors-of-clients
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#errors-of-clients'
 
       - alert: SternaRedisClientErrors
         expr: >-
@@ -132,7 +133,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 25 % of the Redis commands in {{ $labels.region }} get an error of the kind {{ $labels.kind }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#errors-of-clients
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#errors-of-clients'
 
       - alert: SternaRedisSlow
         expr: histogram_quantile(0.99, sum by (sterna_cluster, region, le) (rate(sterna_redis_request_seconds_bucket[5m]))) > 1
@@ -140,7 +141,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 1 % of the Redis requests in {{ $labels.region }} take over a second."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#stages-of-a-write
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#stages-of-a-write'
 
       - alert: SternaKeyspaceNearlyFull
         expr: >-
@@ -150,7 +151,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Keyspace {{ $labels.keyspace }} is 90 % full in {{ $labels.region }}. Use `sterna keyspace set {{ $labels.keyspace }}` with --max-size or --evict."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#full-keyspaces
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#full-keyspaces'
 
       - alert: SternaKeyspaceFull
         # Looks back for a minute, because deletes and expiry make room for moments.
@@ -158,7 +159,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Keyspace {{ $labels.keyspace }} is full in {{ $labels.region }}, and refuses writes. Use `sterna keyspace set {{ $labels.keyspace }}` with --max-size or --evict."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#full-keyspaces
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#full-keyspaces'
 
       - alert: SternaCacheTooSmall
         expr: >-
@@ -168,7 +169,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Keyspace {{ $labels.keyspace }} evicts keys, and most reads in {{ $labels.region }} miss. Use `sterna keyspace set {{ $labels.keyspace }}` with --max-size."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/monitoring.md#full-keyspaces
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/monitoring.md#full-keyspaces'
 
       - alert: SternaRegionCutOff
         # The minimum, so all nodes of the region are behind.
@@ -177,7 +178,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.to }} is more than 30 seconds behind {{ $labels.from }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-region-is-cut-off
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-region-is-cut-off'
 
       - alert: SternaReplicationStalled
         # A node reports a partition only after 30 seconds without progress.
@@ -185,7 +186,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Replication from {{ $labels.from }} to {{ $labels.to }} makes no progress in {{ $labels.partition }}. Cause: {{ $labels.cause }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-is-stalled
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#replication-is-stalled'
 
       - alert: SternaReplicationLags
         expr: >-
@@ -195,7 +196,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.to }} is more than 5 seconds behind {{ $labels.from }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replication-lags
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#replication-lags'
 
       - alert: SternaWritesOutrunLink
         # The backlog is more than five seconds of sending, and grows. A link that sends nothing is cut, which has its own alert.
@@ -207,14 +208,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Writes in {{ $labels.from }} outrun the link to {{ $labels.to }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#writes-outrun-a-link
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#writes-outrun-a-link'
 
       - alert: SternaReplicasDiffer
         expr: sum by (sterna_cluster, region, from) (increase(sterna_antientropy_repaired_records_total[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Records of {{ $labels.region }} differed from those of {{ $labels.from }}, and were repaired."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#replicas-differ
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#replicas-differ'
 
       - alert: SternaNodeOverloaded
         expr: >-
@@ -224,7 +225,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses requests or connections."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-node-is-overloaded
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-node-is-overloaded'
 
       - alert: SternaReplicaStuck
         expr: sterna_replicas_stuck > 0
@@ -232,7 +233,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A replica on {{ $labels.instance }} cannot finish catching up."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-replica-does-not-catch-up
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-replica-does-not-catch-up'
 
       - alert: SternaDiskSlow
         expr: rate(sterna_fsync_micros_total[5m]) / rate(sterna_fsyncs_total[5m]) > 100e3
@@ -240,7 +241,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A sync takes more than 100 ms on {{ $labels.instance }}."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-disk-is-slow
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-disk-is-slow'
 
       - alert: SternaDiskFillsUp
         # The default of disk_low_bytes is 1 GiB.
@@ -251,7 +252,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "At this rate, the disk of {{ $labels.instance }} is full within a day."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#the-disk-is-nearly-full'
 
       - alert: SternaDiskNearlyFull
         expr: sterna_disk_free_bytes < 2 * 2^30
@@ -259,28 +260,28 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has less than 2 GiB of free disk space."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#the-disk-is-nearly-full
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#the-disk-is-nearly-full'
 
       - alert: SternaCertificateExpires
         expr: sterna_certificate_expires_seconds - time() < 21 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 21 days."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-certificate-expires-or-is-refused'
 
       - alert: SternaPublicCertificateExpires
         expr: sterna_http_certificate_expires_seconds - time() < 7 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate in http.pem of {{ $labels.instance }} expires within 7 days."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-certificate-expires-or-is-refused'
 
       - alert: SternaCaExpires
         expr: min by (sterna_cluster) (sterna_ca_certificate_expires_seconds) - time() < 21 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A CA in ca.pem expires within 21 days."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#a-certificate-expires-or-is-refused
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#a-certificate-expires-or-is-refused'
 
       # Nodes report only the tokens that are in use and near their ends.
       - alert: SternaTokenExpires
@@ -288,7 +289,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients still use the access token {{ $labels.token }}, which expires soon or has expired."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/access.md#an-access-token-expires
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/access.md#an-access-token-expires'
 
       # Even when all is well, the age reaches one interval and the time that a purge takes.
       - alert: SternaPurgeOverdue
@@ -297,14 +298,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last complete purge began {{ $value | humanizeDuration }} ago, so deleted data stays in files for longer than planned."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/privacy.md#purge-regularly
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/privacy.md#purge-regularly'
 
       - alert: SternaAuditLogFails
         expr: sterna_audit_failing == 1 or increase(sterna_audit_lost_lines_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log, or has lost lines of it."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/access.md#audit-log
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/access.md#audit-log'
 
       - alert: SternaUpgradeUnfinished
         expr: max by (sterna_cluster, region) (sterna_upgrade_unfinished) == 1
@@ -312,7 +313,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Nodes of {{ $labels.region }} support a higher cluster version than the cluster has."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/troubleshooting.md#an-upgrade-is-not-finished
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/troubleshooting.md#an-upgrade-is-not-finished'
 
       - alert: SternaBackupBehind
         # The best follower counts. One whose target has vanished is missed for a day.
@@ -322,4 +323,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The continuous backup is more than five minutes behind."
-          runbook_url: https://github.com/sterna-db/sterna/blob/main/docs/backup.md#a-follower-is-behind
+          runbook_url: '{{ or $externalLabels.sterna_manual "file:///usr/share/doc/sterna" }}/docs/backup.md#a-follower-is-behind'

@@ -6,6 +6,8 @@
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
+  # Where you serve a copy of /usr/share/doc/sterna, for the links in alerts:
+  # external_labels: {sterna_manual: "https://wiki.example.com/sterna"}
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: sterna
