@@ -28,6 +28,7 @@ services:
   # Creates the CA once, and new node certificates at every start. The CA's key stays in a separate volume.
   certs:
     image: sterna
+    pull_policy: build
     build:
       context: ..
       dockerfile: deploy/Containerfile

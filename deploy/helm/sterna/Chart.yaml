@@ -5,4 +5,3 @@ version: 0.6.0
 appVersion: 0.6.0
 # For pods that are numbered from 1, as nodes are.
 kubeVersion: ">=1.27.0-0"
-home: https://github.com/sterna-db/sterna

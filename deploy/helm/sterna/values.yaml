@@ -12,7 +12,7 @@ founded: auto
 outAfter: ""
 
 image:
-  # Build deploy/Containerfile, and push it to your registry.
+  # Build deploy/Containerfile, and push it to your registry. The default is only for an image that you have loaded onto the machines.
   repository: sterna
   tag: "" # the default is the chart's appVersion
   digest: "" # such as sha256:…; it takes the place of the tag
