@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""licences.py DIR: writes the licences of all foreign code and data in the program `sterna` to DIR."""
+"""licences.py DIR: writes a list of all foreign code and data in the program `sterna`, and their licences, to DIR."""
 
 import json
 import re
@@ -14,6 +14,12 @@ LICENCE_FILE = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORE
 HEADER = """\
 The program sterna contains the following works of others. Where a work offers a choice of licences, all their texts are
 here. The licences of Rust's standard library are in rust-standard-library.html.
+"""
+LIST_HEADER = """\
+The program sterna contains the following works of others, each with its licence in brackets. Some crates include C code.
+All texts are in third-party-licences.txt.gz and rust-standard-library.html, in share/doc/sterna of the package and the archive.
+
+Rust's standard library (MIT OR Apache-2.0)
 """
 NATURAL_EARTH = "Made with Natural Earth (naturalearthdata.com). Its map data is in the public domain."
 
@@ -46,9 +52,10 @@ def main() -> None:
 
     crates = foreign_crates()
     works = [crate_work(name, crates[name], rust_docs) for name in linked_crates() if name in crates]
-    works += [lua(crates), uplot(), Work("Natural Earth: the map of the console", {"credit": NATURAL_EARTH})]
+    works += [lua(crates), uplot(), Work("Natural Earth (public domain): the map of the console", {"credit": NATURAL_EARTH})]
 
     out.mkdir(parents=True, exist_ok=True)
+    (out / "dependencies.txt").write_text(LIST_HEADER + "".join(f"{work.title}\n" for work in works), encoding="utf-8")
     (out / "third-party-licences.txt").write_text(render(works), encoding="utf-8")
     shutil.copyfile(standard_library, out / "rust-standard-library.html")
 
