@@ -229,15 +229,62 @@ fn the_leaders_of_a_keyspace_with_other_regions_gather_once_the_upgrade_is_finis
     }
 }
 
-#[test]
-fn a_leader_whose_writes_wait_for_other_regions_stays() {
-    let cluster = &mut start(add_region);
-    cluster.keyspace = KeyspaceId(3);
+/// Lets a second pass in which the third keyspace gets 50 writes at `all_regions`, from each node in turn. Returns their requests.
+fn second_with_writes_to_all_regions(cluster: &mut Cluster) -> Vec<RequestId> {
     let usual = cluster.consistency.replace(Consistency::AllRegions);
-    cluster.must_put(B, "key", "everywhere");
+    cluster.keyspace = KeyspaceId(3);
+
+    let mut requests = Vec::new();
+    for node in SPREAD.into_iter().cycle().take(50) {
+        requests.push(cluster.put(node, "key", "everywhere"));
+        cluster.advance(20 * MILLISECOND);
+    }
 
     cluster.consistency = usual;
-    assert_eq!(load(cluster, ENTRIES, 10), [A, A, C]);
+    requests
+}
+
+/// Lets these writes end, which must all succeed.
+fn assert_written(cluster: &mut Cluster, requests: Vec<RequestId>) {
+    cluster.advance(SECOND);
+
+    for request in requests {
+        let outcome = cluster.outcome(request);
+        assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_leader_joins_the_host_only_while_no_write_waits_for_other_regions() {
+    let cluster = &mut start(add_region);
+    cluster.delay = 100 * MILLISECOND;
+    (0..2).for_each(|_| second(cluster, ENTRIES, 10));
+    cluster.is_held = |it| matches!(it, Message::Colocate);
+    second(cluster, ENTRIES, 10);
+
+    let mut requests = second_with_writes_to_all_regions(cluster);
+    cluster.release();
+    requests.extend(second_with_writes_to_all_regions(cluster));
+    assert_eq!(leaders(cluster), [A, A, C]);
+
+    assert_written(cluster, requests);
+    assert_eq!(leaders(cluster), COLOCATED);
+}
+
+#[test]
+fn leaders_spread_under_steady_writes_to_all_regions_and_fail_none() {
+    let cluster = &mut start(add_region);
+    cluster.delay = 100 * MILLISECOND;
+    assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
+
+    let mut requests = second_with_writes_to_all_regions(cluster);
+    cluster.input(A, Input::Utilisation(100));
+    for _ in 0..4 {
+        requests.extend(second_with_writes_to_all_regions(cluster));
+    }
+
+    assert_eq!(leaders(cluster), SPREAD);
+    assert_written(cluster, requests);
 }
 
 #[test]

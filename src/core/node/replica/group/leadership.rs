@@ -109,13 +109,10 @@ impl Replica {
                     .all(|(failed, _)| Some(*failed) != region_of(*node))
         };
 
-        // Larger batches are not worth a transfer that fails writes.
-        let may_join = self.as_leader().is_some_and(|it| !it.has_waiting_writers());
         let host = step
             .services
             .colocation
-            .host_of(self.partition, now, layout)
-            .filter(|host| may_join || *host == layout.me);
+            .host_of(self.partition, now, layout);
         let members = layout.members(self.partition).iter().copied();
         let preferred =
             host.into_iter()
@@ -124,8 +121,22 @@ impl Replica {
         let mut preferred = preferred
             .take_while(|node| *node != layout.me)
             .filter(is_stable);
-        let successor = preferred.find_map(|node| self.fit_to_lead(node, now, context));
-        if let (Some(raft), Some(successor)) = (&mut self.raft, successor)
+        let Some(successor) = preferred.find_map(|node| self.fit_to_lead(node, now, context))
+        else {
+            return;
+        };
+
+        if let Some(mut leading) = self.leading()
+            && leading.has_writes_for_regions(step)
+        {
+            // Under steady load, some write always waits. To relieve a node is worth a delay of the next ones, but larger batches are not.
+            if host != Some(node_of(successor)) {
+                leading.drain();
+            }
+            return;
+        }
+
+        if let Some(raft) = &mut self.raft
             && raft.transfer_leadership(Some(successor)).is_ok()
         {
             step.services.count_transfer();

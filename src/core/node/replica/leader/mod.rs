@@ -8,6 +8,7 @@
 //! regions. What is in the log, or may get there, is in [`proposed`](super::proposed).
 
 mod cluster_version;
+mod draining;
 mod evaluation;
 mod eviction;
 mod growth;
@@ -73,8 +74,8 @@ pub(crate) struct Leader {
     proposed_version: Option<u16>,
     /// Whether a proposal was rejected since the last tick, for example during a transfer of the leadership.
     has_rejected: bool,
-    /// Whether it has got a write that waits for other regions. A transfer would leave such writes without an outcome.
-    has_waiting_writers: bool,
+    /// Whether it gives new writes at `all_regions` back, so that the earlier ones can end before it hands over. Each tick decides anew.
+    is_draining: bool,
 }
 
 /// A leader at work, with the parts of its replica that outlive it. It exists for one event, and only if Raft leads in the leader's term.
@@ -132,10 +133,6 @@ impl Leader {
         self.term
     }
 
-    pub(crate) fn has_waiting_writers(&self) -> bool {
-        self.has_waiting_writers
-    }
-
     pub(crate) fn replicator(&self) -> Option<&Replicator> {
         self.replicator.as_ref()
     }
@@ -167,6 +164,7 @@ impl Leading<'_> {
     /// Periodic work.
     pub(super) fn maintain(&mut self, step: &mut StepContext<'_>) {
         self.leader.has_rejected = false;
+        self.leader.is_draining = false;
         if !self.is_resting(step.clocks.time) {
             if let Some(replicator) = &mut self.leader.replicator {
                 replicator.on_links(|region| step.services.links.state(region));

@@ -5,7 +5,7 @@ use crate::node::protocol::{Fence, Fenced};
 use crate::node::replica::readiness::ReadinessVerdict;
 use crate::node::requests::{Pending, Reason, SEND_AGAIN};
 use crate::node::services::StepContext;
-use crate::request::{Consistency, Operation, Outcome, Refusal, Unavailable};
+use crate::request::{Operation, Outcome, Refusal, Unavailable};
 use crate::{Timestamp, Wall};
 
 use super::Leading;
@@ -50,13 +50,13 @@ impl Leading<'_> {
         }
 
         let may_be_reachable = |region| replicator.may_be_reachable(step.clocks.time, region);
-        let awaits_regions = pending.is_write()
-            && step.layout().consistency(&pending.request) == Consistency::AllRegions
-            && replicator.regions().next().is_some();
+        let awaits_regions = self.awaits_regions(&pending, step);
         if awaits_regions && !replicator.regions().copied().all(may_be_reachable) {
             return refuse(pending, Outcome::Unavailable(Unavailable::Region), step);
         }
-        self.leader.has_waiting_writers |= awaits_regions;
+        if awaits_regions && self.leader.is_draining {
+            return Some(pending);
+        }
 
         let watermarks = &self.leader.watermarks.known;
         let knowledge = Knowledge::new(self.applied, replicator, watermarks, step);

@@ -39,9 +39,14 @@ impl ProposedWrites {
         self.proposed.is_empty()
     }
 
+    /// The writes that are not answered yet.
+    pub(crate) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        let writes = self.proposed.values().flat_map(|entry| &entry.writes);
+        writes.flatten().copied()
+    }
+
     pub(crate) fn are_unanswered(&self) -> bool {
-        let mut proposed = self.proposed.values().flat_map(|entry| &entry.writes);
-        proposed.any(Option::is_some)
+        self.tickets().next().is_some()
     }
 
     /// Whether writes of this term are in the log after an entry.

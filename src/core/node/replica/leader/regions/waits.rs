@@ -47,6 +47,13 @@ struct OutgoingWait {
     ticket: Ticket,
 }
 
+impl OutgoingWait {
+    /// Whether it is a write, which is already committed in this region, and not a question about earlier writes.
+    fn is_write(&self) -> bool {
+        !matches!(self.outcome, Outcome::Replicated(_))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct RegionWaits {
     incoming: Vec<IncomingWait>,
@@ -61,6 +68,11 @@ impl RegionWaits {
     /// Whether a request waits for other regions, or another region asks which changes are here.
     pub(super) fn has_outgoing(&self) -> bool {
         !self.outgoing.is_empty()
+    }
+
+    /// Whether a write is committed here, and waits until other regions have it.
+    pub(crate) fn has_committed_writes(&self) -> bool {
+        self.outgoing.iter().any(OutgoingWait::is_write)
     }
 
     pub(crate) fn has_writes(&self, requests: &Requests) -> bool {
@@ -265,16 +277,12 @@ impl RegionWaits {
     pub(crate) fn retain_requests(&mut self, keep: &mut impl FnMut(Ticket, Effect) -> bool) {
         self.incoming.retain(|it| keep(it.ticket, Effect::None));
         self.outgoing.retain(|it| {
-            // A write is already committed in this region.
-            let is_question = matches!(it.outcome, Outcome::Replicated(_));
-            keep(
-                it.ticket,
-                if is_question {
-                    Effect::None
-                } else {
-                    Effect::Possible
-                },
-            )
+            let effect = if it.is_write() {
+                Effect::Possible
+            } else {
+                Effect::None
+            };
+            keep(it.ticket, effect)
         });
     }
 }
