@@ -1,10 +1,11 @@
 //! What follows from the figures of a plan.
 
 use serde::Serialize;
-use sterna_core::Consistency::{AllRegions, Eventual, Regional, Strong};
+use sterna_core::Consistency::{AllRegions, Regional, Strong};
 
 use super::case::{Case, Figure, Operation};
 use super::network::Network;
+use super::protocol::Protocol;
 use crate::round_trips::{RoundTrip, Source};
 
 /// Strong keyspaces need shorter round trips.
@@ -19,7 +20,11 @@ pub(super) struct Advice<'a> {
 }
 
 /// `None` if figures are missing.
-pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Option<Advice<'a>> {
+pub(super) fn advice<'a>(
+    network: &Network<'a>,
+    protocol: Protocol,
+    figures: &[Figure<'_>],
+) -> Option<Advice<'a>> {
     let medians = |operation, level, other: Option<&str>| {
         let fits = |case: Case<'_>| {
             (case.operation, case.level) == (operation, level)
@@ -36,19 +41,31 @@ pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Optio
             .into_iter()
             .reduce(f64::max)
     };
-    let mut sentences = vec![
-        format!(
-            "Keep the default level, regional, where you can: a write takes about {:.0} ms, and the farthest region shows it {:.0} ms \
-             later. At all_regions, the slowest region waits {:.0} ms, and writes fail while one is away.",
-            slowest(Operation::Write, Regional)?,
-            slowest(Operation::Lag, Eventual)?,
-            slowest(Operation::Write, AllRegions)?,
-        ),
-        format!(
+
+    let mut levels = format!(
+        "Keep the default level, regional, where you can: a write takes about {:.0} ms, and the farthest region shows it {:.0} ms later.",
+        slowest(Operation::Write, Regional)?,
+        slowest(Operation::Lag, protocol.lag_level())?,
+    );
+    if protocol.writes_at(AllRegions) {
+        let (how, failure) = if protocol == Protocol::Redis {
+            ("With STERNA.WAIT", "the wait times out")
+        } else {
+            ("At all_regions", "writes fail")
+        };
+        let ms = slowest(Operation::Write, AllRegions)?;
+        levels += &format!(
+            " {how}, the slowest region waits {ms:.0} ms, and {failure} while one is away."
+        );
+    }
+
+    let mut sentences = vec![levels];
+    if protocol.has_sessions() {
+        sentences.push(format!(
             "For users who change regions, pass on the session token. Right after a write in the farthest one, a read waits {:.0} ms.",
             slowest(Operation::Session, Regional)?
-        ),
-    ];
+        ));
+    }
 
     let choices = network.regions.iter().map(|&leader| {
         let times = medians(Operation::Write, Strong, Some(leader))?;
@@ -86,8 +103,12 @@ pub(super) fn advice<'a>(network: &Network<'a>, figures: &[Figure<'_>]) -> Optio
 
     let rest = Vec::from_iter(successors.iter().map(|it| it.0)).join(",");
     let replication = network.replication();
+    let kind = match protocol {
+        Protocol::Http | Protocol::Redis => "--redis",
+        Protocol::Dynamodb => "--tables",
+    };
     let command = format!(
-        "sterna keyspace create locks --redis --strong --replication {replication} --regions {leader},{rest}"
+        "sterna keyspace create locks {kind} --strong --replication {replication} --regions {leader},{rest}"
     );
     Some(Advice {
         leader,

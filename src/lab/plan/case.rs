@@ -8,6 +8,8 @@ use sterna_core::node::Stage;
 use sterna_wire::StageTotals;
 
 use super::network::Network;
+use super::pace::P99_SAMPLES_MIN;
+use super::protocol::Protocol;
 
 /// A median needs an explanation if it exceeds its limit by this share, and by [`TOLERANCE_MS`].
 const TOLERANCE: f64 = 0.1;
@@ -39,10 +41,12 @@ pub(super) struct Case<'a> {
 pub(super) struct Figure<'a> {
     #[serde(flatten)]
     pub(super) case: Case<'a>,
-    samples: usize,
+    pub(super) samples: usize,
     /// `None` if all requests have failed.
     pub(super) median_ms: Option<f64>,
     p90_ms: Option<f64>,
+    /// `None` with fewer than [`P99_SAMPLES_MIN`] samples.
+    pub(super) p99_ms: Option<f64>,
     pub(super) limit_ms: f64,
     /// If the median is too far above the limit: the stage that adds most, and how much.
     pub(super) blame: Option<(&'static str, f64)>,
@@ -52,8 +56,8 @@ fn by_name<S: serde::Serializer>(level: &Consistency, serializer: S) -> Result<S
     serializer.collect_str(level)
 }
 
-/// All cases, in rounds. A round has one for each region, so that the stages which its nodes count belong to that case.
-pub(super) fn rounds<'a>(regions: &[&'a str]) -> Vec<Vec<Case<'a>>> {
+/// All cases of a protocol, in rounds. A round has one for each region, so that the stages which its nodes count belong to that case.
+pub(super) fn rounds<'a>(regions: &[&'a str], protocol: Protocol) -> Vec<Vec<Case<'a>>> {
     let mut rounds = Vec::new();
     let mut add = |operation, level, others: &[&'a str], shift| {
         let pairs = regions.iter().zip(others.iter().cycle().skip(shift));
@@ -69,16 +73,22 @@ pub(super) fn rounds<'a>(regions: &[&'a str]) -> Vec<Vec<Case<'a>>> {
         );
     };
     for level in [Eventual, Regional, AllRegions] {
-        add(Operation::Read, level, regions, 0);
-        add(Operation::Write, level, regions, 0);
+        if protocol.reads_at(level) {
+            add(Operation::Read, level, regions, 0);
+        }
+        if protocol.writes_at(level) {
+            add(Operation::Write, level, regions, 0);
+        }
     }
     for leader in regions {
         add(Operation::Read, Strong, &[*leader], 0);
         add(Operation::Write, Strong, &[*leader], 0);
     }
     for shift in 1..regions.len() {
-        add(Operation::Session, Regional, regions, shift);
-        add(Operation::Lag, Eventual, regions, shift);
+        if protocol.has_sessions() {
+            add(Operation::Session, Regional, regions, shift);
+        }
+        add(Operation::Lag, protocol.lag_level(), regions, shift);
     }
     rounds
 }
@@ -123,6 +133,7 @@ impl<'a> Case<'a> {
             samples: times.len(),
             median_ms,
             p90_ms: times.get(times.len() * 9 / 10).copied(),
+            p99_ms: p99(&times),
             limit_ms,
             blame,
         }
@@ -155,4 +166,14 @@ impl<'a> Case<'a> {
             (Operation::Read | Operation::Lag, _) => "reading",
         }
     }
+}
+
+/// The least of the sorted times that 99 % of them do not exceed, if there are enough.
+fn p99(times: &[f64]) -> Option<f64> {
+    if times.len() < P99_SAMPLES_MIN {
+        return None;
+    }
+
+    let rank = (times.len() * 99).div_ceil(100);
+    times.get(rank - 1).copied()
 }

@@ -2,8 +2,12 @@
 
 mod advice;
 mod case;
+mod connection;
+mod figures;
 mod network;
+mod pace;
 mod probe;
+mod protocol;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -14,26 +18,26 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use indicatif::{ProgressBar, ProgressIterator as _, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use sterna_command::table::{or_dash, write};
 use sterna_command::{CommandError, Exit, Result, clock};
-use sterna_core::Consistency;
 use sterna_placement::{Topology, units};
 use sterna_wire::json::Status;
 use sterna_wire::{StageTotals, Utc};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::round_trips::{RoundTrip, Source};
 use super::sampler::Sampler;
 use super::{ClusterArgs, new_directory, page, save};
-use case::{Case, Figure, Operation, rounds};
+use case::{Case, Figure, rounds};
 use network::Network;
-use probe::{Probes, REQUESTS_PER_SECOND, VALUE_BYTES};
+use pace::{DEFAULT_SECONDS, P99_SAMPLES_MIN, Pace, SAMPLES_MIN};
+use probe::{Probes, VALUE_BYTES};
+use protocol::Protocol;
 use traffic::TrafficArgs;
 
 const REGIONS_MAX: usize = 10;
-/// Each of the four phases in which the traffic is measured takes `--seconds` divided by this.
+/// Each of the four phases in which the traffic is measured takes `--seconds`, or else [`DEFAULT_SECONDS`], divided by this.
 const TRAFFIC_DIVISOR: u64 = 18;
 /// Leaves room for the names of its nodes and its keyspace.
 const NAME_BYTES_MAX: usize = 50;
@@ -43,11 +47,15 @@ const NAME_BYTES_MAX: usize = 50;
 /// Starts three nodes for each region on this machine, and measures each consistency level, sessions that move, the replication lag,
 /// and each choice of a leader. Round trips are those measured between regions of AWS, or else estimated from the distance.
 ///
+/// Each figure has its median, and also its p99 if it has at least 300 samples. With up to five regions, the plan takes that many by
+/// default, which needs about two minutes for three regions. Where they would need over four minutes, it runs as with --seconds 90.
+///
 /// The exit code is 1 if a request fails while latency is measured. If you give an option for the traffic, it is also 1 if the traffic
 /// cannot be measured.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   sterna lab plan us-east-1 eu-west-1 ap-southeast-1
+  sterna lab plan us-east-1 eu-west-1 --protocol redis --samples 1000
   sterna lab plan frankfurt london tokyo --rtt frankfurt,london=14
   sterna lab plan us-east-1 eu-west-1 --writes 2000 --value-size 300 --region-price 0.05
   sterna lab plan plant office backup --rtt pings.csv")]
@@ -55,9 +63,15 @@ pub(super) struct PlanArgs {
     /// Two to ten regions of AWS, Google Cloud or Azure, or their cities. Other names need --rtt
     #[arg(required = true, value_delimiter = ',', value_parser = region_name, value_name = "REGION")]
     regions: Vec<String>,
-    /// Measure the waits for about this long. Measuring the traffic adds a quarter of this time
-    #[arg(long, default_value_t = 90, value_parser = units::seconds, value_name = "SECONDS")]
-    seconds: u64,
+    /// The protocol whose waits are measured. The traffic is always measured with HTTP
+    #[arg(long, value_enum, default_value_t = Protocol::Http)]
+    protocol: Protocol,
+    /// Take this many samples for each figure, at 150 requests a second. A p99 needs 300
+    #[arg(long, conflicts_with = "seconds", value_parser = clap::value_parser!(u32).range(i64::from(SAMPLES_MIN)..), value_name = "N")]
+    samples: Option<u32>,
+    /// Measure the waits for about this long, at 30 requests a second. Measuring the traffic adds a quarter of this time
+    #[arg(long, value_parser = units::seconds, value_name = "SECONDS")]
+    seconds: Option<u64>,
     #[command(flatten)]
     cluster: ClusterArgs,
     #[command(flatten)]
@@ -77,7 +91,7 @@ fn region_name(text: &str) -> Result<String, String> {
 impl PlanArgs {
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let network = self.network()?;
-        let topology = network.topology();
+        let topology = network.topology(self.protocol);
         Topology::parse("the planned topology", &topology)?;
         for RoundTrip { a, b, ms, source } in &network.round_trips {
             let source = match source {
@@ -92,14 +106,27 @@ impl PlanArgs {
         let absent = BTreeSet::new();
         let processes = self.cluster.start(&dir, &topology, absent, out).await?;
         let client = processes.client()?;
-        let probes = Probes::prepare(&client, &network, &processes.topology).await?;
+        let probes = Probes::prepare(&client, &network, &processes.topology, self.protocol).await?;
         let sampler = Sampler::new(&processes.topology, client.clone(), processes.data());
-        let (figures, errors) = self.measure(&network, &probes, &sampler).await;
 
-        let (machine, advice) = (sampler.machine(), advice::advice(&network, &figures));
+        let rounds = rounds(&network.regions, self.protocol);
+        let count = rounds.iter().flatten().count();
+        let pace = self.pace(count);
+        writeln!(
+            out,
+            "measuring {count} figures with {} samples each, for about {} s",
+            pace.samples,
+            pace.time(count).as_secs().max(1)
+        )?;
+        out.flush()?;
+        let (figures, errors) = measure(rounds, pace, &network, &probes, &sampler).await;
+
+        let machine = sampler.machine();
+        let advice = advice::advice(&network, self.protocol, &figures);
 
         // Only now, so that its load does not make the machine look busy.
-        let time = Duration::from_secs((self.seconds / TRAFFIC_DIVISOR).max(1));
+        let seconds = self.seconds.unwrap_or(DEFAULT_SECONDS);
+        let time = Duration::from_secs((seconds / TRAFFIC_DIVISOR).max(1));
         writeln!(out, "measuring the traffic")?;
         let load = self.traffic.unwrap_or_default();
         let traffic = load.measure(&client, &processes.topology, time).await;
@@ -114,15 +141,16 @@ impl PlanArgs {
         }
         let plan = json!({
             "version": env!("CARGO_PKG_VERSION"), "began": began, "machine": machine, "warnings": warnings,
-            "value_bytes": VALUE_BYTES, "rate": REQUESTS_PER_SECOND, "regions": network.regions, "round_trips": network.round_trips,
+            "value_bytes": VALUE_BYTES, "rate": pace.rate, "regions": network.regions, "round_trips": network.round_trips,
             "figures": figures, "advice": advice, "traffic": traffic, "topology": topology,
+            "protocol": self.protocol, "p99_samples_min": P99_SAMPLES_MIN,
         });
         save(&dir.join("plan.json"), &plan)?;
         // With the usual ports, for `dev` and experiments.
         let file = dir.join("topology.toml");
         std::fs::write(&file, topology).map_err(CommandError::file("write", &file))?;
         let page = page::write(&dir, page::PLAN, &plan)?;
-        print_figures(&network.regions, &figures, out)?;
+        figures::print(&network.regions, &figures, out)?;
         if let Some(traffic) = &traffic {
             traffic.print(out)?;
         }
@@ -159,38 +187,53 @@ impl PlanArgs {
         })
     }
 
-    async fn measure<'a>(
-        &self,
-        network: &Network<'a>,
-        probes: &Probes<'_>,
-        sampler: &Sampler,
-    ) -> (Vec<Figure<'a>>, Vec<CommandError>) {
-        let rounds = rounds(&network.regions);
-        let each = Duration::from_secs(self.seconds).div_f64(rounds.len() as f64);
-        let longest_ms = network
-            .round_trips
-            .iter()
-            .map(|it| it.ms)
-            .fold(0.0, f64::max);
-        let bar = ProgressBar::new(rounds.len() as u64);
-        if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} measurements") {
-            bar.set_style(style);
+    fn pace(&self, figures: usize) -> Pace {
+        match (self.samples, self.seconds) {
+            (Some(samples), _) => Pace::counted(samples as usize),
+            (None, Some(seconds)) => Pace::timed(seconds, figures),
+            (None, None) => Pace::default_for(figures),
         }
-        let (mut figures, mut errors) = (Vec::new(), Vec::new());
-        for round in rounds.into_iter().progress_with(bar) {
-            let (before, end) = (sampler.statuses().await, Instant::now() + each);
-            let results = join_all(round.iter().map(|case| probes.measure(*case, end))).await;
-            // The last writes must not count for the next round.
-            sleep(Duration::from_secs_f64(longest_ms / 1e3)).await;
-            let stages = stages_between(&before, sampler.statuses().await);
-            for (case, results) in round.into_iter().zip(results) {
-                let times = results.iter().flatten().copied().collect();
-                figures.push(case.figure(times, network, &stages));
-                errors.extend(results.into_iter().filter_map(Result::err));
-            }
-        }
-        (figures, errors)
     }
+}
+
+/// Measures one round after the other. Returns the figures, and the errors of the requests that have failed.
+async fn measure<'a>(
+    rounds: Vec<Vec<Case<'a>>>,
+    pace: Pace,
+    network: &Network<'a>,
+    probes: &Probes<'_>,
+    sampler: &Sampler,
+) -> (Vec<Figure<'a>>, Vec<CommandError>) {
+    let longest_ms = network
+        .round_trips
+        .iter()
+        .map(|it| it.ms)
+        .fold(0.0, f64::max);
+
+    let samples = pace.samples.saturating_mul(rounds.iter().flatten().count());
+    let bar = ProgressBar::new(samples as u64);
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} samples, {eta} left") {
+        bar.set_style(style);
+    }
+
+    let (mut figures, mut errors) = (Vec::new(), Vec::new());
+    for round in rounds {
+        let before = sampler.statuses().await;
+        let results = join_all(round.iter().map(|case| probes.measure(*case, pace, &bar))).await;
+
+        // The last writes must not count for the next round.
+        sleep(Duration::from_secs_f64(longest_ms / 1e3)).await;
+        let stages = stages_between(&before, sampler.statuses().await);
+
+        for (case, results) in round.into_iter().zip(results) {
+            let times = results.iter().flatten().copied().collect();
+            figures.push(case.figure(times, network, &stages));
+            errors.extend(results.into_iter().filter_map(Result::err));
+        }
+    }
+
+    bar.finish_and_clear();
+    (figures, errors)
 }
 
 /// The stages that the nodes of each region have counted between two statuses.
@@ -205,31 +248,4 @@ fn stages_between(before: &[Status], after: Vec<Status>) -> BTreeMap<String, Sta
         }
     }
     regions
-}
-
-/// Prints the reads and writes. The page has the rest.
-fn print_figures(regions: &[&str], figures: &[Figure<'_>], out: &mut dyn Write) -> Result<()> {
-    let rows = figures.chunks(regions.len()).filter_map(|round| {
-        let case = round.first()?.case;
-        let Case { level, other, .. } = case;
-        let mut row = vec![match (case.operation, level) {
-            (Operation::Write, Consistency::Strong) => format!("strong write, {other} leads"),
-            (Operation::Session | Operation::Lag, _) | (_, Consistency::Strong) => return None,
-            (Operation::Read, _) => format!("{level} read"),
-            (Operation::Write, _) => format!("{level} write"),
-        }];
-        row.extend(round.iter().map(|it| {
-            or_dash(
-                it.median_ms
-                    .map(|ms| format!("{ms:.1} ({:.1})", it.limit_ms)),
-            )
-        }));
-        Some(row)
-    });
-    let columns = Vec::from_iter(regions.iter().map(|region| format!(">{region}")));
-    let headers = ["median ms (links alone)"]
-        .into_iter()
-        .chain(columns.iter().map(String::as_str));
-    writeln!(out)?;
-    write(out, &Vec::from_iter(headers), rows)
 }

@@ -1,5 +1,6 @@
 //! The regions of a plan: their topology, and the waits that their distances impose.
 
+use super::protocol::Protocol;
 use crate::round_trips::RoundTrip;
 
 /// With more regions, three replicas in each would be too many for a strong keyspace.
@@ -48,8 +49,8 @@ impl Network<'_> {
         }
     }
 
-    /// A topology file with three nodes in each region, and a strong keyspace for each choice of a leader.
-    pub(super) fn topology(&self) -> String {
+    /// A topology file with three nodes in each region, and a strong keyspace of the protocol for each choice of a leader.
+    pub(super) fn topology(&self, protocol: Protocol) -> String {
         let mut text = "cluster = \"plan\"\npartitions = 4\n".to_owned();
         for (hundred, region) in (71..).zip(&self.regions) {
             text += &format!("\n[[region]]\nname = \"{region}\"\nnode = [\n");
@@ -63,12 +64,17 @@ impl Network<'_> {
         }
         text += "\n[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\n";
         text += "\n[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\n";
+        if protocol == Protocol::Dynamodb {
+            text += "\n[[keyspace]]\nname = \"tables\"\nmerge = \"tables\"\n";
+        }
+
+        let merge = protocol.merge();
         for leader in &self.regions {
             let (name, replication, mut order) =
                 (led_by(leader), self.replication(), self.regions.clone());
             order.sort_by_key(|region| region != leader);
             text += &format!(
-                "\n[[keyspace]]\nname = \"{name}\"\nmerge = \"lww\"\nstrong = true\npartitions = 1\n"
+                "\n[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\nstrong = true\npartitions = 1\n"
             );
             text += &format!("replication = {replication}\nregions = {order:?}\n");
         }

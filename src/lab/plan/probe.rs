@@ -1,35 +1,37 @@
-//! The clients of a plan. They send so little that the machine stays idle.
+//! The clients of a plan. They send so little that requests seldom wait for the machine.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use futures_util::{StreamExt as _, stream};
+use indicatif::ProgressBar;
 use sterna_client::Client;
-use sterna_command::options::DEFAULT_KEYSPACE;
 use sterna_command::{CommandError, Result};
-use sterna_core::Consistency::{AllRegions, Strong};
-use sterna_placement::Topology;
-use sterna_wire::header;
+use sterna_core::Consistency::{self, AllRegions, Regional, Strong};
+use sterna_placement::{NodeDescriptor, Topology};
 use sterna_wire::json::Leaders;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::case::{Case, Operation};
+use super::connection::{Connection, Pool, TIMEOUT};
 use super::network::{Network, led_by};
+use super::pace::Pace;
+use super::protocol::Protocol;
 
 pub(super) const VALUE_BYTES: usize = 1024;
-/// Of all clients together.
-pub(super) const REQUESTS_PER_SECOND: f64 = 30.0;
 /// The keys that are read.
 const KEYS: u8 = 16;
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The open requests of a region. At the highest rate, only waits of most of a second reach it.
+const CONCURRENCY: usize = 64;
 const PREPARE_MAX: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A client for each node, by region.
 pub(super) struct Probes<'a> {
     network: &'a Network<'a>,
-    clients: BTreeMap<&'a str, Vec<(&'a str, Client)>>,
+    topology: &'a Topology,
+    protocol: Protocol,
+    client: Client,
 }
 
 impl<'a> Probes<'a> {
@@ -38,17 +40,23 @@ impl<'a> Probes<'a> {
         client: &Client,
         network: &'a Network<'a>,
         topology: &'a Topology,
+        protocol: Protocol,
     ) -> Result<Self> {
-        let client = client.clone().with_timeout(Some(TIMEOUT));
-        let mut clients = BTreeMap::new();
-        for region in &topology.regions {
-            let addresses = region.nodes.iter().map(|node| node.http.as_str());
-            let nodes = addresses.map(|address| (address, client.at(address)));
-            clients.insert(region.name.as_str(), nodes.collect());
-        }
-        let (probes, start) = (Self { network, clients }, Instant::now());
+        let probes = Self {
+            network,
+            topology,
+            protocol,
+            client: client.clone().with_timeout(Some(TIMEOUT)),
+        };
+
+        let start = Instant::now();
         let prepare = |region: &&'a str| probes.prepare_region(region);
-        while let Err(error) = try_join_all(network.regions.iter().map(prepare)).await {
+        loop {
+            let results = join_all(network.regions.iter().map(prepare)).await;
+            let Some(error) = results.into_iter().find_map(Result::err) else {
+                break;
+            };
+
             if start.elapsed() > PREPARE_MAX {
                 return Err(CommandError::Stopped(format!(
                     "the cluster does not get ready: {error}"
@@ -59,76 +67,146 @@ impl<'a> Probes<'a> {
         Ok(probes)
     }
 
+    /// Takes the samples of a case through the nodes of its region in turn. Returns the times in milliseconds.
+    ///
+    /// A request does not wait for the reply to the one before. Otherwise a slow moment would get fewer samples than its share, and
+    /// the p99 would be too low (coordinated omission).
+    pub(super) async fn measure(
+        &self,
+        case: Case<'_>,
+        pace: Pace,
+        bar: &ProgressBar,
+    ) -> Vec<Result<f64>> {
+        let keyspace = if case.level == Strong {
+            led_by(case.other)
+        } else {
+            self.protocol.keyspace().to_owned()
+        };
+        let here = self.pools(case.region, &keyspace);
+        let there = self.pools(case.other, &keyspace);
+        let pairs = here.iter().zip(&there).cycle();
+
+        // Random, so that the clients fall in step neither with each other nor with the nodes' timers.
+        let interval = self.network.regions.len() as f64 / pace.rate;
+        let pause = || Duration::from_secs_f64(2.0 * interval * fastrand::f64());
+        let schedule = std::iter::successors(Some(Instant::now()), |due| Some(*due + pause()));
+
+        let requests = schedule.skip(1).zip(pairs).take(pace.samples);
+        let samples = stream::iter(requests).map(async |(due, (here, there))| {
+            sleep_until(due).await;
+
+            let time = here.with(async |here| self.time(case, here, there).await);
+            let time = time.await;
+            bar.inc(1);
+            time
+        });
+        samples.buffer_unordered(CONCURRENCY).collect().await
+    }
+
     async fn prepare_region(&self, region: &str) -> Result<()> {
+        let leader = self.leader(region).await?;
         let strong = led_by(region);
-        let path = format!("/v1/leaders/{strong}");
-        for (address, client) in self.of(region) {
-            let Leaders { leaders, .. } = client.get_json(&path).await?.body;
-            if leaders == [Some((*address).to_owned())] {
-                let everywhere = client.clone().with_consistency(Some(AllRegions));
-                let writes = (0..KEYS).map(async |key| {
-                    client.put(&strong, &[key], value()).await?;
-                    everywhere.put(DEFAULT_KEYSPACE, &[key], value()).await
-                });
-                return Ok(try_join_all(writes).await.map(drop)?);
+        self.fill(leader, &strong, Strong).await?;
+
+        // Where the protocol allows it, this also shows that all links work.
+        let level = if self.protocol.writes_at(AllRegions) {
+            AllRegions
+        } else {
+            Regional
+        };
+        self.fill(leader, self.protocol.keyspace(), level).await?;
+
+        // A node may learn of a new table later than the one that has created it.
+        let remote = self
+            .topology
+            .nodes()
+            .map(|node| (self.pool(node, &strong), Strong));
+        let local = self.pools(region, self.protocol.keyspace());
+        let local = local.into_iter().map(|pool| (pool, Regional));
+        let reads = remote
+            .chain(local)
+            .map(async |(pool, level)| pool.with(async |it| it.read("0", level).await).await);
+        try_join_all(reads).await.map(drop)
+    }
+
+    /// The node of a region that leads the region's strong keyspace.
+    async fn leader(&self, region: &str) -> Result<&'a NodeDescriptor> {
+        let path = format!("/v1/leaders/{}", led_by(region));
+        for node in self.nodes(region) {
+            let Leaders { leaders, .. } = self.client.at(&node.http).get_json(&path).await?.body;
+            if leaders == [Some(node.http.clone())] {
+                return Ok(node);
             }
         }
+
         Err(CommandError::Stopped(format!(
             "{region} does not lead its strong keyspace, which needs round trips below 400 ms"
         )))
     }
 
-    fn of(&self, region: &str) -> &[(&'a str, Client)] {
-        self.clients.get(region).map_or(&[], Vec::as_slice)
-    }
+    /// Writes the keys that are read.
+    async fn fill(&self, node: &NodeDescriptor, keyspace: &str, level: Consistency) -> Result<()> {
+        let pool = self.pool(node, keyspace);
+        pool.with(async |it| it.create_table().await).await?;
 
-    /// Repeats a case through each node of its region, at least once. Returns the times in milliseconds.
-    pub(super) async fn measure(&self, case: Case<'_>, end: Instant) -> Vec<Result<f64>> {
-        let interval = self.clients.values().flatten().count() as f64 / REQUESTS_PER_SECOND;
-        // Random, so that the clients fall in step neither with each other nor with the nodes' timers.
-        let pause = || Duration::from_secs_f64(2.0 * interval * fastrand::f64());
-        let pairs = self.of(case.region).iter().zip(self.of(case.other));
-        let clients = pairs.map(async |((_, here), (_, there))| {
-            let (mut times, mut next) = (Vec::new(), Instant::now() + pause() / 2);
-            while times.is_empty() || next.max(Instant::now()) < end {
-                sleep_until(next).await;
-                next = Instant::now() + pause();
-                times.push(self.time(case, here, there).await);
-            }
-            times
+        let regions = self.network.regions.len();
+        let writes = (0..KEYS).map(async |key| {
+            let key = key.to_string();
+            pool.with(async |it| it.write(&key, value(), level, regions).await)
+                .await
         });
-        join_all(clients).await.into_iter().flatten().collect()
+        try_join_all(writes).await.map(drop)
     }
 
-    async fn time(&self, case: Case<'_>, here: &Client, there: &Client) -> Result<f64> {
-        let keyspace = &if case.level == Strong {
-            led_by(case.other)
-        } else {
-            DEFAULT_KEYSPACE.to_owned()
-        };
-        let here = here.clone().with_consistency(Some(case.level));
-        let (key, value) = (&fastrand::u64(..).to_le_bytes(), value());
+    fn nodes(&self, region: &str) -> &'a [NodeDescriptor] {
+        let found = self.topology.regions.iter().find(|it| it.name == region);
+        found.map_or(&[], |region| region.nodes.as_slice())
+    }
+
+    fn pools(&self, region: &str, keyspace: &str) -> Vec<Pool<'a>> {
+        let nodes = self.nodes(region).iter();
+        nodes.map(|node| self.pool(node, keyspace)).collect()
+    }
+
+    fn pool<'n>(&self, node: &'n NodeDescriptor, keyspace: &str) -> Pool<'n> {
+        Pool::new(self.protocol, &self.client, node, keyspace)
+    }
+
+    async fn time(&self, case: Case<'_>, here: &mut Connection, there: &Pool<'_>) -> Result<f64> {
+        let regions = self.network.regions.len();
+        let old_key = fastrand::u8(..KEYS).to_string();
+        let new_key = &format!("{:016x}", fastrand::u64(..));
+        let value = value();
+
         let mut start = Instant::now();
         let is_found = match case.operation {
-            Operation::Read => here.get(keyspace, &[fastrand::u8(..KEYS)]).await?.is_some(),
-            Operation::Write => here.put(keyspace, key, value).await.map(|_| true)?,
+            Operation::Read => here.read(&old_key, case.level).await?,
+            Operation::Write => {
+                here.write(new_key, value, case.level, regions).await?;
+                true
+            }
             Operation::Session => {
-                let token = there.put(keyspace, key, value).await?.session;
+                let token = there.with(async |it| it.write_in_session(new_key, value).await);
+                let token = token.await?;
+
                 start = Instant::now();
-                let here = here.with_header(header::SESSION, token)?;
-                here.get(keyspace, key).await?.is_some()
+                here.read_in_session(new_key, token).await?
             }
             Operation::Lag => {
                 let earliest = start + Duration::from_secs_f64(case.limit_ms(self.network) / 1e3);
-                there.put(keyspace, key, value).await?;
+                let write =
+                    there.with(async |it| it.write(new_key, value, Regional, regions).await);
+                write.await?;
+
                 start = Instant::now();
                 sleep_until(earliest).await;
-                while here.get(keyspace, key).await?.is_none() && start.elapsed() < TIMEOUT {
+                while !here.read(new_key, case.level).await? && start.elapsed() < TIMEOUT {
                     sleep(earliest.elapsed() / 10).await;
                 }
                 start.elapsed() < TIMEOUT
             }
         };
+
         let ms = start.elapsed().as_secs_f64() * 1e3;
         is_found
             .then_some(ms)

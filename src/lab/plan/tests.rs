@@ -1,14 +1,17 @@
-//! Limits, blame and advice, for regions that lie on a line.
+//! Limits, percentiles, blame and advice, for regions that lie on a line.
 
 use std::collections::BTreeMap;
 
+use clap::Parser;
 use serde_json::json;
 use sterna_core::Consistency;
 use sterna_placement::Topology;
 
 use super::case::{Case, Figure, Operation, rounds};
 use super::network::Network;
-use super::{REGIONS_MAX, advice};
+use super::pace::{P99_SAMPLES_MIN, Pace};
+use super::protocol::Protocol::{self, Dynamodb, Http, Redis};
+use super::{PlanArgs, REGIONS_MAX, advice, figures};
 use crate::round_trips::{RoundTrip, Source};
 
 /// Regions `a`, `b` and so on at these positions, in milliseconds.
@@ -27,11 +30,105 @@ fn line(positions: &[u16]) -> Network<'static> {
     }
 }
 
-fn at_their_limits<'a>(network: &Network<'a>) -> Vec<Figure<'a>> {
-    let cases = rounds(&network.regions).into_iter().flatten();
+fn at_their_limits<'a>(network: &Network<'a>, protocol: Protocol) -> Vec<Figure<'a>> {
+    let cases = rounds(&network.regions, protocol).into_iter().flatten();
     cases
         .map(|case| case.figure(vec![case.limit_ms(network)], network, &BTreeMap::new()))
         .collect()
+}
+
+fn parse(line: &str) -> Result<PlanArgs, clap::Error> {
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        plan: PlanArgs,
+    }
+
+    Command::try_parse_from(line.split(' ')).map(|it| it.plan)
+}
+
+/// The regional write of a region, with the times 1 to `samples` in falling order.
+fn figure_of(region: &'static str, samples: usize) -> Figure<'static> {
+    let case = Case {
+        region,
+        operation: Operation::Write,
+        level: Consistency::Regional,
+        other: region,
+    };
+    let times = (1..=samples).rev().map(|ms| ms as f64);
+    case.figure(times.collect(), &line(&[0, 20]), &BTreeMap::new())
+}
+
+#[test]
+fn a_p99_needs_enough_samples() {
+    assert_eq!(figure_of("a", 0).p99_ms, None);
+    assert_eq!(figure_of("a", P99_SAMPLES_MIN - 1).p99_ms, None);
+    assert_eq!(figure_of("a", P99_SAMPLES_MIN).p99_ms, Some(297.0));
+    assert_eq!(figure_of("a", 1_001).p99_ms, Some(991.0));
+}
+
+#[test]
+fn the_table_has_a_p99_only_where_a_figure_has_one() {
+    let print = |a, b| {
+        let mut out = Vec::new();
+        let round = [figure_of("a", a), figure_of("b", b)];
+        figures::print(&["a", "b"], &round, &mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    };
+
+    let all = print(300, 300);
+    assert!(all.contains("151.0 / 297.0 (0.0)"), "{all}");
+    assert!(all.ends_with("at least 300 samples.\n"), "{all}");
+
+    let some = print(300, 299);
+    assert!(some.contains("150.0 / - (0.0)"), "{some}");
+
+    let none = print(299, 299);
+    assert!(none.contains("median ms") && !none.contains('/'), "{none}");
+    assert!(none.contains("299 samples. A p99 needs 300"), "{none}");
+}
+
+#[test]
+fn the_default_gives_a_p99_for_up_to_five_regions() {
+    let pace = |regions| {
+        let rounds = rounds(&line(&vec![0; regions]).regions, Http);
+        let figures = rounds.iter().flatten().count();
+        let pace = parse("plan a b").unwrap().pace(figures);
+        (pace.samples, pace.time(figures).as_secs())
+    };
+
+    assert_eq!(pace(3), (P99_SAMPLES_MIN, 96));
+    assert_eq!(pace(5), (P99_SAMPLES_MIN, 240));
+    assert_eq!(pace(6), (16, 89));
+}
+
+#[test]
+fn the_user_gives_either_the_time_or_the_samples() {
+    let pace = |line| parse(line).map(|plan| plan.pace(48)).ok();
+    let at = |samples, rate| Some(Pace { samples, rate });
+
+    assert_eq!(pace("plan a b --seconds 90"), at(56, 30.0));
+    assert_eq!(pace("plan a b --seconds 0"), at(3, 30.0));
+    assert_eq!(pace("plan a b --samples 3"), at(3, 150.0));
+    assert_eq!(pace("plan a b --samples 2"), None);
+    assert_eq!(pace("plan a b --samples 300 --seconds 90"), None);
+}
+
+#[test]
+fn the_advice_names_only_what_the_protocol_has() {
+    let network = line(&[0, 20, 120]);
+    let words = ["all_regions", "STERNA.WAIT", "session", "--tables"];
+
+    for (protocol, wanted) in [
+        (Http, [true, false, true, false]),
+        (Redis, [false, true, true, false]),
+        (Dynamodb, [false, false, false, true]),
+    ] {
+        let figures = at_their_limits(&network, protocol);
+        let advice = advice::advice(&network, protocol, &figures).unwrap();
+        let text = advice.sentences.concat() + &advice.command;
+        assert_eq!(words.map(|word| text.contains(word)), wanted, "{text}");
+    }
 }
 
 #[test]
@@ -48,7 +145,7 @@ fn the_advice_names_the_best_leader_and_its_successor() {
         (&[0, 100, 450], "b,a", "a and c are too far apart"),
     ] {
         let network = line(positions);
-        let advice = advice::advice(&network, &at_their_limits(&network)).unwrap();
+        let advice = advice::advice(&network, Http, &at_their_limits(&network, Http)).unwrap();
         assert!(
             advice.command.contains(&format!("--regions {order}")),
             "{advice:?}"
@@ -60,13 +157,13 @@ fn the_advice_names_the_best_leader_and_its_successor() {
 #[test]
 fn failed_requests_make_no_leader_look_good() {
     let network = line(&[0, 20, 120]);
-    let mut figures = at_their_limits(&network);
+    let mut figures = at_their_limits(&network, Http);
     figures
         .iter_mut()
         .rfind(|it| it.case.level == Consistency::Strong)
         .unwrap()
         .median_ms = None;
-    assert!(advice::advice(&network, &figures).is_none());
+    assert!(advice::advice(&network, Http, &figures).is_none());
 }
 
 #[test]
@@ -90,21 +187,17 @@ fn a_stage_is_blamed_for_what_it_adds_to_its_limit() {
 #[test]
 fn any_allowed_number_of_regions_makes_a_topology() {
     for count in 2..=REGIONS_MAX {
-        let topology = Topology::parse("plan", &line(&vec![0; count]).topology()).unwrap();
-        assert_eq!(topology.nodes().count(), 3 * count);
+        for protocol in [Http, Redis, Dynamodb] {
+            let text = line(&vec![0; count]).topology(protocol);
+            let topology = Topology::parse("plan", &text).unwrap();
+            assert_eq!(topology.nodes().count(), 3 * count);
+        }
     }
 }
 
 #[test]
 fn only_an_option_for_the_traffic_requires_it() {
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Command {
-        #[command(flatten)]
-        plan: super::PlanArgs,
-    }
-    let parse = |line: &str| Command::parse_from(line.split(' ')).plan;
+    let parse = |line| parse(line).unwrap();
 
     assert!(!parse("plan london paris --seconds 5").requires_traffic());
     assert!(parse("plan london paris --writes 100").requires_traffic());

@@ -1,0 +1,59 @@
+//! How many samples a plan takes for each figure, and how fast.
+
+use std::time::Duration;
+
+/// No p99 is given from fewer samples. Of 300, three are slower than their p99, and with a probability of 95 % at least one comes
+/// from the slowest hundredth of all requests.
+pub(super) const P99_SAMPLES_MIN: usize = 300;
+/// The time for the waits if the samples for a p99 would take longer than [`DEFAULT_TIME_MAX`].
+pub(super) const DEFAULT_SECONDS: u64 = 90;
+/// Enough for a p99 of each figure with five regions.
+const DEFAULT_TIME_MAX: Duration = Duration::from_mins(4);
+/// One for each node of a region.
+pub(super) const SAMPLES_MIN: u32 = 3;
+/// Requests a second in a plan of a given time. Even a slow machine stays idle.
+const TIMED_RATE: u32 = 30;
+/// Requests a second in a plan of a given number of samples. Three regions then have their p99 in about [`DEFAULT_SECONDS`].
+const COUNTED_RATE: f64 = 150.0;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Pace {
+    /// For each figure.
+    pub(super) samples: usize,
+    /// Requests a second, of all clients together.
+    pub(super) rate: f64,
+}
+
+impl Pace {
+    /// The pace for a plan with so many figures, if the user has not chosen one.
+    pub(super) fn default_for(figures: usize) -> Self {
+        let with_p99 = Self::counted(P99_SAMPLES_MIN);
+        if with_p99.time(figures) <= DEFAULT_TIME_MAX {
+            with_p99
+        } else {
+            Self::timed(DEFAULT_SECONDS, figures)
+        }
+    }
+
+    pub(super) fn counted(samples: usize) -> Self {
+        Self {
+            samples,
+            rate: COUNTED_RATE,
+        }
+    }
+
+    pub(super) fn timed(seconds: u64, figures: usize) -> Self {
+        let requests = seconds.saturating_mul(TIMED_RATE.into());
+        let samples = (requests / figures as u64).max(SAMPLES_MIN.into());
+        Self {
+            samples: usize::try_from(samples).unwrap_or(usize::MAX),
+            rate: TIMED_RATE.into(),
+        }
+    }
+
+    /// How long it takes to send the requests for so many figures.
+    pub(super) fn time(self, figures: usize) -> Duration {
+        let seconds = self.samples as f64 * figures as f64 / self.rate;
+        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+    }
+}
