@@ -13,6 +13,7 @@ mod guide;
 mod init;
 mod key_comparison;
 mod keyspaces;
+mod lab;
 mod limits;
 mod logs;
 mod monitoring;
