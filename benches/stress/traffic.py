@@ -87,6 +87,7 @@ class Tally:
     waits_s: list[float] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
     served_in_time: int = 0
+    served_at: list[float] = field(default_factory=list)
 
     def wait_s(self, quantile: float) -> float:
         ordered = sorted(self.waits_s) or [0]
@@ -144,6 +145,7 @@ class Clients:
             if not error:
                 tally.waits_s.append(time.monotonic() - began)
                 tally.served_in_time += time.monotonic() <= end
+                tally.served_at.append(time.monotonic())
                 return
         tally.errors[str(error)] += 1
 

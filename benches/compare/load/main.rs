@@ -1,8 +1,7 @@
-//! One lean client for Sterna, etcd, Redis and Cassandra, so that the same share of the processors is left to each.
+//! One lean client for Sterna, etcd and Redis, so that the same share of the processors is left to each.
 
 #![expect(clippy::print_stdout, reason = "it prints one line")]
 
-mod cassandra;
 mod etcd;
 mod resp;
 mod sterna;
@@ -18,7 +17,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::BufStream;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 const VALUE_BYTES: usize = 1024;
 
@@ -32,8 +31,6 @@ enum Server {
     Etcd,
     /// Any server that speaks the protocol of Redis
     Resp,
-    /// Cassandra, at `LOCAL_QUORUM`. `fill` creates the table, with as many replicas in each of `dc1` and `dc2` as there are addresses
-    Cassandra,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -61,10 +58,6 @@ struct Arguments {
     /// The number of different keys
     #[arg(long, default_value = "20000")]
     keys: NonZeroU32,
-    /// Requests a second, of all clients together. Latency then counts from the time at which a request was due, and the run
-    /// lasts until each is answered. The timer adds about 1 ms
-    #[arg(long)]
-    rate: Option<NonZeroU32>,
 }
 
 /// Hands each request to the next client that is free.
@@ -74,39 +67,18 @@ struct Schedule<'a> {
     next_number: Cell<u32>,
 }
 
-struct Request {
-    key: u32,
-    /// When to send it, if the rate is fixed.
-    due: Option<Instant>,
-}
-
 struct Client {
     stream: Stream,
-    protocol: Protocol,
-}
-
-enum Protocol {
-    Http,
-    Grpc,
-    Resp,
-    Cql(cassandra::Statement),
+    server: Server,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
 
-    // Only one node gets the schema, because concurrent changes to it can conflict.
-    if arguments.server == Server::Cassandra
-        && arguments.workload == Workload::Fill
-        && let Some(address) = arguments.addresses.first()
-    {
-        cassandra::create_table(&mut connect(address).await?, arguments.addresses.len()).await?;
-    }
-
-    // The clock starts after this, or the first requests would be late through no fault of the server.
+    // The clock starts after this, so that connecting does not count.
     let addresses = arguments.addresses.iter().cycle().take(arguments.clients);
-    let clients = try_join_all(addresses.map(|it| Client::new(it, &arguments))).await?;
+    let clients = try_join_all(addresses.map(|it| Client::new(it, arguments.server))).await?;
 
     let schedule = Schedule {
         arguments: &arguments,
@@ -127,17 +99,12 @@ async fn main() -> io::Result<()> {
 }
 
 impl Client {
-    async fn new(address: &str, arguments: &Arguments) -> io::Result<Self> {
-        let mut stream = connect(address).await?;
-        let protocol = match arguments.server {
-            Server::Sterna => Protocol::Http,
-            Server::Etcd => Protocol::Grpc,
-            Server::Resp => Protocol::Resp,
-            Server::Cassandra => {
-                Protocol::Cql(cassandra::Statement::prepare(&mut stream, arguments.workload).await?)
-            }
-        };
-        Ok(Self { stream, protocol })
+    async fn new(address: &str, server: Server) -> io::Result<Self> {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+
+        let stream = BufStream::new(socket);
+        Ok(Self { stream, server })
     }
 
     /// Returns the time of each request.
@@ -147,26 +114,19 @@ impl Client {
         let mut rng = fastrand::Rng::new();
         let mut bytes = [0; VALUE_BYTES];
 
-        for (number, request) in (0..).zip(std::iter::from_fn(|| schedule.next_request())) {
-            let key = format!("bench-{:06}", request.key);
+        for (number, key) in (0..).zip(std::iter::from_fn(|| schedule.next_key())) {
+            let key = format!("bench-{key:06}");
             // Values that compress would spare the servers most of their work for disks and links.
             let value = (schedule.arguments.workload != Workload::Reads).then(|| {
                 rng.fill(&mut bytes);
                 &bytes[..]
             });
 
-            // A stall of the server also counts against the requests that could not be sent meanwhile.
-            let now = Instant::now();
-            let due = request.due.unwrap_or(now);
-            if due > now {
-                sleep_until(due).await;
-            }
-
-            let received = match &self.protocol {
-                Protocol::Http => sterna::request(stream, &key, value).await?,
-                Protocol::Grpc => etcd::request(stream, number, &key, value).await?,
-                Protocol::Resp => resp::request(stream, &key, value).await?,
-                Protocol::Cql(statement) => statement.execute(stream, &key, value).await?,
+            let sent = Instant::now();
+            let received = match self.server {
+                Server::Sterna => sterna::request(stream, &key, value).await?,
+                Server::Etcd => etcd::request(stream, number, &key, value).await?,
+                Server::Resp => resp::request(stream, &key, value).await?,
             };
             if value.is_none() && received < VALUE_BYTES {
                 return Err(io::Error::other(format!(
@@ -174,39 +134,28 @@ impl Client {
                 )));
             }
 
-            times.push(due.elapsed());
+            times.push(sent.elapsed());
         }
         Ok(times)
     }
 }
 
 impl Schedule<'_> {
-    fn next_request(&self) -> Option<Request> {
+    fn next_key(&self) -> Option<u32> {
         let Arguments {
             workload,
             seconds,
             keys,
-            rate,
             ..
         } = *self.arguments;
         let number = self.next_number.get();
         self.next_number.set(number.checked_add(1)?);
 
-        let due = rate.map(|rate| self.began + Duration::from_secs(number.into()) / rate.get());
-        let key = match workload {
+        match workload {
             Workload::Fill => (number < keys.get()).then_some(number),
             Workload::Writes | Workload::Reads => {
-                let elapsed = due.unwrap_or_else(Instant::now) - self.began;
-                (elapsed.as_secs() < seconds).then(|| fastrand::u32(..keys.get()))
+                (self.began.elapsed().as_secs() < seconds).then(|| fastrand::u32(..keys.get()))
             }
-        };
-
-        key.map(|key| Request { key, due })
+        }
     }
-}
-
-async fn connect(address: &str) -> io::Result<Stream> {
-    let socket = TcpStream::connect(address).await?;
-    socket.set_nodelay(true)?;
-    Ok(BufStream::new(socket))
 }
