@@ -158,6 +158,10 @@ async fn regions_that_have_removed_each_other_warn() {
     let mut cluster = ProcessCluster::launch(&text).await;
     cluster.succeed("us-1", "put city Boston --consistency all_regions");
 
+    // The first write makes one node draw the id of the cluster. If the other stopped before it had heard that, it would draw its own.
+    let id = cluster.stored_id("us-1").await;
+    assert_eq!(cluster.stored_id("eu-1").await, id);
+
     cluster.stop("eu-1").await;
     cluster.write("next.toml", without(&text, "eu"));
     cluster.succeed("us-1", "topology apply next.toml --force");

@@ -25,7 +25,7 @@ impl ProcessCluster {
     }
 
     /// Waits until a node has stored the id of its cluster.
-    async fn stored_id(&self, node: &str) -> String {
+    pub(crate) async fn stored_id(&self, node: &str) -> String {
         let mut id = None;
         until(&format!("{node} has an id"), async || {
             let text = self.read(&format!("data-{node}/cluster.json"));
